@@ -21,7 +21,7 @@ pub(crate) fn allow_as_many_as_may_be() {
     {
         tracing::warn!("can't raise the limit of {current:?} open files: {error}");
     }
-    if let Some(room) = open_files::room_for_clients().filter(|&room| room < FEW) {
+    if let Some(room) = open_files::max_clients().filter(|&room| room < FEW) {
         tracing::warn!(
             "the limit on open files leaves room for only {room} client connections: raise the \
              hard limit (`ulimit -Hn`, or LimitNOFILE in systemd)"

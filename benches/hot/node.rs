@@ -12,7 +12,7 @@ use stator_core::quorum::QuorumOptions;
 use stator_core::ring::Weight;
 use stator_core::token::PartitionCount;
 use stator_node::{
-    BytesPerSecond, DiskReserve, Engine, Founding, HintLimits, Node, NodeConfig, NodeHandle,
+    BytesPerSecond, DiskReserve, Engine, FoundingMode, HintLimits, Node, NodeConfig, NodeHandle,
     Readiness,
 };
 use stator_store::DiskSettings;
@@ -31,7 +31,7 @@ fn config(dir: &TempDir) -> NodeConfig {
     NodeConfig {
         name: "n1".to_owned(),
         data_dir: dir.path().to_owned(),
-        found: Founding::IfEmpty,
+        founding: FoundingMode::IfEmpty,
         join: Vec::new(),
         peer_listen: "127.0.0.1:0".parse().expect("an address"),
         advertise: Addresses {
@@ -53,9 +53,9 @@ fn config(dir: &TempDir) -> NodeConfig {
         cache_bytes: 32 << 20,
         scrub_interval: Duration::from_hours(1),
         change_retention: Duration::from_hours(1),
-        background: BytesPerSecond::DEFAULT_CEILING,
+        background_rate: BytesPerSecond::DEFAULT_CEILING,
         disk_reserve: DiskReserve::Bytes(0),
-        slow_after: None,
+        slow_threshold: None,
         traces: stator_node::Traces::default(),
     }
 }

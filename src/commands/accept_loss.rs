@@ -9,7 +9,7 @@ use crate::output::line;
 
 /// Accepts the loss, and prints what was given up.
 pub(super) fn run(data: &Path) -> Ended {
-    let AcceptedLoss { aside, dropped } =
+    let AcceptedLoss { quarantine_path: aside, dropped } =
         accept_loss(data).map_err(|error| Failure::new(error.to_string()))?;
     for name in &dropped {
         line(&format!("dropped {name}"))?;

@@ -9,7 +9,8 @@ use std::time::Duration;
 use rustix::process::{Signal, getpid, getppid, kill_process};
 use stator_core::membership::facts::Addresses;
 use stator_node::{
-    Api, Engine, Founding, HintLimits, Node, NodeConfig, Restore, Restored, Traces, declare_restore,
+    Api, Engine, FoundingMode, HintLimits, Node, NodeConfig, RestoreOutcome, RestoreScope, Traces,
+    declare_restore,
 };
 use stator_server::tls::Identity;
 use stator_server::{AccessControl, Audit, Freezes, HttpConfig, NativeConfig, RespConfig, Tls};
@@ -89,10 +90,10 @@ enum Served {
 }
 
 fn set_store_aside(settings: &Settings) -> Result<(), Failure> {
-    let restored = declare_restore(&settings.data, Restore::Node).map_err(|error| {
+    let restored = declare_restore(&settings.data, RestoreScope::Node).map_err(|error| {
         Failure::new(format!("the store is older than its peers remember, and {error}"))
     })?;
-    if let Restored::SetAside(aside) = restored {
+    if let RestoreOutcome::Quarantined(aside) = restored {
         tracing::error!(
             aside = %aside.display(),
             "the store was set aside, not deleted; the node starts again with an empty one, which the other \
@@ -141,7 +142,7 @@ async fn serve(
         config.advertise.resp = settings.advertised(*address);
     }
     config.traces = exporter.as_ref().map(|to| to.traces(settings)).unwrap_or_default();
-    let alone = config.join.is_empty() && config.found == Founding::IfEmpty && is_empty;
+    let alone = config.join.is_empty() && config.founding == FoundingMode::IfEmpty && is_empty;
     let node = tokio::select! {
         started = Node::start(config) => started.map_err(Failure::new)?,
         // To salvage a damaged store may take hours. The next start begins that again.
@@ -162,7 +163,7 @@ async fn serve(
     let mut apis = JoinSet::new();
     apis.spawn(stator_server::serve(
         listener,
-        node.handle().through(Api::Http),
+        node.handle().for_api(Api::Http),
         http.clone(),
         stopped(apis_stop.clone()),
     ));
@@ -173,7 +174,7 @@ async fn serve(
             ..resp_config(settings, tls, &access)
         };
         let until = stopped(apis_stop.clone());
-        let node = node.handle().through(Api::Resp);
+        let node = node.handle().for_api(Api::Resp);
         apis.spawn(stator_server::resp::serve(listener, node, config, until));
         address
     });
@@ -185,7 +186,7 @@ async fn serve(
             ..native_config(settings, &access)
         };
         let until = stopped(apis_stop);
-        let node = node.handle().through(Api::Native);
+        let node = node.handle().for_api(Api::Native);
         apis.spawn(stator_server::native::serve(clients, node, config, until));
     }
     tracing::info!(
@@ -342,15 +343,15 @@ fn stop_with(parent: i32) -> Result<(), Failure> {
 
 fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
     let found = match (settings.init, settings.join.is_empty()) {
-        (true, _) => Founding::Init,
-        (false, true) => Founding::IfEmpty,
-        (false, false) => Founding::No,
+        (true, _) => FoundingMode::Init,
+        (false, true) => FoundingMode::IfEmpty,
+        (false, false) => FoundingMode::Never,
     };
     let (engine, cache_bytes) = engine(settings);
     NodeConfig {
         name: settings.name.clone(),
         data_dir: settings.data.clone(),
-        found,
+        founding: found,
         join: settings.join.clone(),
         peer_listen: settings.peer,
         advertise: Addresses {
@@ -375,9 +376,9 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
         cache_bytes,
         scrub_interval: settings.scrub_interval,
         change_retention: settings.change_retention,
-        background: settings.background,
+        background_rate: settings.background,
         disk_reserve: settings.disk_reserve,
-        slow_after: settings.slow_after,
+        slow_threshold: settings.slow_after,
         traces: Traces::default(),
     }
 }

@@ -39,7 +39,7 @@ impl Collector {
 
     /// Logs that spans were lost. Nothing else is affected, and the node continues.
     fn not_sent(&self, why: &dyn std::fmt::Display) {
-        if let Some(left_out) = self.lines.may_write(Instant::now()) {
+        if let Some(left_out) = self.lines.try_acquire(Instant::now()) {
             tracing::warn!(%why, left_out, "the collector did not accept spans, which are lost");
         }
     }

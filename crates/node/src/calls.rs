@@ -1,7 +1,7 @@
-//! The client requests of one shard, from their submission until their callers take the replies.
+//! Tracks one shard's client requests from submission until their callers receive the results.
 //!
-//! They share one table, so a request has no channel or timer of its own. The shard takes requests in batches, and returns
-//! all replies of a turn together.
+//! Requests share one table, so none needs its own channel or timer. The shard dequeues them in batches, and
+//! delivers all results of a loop iteration together.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -18,18 +18,18 @@ use crate::span::Traced;
 
 /// When a request reached each stage inside the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stages {
-    /// When the turn began in which the shard took the request.
-    pub(crate) taken: Instant,
-    /// When the turn ended in which it replied.
-    pub(crate) answered: Instant,
+pub(crate) struct StageTimes {
+    /// The start of the iteration in which the shard dequeued the request.
+    pub(crate) dequeued_at: Instant,
+    /// The end of the iteration in which the shard completed the request.
+    pub(crate) completed_at: Instant,
     pub(crate) wall: WallTime,
     /// The root of the request's trace, if it is traced.
     pub(crate) trace: Option<Traced>,
 }
 
-/// A shard's reply; none if the shard hangs or has ended.
-pub(crate) type Outcome = Option<(ClientResult, Stages)>;
+/// A shard's result, or `None` if the shard is hung or has stopped.
+pub(crate) type CallOutcome = Option<(ClientResult, StageTimes)>;
 
 /// The callers' side of the table.
 #[derive(Debug)]
@@ -40,40 +40,40 @@ pub(crate) struct Calls {
 
 #[derive(Debug, Default)]
 struct Table {
-    /// Requests that the shard has not taken yet.
+    /// Requests that the shard has not dequeued yet.
     queued: VecDeque<ClientRequest>,
-    /// One for each caller that still waits.
+    /// One slot per waiting caller.
     slots: Slab<Slot>,
-    submitted: u32,
-    shard: Option<Waker>,
+    sequence: u32,
+    shard_waker: Option<Waker>,
     is_closed: bool,
 }
 
 #[derive(Debug)]
 struct Slot {
-    /// The slot's index and a sequence number, so that a late reply never reaches the slot's next user.
+    /// The slot's index and a sequence number, so that a late result never reaches the slot's next user.
     id: ClientRequestId,
     deadline: Deadline,
-    taken: Instant,
-    caller: Option<Waker>,
-    outcome: Poll<Outcome>,
+    dequeued_at: Instant,
+    waker: Option<Waker>,
+    outcome: Poll<CallOutcome>,
 }
 
-const fn index(id: ClientRequestId) -> usize {
+const fn slot_index(id: ClientRequestId) -> usize {
     id.0 as u32 as usize
 }
 
 impl Table {
-    /// None if the caller has gone.
+    /// Returns `None` if the caller has dropped the request.
     fn slot(&mut self, id: ClientRequestId) -> Option<&mut Slot> {
-        self.slots.get_mut(index(id)).filter(|slot| slot.id == id)
+        self.slots.get_mut(slot_index(id)).filter(|slot| slot.id == id)
     }
 }
 
 /// A table in which at most `max_queued` requests wait for the shard.
 pub(crate) fn calls(max_queued: usize) -> (Arc<Calls>, CallReceiver) {
     let calls = Arc::new(Calls { table: Mutex::default(), max_queued });
-    (Arc::clone(&calls), CallReceiver { calls, replies: Vec::new(), callers: Vec::new() })
+    (Arc::clone(&calls), CallReceiver { calls, results: Vec::new(), wakers: Vec::new() })
 }
 
 impl Calls {
@@ -89,16 +89,15 @@ impl Calls {
         if table.queued.len() >= self.max_queued {
             return Err(RequestError::Overloaded);
         }
-        table.submitted = table.submitted.wrapping_add(1);
-        let id =
-            ClientRequestId(u64::from(table.submitted) << 32 | table.slots.vacant_key() as u64);
-        let taken = Instant::default();
-        table.slots.insert(Slot { id, deadline, taken, caller: None, outcome: Poll::Pending });
+        table.sequence = table.sequence.wrapping_add(1);
+        let id = ClientRequestId(u64::from(table.sequence) << 32 | table.slots.vacant_key() as u64);
+        let dequeued_at = Instant::default();
+        table.slots.insert(Slot { id, deadline, dequeued_at, waker: None, outcome: Poll::Pending });
         table.queued.push_back(ClientRequest { id, operation, deadline });
-        let shard = table.shard.take();
+        let waker = table.shard_waker.take();
         drop(table);
-        if let Some(shard) = shard {
-            shard.wake();
+        if let Some(waker) = waker {
+            waker.wake();
         }
         Ok(Call { calls: self, id: Some(id) })
     }
@@ -107,30 +106,30 @@ impl Calls {
         lock(&self.table).queued.len()
     }
 
-    /// Ends the wait for requests whose deadline had passed by `cutoff`.
+    /// Abandons the requests whose deadline had passed by `cutoff`.
     pub(crate) fn expire(&self, cutoff: Instant) {
         self.abandon(|slot| slot.deadline.is_expired(cutoff));
     }
 
-    /// Ends the wait for all requests, and refuses new ones.
+    /// Abandons all pending requests, and refuses new ones.
     pub(crate) fn close(&self) {
         lock(&self.table).is_closed = true;
         self.abandon(|_| true);
     }
 
-    fn abandon(&self, is_lost: impl Fn(&Slot) -> bool) {
-        let mut callers = Vec::new();
+    fn abandon(&self, predicate: impl Fn(&Slot) -> bool) {
+        let mut wakers = Vec::new();
         for (_, slot) in &mut lock(&self.table).slots {
-            if slot.outcome.is_pending() && is_lost(slot) {
+            if slot.outcome.is_pending() && predicate(slot) {
                 slot.outcome = Poll::Ready(None);
-                callers.extend(slot.caller.take());
+                wakers.extend(slot.waker.take());
             }
         }
-        callers.into_iter().for_each(Waker::wake);
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
-/// A submitted request. If it is dropped before the shard has taken it, it is not executed.
+/// A submitted request. Dropping it before the shard dequeues it cancels it.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
     calls: &'a Calls,
@@ -140,16 +139,16 @@ pub(crate) struct Call<'a> {
 
 impl Call<'_> {
     #[inline]
-    pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<Outcome> {
+    pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<CallOutcome> {
         let Some(id) = self.id else { return Poll::Ready(None) };
         let slots = &mut lock(&self.calls.table).slots;
-        let slot = &mut slots[index(id)];
+        let slot = &mut slots[slot_index(id)];
         if slot.outcome.is_pending() {
-            slot.caller = Some(context.waker().clone());
+            slot.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
         self.id = None;
-        slots.remove(index(id)).outcome
+        slots.remove(slot_index(id)).outcome
     }
 }
 
@@ -157,7 +156,7 @@ impl Drop for Call<'_> {
     #[inline]
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            lock(&self.calls.table).slots.remove(index(id));
+            lock(&self.calls.table).slots.remove(slot_index(id));
         }
     }
 }
@@ -166,10 +165,10 @@ impl Drop for Call<'_> {
 #[derive(Debug)]
 pub(crate) struct CallReceiver {
     calls: Arc<Calls>,
-    /// The replies of the current turn.
-    replies: Vec<(ClientRequestId, ClientResult, Option<Traced>)>,
+    /// The results of the current iteration.
+    results: Vec<(ClientRequestId, ClientResult, Option<Traced>)>,
     /// Woken outside the lock, since waking another thread takes a system call.
-    callers: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
 impl CallReceiver {
@@ -183,7 +182,7 @@ impl CallReceiver {
         if !table.queued.is_empty() {
             return Poll::Ready(());
         }
-        table.shard = Some(context.waker().clone());
+        table.shard_waker = Some(context.waker().clone());
         Poll::Pending
     }
 
@@ -194,40 +193,40 @@ impl CallReceiver {
             && let Some(request) = table.queued.pop_front()
         {
             if let Some(slot) = table.slot(request.id) {
-                slot.taken = now;
+                slot.dequeued_at = now;
                 batch.push(request);
             }
         }
         !table.queued.is_empty()
     }
 
-    /// Adds a reply, which its caller gets with the next [`Self::flush`].
+    /// Buffers a result until the next [`Self::flush`].
     pub(crate) fn reply(
         &mut self,
         id: ClientRequestId,
         reply: ClientResult,
         trace: Option<Traced>,
     ) {
-        self.replies.push((id, reply, trace));
+        self.results.push((id, reply, trace));
     }
 
     pub(crate) fn flush(&mut self, now: impl FnOnce() -> Now) {
-        if self.replies.is_empty() {
+        if self.results.is_empty() {
             return;
         }
-        let Now { instant: answered, wall } = now();
+        let Now { instant: completed_at, wall } = now();
         let mut table = lock(&self.calls.table);
-        for (id, reply, trace) in self.replies.drain(..) {
-            // The caller may have gone; its request was executed all the same.
+        for (id, result, trace) in self.results.drain(..) {
+            // The caller may have given up, although its request was executed.
             let Some(slot) = table.slot(id) else { continue };
-            let stages = Stages { taken: slot.taken, answered, wall, trace };
-            slot.outcome = Poll::Ready(Some((reply, stages)));
-            if let Some(caller) = slot.caller.take() {
-                self.callers.push(caller);
+            let stages = StageTimes { dequeued_at: slot.dequeued_at, completed_at, wall, trace };
+            slot.outcome = Poll::Ready(Some((result, stages)));
+            if let Some(waker) = slot.waker.take() {
+                self.wakers.push(waker);
             }
         }
         drop(table);
-        self.callers.drain(..).for_each(Waker::wake);
+        self.wakers.drain(..).for_each(Waker::wake);
     }
 }
 

@@ -1,8 +1,8 @@
-//! Native clients, on their way from the listener to the API that serves them.
+//! Hands native client connections from the listener to the API that serves them.
 //!
-//! They connect to the port for peers and are told apart by their key
-//! ([`stator_wire::handshake::accept_any`]). Invariant: a client is passed on only after it has proved that it
-//! has the client key, and never reaches the code that reads peers' messages.
+//! Clients connect to the peer port and are distinguished by their key
+//! ([`stator_wire::handshake::accept_any`]). Invariant: a client is handed over only after it has proved that
+//! it has the client key, and never reaches the code that reads peers' messages.
 
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use crate::open_files;
 
 /// How many connections may wait for the native API.
-const WAITING: usize = 256;
+const MAX_PENDING_CONNECTIONS: usize = 256;
 
 /// A native client's connection. The client has proved that it has the key.
 #[derive(Debug)]
@@ -28,13 +28,13 @@ pub struct ClientConnection {
     /// Bytes received and not yet decrypted.
     pub raw: BytesMut,
     /// Bytes decrypted and not yet read.
-    pub heard: BytesMut,
-    /// The name that the client gave itself.
+    pub plaintext: BytesMut,
+    /// The client's self-reported name.
     pub name: String,
-    /// The version of the client protocol on which both sides agree.
+    /// The negotiated version of the client protocol.
     pub protocol: u32,
-    pub from: SocketAddr,
-    /// When the node answered its handshake. No call can be older.
+    pub remote_addr: SocketAddr,
+    /// When the node responded to the handshake. No call can be older.
     pub welcomed_at: Instant,
 }
 
@@ -45,14 +45,14 @@ pub(crate) struct ClientListener(OnceLock<mpsc::Sender<ClientConnection>>);
 impl ClientListener {
     /// Returns the receiver of clients' connections; none if it was taken before.
     pub(crate) fn open(&self) -> Option<mpsc::Receiver<ClientConnection>> {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(MAX_PENDING_CONNECTIONS);
         self.0.set(sender).ok().map(|()| receiver)
     }
 
-    /// Why a client is refused before it has proved anything; none if the handshake may go on.
+    /// The reason to refuse a client before authenticating it, or `None` if the handshake may continue.
     pub(crate) fn refusal(&self, connection: &impl AsFd) -> Option<Refusal> {
         let is_open = self.0.get().is_some_and(|sender| !sender.is_closed());
-        let text = match (is_open, open_files::has_room_for_client(connection)) {
+        let text = match (is_open, open_files::can_accept_client(connection)) {
             (true, true) => return None,
             (true, false) => "the node has reached its limit of connections: ask another node",
             (false, _) => "the node does not serve native clients now: ask another, or use HTTP",
@@ -60,8 +60,8 @@ impl ClientListener {
         Some(Refusal { code: RefusalCode::NoClients, text: text.to_owned() })
     }
 
-    /// Passes on a client that has proved that it has the key; false if too many wait.
-    pub(crate) fn hand_on(&self, connection: ClientConnection) -> bool {
+    /// Hands an authenticated client to the native API. Returns false if the queue is full.
+    pub(crate) fn try_send(&self, connection: ClientConnection) -> bool {
         self.0.get().is_some_and(|sender| sender.try_send(connection).is_ok())
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the clocks for the core, which may read none itself.
+//! Reads the clocks on behalf of the core, which must not read them itself.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -6,17 +6,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use stator_core::time::{ClockOrigin, ClusterClock, Instant, Now, WallTime};
 
-/// The system's clock belongs to the process, and so does its correction: the cluster's time at the start of
-/// [`PROCESS`], or [`UNCORRECTED`].
+/// The cluster's time at the start of [`PROCESS_CLOCK`], or [`UNCORRECTED`]. Process-wide, like the system
+/// clock that it corrects.
 static CLUSTER_ORIGIN: AtomicI64 = AtomicI64::new(UNCORRECTED);
-static PROCESS: LazyLock<Clock> = LazyLock::new(|| Clock { base: std::time::Instant::now() });
+static PROCESS_CLOCK: LazyLock<Clock> = LazyLock::new(|| Clock { base: std::time::Instant::now() });
 const UNCORRECTED: i64 = i64::MIN;
 
 /// The time for APIs to act on: the system's, unless a majority of the members disagrees with it (rule 7).
 pub fn cluster_time() -> WallTime {
-    let origin = Some(CLUSTER_ORIGIN.load(Ordering::Relaxed)).filter(|&it| it != UNCORRECTED);
+    let origin =
+        Some(CLUSTER_ORIGIN.load(Ordering::Relaxed)).filter(|&millis| millis != UNCORRECTED);
     ClusterClock { origin: origin.map(ClockOrigin), ..ClusterClock::SYSTEM }
-        .correct(PROCESS.now())
+        .correct(PROCESS_CLOCK.now())
         .wall
 }
 
@@ -28,14 +29,15 @@ pub(crate) struct Clock {
 
 impl Clock {
     pub(crate) fn start() -> Self {
-        LazyLock::force(&PROCESS);
+        LazyLock::force(&PROCESS_CLOCK);
         Self { base: std::time::Instant::now() }
     }
 
     /// Makes [`cluster_time`] follow the clock of this node's view.
-    pub(crate) fn share(&self, cluster: ClusterClock) {
-        let started = self.base.duration_since(PROCESS.base).as_millis() as u64;
-        let origin = cluster.origin.map(|origin| origin.0.saturating_sub_unsigned(started));
+    pub(crate) fn publish(&self, cluster: ClusterClock) {
+        let start_offset_millis = self.base.duration_since(PROCESS_CLOCK.base).as_millis() as u64;
+        let origin =
+            cluster.origin.map(|origin| origin.0.saturating_sub_unsigned(start_offset_millis));
         CLUSTER_ORIGIN.store(origin.unwrap_or(UNCORRECTED), Ordering::Relaxed);
     }
 
@@ -50,14 +52,14 @@ impl Clock {
     /// When the runtime must wake a task that waits for `at`.
     pub(crate) fn wake_at(&self, at: Instant) -> tokio::time::Instant {
         // No node runs for a century: the cap keeps a distant timer from overflowing the platform's clock.
-        const FAR: Duration = Duration::from_hours(100 * 365 * 24);
-        let since_base = at.since(Instant::default()).min(FAR);
+        const MAX_SLEEP: Duration = Duration::from_hours(100 * 365 * 24);
+        let since_base = at.since(Instant::default()).min(MAX_SLEEP);
         tokio::time::Instant::from_std(self.base + since_base)
     }
 
-    /// The wall clock's reading at a past moment, according to its present setting.
+    /// Converts a past instant to wall time, using the wall clock's current setting.
     #[cfg(feature = "otlp")]
-    pub(crate) fn wall_of(&self, at: Instant) -> SystemTime {
+    pub(crate) fn to_system_time(&self, at: Instant) -> SystemTime {
         SystemTime::now() - self.instant().since(at)
     }
 

@@ -17,14 +17,14 @@ use crate::span::Traces;
 /// Whether a node may found a cluster (rule 14, planning). Ignored if the data directory belongs to a
 /// cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Founding {
+pub enum FoundingMode {
     /// The operator asked for it (`--init`). If there are also nodes to join, the node founds a cluster
     /// only once it has reached each of them and none knows a cluster.
     Init,
-    /// The operator did not say: the node founds a cluster if it was given no nodes to join.
+    /// No explicit choice: the node founds a cluster if it has no nodes to join.
     IfEmpty,
-    /// Never.
-    No,
+    /// The node never founds a cluster.
+    Never,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,20 +36,20 @@ pub enum Engine {
 
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The node's label, unique within a cluster. If it is empty, the node keeps the name that it has. A
-    /// new node is then called `n1` if it founds a cluster, and after a part of its id otherwise.
+    /// The node's name, unique within a cluster. If empty, the node keeps its stored name. A new node is then
+    /// named `n1` if it founds a cluster, and after part of its id otherwise.
     pub name: String,
     /// The data directory, created if missing.
     pub data_dir: PathBuf,
     /// Whether the node may found a cluster.
-    pub found: Founding,
+    pub founding: FoundingMode,
     /// Peer addresses of nodes to join, as `host:port`. A member also uses them to find the others if
     /// its own address or theirs have changed.
     pub join: Vec<String>,
     /// Where the node listens for peers. Port 0 takes any free port.
     pub peer_listen: SocketAddr,
-    /// The addresses under which others reach the node. Port 0 in the peer address stands for the port
-    /// that was taken.
+    /// The addresses at which others reach the node. Port 0 in the peer address is replaced by the bound
+    /// port.
     pub advertise: Addresses,
     /// The node's failure domain.
     pub zone: String,
@@ -60,41 +60,40 @@ pub struct NodeConfig {
     pub replicas: u8,
     /// Whether databases 0 to 15 of the Redis protocol are strong, if the node founds a cluster.
     pub strong_databases: bool,
-    /// The cluster's secret, and others that are accepted besides.
+    /// The cluster's secret, and any others that are also accepted.
     pub keyring: Keyring,
     /// Threads that serve partitions, at least 1.
     pub shards: u8,
     pub engine: Engine,
-    /// The most requests that a shard works on at a time, at least 1.
+    /// The maximum number of concurrent requests per shard, at least 1.
     pub max_requests: usize,
-    /// The number of buckets in the cluster at which this node's clients can't create more.
+    /// Once the cluster has this many buckets, this node's clients can't create more.
     pub max_buckets: usize,
-    /// The most hints that a shard stores for other nodes.
+    /// Limits on the hints that a shard stores for other nodes.
     pub hint_limits: HintLimits,
-    /// Memory for recently written and read objects, in bytes, for all shards together. It fills with
-    /// use. The engine's own cache comes on top.
+    /// The size of the object cache in bytes, across all shards. It fills on demand, and is in addition to
+    /// the engine's own cache.
     pub cache_bytes: u64,
     /// How often every stored object is read in full to verify it.
     pub scrub_interval: Duration,
-    /// How long a reader of the change feed may be away.
+    /// How long change feed entries are retained for readers.
     pub change_retention: Duration,
-    /// The most that the node, all shards together, may read and send for background work.
-    pub background: BytesPerSecond,
+    /// The rate limit for background reads and transfers, across all shards.
+    pub background_rate: BytesPerSecond,
     /// With less free space than this on its file system, the node refuses new values.
     pub disk_reserve: DiskReserve,
-    /// Requests that take at least this long are logged; none are without a threshold.
-    pub slow_after: Option<Duration>,
+    /// Requests that take at least this long are logged. `None` disables the log.
+    pub slow_threshold: Option<Duration>,
     /// Which requests are traced, and where their spans go.
     pub traces: Traces,
 }
 
-/// How much of a disk is kept free for reads, deletes and repair, which go on when new values are
-/// refused.
+/// The disk space kept free for reads, deletes and repair, which continue when new values are refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskReserve {
     /// 2 GiB, or 5 % of the file system if that is less.
     #[default]
     Default,
-    /// So many bytes; 0 keeps nothing free.
+    /// A fixed number of bytes; 0 disables the reserve.
     Bytes(u64),
 }

@@ -1,4 +1,4 @@
-//! Why a node does not start. Each error names the cause and what to do about it.
+//! Startup errors. Each message gives the cause and a remedy.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use stator_core::identity::{BootNumber, ClusterId, NodeId};
 use stator_core::protocol::store::StoreError;
 use stator_store::{OpenError, file_system};
 
-/// Why a node does not start. At most its count of starts was changed.
+/// Why a node failed to start. Nothing was changed, except possibly its boot number.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -20,31 +20,31 @@ pub enum StartError {
     /// The data directory can't be written: it is read-only, full, or another user's.
     #[error("{} can't be written ({source}): {}", path.display(), advice(source))]
     Unwritable { path: PathBuf, source: io::Error },
-    #[error("{} is damaged: {why}; without it, the node could break promises that it made to the cluster: move the whole data directory away and join again as a new node", path.display())]
-    DamagedIdentity { path: PathBuf, why: String },
+    #[error("{} is damaged: {reason}; without it, the node could break promises that it made to the cluster: move the whole data directory away and join again as a new node", path.display())]
+    DamagedIdentity { path: PathBuf, reason: String },
     #[error("{} belongs to node {theirs}, but according to {} this node is {ours}: give each node its own --data, or move store/ away to start with an empty one", store.display(), identity.display())]
     OtherNodesStore { store: PathBuf, identity: PathBuf, theirs: NodeId, ours: NodeId },
     #[error("{} has data of cluster {theirs}, but this node belongs to cluster {ours}: give the node its own --data, or move store/ away to start with an empty one", store.display())]
     OtherClustersStore { store: PathBuf, theirs: ClusterId, ours: ClusterId },
     /// The store is a copy from before the node's last start.
-    #[error("{} is older than this node: it was last used in start {}, the node's last start was {} (a restored backup?). Later writes are missing from it: put the right store/ back, or move this one away to start with an empty one", store.display(), found.0, expected.0)]
+    #[error("{} is older than this node: it was last used in start {}, the node's last start was {} (a restored backup?). Later writes are missing from it: put the right store/ back, or move this one away to start with an empty one", store.display(), actual.0, expected.0)]
     OlderStore {
         store: PathBuf,
-        /// The start in which the store was last used.
-        found: BootNumber,
-        /// The start in which the store should have been used last.
+        /// The boot in which the store was last used.
+        actual: BootNumber,
+        /// The node's last boot.
         expected: BootNumber,
     },
-    /// A start in memory would make the store on disk pass for an old copy.
+    /// Starting with the memory engine would make the store on disk look like a stale copy afterwards.
     #[error("{} has a store on disk, which the node would lose by a start in memory: start it without --engine memory, or use another directory with --data", path.display())]
     StoreOnDisk { path: PathBuf },
     /// The identity is a copy from before the store's last start.
-    #[error("{} is older than the node's store: it has counted {} starts, the store {} (a restored copy?). The node may have forgotten votes, which could split the cluster: move the whole data directory away and join again as a new node", identity.display(), found.0, expected.0)]
+    #[error("{} is older than the node's store: it has counted {} starts, the store {} (a restored copy?). The node may have forgotten votes, which could split the cluster: move the whole data directory away and join again as a new node", identity.display(), actual.0, expected.0)]
     OlderIdentity {
         identity: PathBuf,
-        /// The start that the identity has counted.
-        found: BootNumber,
-        /// The start that the store has seen.
+        /// The boot number in the identity.
+        actual: BootNumber,
+        /// The boot number in the store.
         expected: BootNumber,
     },
     #[error(
@@ -60,21 +60,21 @@ pub enum StartError {
     #[error("the store {} is damaged, and its readable part could not be copied to a new store beside it ({source}): free as much disk space as the store uses, or move the store away to start with an empty one, which the other replicas refill", store.display())]
     Salvage { store: PathBuf, source: StoreError },
     /// The store has lost data that no other replica has, and the keys are not known.
-    #[error("the store in {path} is damaged: {why}. No other replica has the lost data, and any object may be missing or outdated. Put the missing files back if you have them; otherwise run `stator accept-loss --data {path}` to continue with the readable data", path = path.display())]
-    DataLost { path: PathBuf, why: String },
-    /// The data directory is empty, and the operator named no cluster.
+    #[error("the store in {path} is damaged: {reason}. No other replica has the lost data, and any object may be missing or outdated. Put the missing files back if you have them; otherwise run `stator accept-loss --data {path}` to continue with the readable data", path = path.display())]
+    DataLost { path: PathBuf, reason: String },
+    /// The data directory is empty, and the operator specified no cluster.
     #[error("{} is empty and no cluster is given: create a new one with --init, or name members of an existing one with --join", path.display())]
     NoCluster { path: PathBuf },
     /// The node was started to join a cluster, has not joined it, and is now started without --join.
     #[error("the node in {} was to join a cluster through {seeds} and has not joined it yet: start it with --join and the address of a member, or with --init to create a new cluster", path.display())]
     NeverJoined {
         path: PathBuf,
-        /// The addresses that were given.
+        /// The join addresses from the earlier start.
         seeds: String,
     },
-    /// The system refused a thread or randomness.
-    #[error("the system refused a {what}: {source}")]
-    System { what: &'static str, source: io::Error },
+    /// The operating system failed to provide a thread or random numbers.
+    #[error("the system refused a {resource}: {source}")]
+    System { resource: &'static str, source: io::Error },
 }
 
 impl StartError {
@@ -83,7 +83,7 @@ impl StartError {
         Self::Unwritable { path: path.to_owned(), source }
     }
 
-    /// Whether the disk had no room for the few bytes that every start writes.
+    /// Whether the disk is too full even for the few bytes that every start writes.
     pub(crate) fn is_disk_full(&self) -> bool {
         match self {
             Self::Unwritable { source, .. } => file_system::is_full(source),

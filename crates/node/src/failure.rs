@@ -1,5 +1,5 @@
-//! The one way for a node to declare that it can't go on: a failed sync, a check of rule 19 (lost data),
-//! or a thread that ended.
+//! Signals a fatal error to the whole node: a failed sync, a failed check of rule 19 (lost data), or a thread
+//! that died.
 //!
 //! Only the first reason is kept. Any thread that sees one stops acknowledging, and the process is
 //! expected to end.
@@ -17,11 +17,11 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn none() -> Self {
+    pub(crate) fn new() -> Self {
         Self { reason: Arc::new(watch::Sender::new(None)), is_rolled_back: Arc::default() }
     }
 
-    /// Declares that the node can't go on, for this reason.
+    /// Marks the node as failed. Only the first reason is kept.
     pub(crate) fn fail(&self, reason: String) {
         self.reason.send_if_modified(|current| {
             if current.is_some() {
@@ -33,8 +33,8 @@ impl Failure {
         });
     }
 
-    /// Declares that the store can't be written, synced or relied on any more.
-    pub(crate) fn store_failed(&self, error: &StoreError) {
+    /// Fails the node because the store can no longer be written, synced or trusted.
+    pub(crate) fn fail_store(&self, error: &StoreError) {
         self.fail(format!(
             "the store failed: {error}; no more writes are acknowledged. Check the disk, then \
              start the node again: it recovers from its log, and the other replicas refill what it \
@@ -42,8 +42,8 @@ impl Failure {
         ));
     }
 
-    /// Declares that the store went back in time (rule 19).
-    pub(crate) fn rolled_back(&self, witness: &str) {
+    /// Fails the node because its store was rolled back (rule 19).
+    pub(crate) fn fail_rolled_back(&self, witness: &str) {
         self.is_rolled_back.store(true, Ordering::Release);
         self.fail(format!(
             "the store lacks writes that {witness} saw it sync: it was restored from a snapshot, or has lost \
@@ -55,12 +55,12 @@ impl Failure {
         self.is_rolled_back.load(Ordering::Acquire)
     }
 
-    /// For a thread, or a task that nothing replaces, to hold while it runs.
+    /// Returns a guard that each thread or essential task holds while it runs.
     pub(crate) fn guard(&self) -> PanicGuard {
         PanicGuard(self.clone())
     }
 
-    pub(crate) fn happened(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.reason.borrow().is_some()
     }
 
@@ -80,7 +80,8 @@ impl Failure {
     }
 }
 
-/// Fails the node if a panic drops it: otherwise the node would pass for ready with a part of it dead.
+/// Fails the node if dropped during a panic. Otherwise the node would report ready with one of its components
+/// dead.
 #[derive(Debug)]
 pub(crate) struct PanicGuard(Failure);
 

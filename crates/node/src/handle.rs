@@ -24,33 +24,33 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
-use crate::copying::{Copying, Source};
+use crate::backup_pacer::{BackupPacer, PageSource};
 use crate::identity::LastBackup;
 use crate::key_locks::{KeyGuard, KeyLocks};
 use crate::lock::lock;
 use crate::mail::MembershipMailbox;
 use crate::me::Me;
-use crate::membership::Gate;
+use crate::membership::ReadinessGate;
 use crate::pubsub::{PubSub, Subscribers};
 use crate::pubsub_peers::PubSubPeers;
-use crate::shard::{Home, Shards, home, sealer};
+use crate::shard::{RouteTarget, Shards, resolve_route, sealer};
 use crate::slow::SlowLog;
 use crate::stats::{Api, ApiCounters, BucketCounters, Counters, NodeStats, WriterCounters};
 use crate::store_writer::{ShardIndex, WriteQueue};
-use crate::top::{Top, TopKeys};
+use crate::top::{HotKeys, TopKeys};
 
-pub use request::{PendingReply, written_bucket};
+pub use request::{ResponseFuture, written_bucket};
 
-/// How long to wait past the deadline of an operator's request. Only a thread that hangs is later.
-const GRACE: Duration = Duration::from_secs(1);
+/// How long to wait past the deadline of an admin request. Only a hung thread takes longer.
+const ADMIN_GRACE: Duration = Duration::from_secs(1);
 
-const ANOTHER_SECRET: &str = "members are running with another cluster secret than this node: give all \
+const SECRET_MISMATCH_MESSAGE: &str = "members are running with another cluster secret than this node: give all \
                               nodes the same one (STATOR_SECRET, STATOR_SECRET_FILE or secret_file)";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {
     Ready,
-    /// The node does not serve, for this reason.
+    /// The node is not serving, for the given reason.
     NotReady(String),
 }
 
@@ -61,7 +61,7 @@ pub struct NodeHandle {
     api: Api,
 }
 
-/// What all handles of a node share.
+/// The state shared by all handles of a node.
 pub(crate) struct Shared {
     pub(crate) me: Arc<Me>,
     pub(crate) shards: Arc<Shards>,
@@ -69,25 +69,25 @@ pub(crate) struct Shared {
     pub(crate) pubsub_peers: Arc<PubSubPeers>,
     /// Weak, since client APIs may keep a handle for longer than the store is open.
     pub(crate) store: Weak<dyn Store>,
-    pub(crate) gate: Gate,
+    pub(crate) gate: ReadinessGate,
     pub(crate) counters: NodeCounters,
     pub(crate) writes: WriteQueue,
-    pub(crate) slow: SlowLog,
+    pub(crate) slow_log: SlowLog,
     pub(crate) in_flight: InFlight,
-    pub(crate) top: Top,
-    /// Counts calls of [`NodeHandle::shard_runtime`], which takes the shards in turn.
-    pub(crate) turns: AtomicUsize,
+    pub(crate) top: HotKeys,
+    /// The round-robin counter of [`NodeHandle::shard_runtime`].
+    pub(crate) next_shard: AtomicUsize,
     pub(crate) key_locks: KeyLocks,
     pub(crate) bucket_limit: Mutex<BucketLimit>,
-    /// In the order of the shards.
-    pub(crate) copying: Box<[Copying]>,
+    /// Indexed by shard.
+    pub(crate) backup_pacers: Box<[BackupPacer]>,
     pub(crate) last_backup: LastBackup,
 }
 
-/// All counters of a node, by the thread that counts.
+/// All of a node's counters, grouped by the thread that updates them.
 #[derive(Debug)]
 pub(crate) struct NodeCounters {
-    /// In the order of the shards.
+    /// Indexed by shard.
     pub(crate) shards: Arc<[Arc<Counters>]>,
     pub(crate) membership: Arc<Counters>,
     pub(crate) writer: Arc<WriterCounters>,
@@ -106,8 +106,8 @@ impl NodeHandle {
         Self { shared: Arc::new(shared), api: Api::default() }
     }
 
-    /// The same handle, with requests counted for this API.
-    pub fn through(&self, api: Api) -> Self {
+    /// Returns a handle whose requests are counted under `api`.
+    pub fn for_api(&self, api: Api) -> Self {
         Self { shared: Arc::clone(&self.shared), api }
     }
 
@@ -116,11 +116,10 @@ impl NodeHandle {
         PubSub::start(&self.shared.me, &self.shared.pubsub_peers, subscribers)
     }
 
-    /// Executes a request, which is passed to its shard at once. The answer comes within `timeout_after`,
-    /// at most [`Deadline::MAX_TIMEOUT`], and has one of the three outcomes for a write (rule 9, three
-    /// outcomes).
-    pub fn request(&self, operation: Operation, timeout_after: Duration) -> PendingReply<'_> {
-        PendingReply::submit(self, operation, timeout_after)
+    /// Submits a request to its shard immediately. It completes within `timeout`, capped at
+    /// [`Deadline::MAX_TIMEOUT`]. A write has one of the three outcomes of rule 9.
+    pub fn request(&self, operation: Operation, timeout: Duration) -> ResponseFuture<'_> {
+        ResponseFuture::submit(self, operation, timeout)
     }
 
     /// Whether the cluster has users or limits.
@@ -137,99 +136,104 @@ impl NodeHandle {
         limit.admit(bucket, &me.view.load(), me.clock.instant())
     }
 
-    /// The busiest keys among the requests that clients sent to this node, at most `most` by each
-    /// measure.
-    pub fn top(&self, most: usize) -> TopKeys {
-        self.shared.top.keys(most, self.shared.me.clock.instant())
+    /// The hottest keys among this node's client requests, at most `limit` per metric.
+    pub fn top(&self, limit: usize) -> TopKeys {
+        self.shared.top.keys(limit, self.shared.me.clock.instant())
     }
 
-    /// Waits until no other client of this node holds the key, through whichever API.
+    /// Locks a key against all other clients of this node, on any API.
     pub async fn lock_key(&self, key: ObjectKey) -> KeyGuard {
         self.shared.key_locks.lock(key).await
     }
 
-    /// Whether the context `found` includes all that `wanted` has seen. Both were sealed for the same
-    /// object.
+    /// Whether the context `current` includes everything in `required`. Both must be sealed for `key`.
     pub fn has_seen(
         &self,
         key: &ObjectKey,
-        found: Option<&SealedContext>,
-        wanted: &SealedContext,
+        current: Option<&SealedContext>,
+        required: &SealedContext,
     ) -> Result<bool, ContextError> {
         let me = &self.shared.me;
         let Some(cluster) = me.cluster.get() else { return Err(ContextError::UnknownKey) };
         let sealer = sealer(&me.keyring, *cluster);
         let key = &key.in_generation(me.view.load().lifecycles.generation(key.bucket()));
-        let wanted = sealer.open(key, wanted)?;
-        let found = found.map(|found| sealer.open(key, found)).transpose()?.unwrap_or_default();
-        Ok(found.includes(&wanted))
+        let required = sealer.open(key, required)?;
+        let current =
+            current.map(|current| sealer.open(key, current)).transpose()?.unwrap_or_default();
+        Ok(current.includes(&required))
     }
 
-    /// Carries out an operator's request. The answer comes within `timeout_after`, at most
-    /// [`Deadline::MAX_TIMEOUT`].
-    pub async fn admin(&self, request: AdminRequest, timeout_after: Duration) -> AdminResult {
+    /// Executes an operator's request. It completes within `time_limit`, capped at [`Deadline::MAX_TIMEOUT`].
+    pub async fn admin(&self, request: AdminRequest, time_limit: Duration) -> AdminResult {
         let shared = &self.shared;
         if request == AdminRequest::Recover {
-            // Membership would consider them dead.
-            let strangers = shared.me.strangers.peers();
-            if !strangers.is_empty() {
-                let names = strangers.into_iter().map(|peer| shared.me.name_of(peer)).collect();
+            // Membership would mistake peers with a different secret for dead ones.
+            let mismatched_peers = shared.me.secret_mismatch.peers();
+            if !mismatched_peers.is_empty() {
+                let names =
+                    mismatched_peers.into_iter().map(|peer| shared.me.name_of(peer)).collect();
                 return Err(AdminError::SecretMismatch { names });
             }
         }
-        let asked = shared.membership.admin(request, timeout_after);
-        let longest = timeout_after.min(Deadline::MAX_TIMEOUT) + GRACE;
-        match timeout(longest, asked).await {
-            Ok(Some(reply)) => reply,
+        let pending = shared.membership.admin(request, time_limit);
+        let max_wait = time_limit.min(Deadline::MAX_TIMEOUT) + ADMIN_GRACE;
+        match timeout(max_wait, pending).await {
+            Ok(Some(result)) => result,
             _ => Err(AdminError::Unreachable { names: vec![shared.me.name.clone()] }),
         }
     }
 
-    /// The runtime of one shard's thread, taking the shards in turn; none before shards run, and while
-    /// they may wait for a disk that hangs. A
-    /// connection that is served there reaches that shard without waking another thread. The shard
-    /// stands still while a task of the connection runs, so long computations belong elsewhere.
+    /// A shard thread's runtime, chosen round-robin. Returns `None` before shards are running, and while the
+    /// disk is stalled, since they may be blocked on it. A connection served there reaches that shard without
+    /// waking another thread. Its tasks block the shard while they run, so long computations belong
+    /// elsewhere.
     pub fn shard_runtime(&self) -> Option<Handle> {
         if self.shared.me.watchdog.is_stalled() {
             return None;
         }
         let runtimes = self.shared.shards.runtimes();
-        let turn = self.shared.turns.fetch_add(1, Ordering::Relaxed);
-        runtimes.get(turn.checked_rem(runtimes.len())?).cloned()
+        let counter = self.shared.next_shard.fetch_add(1, Ordering::Relaxed);
+        runtimes.get(counter.checked_rem(runtimes.len())?).cloned()
     }
 
-    /// Passes a query to its shards, and returns the answers that arrive within its timeout.
+    /// Sends a query to its shards, and returns the responses that arrive within its timeout.
     pub async fn query(&self, query: Query) -> QueryResponses {
-        let Some(route) = query.route() else { return self.ask_all(query).await };
-        let home = home(route, self.view().ring.as_deref(), self.shared.me.shards);
-        match home {
-            Home::Shard(shard) => QueryResponses::single(self.ask_one(shard, query).await),
-            Home::Any | Home::Nowhere => QueryResponses::single(None),
+        let Some(route) = query.route() else { return self.query_all_shards(query).await };
+        let target = resolve_route(route, self.view().ring.as_deref(), self.shared.me.shards);
+        match target {
+            RouteTarget::Shard(shard) => {
+                QueryResponses::single(self.query_shard(shard, query).await)
+            }
+            RouteTarget::Any | RouteTarget::Unknown => QueryResponses::single(None),
         }
     }
 
-    async fn ask_all(&self, query: Query) -> QueryResponses {
+    async fn query_all_shards(&self, query: Query) -> QueryResponses {
         let mailboxes = self.shared.shards.mailboxes().iter();
-        let in_flight: Vec<_> = mailboxes.map(|mailbox| mailbox.ask(query.clone())).collect();
+        let in_flight: Vec<_> = mailboxes.map(|mailbox| mailbox.query(query.clone())).collect();
         let mut received = Vec::with_capacity(in_flight.len());
-        for answer in in_flight {
-            received.extend(answer.await);
+        for response in in_flight {
+            received.extend(response.await);
         }
         QueryResponses { expected: self.shared.me.shards, received }
     }
 
-    async fn ask_one(&self, ShardIndex(shard): ShardIndex, query: Query) -> Option<QueryResponse> {
+    async fn query_shard(
+        &self,
+        ShardIndex(shard): ShardIndex,
+        query: Query,
+    ) -> Option<QueryResponse> {
         let shared = &self.shared;
         let mailbox = shared.shards.mailboxes().get(usize::from(shard))?;
-        let Query::Copy(request) = query else { return mailbox.ask(query).await };
+        let Query::Copy(request) = query else { return mailbox.query(query).await };
         // A backup's pages are paced, so that clients don't wait for them.
         let now = shared.me.clock.instant();
         let has_clients = shared.counters.shards.iter().any(|shard| shard.has_clients(now));
-        let source = Source { mailbox, store: shared.store.upgrade()?, view: self.view() };
-        let copying = shared.copying.get(usize::from(shard))?;
+        let source = PageSource { mailbox, store: shared.store.upgrade()?, view: self.view() };
+        let pacer = shared.backup_pacers.get(usize::from(shard))?;
         let headroom = shared.counters.shards.get(usize::from(shard))?.headroom();
         let load = has_clients.then_some(headroom);
-        Some(QueryResponse::Copy(Box::new(copying.serve(*request, source, load).await?)))
+        Some(QueryResponse::Copy(Box::new(pacer.serve(*request, source, load).await?)))
     }
 
     /// The cluster as this node sees it now. Never waits.
@@ -243,35 +247,37 @@ impl NodeHandle {
     pub fn readiness(&self) -> Readiness {
         let shared = &self.shared;
         let not_ready = |reason: &str| Readiness::NotReady(reason.to_owned());
-        let not_reached = |reason: &str| {
-            let strangers = shared.me.strangers.peers();
-            not_ready(if strangers.is_empty() { reason } else { ANOTHER_SECRET })
+        let peers_unreachable = |reason: &str| {
+            let mismatched_peers = shared.me.secret_mismatch.peers();
+            not_ready(if mismatched_peers.is_empty() { reason } else { SECRET_MISMATCH_MESSAGE })
         };
-        if shared.me.failure.happened() {
+        if shared.me.failure.has_failed() {
             return not_ready("the node has failed and is about to stop: see its log");
         }
-        if shared.in_flight.is_closed() || shared.in_flight.closes_soon() {
+        if shared.in_flight.is_closed() || shared.in_flight.is_draining() {
             return not_ready("the node is stopping");
         }
         if shared.me.watchdog.is_stalled() {
             return not_ready("the disk has not answered for several seconds: check the disk");
         }
-        if let Some(why) = shared.me.apart.why() {
-            return Readiness::NotReady(why);
+        if let Some(reason) = shared.me.join_status.exclusion_reason() {
+            return Readiness::NotReady(reason);
         }
         let view = shared.me.view.load();
         if view.ring_as_member().is_none() {
-            return Readiness::NotReady(shared.me.apart.why_not_met().unwrap_or_else(|| {
-                "the node is not a member of a cluster: plan and commit its join on a member"
-                    .to_owned()
-            }));
+            return Readiness::NotReady(shared.me.join_status.seed_error_message().unwrap_or_else(
+                || {
+                    "the node is not a member of a cluster: plan and commit its join on a member"
+                        .to_owned()
+                },
+            ));
         }
         if !shared.gate.is_open() {
-            return not_reached("not every member has been contacted yet");
+            return peers_unreachable("not every member has been contacted yet");
         }
         let mut shards = shared.shards.mailboxes().iter();
         if !shards.all(|shard| shard.has_served.load(Ordering::Acquire)) {
-            return not_reached(
+            return peers_unreachable(
                 "too few members can be reached for a put and a get with default settings: check \
                  that the other members are running and that this node can reach their peer ports",
             );
@@ -287,7 +293,7 @@ impl NodeHandle {
         &self.shared.me.name
     }
 
-    /// The node's figures. Those of the store are zero once the node has stopped.
+    /// The node's statistics. The store's are zero once the node has stopped.
     pub fn stats(&self) -> NodeStats {
         let shared = &self.shared;
         let mut stats = NodeStats {
@@ -305,12 +311,12 @@ impl NodeHandle {
             ..NodeStats::default()
         };
         let counters = &shared.counters;
-        for each in counters.shards.iter().chain([&counters.membership]) {
-            each.add_to(&mut stats);
+        for thread_counters in counters.shards.iter().chain([&counters.membership]) {
+            thread_counters.add_to(&mut stats);
         }
         let mailboxes = shared.shards.mailboxes().iter();
         let queues = mailboxes.zip(counters.shards.iter()).map(|(mailbox, counters)| {
-            counters.queues(mailbox.calls.queued(), waiting(&mailbox.events))
+            counters.queues(mailbox.calls.queued(), queue_len(&mailbox.events))
         });
         stats.queues = queues.collect();
         stats
@@ -328,7 +334,7 @@ impl NodeHandle {
     }
 }
 
-fn waiting<T>(channel: &mpsc::Sender<T>) -> usize {
+fn queue_len<T>(channel: &mpsc::Sender<T>) -> usize {
     channel.max_capacity() - channel.capacity()
 }
 
@@ -337,8 +343,8 @@ fn waiting<T>(channel: &mpsc::Sender<T>) -> usize {
 pub(crate) struct InFlight {
     count: AtomicUsize,
     closed: AtomicBool,
-    closes_soon: AtomicBool,
-    left: Notify,
+    draining: AtomicBool,
+    idle: Notify,
 }
 
 impl InFlight {
@@ -350,23 +356,23 @@ impl InFlight {
     }
 
     /// Announces that requests will soon be refused.
-    pub(crate) fn announce(&self) {
-        self.closes_soon.store(true, Ordering::SeqCst);
+    pub(crate) fn start_draining(&self) {
+        self.draining.store(true, Ordering::SeqCst);
     }
 
-    fn closes_soon(&self) -> bool {
-        self.closes_soon.load(Ordering::SeqCst)
+    fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::SeqCst)
     }
 
     /// Refuses new requests and waits until all others have finished.
     pub(crate) async fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
         loop {
-            let left = self.left.notified();
+            let idle = self.idle.notified();
             if self.count() == 0 {
                 return;
             }
-            left.await;
+            idle.await;
         }
     }
 
@@ -384,7 +390,7 @@ struct InFlightGuard<'a>(&'a InFlight);
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         if self.0.count.fetch_sub(1, Ordering::SeqCst) == 1 && self.0.is_closed() {
-            self.0.left.notify_one();
+            self.0.idle.notify_one();
         }
     }
 }
@@ -394,13 +400,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn close_waits_for_those_inside_and_lets_nobody_in() {
-        let gate = InFlight::default();
-        let inside = gate.enter().expect("open");
-        let mut closing = std::pin::pin!(gate.close());
+    async fn close_waits_for_active_requests_and_rejects_new_ones() {
+        let in_flight = InFlight::default();
+        let guard = in_flight.enter().expect("open");
+        let mut closing = std::pin::pin!(in_flight.close());
         assert!(timeout(Duration::from_millis(20), &mut closing).await.is_err(), "one is inside");
-        assert!(gate.enter().is_none());
-        drop(inside);
+        assert!(in_flight.enter().is_none());
+        drop(guard);
         assert!(timeout(Duration::from_secs(5), closing).await.is_ok(), "all have left");
     }
 }

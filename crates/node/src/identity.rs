@@ -2,18 +2,19 @@
 //!
 //! ```text
 //! DATA/lock               held while a process runs on the directory
-//! DATA/identity/node      node id, starts counted, the start that store/ was last used in
+//! DATA/identity/node      node id, boot number, the last boot that used store/
 //! DATA/identity/cluster   the cluster's id and all facts, the ring among them
-//! DATA/identity/votes     votes given in registers
-//! DATA/identity/join      the addresses of a cluster that the node was to join, but may not have joined
+//! DATA/identity/votes     the node's votes on rings
+//! DATA/identity/join      the seed addresses of a requested, possibly unfinished join
 //! DATA/identity/backup    when the last complete backup ended
-//! DATA/identity/*.spare   room for the next version of a file, in case the disk is full
-//! DATA/store/             the engine's files; beside it, a store that was set aside or is being salvaged
+//! DATA/identity/*.spare   space reserved for the next version of a file, in case the disk is full
+//! DATA/store/             the engine's files; beside it, a store that is quarantined or being salvaged
 //! ```
 //!
-//! Invariants: a start is counted durably before the node does anything else, and membership hears of a
-//! save only once it is on disk. Each file is replaced whole ([`file`]). `identity/` must not be
-//! restored from a copy, unless the whole cluster is: a voter that forgot a vote could let two rings be chosen.
+//! Invariants: the boot number is incremented durably before the node does anything else, and membership is
+//! notified of a save only once it is on disk. Each file is replaced atomically ([`file`]). `identity/` must
+//! not be restored from a copy unless the whole cluster is: a voter that forgot a vote could let two rings be
+//! chosen.
 
 mod file;
 mod last_backup;
@@ -38,12 +39,12 @@ pub(crate) use saver::{Saver, spawn as spawn_saver};
 use self::file::{FileKind, ReadError};
 use crate::error::StartError;
 
-const LOCK: &str = "lock";
-const IDENTITY: &str = "identity";
-const STORE: &str = "store";
-/// The copy of a damaged store's readable part: while it is being made, and once it is complete.
-const SALVAGE: &str = "store.salvage";
-const SALVAGED: &str = "store.salvaged";
+const LOCK_FILE: &str = "lock";
+const IDENTITY_DIR: &str = "identity";
+const STORE_DIR: &str = "store";
+/// The copy of a damaged store's readable part, while in progress and once complete.
+const SALVAGE_DIR: &str = "store.salvage";
+const SALVAGED_DIR: &str = "store.salvaged";
 
 /// A data directory, locked for this process for as long as this value lives.
 #[derive(Debug)]
@@ -55,11 +56,11 @@ pub(crate) struct DataDir {
 
 impl DataDir {
     /// Creates the directory if needed and locks it.
-    pub(crate) fn hold(root: &Path) -> Result<Self, StartError> {
-        let identity = root.join(IDENTITY);
+    pub(crate) fn lock(root: &Path) -> Result<Self, StartError> {
+        let identity = root.join(IDENTITY_DIR);
         file_system::create_dir_all(&identity)
             .map_err(|error| StartError::unwritable(&identity, error))?;
-        let path = root.join(LOCK);
+        let path = root.join(LOCK_FILE);
         let lock = File::options()
             .create(true)
             .truncate(false)
@@ -81,12 +82,12 @@ impl DataDir {
     }
 
     /// Locks the directory of a node that has been started before.
-    pub(crate) fn hold_existing(root: &Path) -> Result<Self, StartError> {
-        if !file_system::exists(&root.join(IDENTITY).join(FileKind::Node.name())) {
-            let text = format!("{} is not the data directory of a node", root.display());
-            return Err(StartError::Config(text));
+    pub(crate) fn lock_existing(root: &Path) -> Result<Self, StartError> {
+        if !file_system::exists(&root.join(IDENTITY_DIR).join(FileKind::Node.name())) {
+            let message = format!("{} is not the data directory of a node", root.display());
+            return Err(StartError::Config(message));
         }
-        Self::hold(root)
+        Self::lock(root)
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -95,48 +96,49 @@ impl DataDir {
 
     /// The directory of the node's own small files.
     pub(crate) fn identity(&self) -> PathBuf {
-        self.root.join(IDENTITY)
+        self.root.join(IDENTITY_DIR)
     }
 
     /// The directory of the engine's files.
     pub(crate) fn store(&self) -> PathBuf {
-        self.root.join(STORE)
+        self.root.join(STORE_DIR)
     }
 
     pub(crate) fn has_store(&self) -> bool {
         file_system::exists(&self.store())
     }
 
-    /// Refuses a start without the store that is on disk. It would have missed a start, and the next one on it
-    /// would set it aside as an old copy.
-    pub(crate) fn must_have_no_store(&self) -> Result<(), StartError> {
-        if self.has_store() || file_system::exists(&self.root.join(SALVAGED)) {
+    /// Fails if there is a store on disk. A boot that didn't use it would make it look like a stale copy, and
+    /// the next boot would quarantine it.
+    pub(crate) fn check_no_store(&self) -> Result<(), StartError> {
+        if self.has_store() || file_system::exists(&self.root.join(SALVAGED_DIR)) {
             return Err(StartError::StoreOnDisk { path: self.root.clone() });
         }
         Ok(())
     }
 
-    /// Renames the store; its new name has the start in which it was last used. Nothing is deleted.
-    pub(crate) fn set_store_aside(&self, boot: BootNumber) -> Result<PathBuf, StartError> {
-        let aside = self.free_aside(boot);
-        self.rename(&self.store(), &aside)?;
-        Ok(aside)
+    /// Quarantines the store by renaming it after the last boot that used it. Nothing is deleted.
+    pub(crate) fn quarantine_store(&self, boot: BootNumber) -> Result<PathBuf, StartError> {
+        let quarantine_path = self.unused_quarantine_path(boot);
+        self.rename(&self.store(), &quarantine_path)?;
+        Ok(quarantine_path)
     }
 
-    fn free_aside(&self, boot: BootNumber) -> PathBuf {
-        let free = (0..).map(|number| self.root.join(format!("{STORE}.aside-{}-{number}", boot.0)));
-        free.into_iter().find(|path| !file_system::exists(path)).expect("some number is free")
+    fn unused_quarantine_path(&self, boot: BootNumber) -> PathBuf {
+        let candidates =
+            (0..).map(|suffix| self.root.join(format!("{STORE_DIR}.aside-{}-{suffix}", boot.0)));
+        candidates.into_iter().find(|path| !file_system::exists(path)).expect("some number is free")
     }
 
-    /// An empty place for a copy that will replace the store.
-    pub(crate) fn begin_salvage(&self) -> Result<PathBuf, StartError> {
-        self.give_up_salvage()?;
-        Ok(self.root.join(SALVAGE))
+    /// Returns an unused path for the copy that will replace the store.
+    pub(crate) fn start_salvage(&self) -> Result<PathBuf, StartError> {
+        self.abort_salvage()?;
+        Ok(self.root.join(SALVAGE_DIR))
     }
 
     /// Deletes an incomplete copy, if there is one.
-    pub(crate) fn give_up_salvage(&self) -> Result<(), StartError> {
-        let copy = self.root.join(SALVAGE);
+    pub(crate) fn abort_salvage(&self) -> Result<(), StartError> {
+        let copy = self.root.join(SALVAGE_DIR);
         match file_system::remove_dir_all(&copy) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(StartError::unwritable(&copy, error))
@@ -145,20 +147,20 @@ impl DataDir {
         }
     }
 
-    /// Lets the copy, now complete and on disk, take the place of the store, which is set aside. A crash
-    /// on the way leaves either the store, or the copy for [`Self::resume_salvage`].
+    /// Quarantines the store and replaces it with the complete, synced copy. A crash leaves either the store,
+    /// or the copy for [`Self::resume_salvage`].
     pub(crate) fn finish_salvage(&self, boot: BootNumber) -> Result<PathBuf, StartError> {
-        self.rename(&self.root.join(SALVAGE), &self.root.join(SALVAGED))?;
-        let aside = self.set_store_aside(boot)?;
+        self.rename(&self.root.join(SALVAGE_DIR), &self.root.join(SALVAGED_DIR))?;
+        let quarantine_path = self.quarantine_store(boot)?;
         self.resume_salvage()?;
-        Ok(aside)
+        Ok(quarantine_path)
     }
 
-    /// Moves a complete copy to the place of a store that was set aside. If the store is still there,
-    /// the copy is deleted, since that store will be salvaged again. So is an incomplete one.
+    /// Moves a complete copy into place if the store has been quarantined. If the store still exists, the
+    /// copy is deleted, since the salvage will be redone. An incomplete copy is always deleted.
     pub(crate) fn resume_salvage(&self) -> Result<(), StartError> {
-        self.give_up_salvage()?;
-        let salvaged = self.root.join(SALVAGED);
+        self.abort_salvage()?;
+        let salvaged = self.root.join(SALVAGED_DIR);
         if !file_system::exists(&salvaged) {
             return Ok(());
         }
@@ -181,20 +183,20 @@ impl DataDir {
 pub(crate) struct Identity {
     directory: PathBuf,
     pub(crate) node: NodeId,
-    /// The number of this start; before [`Self::begin_start`] that of the last one.
+    /// The current boot number, or the previous one before [`Self::start_boot`].
     pub(crate) boot: BootNumber,
-    /// The last start in which `store/` is known to have been used.
+    /// The last boot that is known to have used `store/`.
     pub(crate) store_boot: BootNumber,
-    /// The random mark of this start.
+    /// A random value that identifies this boot.
     pub(crate) nonce: BootNonce,
     pub(crate) cluster: Option<(ClusterId, Facts)>,
-    /// The votes that the node gave in registers, if any.
+    /// The node's votes in ring registers, if any.
     pub(crate) votes: Option<Votes>,
 }
 
 impl Identity {
-    /// Reads the identity in `directory`, or creates a new one, and durably counts this start.
-    pub(crate) fn begin_start(
+    /// Reads or creates the identity in `directory`, and durably increments its boot number.
+    pub(crate) fn start_boot(
         directory: &Path,
         node: NodeId,
         nonce: BootNonce,
@@ -208,8 +210,8 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Reads the identity in `directory` without counting a start.
-    pub(crate) fn look(directory: &Path) -> Result<Self, StartError> {
+    /// Reads the identity in `directory` without incrementing its boot number.
+    pub(crate) fn peek(directory: &Path) -> Result<Self, StartError> {
         Self::read(directory, NodeId::new(0), BootNonce::default())
     }
 
@@ -218,68 +220,69 @@ impl Identity {
         self.cluster.as_ref()?.1.ring.as_deref()
     }
 
-    /// The node's place in the ring that it knows, if it has one.
+    /// The node's entry in its ring, if it is a member.
     pub(crate) fn member(&self) -> Option<&Member> {
         self.ring()?.members.get(&self.node)
     }
 
-    /// The name of a node that was given none: the one that it had until now. A new node is called `n1`
-    /// if it founds a cluster, and after a part of its id otherwise.
-    pub(crate) fn usual_name(&self, founds: bool) -> String {
+    /// The name to use if none is configured: the node's previous name. A new node is named `n1` if it founds
+    /// a cluster, and after part of its id otherwise.
+    pub(crate) fn default_name(&self, is_founder: bool) -> String {
         if let Some((_, facts)) = &self.cluster {
-            let said = facts.nodes.get(&self.node).map(|fact| &fact.name);
-            if let Some(name) = self.member().map(|member| &member.name).or(said) {
+            let gossiped_name = facts.nodes.get(&self.node).map(|fact| &fact.name);
+            if let Some(name) = self.member().map(|member| &member.name).or(gossiped_name) {
                 return name.clone();
             }
-        } else if founds {
+        } else if is_founder {
             return "n1".to_owned();
         }
         format!("n-{:06x}", self.node.get() >> 40)
     }
 
-    /// Remembers which cluster a node is to join, so that it never founds one by itself.
-    pub(crate) fn is_to_join(&self, seeds: &[String]) -> Result<(), StartError> {
+    /// Persists the seeds of a requested join, so that the node never founds a cluster by accident.
+    pub(crate) fn save_join_seeds(&self, seeds: &[String]) -> Result<(), StartError> {
         file::write(&self.directory, FileKind::Join, seeds.join(",").as_bytes())
             .map_err(|error| StartError::unwritable(&self.directory, error))
     }
 
-    /// The addresses with which an earlier start was to join a cluster.
-    pub(crate) fn was_to_join(&self) -> Option<String> {
+    /// The seeds with which an earlier boot tried to join a cluster.
+    pub(crate) fn join_seeds(&self) -> Option<String> {
         let seeds = file::read(&self.directory, FileKind::Join).ok()??;
         Some(String::from_utf8_lossy(&seeds).into_owned())
     }
 
-    /// Whether the node had a store in an earlier start. Always true after [`Self::store_is_marked`].
+    /// Whether an earlier boot had a store. Always true after [`Self::record_store_boot`].
     pub(crate) fn had_store(&self) -> bool {
         self.store_boot > BootNumber(0)
     }
 
-    pub(crate) fn store_is_marked(&mut self) -> Result<(), StartError> {
+    pub(crate) fn record_store_boot(&mut self) -> Result<(), StartError> {
         self.store_boot = self.boot;
         self.write_node()
     }
 
-    /// Counts more starts and votes than the peers of a restored cluster can remember, since their copies may be newer.
+    /// Advances the boot number and vote sequence beyond any that peers in a restored cluster remember, since
+    /// their snapshots may be newer.
     pub(crate) fn skip_ahead(&mut self) -> Result<(), StartError> {
         let mut votes = self.votes.take().unwrap_or_default();
         votes.sequence += SKIPPED_VOTES;
         write_save(&self.directory, &Save::Votes(votes.clone()))
             .map_err(|error| StartError::unwritable(&self.directory, error))?;
-        (self.votes, self.boot) = (Some(votes), BootNumber(self.boot.0 + SKIPPED_STARTS));
+        (self.votes, self.boot) = (Some(votes), BootNumber(self.boot.0 + SKIPPED_BOOTS));
         self.write_node()
     }
 
-    fn read(directory: &Path, fresh: NodeId, nonce: BootNonce) -> Result<Self, StartError> {
-        let damaged = |kind: FileKind, why: String| StartError::DamagedIdentity {
+    fn read(directory: &Path, new_id: NodeId, nonce: BootNonce) -> Result<Self, StartError> {
+        let damaged = |kind: FileKind, reason: String| StartError::DamagedIdentity {
             path: directory.join(kind.name()),
-            why,
+            reason,
         };
         let read = |kind: FileKind| match file::read(directory, kind) {
             Ok(payload) => Ok(payload),
             Err(ReadError::Io(error)) => {
                 Err(StartError::unwritable(&directory.join(kind.name()), error))
             }
-            Err(ReadError::Damaged(why)) => Err(damaged(kind, why.to_owned())),
+            Err(ReadError::Damaged(reason)) => Err(damaged(kind, reason.to_owned())),
         };
         let node = read(FileKind::Node)?;
         let cluster = read(FileKind::Cluster)?;
@@ -290,16 +293,16 @@ impl Identity {
         let (node, boot, store_boot) = match node {
             Some(payload) => parse_node(&payload)
                 .ok_or_else(|| damaged(FileKind::Node, "its length is wrong".to_owned()))?,
-            None => (fresh, BootNumber(0), BootNumber(0)),
+            None => (new_id, BootNumber(0), BootNumber(0)),
         };
         let cluster = cluster
             .map(|payload| parse_cluster(&payload))
             .transpose()
-            .map_err(|why| damaged(FileKind::Cluster, why))?;
+            .map_err(|reason| damaged(FileKind::Cluster, reason))?;
         let votes = votes
             .map(|payload| proto::decode_votes(payload.into()).map_err(|error| error.to_string()))
             .transpose()
-            .map_err(|why| damaged(FileKind::Votes, why))?;
+            .map_err(|reason| damaged(FileKind::Votes, reason))?;
         let directory = directory.to_owned();
         Ok(Self { directory, node, boot, store_boot, nonce, cluster, votes })
     }
@@ -314,8 +317,8 @@ impl Identity {
     }
 }
 
-/// By how much the snapshots of a restored cluster may differ.
-const SKIPPED_STARTS: u64 = 64;
+/// The maximum number of boots and votes by which a restored cluster's snapshots may differ.
+const SKIPPED_BOOTS: u64 = 64;
 const SKIPPED_VOTES: u64 = 1 << 16;
 
 const NODE_LEN: usize = 24;
@@ -336,7 +339,7 @@ fn parse_cluster(payload: &[u8]) -> Result<(ClusterId, Facts), String> {
     Ok((ClusterId::new(u128::from_be_bytes(*id)), facts))
 }
 
-/// Writes a save of membership; returns once it is on disk.
+/// Persists membership state, and returns once it is on disk.
 fn write_save(directory: &Path, save: &Save) -> io::Result<()> {
     match save {
         Save::Cluster { cluster, facts } => {

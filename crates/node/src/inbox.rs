@@ -1,5 +1,5 @@
-//! Inputs from a thread's socket tasks for its next turn. Only that thread uses an inbox, so the lock is
-//! always free; it is there because the runtime requires tasks that could move to another thread.
+//! Queues inputs from a thread's socket tasks for its next loop iteration. Only that thread uses an inbox, so
+//! the lock is uncontended; it exists because the runtime requires tasks to be `Send`.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -11,15 +11,15 @@ use tokio::sync::Notify;
 
 use crate::lock::lock;
 
-/// Inputs that wait for the next turn. Tasks that read sockets wait for [`Self::room`] first, so that a
-/// node which can't keep up slows its peers down instead of filling its memory.
+/// Inputs waiting for the next iteration. Socket readers await [`Self::wait_for_capacity`] first, so that an
+/// overloaded node applies backpressure to its peers instead of filling its memory.
 #[derive(Debug)]
 pub(crate) struct Inbox<T> {
     queue: Mutex<Queue<T>>,
-    room: Notify,
-    /// With this many inputs waiting, nothing more is read.
+    capacity_available: Notify,
+    /// The queue length at which reading stops.
     limit: usize,
-    /// Whether the disk is too far behind to read more.
+    /// Whether reading has stopped because disk writes are backlogged.
     disk_behind: AtomicBool,
 }
 
@@ -27,35 +27,35 @@ pub(crate) struct Inbox<T> {
 struct Queue<T> {
     inputs: VecDeque<T>,
     /// The thread's task, while it waits for an input.
-    waiting: Option<Waker>,
+    waker: Option<Waker>,
 }
 
 impl<T> Inbox<T> {
     /// An empty inbox that is full at `limit` inputs.
     pub(crate) fn new(limit: usize) -> Self {
         Self {
-            queue: Mutex::new(Queue { inputs: VecDeque::new(), waiting: None }),
-            room: Notify::new(),
+            queue: Mutex::new(Queue { inputs: VecDeque::new(), waker: None }),
+            capacity_available: Notify::new(),
             limit,
             disk_behind: AtomicBool::new(false),
         }
     }
 
-    /// Adds an input and wakes the thread. Never refuses, since reading tasks wait for room first.
+    /// Adds an input and wakes the thread. Never fails, since readers wait for capacity first.
     pub(crate) fn push(&self, input: T) {
         self.add(|inputs| inputs.push_back(input));
     }
 
-    /// Adds all inputs of a queue, and leaves it empty.
-    pub(crate) fn append(&self, more: &mut VecDeque<T>) {
-        if more.is_empty() {
+    /// Moves all inputs from `batch` to the inbox.
+    pub(crate) fn append(&self, batch: &mut VecDeque<T>) {
+        if batch.is_empty() {
             return;
         }
         self.add(|inputs| {
             if inputs.is_empty() {
-                std::mem::swap(inputs, more);
+                std::mem::swap(inputs, batch);
             } else {
-                inputs.append(more);
+                inputs.append(batch);
             }
         });
     }
@@ -63,12 +63,12 @@ impl<T> Inbox<T> {
     fn add(&self, add: impl FnOnce(&mut VecDeque<T>)) {
         let mut queue = lock(&self.queue);
         add(&mut queue.inputs);
-        if let Some(waiting) = queue.waiting.take() {
-            waiting.wake();
+        if let Some(waker) = queue.waker.take() {
+            waker.wake();
         }
     }
 
-    /// Takes all inputs, and continues with the memory of an empty queue.
+    /// Takes all inputs, and reuses the allocation of `empty` for new ones.
     pub(crate) fn replace(&self, empty: VecDeque<T>) -> VecDeque<T> {
         std::mem::replace(&mut lock(&self.queue).inputs, empty)
     }
@@ -86,29 +86,29 @@ impl<T> Inbox<T> {
     }
 
     /// Waits until there is an input.
-    pub(crate) fn pushed(&self) -> impl Future<Output = ()> {
+    pub(crate) fn wait_for_input(&self) -> impl Future<Output = ()> {
         poll_fn(|context| {
             let mut queue = lock(&self.queue);
             if !queue.inputs.is_empty() {
                 return Poll::Ready(());
             }
-            queue.waiting = Some(context.waker().clone());
+            queue.waker = Some(context.waker().clone());
             Poll::Pending
         })
     }
 
     /// Waits until more may be read.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         while self.is_full() {
-            self.room.notified().await;
+            self.capacity_available.notified().await;
         }
     }
 
-    /// Ends a turn: notes whether the disk is behind, and lets tasks read again if it is not.
-    pub(crate) fn turned(&self, disk_behind: bool) {
+    /// Ends an iteration: records whether the disk is behind, and resumes the readers if there is capacity.
+    pub(crate) fn end_iteration(&self, disk_behind: bool) {
         self.disk_behind.store(disk_behind, Ordering::Relaxed);
         if !self.is_full() {
-            self.room.notify_waiters();
+            self.capacity_available.notify_waiters();
         }
     }
 
@@ -123,18 +123,22 @@ mod tests {
     use tokio::time::{Duration, timeout};
 
     #[tokio::test]
-    async fn readers_wait_for_room() {
+    async fn readers_wait_for_capacity() {
         let inbox = Inbox::new(1);
-        inbox.room().await;
+        inbox.wait_for_capacity().await;
         inbox.push("input");
-        let moment = Duration::from_millis(20);
-        assert!(timeout(moment, inbox.room()).await.is_err(), "full");
+        let short_wait = Duration::from_millis(20);
+        assert!(timeout(short_wait, inbox.wait_for_capacity()).await.is_err(), "full");
         assert!(inbox.pop().is_some());
-        let (waited, ()) = tokio::join!(timeout(Duration::from_secs(5), inbox.room()), async {
-            inbox.turned(false);
-        });
-        assert!(waited.is_ok(), "has room");
-        inbox.turned(true);
-        assert!(timeout(moment, inbox.room()).await.is_err(), "the disk is behind");
+        let (result, ()) =
+            tokio::join!(timeout(Duration::from_secs(5), inbox.wait_for_capacity()), async {
+                inbox.end_iteration(false);
+            });
+        assert!(result.is_ok(), "has room");
+        inbox.end_iteration(true);
+        assert!(
+            timeout(short_wait, inbox.wait_for_capacity()).await.is_err(),
+            "the disk is behind"
+        );
     }
 }

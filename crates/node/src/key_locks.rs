@@ -13,25 +13,25 @@ pub(crate) struct KeyLocks(Arc<Mutex<HashMap<ObjectKey, Arc<Queue<()>>>>>);
 /// Holds a key until it is dropped.
 #[derive(Debug)]
 pub struct KeyGuard {
-    // Dropped first, so that `_place` sees only the references of others.
-    _held: OwnedMutexGuard<()>,
-    _place: Place,
+    // Dropped first, so that `_ticket` counts only other tasks' references.
+    _guard: OwnedMutexGuard<()>,
+    _ticket: QueueTicket,
 }
 
-/// A place in the queue of a key. The last one removes the queue.
+/// A reference to a key's wait queue. Dropping the last one removes the queue.
 #[derive(Debug)]
-struct Place {
+struct QueueTicket {
     locks: KeyLocks,
     key: ObjectKey,
     queue: Option<Arc<Queue<()>>>,
 }
 
 impl KeyLocks {
-    /// Waits for a key, in the order of arrival.
+    /// Locks a key. Waiters are served in FIFO order.
     pub(crate) async fn lock(&self, key: ObjectKey) -> KeyGuard {
         let queue = Arc::clone(self.queues().entry(key.clone()).or_default());
-        let place = Place { locks: self.clone(), key, queue: Some(Arc::clone(&queue)) };
-        KeyGuard { _held: queue.lock_owned().await, _place: place }
+        let ticket = QueueTicket { locks: self.clone(), key, queue: Some(Arc::clone(&queue)) };
+        KeyGuard { _guard: queue.lock_owned().await, _ticket: ticket }
     }
 
     fn queues(&self) -> MutexGuard<'_, HashMap<ObjectKey, Arc<Queue<()>>>> {
@@ -39,7 +39,7 @@ impl KeyLocks {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueTicket {
     fn drop(&mut self) {
         let mut queues = self.locks.queues();
         self.queue = None;
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_key_waits_and_no_entry_is_left() {
+    fn locks_are_per_key_and_leave_no_entries() {
         let (locks, mut context) = (KeyLocks::default(), Context::from_waker(Waker::noop()));
         let lock = |name| locks.lock(ObjectKey::from_names("strong.a", name).expect("a name"));
         {

@@ -4,20 +4,20 @@
 //!
 //! ```text
 //! client APIs ──> NodeHandle ──> shard threads ──> store writer ──> store
-//!                    │           (own sockets)        (one sync for all that gathered)
+//!                    │           (own sockets)        (one sync per group of batches)
 //!                    └──> membership thread ──> identity/
 //!                         (gossip, listener)
 //! ```
 //!
-//! Invariants: each start is counted durably before anything else happens (rule 19, lost data); nothing
-//! is reported as on disk before its sync; the sender of a message that can't be sent learns so at once;
-//! every queue is bounded; a thread that can no longer do its work fails the node instead of pretending.
+//! Invariants: the boot number is incremented durably before anything else happens (rule 19, lost data);
+//! nothing is reported as durable before its sync; a failed send is reported to its sender immediately; every
+//! queue is bounded; a thread that can no longer do its work fails the node.
 
+mod backup_pacer;
 mod calls;
 mod clients;
 mod clock;
 mod config;
-mod copying;
 mod disk;
 mod error;
 mod failure;
@@ -33,11 +33,11 @@ mod mail;
 mod me;
 mod membership;
 mod node;
+mod offline;
 pub mod open_files;
 mod owner;
 mod pubsub;
 mod pubsub_peers;
-mod remains;
 mod request_tag;
 mod restore;
 mod salvage;
@@ -57,16 +57,16 @@ mod watchdog;
 
 pub use clients::ClientConnection;
 pub use clock::cluster_time;
-pub use config::{DiskReserve, Engine, Founding, NodeConfig};
+pub use config::{DiskReserve, Engine, FoundingMode, NodeConfig};
 pub use error::StartError;
-pub use handle::{NodeHandle, PendingReply, Readiness, written_bucket};
+pub use handle::{NodeHandle, Readiness, ResponseFuture, written_bucket};
 pub use key_locks::KeyGuard;
 pub use log_limit::LogLimit;
 pub use node::Node;
+pub use offline::{OfflineObject, OfflineStore};
 pub use pubsub::{PubSub, Subscribers};
-pub use remains::{Remains, Remnant};
 pub use request_tag::RequestTag;
-pub use restore::{Restore, Restored, declare_restore};
+pub use restore::{RestoreOutcome, RestoreScope, declare_restore};
 pub use salvage::{AcceptedLoss, accept_loss};
 pub use span::Traces;
 #[cfg(feature = "otlp")]

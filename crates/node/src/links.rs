@@ -1,10 +1,10 @@
-//! Connections between nodes. Each serves one lane, and only the side that made it sends on it.
+//! Connections between nodes. Each serves one lane, and only the side that dialled sends on it.
 //!
-//! A node dials each peer for membership, for pub/sub and for its first shard. Any other shard dials a peer when it
-//! first has more than probes for it, and shares the first shard's connection until then ([`trunk`]). Peers' messages arrive on
-//! connections that the peers made ([`crate::listener`]). So two nodes never have to agree on which of
-//! two connections to keep, and the two directions fail separately, as the failure detector sees them
-//! (the paper, 4.8).
+//! A node dials each peer for membership, for pub/sub and for its first shard. Other shards share the first
+//! shard's connection ([`trunk`]) until they have more than probes to send, and then dial their own. Incoming
+//! messages arrive on connections that the peers dialled ([`crate::listener`]). So two nodes never have to
+//! agree on which of two connections to keep, and the two directions fail independently, as the failure
+//! detector assumes (the paper, 4.8).
 
 mod backoff;
 mod dialer;
@@ -28,12 +28,12 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 pub(crate) use dialer::{LinkEvent, OnEvent, is_expulsion};
-pub(crate) use handshake::{Accepted, Dialled, MeetError, accept, dial};
+pub(crate) use handshake::{AcceptedConnection, ConnectError, DialledConnection, accept, dial};
 pub(crate) use incoming::{Decoder, Incoming};
-pub(crate) use outbound::NotQueued;
+pub(crate) use outbound::SendError;
 pub(crate) use trunk::Trunks;
 
-use self::dialer::{Connected, Dialer};
+use self::dialer::{ActiveConnection, Dialer};
 use self::outbound::Outbound;
 use self::trunk::{TRUNK_LANE, Trunk};
 use crate::lock::lock;
@@ -54,18 +54,18 @@ pub(crate) struct Links {
 struct Peer {
     address: Arc<Mutex<String>>,
     outbound: Arc<Outbound>,
-    sign_of_life: Arc<Notify>,
+    peer_seen: Arc<Notify>,
     task: JoinHandle<()>,
-    /// Until this link has a connection of its own.
-    shared: Option<Shared>,
-    /// Tells the link's owner, and the shards that share the link.
+    /// Set until this link has its own connection.
+    shared: Option<SharedTrunk>,
+    /// Notifies the link's owner, and the shards that share the link.
     on_event: OnEvent,
 }
 
-struct Shared {
+struct SharedTrunk {
     trunk: Arc<Trunk>,
-    /// Makes the link dial.
-    needed: Arc<Notify>,
+    /// Notified to make the link dial its own connection.
+    dial_trigger: Arc<Notify>,
 }
 
 impl Peer {
@@ -77,7 +77,7 @@ impl Peer {
         }
         let Some(shared) = &self.shared else { return &self.outbound };
         if needs_connection {
-            shared.needed.notify_one();
+            shared.dial_trigger.notify_one();
         }
         &shared.trunk.outbound
     }
@@ -102,7 +102,7 @@ impl Links {
     }
 
     /// The links of a shard, which shares `trunks` with the node's other shards.
-    pub(crate) fn of_shard(
+    pub(crate) fn for_shard(
         me: Arc<Me>,
         (shard, trunks): (u8, Arc<Trunks>),
         on_event: OnEvent,
@@ -110,16 +110,15 @@ impl Links {
         Self { trunks: Some(trunks), ..Self::new(me, Lane::Shard(shard), on_event) }
     }
 
-    /// Keeps links to exactly these peers from now on. A live connection is kept even if its peer's
-    /// address changes.
-    pub(crate) fn keep(&mut self, addresses: &BTreeMap<NodeId, String>) {
-        let unwanted: Vec<NodeId> = self
+    /// Sets the peers to maintain links to. A live connection is kept even if its peer's address changes.
+    pub(crate) fn set_peers(&mut self, addresses: &BTreeMap<NodeId, String>) {
+        let removed: Vec<NodeId> = self
             .peers
             .iter()
             .map(|(node, _)| node)
             .filter(|node| !addresses.contains_key(node))
             .collect();
-        for node in unwanted {
+        for node in removed {
             self.drop_link(node);
         }
         for (node, address) in addresses {
@@ -129,8 +128,8 @@ impl Links {
                 }
                 continue;
             };
-            let before = std::mem::replace(&mut *lock(&peer.address), address.clone());
-            if before != *address && !peer.is_connected() {
+            let old_address = std::mem::replace(&mut *lock(&peer.address), address.clone());
+            if old_address != *address && !peer.is_connected() {
                 // Only the old address failed, so the peer isn't considered unreachable.
                 (peer.on_event)(LinkEvent::Down(*node));
                 self.peers.remove(*node);
@@ -141,61 +140,63 @@ impl Links {
 
     /// Takes over a connection to a peer that was reached through a seed's address, unless the peer has
     /// a link already.
-    pub(crate) fn adopt(&mut self, address: &str, dialled: Dialled) {
+    pub(crate) fn adopt(&mut self, address: &str, dialled: DialledConnection) {
         let node = dialled.hello.node;
-        let known = self.peers.get(node);
-        if known.is_some_and(|peer| peer.outbound.is_connected()) {
+        let existing = self.peers.get(node);
+        if existing.is_some_and(|peer| peer.outbound.is_connected()) {
             return;
         }
-        let address = known.map_or_else(|| address.to_owned(), |peer| lock(&peer.address).clone());
+        let address =
+            existing.map_or_else(|| address.to_owned(), |peer| lock(&peer.address).clone());
         self.drop_link(node);
         self.add(node, address, Some(dialled));
     }
 
-    /// Notes that a peer has dialled this node: if the link to it is waiting, it redials now.
-    pub(crate) fn heard_of(&self, node: NodeId) {
+    /// Called when a peer has dialled this node. If the link to that peer is backing off, it redials
+    /// immediately.
+    pub(crate) fn on_peer_seen(&self, node: NodeId) {
         if let Some(peer) = self.peers.get(node) {
-            peer.sign_of_life.notify_waiters();
+            peer.peer_seen.notify_waiters();
         }
     }
 
-    /// How many peers can be reached, by any connection.
-    pub(crate) fn connected(&self) -> usize {
+    /// The number of peers reachable over their own or a shared connection.
+    pub(crate) fn connected_count(&self) -> usize {
         self.peers.iter().filter(|(_, peer)| peer.is_connected()).count()
     }
 
-    /// Queues a frame for a peer; `encode` appends its payload. The frame leaves with the next
-    /// [`Self::flush`].
+    /// Queues a frame for a peer, to be sent by the next [`Self::flush`]. `encode` appends its payload.
     pub(crate) fn send(
         &mut self,
         to: NodeId,
         encode: impl FnOnce(&mut BytesMut),
-    ) -> Result<(), NotQueued> {
+    ) -> Result<(), SendError> {
         self.push((to, true), |queue, _| queue.push(encode)).map(drop)
     }
 
-    /// The same for a shard's message. Returns its size, which is approximate if it has joined a batch.
+    /// Like [`Self::send`], but for a shard message. Returns its size, which is approximate if it was added
+    /// to a batch.
     pub(crate) fn send_shard(
         &mut self,
         to: NodeId,
         message: &ShardMessage,
-    ) -> Result<usize, NotQueued> {
-        let added =
+    ) -> Result<usize, SendError> {
+        let queued_bytes =
             self.push((to, !message.is_probe()), |queue, encoder| encoder.push(message, queue))?;
-        Ok(added.saturating_sub(HEADER_LEN))
+        Ok(queued_bytes.saturating_sub(HEADER_LEN))
     }
 
     fn push(
         &mut self,
         (to, needs_connection): (NodeId, bool),
         push: impl FnOnce(&mut FrameQueue, &mut ShardEncoder) -> Result<(), FrameError>,
-    ) -> Result<usize, NotQueued> {
-        let peer = self.peers.get_mut(to).ok_or(NotQueued::NotConnected)?;
-        let added = peer.queue(needs_connection).push(push)?;
+    ) -> Result<usize, SendError> {
+        let peer = self.peers.get_mut(to).ok_or(SendError::NotConnected)?;
+        let queued_bytes = peer.queue(needs_connection).push(push)?;
         if self.dirty.iter().all(|&node| node != to) {
             self.dirty.push(to);
         }
-        Ok(added)
+        Ok(queued_bytes)
     }
 
     /// Sends everything queued since the last flush, with one write for each peer.
@@ -207,15 +208,15 @@ impl Links {
         }
     }
 
-    fn add(&mut self, node: NodeId, address: String, first: Option<Dialled>) {
-        let mut trunk = self.trunks.as_ref().map(|trunks| trunks.to(node, &self.me));
+    fn add(&mut self, node: NodeId, address: String, initial: Option<DialledConnection>) {
+        let mut trunk = self.trunks.as_ref().map(|trunks| trunks.get_or_create(node, &self.me));
         let (outbound, on_event) = match trunk.take_if(|_| self.lane == TRUNK_LANE) {
-            Some(trunk) => (Arc::clone(&trunk.outbound), self.publishing_to(trunk)),
+            Some(trunk) => (Arc::clone(&trunk.outbound), self.trunk_event_handler(trunk)),
             None => (Arc::new(Outbound::new(&self.me, self.lane)), Arc::clone(&self.on_event)),
         };
-        let first = first.map(|dialled| Connected::new(dialled, &outbound));
+        let initial = initial.map(|dialled| ActiveConnection::new(dialled, &outbound));
         let address = Arc::new(Mutex::new(address));
-        let sign_of_life = Arc::new(Notify::new());
+        let peer_seen = Arc::new(Notify::new());
         let dialer = Dialer {
             me: Arc::clone(&self.me),
             lane: self.lane,
@@ -223,19 +224,19 @@ impl Links {
             address: Arc::clone(&address),
             outbound: Arc::clone(&outbound),
             on_event: Arc::clone(&on_event),
-            sign_of_life: Arc::clone(&sign_of_life),
+            peer_seen: Arc::clone(&peer_seen),
         };
-        let shared = trunk.map(|trunk| Shared { trunk, needed: Arc::default() });
+        let shared = trunk.map(|trunk| SharedTrunk { trunk, dial_trigger: Arc::default() });
         let task = match &shared {
-            Some(Shared { trunk, needed }) => {
-                tokio::spawn(dialer.run_on_demand(Arc::clone(trunk), Arc::clone(needed)))
+            Some(SharedTrunk { trunk, dial_trigger }) => {
+                tokio::spawn(dialer.run_on_demand(Arc::clone(trunk), Arc::clone(dial_trigger)))
             }
-            None => tokio::spawn(dialer.run(first)),
+            None => tokio::spawn(dialer.run(initial)),
         };
-        self.peers.insert(node, Peer { address, outbound, sign_of_life, task, shared, on_event });
+        self.peers.insert(node, Peer { address, outbound, peer_seen, task, shared, on_event });
     }
 
-    fn publishing_to(&self, trunk: Arc<Trunk>) -> OnEvent {
+    fn trunk_event_handler(&self, trunk: Arc<Trunk>) -> OnEvent {
         let on_event = Arc::clone(&self.on_event);
         Arc::new(move |event| {
             trunk.publish(event);

@@ -1,9 +1,9 @@
-//! The port for peers and native clients: greets each connection and passes it to its lane, or to the
-//! native API if the other side has the client key.
+//! The listener for peers and native clients. After the handshake, it passes each connection to its lane, or
+//! to the native API if it used the client key.
 //!
-//! Invariant: strangers cost only a bounded amount of work. A bounded number of connections is greeted
-//! at a time, each within a time limit; those that fail are closed and logged at most once a minute for
-//! each address. Only the process's open files limit the connections of peers ([`crate::open_files`]).
+//! Invariant: unauthenticated connections cause only bounded work. Handshakes are limited in number and
+//! duration; failed ones are closed, and logged at most once a minute per address. Peer connections are
+//! limited only by the process's open file limit ([`crate::open_files`]).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,19 +18,19 @@ use stator_wire::hello::{Hello, Lane};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::links::{Accepted, Incoming, MeetError, accept};
+use crate::links::{AcceptedConnection, ConnectError, Incoming, accept};
 use crate::mail::AcceptedStream;
 use crate::me::Me;
 use crate::open_files;
 
-/// How many connections are greeted at a time.
-const GREETINGS: usize = 256;
-/// How long to wait when the system can't accept another connection.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The maximum number of concurrent handshakes.
+const MAX_HANDSHAKES: usize = 256;
+/// The delay after a failed `accept`.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long until the same address is logged again.
-const REPEAT_LOG: Duration = Duration::from_mins(1);
-/// How many addresses are remembered for that.
-const REMEMBERED: usize = 1024;
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_mins(1);
+/// The maximum number of addresses tracked for log throttling.
+const MAX_LOGGED_ADDRESSES: usize = 1024;
 
 pub(crate) struct Listener {
     me: Arc<Me>,
@@ -38,90 +38,90 @@ pub(crate) struct Listener {
 }
 
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct PeerConnection {
     pub(crate) hello: Hello,
-    accepted: (TcpStream, crate::links::Decoder),
+    parts: (TcpStream, crate::links::Decoder),
 }
 
 /// A connection, ready for its lane.
 #[derive(Debug)]
-pub(crate) enum Lanes {
+pub(crate) enum LaneConnection {
     /// Read by membership's thread.
     Membership(Incoming),
     Shard(AcceptedStream),
     PubSub(AcceptedStream),
 }
 
-impl Arrival {
+impl PeerConnection {
     /// Prepares the connection for the thread that reads its lane.
-    pub(crate) fn into_lane(self) -> io::Result<Lanes> {
-        let Self { hello, accepted: (stream, decoder) } = self;
+    pub(crate) fn into_lane(self) -> io::Result<LaneConnection> {
+        let Self { hello, parts: (stream, decoder) } = self;
         match hello.lane {
-            Lane::Membership => Ok(Lanes::Membership(Incoming::new(stream, decoder))),
+            Lane::Membership => Ok(LaneConnection::Membership(Incoming::new(stream, decoder))),
             Lane::Shard(lane) => {
                 let (from, stream) = (hello.node, stream.into_std()?);
-                Ok(Lanes::Shard(AcceptedStream { from, lane, stream, decoder }))
+                Ok(LaneConnection::Shard(AcceptedStream { from, lane, stream, decoder }))
             }
             Lane::Bulk => {
                 let (from, stream) = (hello.node, stream.into_std()?);
-                Ok(Lanes::PubSub(AcceptedStream { from, lane: 0, stream, decoder }))
+                Ok(LaneConnection::PubSub(AcceptedStream { from, lane: 0, stream, decoder }))
             }
         }
     }
 }
 
 impl Listener {
-    /// Does not accept connections yet.
+    /// Creates the listener. It accepts no connections until [`Self::run`].
     pub(crate) fn new(me: Arc<Me>, socket: TcpListener) -> Self {
         Self { me, socket }
     }
 
-    /// Starts to accept connections, on a task of its own. Peers come out of the receiver.
-    pub(crate) fn run(self) -> mpsc::Receiver<Arrival> {
-        let (arrivals, receiver) = mpsc::channel(GREETINGS);
-        tokio::task::spawn_local(self.accept_all(arrivals));
+    /// Spawns the accept loop, and returns a receiver of authenticated peer connections.
+    pub(crate) fn run(self) -> mpsc::Receiver<PeerConnection> {
+        let (sender, receiver) = mpsc::channel(MAX_HANDSHAKES);
+        tokio::task::spawn_local(self.accept_loop(sender));
         receiver
     }
 
-    async fn accept_all(self, arrivals: mpsc::Sender<Arrival>) {
+    async fn accept_loop(self, sender: mpsc::Sender<PeerConnection>) {
         let _guard = self.me.failure.guard();
-        let greetings = Arc::new(Semaphore::new(GREETINGS));
-        let complaints = Rc::new(RefCell::new(Complaints::default()));
+        let handshake_permits = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+        let rejections = Rc::new(RefCell::new(RejectionLog::default()));
         loop {
-            let Ok(greeting) = Arc::clone(&greetings).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&handshake_permits).acquire_owned().await else { return };
             let (stream, address) = match self.socket.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "a peer's connection could not be accepted");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
-            if !open_files::has_room_for_peer(&stream) {
+            if !open_files::can_accept_peer(&stream) {
                 let cause = "the process has too many files open: raise its limit (`ulimit -n`, or \
                              LimitNOFILE in systemd)";
-                complaints.borrow_mut().complain(address, cause);
+                rejections.borrow_mut().warn(address, cause);
                 continue;
             }
-            let (me, arrivals) = (Arc::clone(&self.me), arrivals.clone());
-            let complaints = Rc::clone(&complaints);
+            let (me, sender) = (Arc::clone(&self.me), sender.clone());
+            let rejections = Rc::clone(&rejections);
             tokio::task::spawn_local(async move {
-                let met = accept(stream, &me).await;
-                drop(greeting);
-                match met {
-                    // A client, which the native API counts from now on.
+                let result = accept(stream, &me).await;
+                drop(permit);
+                match result {
+                    // A client, which the native API has taken over.
                     Ok(None) => {}
-                    // This node dialled its own address, and learns so on the other end.
-                    Ok(Some(Accepted { hello, .. })) if me.is_me(&hello) => {}
-                    Ok(Some(Accepted { stream, decoder, hello })) => {
-                        let accepted = (stream, decoder);
-                        let _ = arrivals.send(Arrival { hello, accepted }).await;
+                    // This node dialled itself, which the dialling side handles.
+                    Ok(Some(AcceptedConnection { hello, .. })) if me.is_me(&hello) => {}
+                    Ok(Some(AcceptedConnection { stream, decoder, hello })) => {
+                        let parts = (stream, decoder);
+                        let _ = sender.send(PeerConnection { hello, parts }).await;
                     }
                     Err(error) => {
-                        if matches!(error, MeetError::Handshake(HandshakeError::WrongSecret)) {
-                            me.strangers.came();
+                        if matches!(error, ConnectError::Handshake(HandshakeError::WrongSecret)) {
+                            me.secret_mismatch.record_inbound();
                         }
-                        complaints.borrow_mut().failed(address, &error);
+                        rejections.borrow_mut().log_error(address, &error);
                     }
                 }
             });
@@ -131,35 +131,35 @@ impl Listener {
 
 /// The addresses that were logged recently.
 #[derive(Debug, Default)]
-struct Complaints {
-    last: BTreeMap<IpAddr, Instant>,
+struct RejectionLog {
+    last_logged: BTreeMap<IpAddr, Instant>,
 }
 
-impl Complaints {
-    fn failed(&mut self, address: SocketAddr, error: &MeetError) {
+impl RejectionLog {
+    fn log_error(&mut self, address: SocketAddr, error: &ConnectError) {
         match error {
-            // Peers come and go, and so do port scanners.
-            MeetError::Io(_)
-            | MeetError::Read(_)
-            | MeetError::Timeout
-            | MeetError::Handshake(HandshakeError::NoResponse) => {
+            // Routine: peers restart, and port scanners connect.
+            ConnectError::Io(_)
+            | ConnectError::Read(_)
+            | ConnectError::Timeout
+            | ConnectError::Handshake(HandshakeError::NoResponse) => {
                 tracing::debug!(%address, %error, "closing a connection to the peer port");
             }
-            _ => self.complain(address, error),
+            _ => self.warn(address, error),
         }
     }
 
-    fn complain(&mut self, address: SocketAddr, cause: impl std::fmt::Display) {
+    fn warn(&mut self, address: SocketAddr, cause: impl std::fmt::Display) {
         let now = Instant::now();
-        let lately = self.last.get(&address.ip());
-        if lately.is_some_and(|at| now.duration_since(*at) < REPEAT_LOG) {
+        let logged_at = self.last_logged.get(&address.ip());
+        if logged_at.is_some_and(|at| now.duration_since(*at) < LOG_REPEAT_INTERVAL) {
             tracing::debug!(%address, error = %cause, "closing a connection to the peer port");
             return;
         }
-        if self.last.len() >= REMEMBERED {
-            self.last.clear();
+        if self.last_logged.len() >= MAX_LOGGED_ADDRESSES {
+            self.last_logged.clear();
         }
-        self.last.insert(address.ip(), now);
+        self.last_logged.insert(address.ip(), now);
         tracing::warn!(%address, error = %cause, "closing a connection to the peer port");
     }
 }

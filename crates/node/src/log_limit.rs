@@ -1,5 +1,5 @@
-//! Limits log lines that a fault could repeat for every request: so many a second, and the next line
-//! after a gap says how many were left out.
+//! Rate-limits log lines that a fault could trigger on every request. The first line after a gap reports how
+//! many were suppressed.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -9,39 +9,42 @@ use crate::lock::lock;
 /// The length of the window in which lines are counted.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Lets a limited number of log lines through. Used only where something failed or was slow.
+/// A rate limiter for log lines. Used only on error and slow paths.
 #[derive(Debug)]
 pub struct LogLimit {
-    most: u32,
+    max_per_second: u32,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    began: Option<Instant>,
+    window_start: Option<Instant>,
     written: u32,
-    left_out: u64,
+    suppressed: u64,
 }
 
 impl LogLimit {
-    /// At most `most` lines a second.
-    pub fn new(most: u32) -> Self {
-        Self { most, state: Mutex::default() }
+    /// Allows at most `max_per_second` lines per second.
+    pub fn new(max_per_second: u32) -> Self {
+        Self { max_per_second, state: Mutex::default() }
     }
 
-    /// Whether a line may be written now; if so, how many were left out since the last one.
-    pub fn may_write(&self, now: Instant) -> Option<u64> {
+    /// If a line may be logged now, returns the number suppressed since the last one.
+    pub fn try_acquire(&self, now: Instant) -> Option<u64> {
         let mut state = lock(&self.state);
-        if state.began.is_none_or(|began| now.saturating_duration_since(began) >= WINDOW) {
-            state.began = Some(now);
+        if state
+            .window_start
+            .is_none_or(|window_start| now.saturating_duration_since(window_start) >= WINDOW)
+        {
+            state.window_start = Some(now);
             state.written = 0;
         }
-        if state.written >= self.most {
-            state.left_out += 1;
+        if state.written >= self.max_per_second {
+            state.suppressed += 1;
             return None;
         }
         state.written += 1;
-        Some(std::mem::take(&mut state.left_out))
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 
@@ -50,12 +53,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_past_the_bound_are_left_out_and_counted() {
-        let (lines, begin) = (LogLimit::new(2), Instant::now());
-        let written: Vec<_> = (0..5).map(|_| lines.may_write(begin)).collect();
-        assert_eq!(written, [Some(0), Some(0), None, None, None]);
-        assert_eq!(lines.may_write(begin + WINDOW / 2), None);
-        assert_eq!(lines.may_write(begin + WINDOW), Some(4), "and the next line says so");
-        assert_eq!(lines.may_write(begin + WINDOW), Some(0));
+    fn excess_lines_are_suppressed_and_counted() {
+        let (limit, start) = (LogLimit::new(2), Instant::now());
+        let results: Vec<_> = (0..5).map(|_| limit.try_acquire(start)).collect();
+        assert_eq!(results, [Some(0), Some(0), None, None, None]);
+        assert_eq!(limit.try_acquire(start + WINDOW / 2), None);
+        assert_eq!(limit.try_acquire(start + WINDOW), Some(4), "and the next line says so");
+        assert_eq!(limit.try_acquire(start + WINDOW), Some(0));
     }
 }

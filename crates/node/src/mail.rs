@@ -22,7 +22,7 @@ use crate::links::Decoder;
 use crate::lock::lock;
 
 /// How many events from other threads may wait for a shard.
-const EVENTS: usize = 1024;
+const SHARD_QUEUE_CAPACITY: usize = 1024;
 
 /// A message from another thread to a shard.
 #[derive(Debug)]
@@ -38,75 +38,77 @@ pub(crate) enum ShardEvent {
     },
 }
 
-/// A connection on its way from the thread that greeted the peer to the thread that reads it.
+/// A connection being handed from the thread that accepted it to the thread that will read it.
 #[derive(Debug)]
 pub(crate) struct AcceptedStream {
     pub(crate) from: NodeId,
-    /// The lane's number, which is the peer's number of its own shard.
+    /// The lane number, which is the index of the sending shard on the peer.
     pub(crate) lane: u8,
     /// The socket, not yet registered with a runtime.
     pub(crate) stream: TcpStream,
-    /// Decrypts the stream and cuts it into frames.
+    /// Decrypts the stream and splits it into frames.
     pub(crate) decoder: Decoder,
 }
 
-/// How other threads reach a shard. Both queues are bounded.
+/// The sending side of a shard's two bounded queues.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardMailbox {
-    /// Senders wait for room; the shard empties the queue every turn.
+    /// Senders wait for capacity. The shard drains the queue in every iteration.
     pub(crate) events: mpsc::Sender<ShardEvent>,
     /// If this queue is full, the shard is overloaded.
     pub(crate) calls: Arc<Calls>,
-    /// Whether the shard has ever been able to carry out requests with default settings.
+    /// Whether the shard has ever been able to execute requests with default settings.
     pub(crate) has_served: Arc<AtomicBool>,
 }
 
 impl ShardMailbox {
-    /// Queues a query at once, so that several shards can work on theirs together. The result is `None` if the queue is
-    /// full, or if the shard has not answered within the query's timeout, which begins now.
-    pub(crate) fn ask(&self, query: Query) -> impl Future<Output = Option<QueryResponse>> + use<> {
-        let (reply, answer) = oneshot::channel();
-        let answer = timeout(query.timeout(), answer);
+    /// Queues a query eagerly, so that several shards can work in parallel. Resolves to `None` if the queue
+    /// is full, or if the shard doesn't respond within the query's timeout, which starts now.
+    pub(crate) fn query(
+        &self,
+        query: Query,
+    ) -> impl Future<Output = Option<QueryResponse>> + use<> {
+        let (reply, response) = oneshot::channel();
+        let response = timeout(query.timeout(), response);
         // A full queue drops `reply`, which ends the wait.
         let _ = self.events.try_send(ShardEvent::Query { query: Box::new(query), reply });
-        async { answer.await.ok()?.ok() }
+        async { response.await.ok()?.ok() }
     }
 }
 
-pub(crate) struct ShardMail {
+pub(crate) struct ShardReceiver {
     pub(crate) events: mpsc::Receiver<ShardEvent>,
     pub(crate) calls: CallReceiver,
     pub(crate) has_served: Arc<AtomicBool>,
 }
 
-pub(crate) fn mailbox(max_calls: usize) -> (ShardMailbox, ShardMail) {
-    let (events, events_in) = mpsc::channel(EVENTS);
-    let (calls, calls_in) = calls(max_calls.max(1));
+pub(crate) fn mailbox(max_calls: usize) -> (ShardMailbox, ShardReceiver) {
+    let (events, events_rx) = mpsc::channel(SHARD_QUEUE_CAPACITY);
+    let (calls, calls_rx) = calls(max_calls.max(1));
     let has_served = Arc::new(AtomicBool::new(false));
-    let mail =
-        ShardMail { events: events_in, calls: calls_in, has_served: Arc::clone(&has_served) };
-    (ShardMailbox { events, calls, has_served }, mail)
+    let receiver =
+        ShardReceiver { events: events_rx, calls: calls_rx, has_served: Arc::clone(&has_served) };
+    (ShardMailbox { events, calls, has_served }, receiver)
 }
 
 /// How many messages may wait for membership.
-const MAIL: usize = 4096;
-/// How many clients' requests of one class membership has at a time. The others wait outside its queue, so an operator's
-/// change is never behind more than these.
+const MEMBERSHIP_QUEUE_CAPACITY: usize = 4096;
+/// The maximum number of client requests per class that membership handles at a time. Others wait outside its
+/// queue, which bounds the delay for an operator's change.
 const MAX_IN_FLIGHT: usize = 16;
-/// The same for plans, which take long in a large cluster.
+/// The limit for plans, which are slow in a large cluster.
 const MAX_PLANS_IN_FLIGHT: usize = 2;
 
 /// A message from another thread to membership.
 #[derive(Debug)]
-pub(crate) enum MembershipMail {
+pub(crate) enum MembershipEvent {
     Input(MembershipInput),
     Saved(SaveId),
     Admin(AdminCall),
     NewBuckets(NewBuckets),
 }
 
-/// Buckets that shards have reported and membership has not taken yet. However many they are, they take one place in its
-/// queue.
+/// New buckets that shards have reported to membership. They are coalesced into a single queue entry.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewBuckets(Arc<Mutex<BTreeSet<(BucketName, Generation)>>>);
 
@@ -116,7 +118,7 @@ impl NewBuckets {
     }
 }
 
-/// An operator's request on its way to membership.
+/// An admin request queued for membership.
 #[derive(Debug)]
 pub(crate) struct AdminCall {
     pub(crate) request: AdminRequest,
@@ -125,22 +127,22 @@ pub(crate) struct AdminCall {
     pub(crate) caller: Caller,
 }
 
-/// Somebody who waits for membership's reply.
+/// A caller waiting for membership's response.
 #[derive(Debug)]
 pub(crate) struct Caller {
     pub(crate) reply: oneshot::Sender<AdminResult>,
-    /// Counts a client's request until it is answered, even if the client has gone by then.
+    /// Held until the request completes, even if the client has disconnected by then.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Caller {
-    pub(crate) fn can_be_forgotten(&self) -> bool {
+    pub(crate) fn is_discardable(&self) -> bool {
         self.permit.is_none() && self.reply.is_closed()
     }
 }
 
-/// Limits the requests that users without the right `cluster` can cause. Each class has its own limit, so that slow
-/// requests don't hold up quick ones.
+/// Limits the requests that users without the `cluster` permission can trigger. Each class has its own limit,
+/// so that slow requests don't block fast ones.
 #[derive(Clone, Debug)]
 struct ClientLimits {
     quick: Arc<Semaphore>,
@@ -181,80 +183,87 @@ impl ClientLimits {
     }
 }
 
-/// How other threads reach membership. The queue is bounded.
+/// The sending side of membership's bounded queue.
 #[derive(Clone, Debug)]
 pub(crate) struct MembershipMailbox {
-    mail: mpsc::Sender<MembershipMail>,
+    sender: mpsc::Sender<MembershipEvent>,
     new_buckets: NewBuckets,
     clients: ClientLimits,
 }
 
 impl MembershipMailbox {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<MembershipMail>) {
-        let (mail, inbox) = mpsc::channel(MAIL);
-        (Self { mail, new_buckets: NewBuckets::default(), clients: ClientLimits::new() }, inbox)
+    pub(crate) fn new() -> (Self, mpsc::Receiver<MembershipEvent>) {
+        let (sender, receiver) = mpsc::channel(MEMBERSHIP_QUEUE_CAPACITY);
+        (
+            Self { sender, new_buckets: NewBuckets::default(), clients: ClientLimits::new() },
+            receiver,
+        )
     }
 
-    /// Reports a peer that did not answer a shard in time. Dropped if membership is busy, since it is
-    /// reported again.
+    /// Reports a peer that did not respond to a shard in time. Dropped if the queue is full, since the report
+    /// will be repeated.
     pub(crate) fn suspect(&self, peer: NodeId) {
-        let _ = self.mail.try_send(MembershipMail::Input(MembershipInput::Suspect(peer)));
+        let _ = self.sender.try_send(MembershipEvent::Input(MembershipInput::Suspect(peer)));
     }
 
-    /// Reports a peer that knows a newer ring. Dropped if membership is busy, since it is reported
-    /// again.
-    pub(crate) fn newer_ring(&self, at: NodeId, version: RingVersion) {
-        let input = MembershipInput::NewerRing { peer: at, version };
-        let _ = self.mail.try_send(MembershipMail::Input(input));
+    /// Reports a peer that knows a newer ring. Dropped if the queue is full, since the report will be
+    /// repeated.
+    pub(crate) fn report_newer_ring(&self, peer: NodeId, version: RingVersion) {
+        let input = MembershipInput::NewerRing { peer, version };
+        let _ = self.sender.try_send(MembershipEvent::Input(input));
     }
 
     /// Reports a bucket that was created by its first write.
-    pub(crate) fn bucket_created(&self, bucket: (BucketName, Generation)) {
-        let mut waiting = lock(&self.new_buckets.0);
-        if waiting.is_empty() {
-            self.deliver(MembershipMail::NewBuckets(self.new_buckets.clone()));
+    pub(crate) fn report_new_bucket(&self, bucket: (BucketName, Generation)) {
+        let mut pending = lock(&self.new_buckets.0);
+        if pending.is_empty() {
+            self.deliver(MembershipEvent::NewBuckets(self.new_buckets.clone()));
         }
-        waiting.insert(bucket);
+        pending.insert(bucket);
     }
 
     /// Reports a shard's progress with a change of the ring. The shard repeats this until the change is
     /// over.
-    pub(crate) fn shard_moved(&self, shard: u8, progress: MoveReport) {
-        self.deliver(MembershipMail::Input(MembershipInput::ShardMoved { shard, progress }));
+    pub(crate) fn report_move_progress(&self, shard: u8, progress: MoveReport) {
+        self.deliver(MembershipEvent::Input(MembershipInput::ShardMoved { shard, progress }));
     }
 
-    pub(crate) fn shard_inspected(&self, shard: u8, conversion: u64, is_empty: bool) {
-        self.deliver(MembershipMail::Input(MembershipInput::ShardInspected {
+    pub(crate) fn report_inspection(&self, shard: u8, conversion: u64, is_empty: bool) {
+        self.deliver(MembershipEvent::Input(MembershipInput::ShardInspected {
             shard,
             conversion,
             is_empty,
         }));
     }
 
-    /// Reports that a save is on disk. Waits for room.
-    pub(crate) fn saved(&self, id: SaveId) {
-        let _ = self.mail.blocking_send(MembershipMail::Saved(id));
+    /// Reports that a save is on disk. Blocks while the queue is full.
+    pub(crate) fn report_saved(&self, id: SaveId) {
+        let _ = self.sender.blocking_send(MembershipEvent::Saved(id));
     }
 
-    /// Passes on a request when there is room, and waits for the reply; none if membership has ended.
+    /// Sends a request once there is capacity, and awaits the result. Returns `None` if membership has
+    /// stopped.
     pub(crate) async fn admin(
         &self,
         request: AdminRequest,
         timeout: Duration,
     ) -> Option<AdminResult> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let caller = Caller { reply, permit: self.clients.permit(&request).await };
-        self.mail.send(MembershipMail::Admin(AdminCall { request, timeout, caller })).await.ok()?;
-        answer.await.ok()
+        self.sender
+            .send(MembershipEvent::Admin(AdminCall { request, timeout, caller }))
+            .await
+            .ok()?;
+        response.await.ok()
     }
 
-    /// For reports that are not repeated: if the queue is full, a task waits for room. Must be called on
-    /// a shard's thread.
-    fn deliver(&self, mail: MembershipMail) {
-        if let Err(mpsc::error::TrySendError::Full(mail)) = self.mail.try_send(mail) {
-            let queue = self.mail.clone();
+    /// Sends an event that must not be dropped: if the queue is full, a task is spawned to wait for capacity.
+    /// Must be called on a shard's thread.
+    fn deliver(&self, event: MembershipEvent) {
+        if let Err(mpsc::error::TrySendError::Full(event)) = self.sender.try_send(event) {
+            let queue = self.sender.clone();
             tokio::spawn(async move {
-                let _ = queue.send(mail).await;
+                let _ = queue.send(event).await;
             });
         }
     }

@@ -1,21 +1,22 @@
-//! This node's identity as its threads share it: what it tells peers, and which peers it refuses.
+//! This node's identity and state, shared by all its threads. Builds hellos and decides which peers to
+//! refuse.
 
-mod apart;
-mod strangers;
+mod join_status;
+mod secret_mismatch;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-pub(crate) use apart::Apart;
 use arc_swap::ArcSwap;
+pub(crate) use join_status::JoinStatus;
+pub(crate) use secret_mismatch::SecretMismatch;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::ring::view::View;
 use stator_wire::cipher::Cipher;
 use stator_wire::client::{CLIENT_PROTOCOLS, Welcome};
 use stator_wire::hello::{Hello, Lane, ProtocolRange, Refusal, RefusalCode};
 use stator_wire::secret::Keyring;
-pub(crate) use strangers::Strangers;
 use tokio::time::Instant;
 
 use crate::clients::ClientListener;
@@ -26,16 +27,16 @@ use crate::shutdown::Shutdown;
 use crate::span::Traces;
 use crate::watchdog::Watchdog;
 
-/// A shard's least share of a limit on memory, in bytes: room for a value of the largest usual size (8 MiB) and
-/// for others beside it.
-const LEAST_SHARE: usize = 16 * 1024 * 1024;
+/// The minimum per-shard share of a memory limit: enough for a value of the default maximum size (8 MiB),
+/// plus smaller ones.
+const MIN_SHARE_BYTES: usize = 16 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct Me {
     pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) boot: BootNumber,
-    /// The random mark of this start.
+    /// A random value that identifies this boot.
     pub(crate) nonce: BootNonce,
     pub(crate) shards: u8,
     pub(crate) keyring: Keyring,
@@ -44,38 +45,38 @@ pub(crate) struct Me {
     pub(crate) cluster: OnceLock<ClusterId>,
     /// The newest view of the cluster that membership published.
     pub(crate) view: ArcSwap<View>,
-    /// Whether that view has users or limits. Each request asks this several times.
+    /// Whether that view has users or limits. Cached, since each request checks it several times.
     pub(crate) is_restricted: AtomicBool,
-    /// Why the node takes no part in its cluster, if it doesn't.
-    pub(crate) apart: Apart,
+    /// Why the node is not participating in its cluster, if applicable.
+    pub(crate) join_status: JoinStatus,
     pub(crate) failure: Failure,
     pub(crate) watchdog: Watchdog,
     pub(crate) shutdown: Shutdown,
-    /// Where connections of native clients go.
+    /// Receives the connections of native clients.
     pub(crate) clients: ClientListener,
-    /// Where the spans of traced requests go.
+    /// Receives the spans of traced requests.
     pub(crate) traces: Traces,
-    /// All nodes met since this start.
-    pub(crate) met: Mutex<BTreeMap<NodeId, Met>>,
-    /// Since when peers refuse this process because an earlier start of the node is still up.
+    /// All peers that have authenticated since this boot.
+    pub(crate) known_peers: Mutex<BTreeMap<NodeId, KnownPeer>>,
+    /// When peers started refusing this process because a previous boot of the node is still up.
     pub(crate) refused_since: Mutex<Option<Instant>>,
-    /// Peers that have another secret.
-    pub(crate) strangers: Strangers,
+    /// Tracks peers that have a different secret.
+    pub(crate) secret_mismatch: SecretMismatch,
 }
 
-/// What this node remembers of a node that it met.
+/// The identity of a peer that has authenticated.
 #[derive(Clone, Debug)]
-pub(crate) struct Met {
+pub(crate) struct KnownPeer {
     name: String,
-    /// The newest start seen.
+    /// The highest boot number seen.
     boot: BootNumber,
     nonce: BootNonce,
     /// Held by each connection to that process.
-    contact: Contact,
+    token: LivenessToken,
 }
 
-/// Shows, as long as it is held, that a process is up.
-pub(crate) type Contact = Arc<()>;
+/// A peer's process counts as up while any connection holds its token.
+pub(crate) type LivenessToken = Arc<()>;
 
 impl Me {
     pub(crate) fn view(&self) -> Arc<View> {
@@ -83,7 +84,8 @@ impl Me {
     }
 
     pub(crate) fn publish(&self, view: Arc<View>) {
-        // Raised before the view and lowered after it, so that no request skips a check that its view requires.
+        // Set the flag before storing the view and clear it afterwards, so that no request skips a check that
+        // its view requires.
         let is_restricted = view.access.is_restricted();
         self.is_restricted.fetch_or(is_restricted, Ordering::SeqCst);
         self.view.store(view);
@@ -91,8 +93,8 @@ impl Me {
     }
 
     /// One shard's share of a limit on the memory of the whole node, in bytes.
-    pub(crate) fn share_of(&self, limit: usize) -> usize {
-        (limit / usize::from(self.shards.max(1))).max(LEAST_SHARE)
+    pub(crate) fn per_shard_limit(&self, limit: usize) -> usize {
+        (limit / usize::from(self.shards.max(1))).max(MIN_SHARE_BYTES)
     }
 
     /// The greeting for a peer on this lane.
@@ -118,14 +120,14 @@ impl Me {
         Welcome { protocols: CLIENT_PROTOCOLS, node, name, cluster, ring, cipher }
     }
 
-    /// Whether the other side is this very process, reached through its own address.
-    pub(crate) fn is_me(&self, met: &Hello) -> bool {
-        met.node == self.node && met.nonce == self.nonce
+    /// Whether a hello comes from this process, which has dialled its own address.
+    pub(crate) fn is_me(&self, hello: &Hello) -> bool {
+        hello.node == self.node && hello.nonce == self.nonce
     }
 
-    /// Whether this node talks to another. The refusal is worded for the other node's operator.
-    pub(crate) fn judge(&self, theirs: &Hello) -> Result<(), Refusal> {
-        if let (Some(&ours), Some(other)) = (self.cluster.get(), theirs.cluster)
+    /// Checks whether to accept a peer. The refusal is worded for that peer's operator.
+    pub(crate) fn check_peer(&self, hello: &Hello) -> Result<(), Refusal> {
+        if let (Some(&ours), Some(other)) = (self.cluster.get(), hello.cluster)
             && ours != other
         {
             return Err(refusal(
@@ -134,53 +136,55 @@ impl Me {
                     "{} belongs to cluster {ours} and {} to cluster {other}: check the addresses \
                      given with --join, and that each node has its own --data. A node that joined \
                      the wrong cluster can only join another one with an empty data directory",
-                    self.name, theirs.name
+                    self.name, hello.name
                 ),
             ));
         }
-        self.judge_start(theirs)?;
+        self.check_boot(hello)?;
         let view = self.view.load();
-        if is_expelled(&view, theirs.node) {
+        if is_expelled(&view, hello.node) {
             return Err(refusal(
                 RefusalCode::Removed,
                 format!(
                     "{} ({}) was removed from the cluster and can't rejoin with the same id: stop \
                      it, copy data that only it has back to the cluster with `stator cluster \
                      rescue`, and start it with an empty data directory to join as a new node",
-                    theirs.name, theirs.node
+                    hello.name, hello.node
                 ),
             ));
         }
         Ok(())
     }
 
-    /// Remembers a node that proved that it has the secret, so that no other process can claim the same
-    /// start.
-    pub(crate) fn remember(&self, theirs: &Hello) {
-        let mut met = lock(&self.met);
-        if met.get(&theirs.node).is_none_or(|known| theirs.boot > known.boot) {
-            let Hello { name, boot, nonce, .. } = theirs.clone();
-            met.insert(theirs.node, Met { name, boot, nonce, contact: Contact::default() });
+    /// Records an authenticated peer, so that no other process can claim the same boot.
+    pub(crate) fn record_peer(&self, hello: &Hello) {
+        let mut known_peers = lock(&self.known_peers);
+        if known_peers.get(&hello.node).is_none_or(|peer| hello.boot > peer.boot) {
+            let Hello { name, boot, nonce, .. } = hello.clone();
+            known_peers.insert(
+                hello.node,
+                KnownPeer { name, boot, nonce, token: LivenessToken::default() },
+            );
         }
     }
 
-    /// For a connection to this process.
-    pub(crate) fn contact(&self, theirs: &Hello) -> Option<Contact> {
-        let met = lock(&self.met);
-        let known = met.get(&theirs.node).filter(|known| known.nonce == theirs.nonce)?;
-        Some(Contact::clone(&known.contact))
+    /// Returns the token that a connection to this peer process must hold.
+    pub(crate) fn liveness_token(&self, hello: &Hello) -> Option<LivenessToken> {
+        let known_peers = lock(&self.known_peers);
+        let peer = known_peers.get(&hello.node).filter(|peer| peer.nonce == hello.nonce)?;
+        Some(LivenessToken::clone(&peer.token))
     }
 
-    /// Whether an earlier start of the same node is still up. Then the later one runs on a copy of its
-    /// directory.
-    pub(crate) fn is_still_up(&self, theirs: &Hello) -> bool {
-        if theirs.node == self.node {
-            return theirs.boot > self.boot;
+    /// Whether a previous boot of the same node is still up, which means that the sender runs on a copy of
+    /// its data directory.
+    pub(crate) fn is_previous_boot_up(&self, hello: &Hello) -> bool {
+        if hello.node == self.node {
+            return hello.boot > self.boot;
         }
-        let met = lock(&self.met);
-        let earlier = met.get(&theirs.node).filter(|known| known.boot < theirs.boot);
-        earlier.is_some_and(|known| Contact::strong_count(&known.contact) > 1)
-            && !self.view.load().suspected.contains_key(&theirs.node)
+        let known_peers = lock(&self.known_peers);
+        let previous = known_peers.get(&hello.node).filter(|peer| peer.boot < hello.boot);
+        previous.is_some_and(|peer| LivenessToken::strong_count(&peer.token) > 1)
+            && !self.view.load().suspected.contains_key(&hello.node)
     }
 
     /// A node's name for logs, or its id if no name is known.
@@ -193,45 +197,47 @@ impl Me {
         if let Some(member) = member {
             return member.name.clone();
         }
-        let met = lock(&self.met);
-        met.get(&node).map_or_else(|| format!("node {node}"), |met| met.name.clone())
+        let known_peers = lock(&self.known_peers);
+        known_peers.get(&node).map_or_else(|| format!("node {node}"), |peer| peer.name.clone())
     }
 
-    /// The check of rule 19 that acts soonest: two processes on copies of one identity both dial the
-    /// same peers, and those refuse the later one. (Membership durably stores what peers must remember
-    /// beyond their own restarts.)
-    fn judge_start(&self, theirs: &Hello) -> Result<(), Refusal> {
-        if self.is_still_up(theirs) {
+    /// The earliest check of rule 19: if two processes run on copies of one identity, both dial the same
+    /// peers, which refuse the later one. This check uses only memory; membership persists the state that
+    /// must survive the peers' restarts.
+    fn check_boot(&self, hello: &Hello) -> Result<(), Refusal> {
+        if self.is_previous_boot_up(hello) {
             return Err(refusal(
                 RefusalCode::StillUp,
                 format!(
                     "{} is up already, and this process runs on a copy of its data directory: stop \
                      that one first, or give this one an empty data directory and let it join as a \
                      new node",
-                    self.name_of(theirs.node)
+                    self.name_of(hello.node)
                 ),
             ));
         }
-        let met = lock(&self.met);
-        let Some(&Met { boot, nonce, .. }) = met.get(&theirs.node) else { return Ok(()) };
-        if theirs.boot < boot {
+        let known_peers = lock(&self.known_peers);
+        let Some(&KnownPeer { boot, nonce, .. }) = known_peers.get(&hello.node) else {
+            return Ok(());
+        };
+        if hello.boot < boot {
             return Err(refusal(
                 RefusalCode::Identity,
                 format!(
                     "{} connects with start {} of its identity, but was last seen with start {}: \
                      an identity must never be restored from a copy; give the node an empty data \
                      directory and let it join as a new node",
-                    theirs.name, theirs.boot.0, boot.0
+                    hello.name, hello.boot.0, boot.0
                 ),
             ));
         }
-        if theirs.boot == boot && theirs.nonce != nonce {
+        if hello.boot == boot && hello.nonce != nonce {
             return Err(refusal(
                 RefusalCode::Identity,
                 format!(
                     "another process uses a copy of the identity of {}: stop one of the two, give \
                      it an empty data directory and let it join as a new node",
-                    theirs.name
+                    hello.name
                 ),
             ));
         }
@@ -239,13 +245,12 @@ impl Me {
     }
 }
 
-/// Whether a node was removed from the ring and has no part in the cluster any more. A node that has
-/// just left in good order is not expelled: it hands over its data and coordinates requests until the
-/// next change of the ring.
+/// Whether a node was removed from the ring and no longer participates. A node that has just left gracefully
+/// is not expelled: it hands over its data and coordinates requests until the next ring change.
 pub(crate) fn is_expelled(view: &View, node: NodeId) -> bool {
     let was_removed = view.ring.as_ref().is_some_and(|ring| ring.removed.contains(&node));
-    let left = view.transition.as_ref();
-    let has_just_left = left.is_some_and(|change| change.from().members.contains_key(&node));
+    let transition = view.transition.as_ref();
+    let has_just_left = transition.is_some_and(|change| change.from().members.contains_key(&node));
     was_removed && (!has_just_left || view.dead.contains(&node))
 }
 

@@ -7,5 +7,5 @@ mod gate;
 mod peers;
 mod thread;
 
-pub(crate) use gate::Gate;
+pub(crate) use gate::ReadinessGate;
 pub(crate) use thread::{Setup, spawn};

@@ -1,9 +1,9 @@
-//! Replaces [`crate::span`] in a build without spans. All types are empty.
+//! Zero-sized stubs that replace [`crate::span`] in builds without the `otlp` feature.
 
-/// How a node's requests are traced: in this build, not at all.
+/// A stub for the tracing configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Traces(());
 
-/// The root of a request's trace: in this build, nothing.
+/// A stub for the root span of a request's trace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Traced;

@@ -1,4 +1,4 @@
-//! A running node: the handle for requests, and an orderly stop.
+//! A running node: its request handle and graceful shutdown.
 
 mod start;
 
@@ -20,10 +20,10 @@ use crate::shard::Shards;
 use crate::store_writer::WriteQueue;
 
 /// How long a stopping node lets requests finish.
-const DRAIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A running node. If it is dropped without [`Self::stop`], it ends in the background and doesn't wait
-/// for requests.
+/// A running node. If dropped without [`Self::stop`], it shuts down in the background without draining
+/// requests.
 pub struct Node {
     handle: NodeHandle,
     peer_address: SocketAddr,
@@ -36,8 +36,8 @@ impl Node {
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
         // Opening a store may take long, and the caller's runtime has other work.
         match tokio::task::spawn_blocking(move || start::start(&config)).await {
-            Ok(started) => started,
-            Err(panicked) => Err(StartError::Config(format!("the start failed: {panicked}"))),
+            Ok(result) => result,
+            Err(error) => Err(StartError::Config(format!("the start failed: {error}"))),
         }
     }
 
@@ -57,30 +57,33 @@ impl Node {
         self.peer_address
     }
 
-    /// Waits until the node must stop because it can't keep its promises: a write or a sync failed, or
-    /// its identity is in use twice. Returns the reason, with advice.
+    /// Waits for a fatal error, such as a failed write or sync, or a duplicated identity. Returns the reason,
+    /// with advice.
     pub async fn failed(&self) -> String {
         self.handle.shared().me.failure.wait().await
     }
 
-    /// Whether the node has failed because its store went back in time. It can start again after
+    /// Whether the node has failed because its store was rolled back. It can start again after
     /// [`declare_restore`](crate::declare_restore).
     pub fn is_rolled_back(&self) -> bool {
         self.handle.shared().me.failure.is_rolled_back()
     }
 
-    /// Reports the node as not ready from now on, while it goes on serving, so that clients and load
-    /// balancers notice before [`Self::stop`].
+    /// Makes the node report not ready while it keeps serving, so that clients and load balancers can move
+    /// away before [`Self::stop`].
     pub fn announce_stop(&self) {
-        self.handle.shared().in_flight.announce();
+        self.handle.shared().in_flight.start_draining();
     }
 
     /// Refuses new requests, lets those in progress finish (10 s at most), syncs and closes the store.
     pub async fn stop(mut self) {
-        if timeout(DRAIN, self.handle.shared().in_flight.close()).await.is_err() {
-            tracing::warn!("requests were still in progress after {} s: stopping", DRAIN.as_secs());
+        if timeout(DRAIN_TIMEOUT, self.handle.shared().in_flight.close()).await.is_err() {
+            tracing::warn!(
+                "requests were still in progress after {} s: stopping",
+                DRAIN_TIMEOUT.as_secs()
+            );
         }
-        self.handle.shared().me.shutdown.begin();
+        self.handle.shared().me.shutdown.trigger();
         let Some(threads) = self.threads.take() else { return };
         if tokio::task::spawn_blocking(move || threads.join()).await.is_err() {
             tracing::error!("a thread of the node panicked while it stopped");
@@ -98,35 +101,35 @@ impl fmt::Debug for Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.handle.shared().me.shutdown.begin();
+        self.handle.shared().me.shutdown.trigger();
         let Some(threads) = self.threads.take() else { return };
-        // This thread only closes the store once nobody uses it; `drop` can't wait for that.
+        // `drop` must not block, so another thread joins the rest and closes the store.
         let _ = std::thread::Builder::new()
             .name("stator-stop".to_owned())
             .spawn(move || threads.join());
     }
 }
 
-/// What must end, in this order, before the data directory is free.
+/// The threads and resources to shut down, in this order, before the data directory is released.
 struct Threads {
     pub(super) membership: JoinHandle<()>,
     pub(super) shards: Arc<Shards>,
     pub(super) writes: WriteQueue,
     pub(super) writer: JoinHandle<()>,
     pub(super) saver: JoinHandle<()>,
-    pub(super) data: DataDir,
+    pub(super) data_dir: DataDir,
 }
 
 impl Threads {
     fn join(self) {
-        let Self { membership, shards, writes, writer, saver, data } = self;
+        let Self { membership, shards, writes, writer, saver, data_dir } = self;
         let membership = membership.join();
         shards.join();
         writes.close();
-        let ended = [membership, writer.join(), saver.join()];
-        if ended.iter().any(Result::is_err) {
+        let results = [membership, writer.join(), saver.join()];
+        if results.iter().any(Result::is_err) {
             tracing::error!("a thread of the node panicked");
         }
-        drop(data);
+        drop(data_dir);
     }
 }

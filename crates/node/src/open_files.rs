@@ -1,70 +1,70 @@
-//! Shares out the files that this process may open. Each connection takes one, and so does each table
-//! and journal of the store, which fails for good once it can't open one.
+//! Budgets the process's file descriptors. Each connection needs one, and so does each table and journal of
+//! the store, which fails permanently if it can't open one.
 //!
-//! Invariant: clients leave half of the files to peers and the store, and peers leave a quarter to the
-//! store. The system gives each new file the lowest free number, so the number of a connection shows how
-//! many files the process has open.
+//! Invariant: clients leave half of the descriptors to peers and the store, and peers leave a quarter to the
+//! store. The kernel always assigns the lowest free descriptor, so a new connection's descriptor shows how
+//! many are in use.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 
 use rustix::process::{Resource, getrlimit};
 
-/// The most files that are reserved against clients.
-const MOST_FOR_OTHERS: u64 = 8192;
-/// The most files that are reserved against peers too.
-const MOST_FOR_STORE: u64 = 2048;
-/// The fewest and the most tables that the store keeps open.
-const TABLES: std::ops::RangeInclusive<u64> = 16..=900;
+/// The maximum number of descriptors withheld from clients.
+const MAX_INTERNAL_RESERVE: u64 = 8192;
+/// The maximum number of descriptors reserved for the store alone.
+const MAX_STORE_RESERVE: u64 = 2048;
+/// The bounds on the number of tables that the store keeps open.
+const OPEN_TABLES_RANGE: std::ops::RangeInclusive<u64> = 16..=900;
 
 /// How many files this process may open; none if there is no limit.
 fn limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-const fn for_clients(limit: u64) -> u64 {
-    let kept = limit / 2;
-    limit - if kept < MOST_FOR_OTHERS { kept } else { MOST_FOR_OTHERS }
+const fn client_limit(limit: u64) -> u64 {
+    let reserved = limit / 2;
+    limit - if reserved < MAX_INTERNAL_RESERVE { reserved } else { MAX_INTERNAL_RESERVE }
 }
 
-const fn for_peers(limit: u64) -> u64 {
-    let kept = limit / 4;
-    limit - if kept < MOST_FOR_STORE { kept } else { MOST_FOR_STORE }
+const fn peer_limit(limit: u64) -> u64 {
+    let reserved = limit / 4;
+    limit - if reserved < MAX_STORE_RESERVE { reserved } else { MAX_STORE_RESERVE }
 }
 
-fn is_within(connection: &impl AsFd, share: impl Fn(u64) -> u64) -> bool {
-    let number = u64::try_from(connection.as_fd().as_raw_fd()).unwrap_or_default();
-    limit().is_none_or(|limit| number < share(limit))
+fn is_below_limit(connection: &impl AsFd, share: impl Fn(u64) -> u64) -> bool {
+    let fd = u64::try_from(connection.as_fd().as_raw_fd()).unwrap_or_default();
+    limit().is_none_or(|limit| fd < share(limit))
 }
 
 /// Whether a client's new connection leaves enough files for peers and the store. If not, it must be
 /// refused.
-pub fn has_room_for_client(connection: &impl AsFd) -> bool {
-    is_within(connection, for_clients)
+pub fn can_accept_client(connection: &impl AsFd) -> bool {
+    is_below_limit(connection, client_limit)
 }
 
 /// Whether a peer's new connection leaves enough files for the store.
-pub(crate) fn has_room_for_peer(connection: &impl AsFd) -> bool {
-    is_within(connection, for_peers)
+pub(crate) fn can_accept_peer(connection: &impl AsFd) -> bool {
+    is_below_limit(connection, peer_limit)
 }
 
-/// How many client connections there is room for; none if there is no limit.
-pub fn room_for_clients() -> Option<u64> {
-    limit().map(for_clients)
+/// The maximum number of client connections, or `None` if there is no limit.
+pub fn max_clients() -> Option<u64> {
+    limit().map(client_limit)
 }
 
-/// How many tables the store may keep open if it wants this many.
-pub(crate) fn tables(wanted: usize) -> usize {
-    let Some(limit) = limit() else { return wanted };
-    let share = (limit / 8).clamp(*TABLES.start(), *TABLES.end());
-    wanted.min(usize::try_from(share).unwrap_or(usize::MAX))
+/// Caps the number of tables that the store keeps open.
+pub(crate) fn max_open_tables(requested: usize) -> usize {
+    let Some(limit) = limit() else { return requested };
+    let share = (limit / 8).clamp(*OPEN_TABLES_RANGE.start(), *OPEN_TABLES_RANGE.end());
+    requested.min(usize::try_from(share).unwrap_or(usize::MAX))
 }
 
-/// Whether an error means that the process or the whole machine can open no more files for now.
-pub(crate) fn is_shortage(error: &io::Error) -> bool {
+/// Whether an error means that the process or the system is out of file descriptors.
+pub(crate) fn is_exhausted(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let shortages = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
-    error.raw_os_error().is_some_and(|error| shortages.contains(&error))
+    let codes = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
+    error.raw_os_error().is_some_and(|error| codes.contains(&error))
 }
 
 #[cfg(test)]
@@ -72,14 +72,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_leave_room_for_peers_and_peers_for_the_store() {
+    fn reserves_descriptors_for_peers_and_store() {
         for (limit, clients, peers) in [
             (256, 128, 192),
             (1024, 512, 768),
             (20_000, 11_808, 17_952),
             (1 << 20, 1_040_384, 1_046_528),
         ] {
-            assert_eq!((for_clients(limit), for_peers(limit)), (clients, peers));
+            assert_eq!((client_limit(limit), peer_limit(limit)), (clients, peers));
         }
     }
 }

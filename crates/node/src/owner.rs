@@ -1,8 +1,8 @@
-//! The owner record: it names the node and cluster that a store belongs to and the start in which it was
-//! last used (rule 19, lost data), so that a store never runs under another identity.
+//! The owner record: the node and cluster that a store belongs to, and the last boot that used it (rule 19,
+//! lost data). It prevents a store from running under another identity.
 //!
-//! The node's identity remembers the last start in which the record was written. If the record has an
-//! earlier start, the store is an old copy. If it has a later one, the identity is.
+//! The identity also stores the last boot that wrote the record. If the record's boot is earlier, the store
+//! is a stale copy. If it is later, the identity is.
 
 use std::path::PathBuf;
 
@@ -17,22 +17,22 @@ use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
 
 const KEY: &[u8] = b"owner";
-const FORMAT: u8 = 1;
-const LEN: usize = 1 + 8 + 16 + 8;
+const FORMAT_VERSION: u8 = 1;
+const RECORD_LEN: usize = 1 + 8 + 16 + 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Owner {
+pub(crate) struct OwnerRecord {
     pub(crate) node: NodeId,
     /// The node's cluster; none before it has one (0 on disk).
     pub(crate) cluster: Option<ClusterId>,
-    /// The start in which the store was last used.
+    /// The last boot that used the store.
     pub(crate) boot: BootNumber,
 }
 
-impl Owner {
-    pub(crate) fn batch(&self) -> Batch {
-        let mut record = BytesMut::with_capacity(LEN);
-        record.put_u8(FORMAT);
+impl OwnerRecord {
+    pub(crate) fn to_batch(&self) -> Batch {
+        let mut record = BytesMut::with_capacity(RECORD_LEN);
+        record.put_u8(FORMAT_VERSION);
         record.put_u64(self.node.get());
         record.put_u128(self.cluster.map_or(0, ClusterId::get));
         record.put_u64(self.boot.0);
@@ -43,7 +43,7 @@ impl Owner {
 
     fn read(store: &(impl ReadStore + ?Sized)) -> Result<Option<Self>, StoreError> {
         let Some(mut record) = store.get(Keyspace::Meta, KEY)? else { return Ok(None) };
-        if record.len() != LEN || record.get_u8() != FORMAT {
+        if record.len() != RECORD_LEN || record.get_u8() != FORMAT_VERSION {
             return Err(StoreError::Engine(
                 "its owner record has a format that this version of Stator does not know"
                     .to_owned(),
@@ -55,101 +55,107 @@ impl Owner {
     }
 }
 
-/// What a start found in the store.
+/// The state of the store at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum ClaimOutcome {
     /// The store that this node used before.
-    Ours,
+    Existing,
     /// An empty store, for a node that never had another.
     New,
     /// An empty store, for a node that had one before and has lost it.
     Lost,
 }
 
-impl Found {
+impl ClaimOutcome {
     pub(crate) fn standing(self) -> StoreCondition {
         match self {
-            Self::Ours | Self::New => StoreCondition::Intact,
+            Self::Existing | Self::New => StoreCondition::Intact,
             Self::Lost => StoreCondition::Lost,
         }
     }
 }
 
-/// Checks that the store belongs to the identity, and durably marks it as used in this start.
+/// Checks that the store belongs to the identity, and durably marks it as used by this boot.
 pub(crate) fn claim(
-    data: &DataDir,
+    data_dir: &DataDir,
     identity: &mut Identity,
     store: &dyn Store,
-) -> Result<Found, StartError> {
-    let failed = |source| StartError::Store { path: data.store(), source };
-    let found = match Owner::read(store).map_err(failed)? {
+) -> Result<ClaimOutcome, StartError> {
+    let store_error = |source| StartError::Store { path: data_dir.store(), source };
+    let outcome = match OwnerRecord::read(store).map_err(store_error)? {
         Some(owner) => {
-            check(data, identity, owner)?;
-            Found::Ours
+            check(data_dir, identity, owner)?;
+            ClaimOutcome::Existing
         }
-        None if identity.had_store() => Found::Lost,
-        None => Found::New,
+        None if identity.had_store() => ClaimOutcome::Lost,
+        None => ClaimOutcome::New,
     };
     let cluster = identity.cluster.as_ref().map(|(cluster, _)| *cluster);
-    let owner = Owner { node: identity.node, cluster, boot: identity.boot };
-    let mut batch = owner.batch();
-    RunHistory::load(store).map_err(failed)?.start_run(identity.boot, &mut batch);
-    if found == Found::Lost
+    let owner = OwnerRecord { node: identity.node, cluster, boot: identity.boot };
+    let mut batch = owner.to_batch();
+    RunHistory::load(store).map_err(store_error)?.start_run(identity.boot, &mut batch);
+    if outcome == ClaimOutcome::Lost
         && let Some((_, facts)) = identity.cluster.as_ref()
         && let Some(ring) = &facts.ring
     {
-        let left = facts.active_change().map(|(_, left)| left.as_ref());
-        // In the same batch as the owner record: after a crash between the two, the store would pass for
+        let old_ring = facts.active_change().map(|(_, old_ring)| old_ring.as_ref());
+        // Use the owner record's batch. Otherwise a crash between the two writes would make the store look
         // complete.
-        readable::mark_lost(&mut batch, ring, left, identity.node);
+        readable::mark_lost(&mut batch, ring, old_ring, identity.node);
     }
-    store.write(&[batch]).map_err(failed)?;
-    store.sync().map_err(failed)?;
-    identity.store_is_marked()?;
-    Ok(found)
+    store.write(&[batch]).map_err(store_error)?;
+    store.sync().map_err(store_error)?;
+    identity.record_store_boot()?;
+    Ok(outcome)
 }
 
-/// The record for a store whose loss an operator has accepted. The newest record may be among the lost writes, and the
-/// store would then be set aside as an old copy.
+/// Rewrites the record of a store whose data loss an operator has accepted. The latest record may be among
+/// the lost writes, which would get the store quarantined as a stale copy.
 pub(crate) fn renew(store: &dyn Store, identity: &Identity) -> Result<Batch, StoreError> {
     let cluster = identity.cluster.as_ref().map(|(cluster, _)| *cluster);
-    let ours = Owner { node: identity.node, cluster, boot: identity.store_boot };
-    let owner = Owner::read(store)?.unwrap_or(ours);
-    Ok(Owner { boot: owner.boot.max(ours.boot), ..owner }.batch())
+    let expected = OwnerRecord { node: identity.node, cluster, boot: identity.store_boot };
+    let owner = OwnerRecord::read(store)?.unwrap_or(expected);
+    Ok(OwnerRecord { boot: owner.boot.max(expected.boot), ..owner }.to_batch())
 }
 
-/// The record for a restored store that is to be used, whether it is older or newer than the identity; none for an empty
-/// store.
+/// Rewrites the record of a restored store, so that it is accepted whether it is older or newer than the
+/// identity. Returns `None` for an empty store.
 pub(crate) fn adopt(store: &dyn Store, identity: &Identity) -> Result<Option<Batch>, StoreError> {
-    Ok(Owner::read(store)?.map(|owner| Owner { boot: identity.boot, ..owner }.batch()))
+    Ok(OwnerRecord::read(store)?
+        .map(|owner| OwnerRecord { boot: identity.boot, ..owner }.to_batch()))
 }
 
-fn check(data: &DataDir, identity: &Identity, owner: Owner) -> Result<(), StartError> {
-    let store: PathBuf = data.store();
+fn check(data_dir: &DataDir, identity: &Identity, owner: OwnerRecord) -> Result<(), StartError> {
+    let store: PathBuf = data_dir.store();
     if owner.node != identity.node {
         let (theirs, ours) = (owner.node, identity.node);
-        return Err(StartError::OtherNodesStore { store, identity: data.identity(), theirs, ours });
+        return Err(StartError::OtherNodesStore {
+            store,
+            identity: data_dir.identity(),
+            theirs,
+            ours,
+        });
     }
     match (owner.cluster, &identity.cluster) {
         (Some(theirs), Some((ours, _))) if theirs != *ours => {
             return Err(StartError::OtherClustersStore { store, theirs, ours: *ours });
         }
         (Some(theirs), None) => {
-            let path = data.identity().join("cluster");
-            let why = format!("it is missing, and the store belongs to cluster {theirs}");
-            return Err(StartError::DamagedIdentity { path, why });
+            let path = data_dir.identity().join("cluster");
+            let reason = format!("it is missing, and the store belongs to cluster {theirs}");
+            return Err(StartError::DamagedIdentity { path, reason });
         }
         _ => {}
     }
     if owner.boot < identity.store_boot {
-        let (found, expected) = (owner.boot, identity.store_boot);
-        return Err(StartError::OlderStore { store, found, expected });
+        let (actual, expected) = (owner.boot, identity.store_boot);
+        return Err(StartError::OlderStore { store, actual, expected });
     }
-    // The identity has already counted this start, so the store has seen the previous one at most.
+    // The identity already counts this boot, so the store can have seen at most the previous one.
     if owner.boot >= identity.boot {
-        let found = BootNumber(identity.boot.0 - 1);
-        let identity = data.identity();
-        return Err(StartError::OlderIdentity { identity, found, expected: owner.boot });
+        let actual = BootNumber(identity.boot.0 - 1);
+        let identity = data_dir.identity();
+        return Err(StartError::OlderIdentity { identity, actual, expected: owner.boot });
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! Pub/sub between nodes: each message goes straight from its publisher's node to all others, at most once.
 //!
-//! It has a thread and a lane of its own, so that neither requests nor failure detection wait for it.
+//! Pub/sub has its own thread and lane, so that it delays neither requests nor failure detection.
 //!
-//! Invariants: a node's messages reach each peer in order, since they share one connection, and a new connection
-//! replaces the old one. A slow peer loses messages and delays nobody. Only peers that have dialled this node on the
-//! same lane get messages, which leaves out older releases and nodes without the Redis protocol.
+//! Invariants: a node's messages reach each peer in order, since they share one connection and a new
+//! connection replaces the old one. A slow peer loses messages without delaying others. Only peers that have
+//! dialled this node on the same lane get messages, which excludes older releases and nodes without the Redis
+//! protocol.
 
 mod relay;
 
@@ -20,7 +21,7 @@ use self::relay::{Relay, Request};
 use crate::me::Me;
 use crate::pubsub_peers::PubSubPeers;
 
-/// With this many requests queued for the thread, publishers wait.
+/// The capacity of the thread's request queue. Publishers wait while it is full.
 const MAX_QUEUED: usize = 64;
 
 /// The subscribers of this node.
@@ -28,11 +29,11 @@ pub trait Subscribers: Send + Sync {
     /// Queues a message without waiting. Returns the number of subscriptions that match.
     fn deliver(&self, channel: &[u8], payload: &[u8]) -> usize;
 
-    /// How many have subscribed to a channel by name.
+    /// The number of subscribers to a channel, excluding pattern subscriptions.
     fn count(&self, channel: &[u8]) -> usize;
 }
 
-/// The subscribers of the other nodes. Dropping it ends the thread.
+/// A handle for reaching subscribers on other nodes. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct PubSub(mpsc::Sender<Request>);
 
@@ -44,23 +45,23 @@ impl PubSub {
     ) -> io::Result<Self> {
         let (me, peers) = (Arc::clone(me), Arc::clone(peers));
         let (sender, requests) = mpsc::channel(MAX_QUEUED);
-        let (started, result) = std::sync::mpsc::channel();
+        let (error_tx, error_rx) = std::sync::mpsc::channel();
         std::thread::Builder::new().name("stator-pubsub".to_owned()).spawn(move || {
             let _guard = me.failure.guard();
             let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => runtime,
-                Err(error) => return drop(started.send(error)),
+                Err(error) => return drop(error_tx.send(error)),
             };
-            drop(started);
+            drop(error_tx);
             runtime.block_on(async {
                 tokio::select! {
                     biased;
-                    () = me.shutdown.begun() => {}
+                    () = me.shutdown.wait() => {}
                     () = Relay::run(Arc::clone(&me), &peers, subscribers, requests) => {}
                 }
             });
         })?;
-        result.recv().map_or(Ok(Self(sender)), Err)
+        error_rx.recv().map_or(Ok(Self(sender)), Err)
     }
 
     /// Queues a message for all other nodes.
@@ -72,8 +73,8 @@ impl PubSub {
         slot.send(Request::Publish { channel, payload });
     }
 
-    /// How many subscribers each channel has on the other nodes that answer in time.
-    pub async fn count(&self, channels: &[Bytes], within: Duration) -> Vec<u64> {
+    /// Sums each channel's subscribers over the other nodes that respond within `time_limit`.
+    pub async fn count(&self, channels: &[Bytes], time_limit: Duration) -> Vec<u64> {
         let mut totals = vec![0_u64; channels.len()];
         let (responses, mut receiver) = mpsc::unbounded_channel();
         let sum = async {
@@ -84,7 +85,7 @@ impl PubSub {
                 }
             }
         };
-        let _ = timeout(within, sum).await;
+        let _ = timeout(time_limit, sum).await;
         totals
     }
 }

@@ -1,4 +1,4 @@
-//! The peers for pub/sub, on their way from membership's thread to that of [`crate::pubsub`].
+//! Passes peer information from the membership thread to the [`crate::pubsub`] thread.
 //!
 //! Only the newest state is kept, so that membership never waits, and nothing grows on a node without pub/sub.
 
@@ -21,29 +21,29 @@ pub(crate) struct PubSubPeers {
 #[derive(Debug, Default)]
 struct State {
     addresses: Arc<BTreeMap<NodeId, String>>,
-    /// Peers whose latest greeting showed a release with pub/sub.
+    /// Peers whose latest hello indicated pub/sub support.
     capable: BTreeSet<NodeId>,
-    greeted: BTreeSet<NodeId>,
-    accepted: BTreeMap<NodeId, AcceptedStream>,
+    connected: BTreeSet<NodeId>,
+    streams: BTreeMap<NodeId, AcceptedStream>,
 }
 
-pub(crate) struct Update {
+pub(crate) struct PeersUpdate {
     /// All peers to dial.
     pub(crate) addresses: BTreeMap<NodeId, String>,
     /// Peers that have connected since the last update, on any lane.
-    pub(crate) greeted: BTreeSet<NodeId>,
+    pub(crate) connected: BTreeSet<NodeId>,
     /// New connections for pub/sub.
-    pub(crate) accepted: BTreeMap<NodeId, AcceptedStream>,
+    pub(crate) streams: BTreeMap<NodeId, AcceptedStream>,
 }
 
 impl PubSubPeers {
     pub(crate) fn set_addresses(&self, addresses: &Arc<BTreeMap<NodeId, String>>) {
-        self.change(|state| state.addresses = Arc::clone(addresses));
+        self.modify(|state| state.addresses = Arc::clone(addresses));
     }
 
-    pub(crate) fn greeted_by(&self, hello: &Hello) {
-        self.change(|state| {
-            state.greeted.insert(hello.node);
+    pub(crate) fn on_hello(&self, hello: &Hello) {
+        self.modify(|state| {
+            state.connected.insert(hello.node);
             if hello.protocols.max >= PROTOCOL_WITH_PUBSUB {
                 state.capable.insert(hello.node);
             } else {
@@ -53,21 +53,21 @@ impl PubSubPeers {
     }
 
     pub(crate) fn accept(&self, stream: AcceptedStream) {
-        self.change(|state| drop(state.accepted.insert(stream.from, stream)));
+        self.modify(|state| drop(state.streams.insert(stream.from, stream)));
     }
 
     /// Waits for a change.
-    pub(crate) async fn next(&self) -> Update {
+    pub(crate) async fn next(&self) -> PeersUpdate {
         self.changed.notified().await;
         let mut state = lock(&self.state);
         let mut addresses = (*state.addresses).clone();
         addresses.retain(|node, _| state.capable.contains(node));
-        let greeted = std::mem::take(&mut state.greeted);
-        Update { addresses, greeted, accepted: std::mem::take(&mut state.accepted) }
+        let connected = std::mem::take(&mut state.connected);
+        PeersUpdate { addresses, connected, streams: std::mem::take(&mut state.streams) }
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
-        change(&mut lock(&self.state));
+    fn modify(&self, modify: impl FnOnce(&mut State)) {
+        modify(&mut lock(&self.state));
         self.changed.notify_one();
     }
 }

@@ -1,5 +1,5 @@
-//! A request's id, which lets a client and an operator refer to the same request: it is in the client's
-//! answer, in problem documents, and in the node's log.
+//! Request ids, which let a client and an operator refer to the same request. They appear in responses,
+//! problem documents and the node's log.
 //!
 //! Each API handles a request within [`RequestTag::scope`], so that logging code finds the tag without
 //! having it passed along. The tag is for people only; nothing depends on it.
@@ -7,7 +7,7 @@
 use std::fmt;
 
 /// The longest tag that a client may choose, in bytes.
-const LONGEST: usize = 64;
+const MAX_LEN: usize = 64;
 
 tokio::task_local! {
     static CURRENT: RequestTag;
@@ -16,7 +16,7 @@ tokio::task_local! {
 /// A request's id: 1 to 64 letters, digits, dots, dashes and underscores. Needs no heap memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct RequestTag {
-    bytes: [u8; LONGEST],
+    bytes: [u8; MAX_LEN],
     len: u8,
     /// The client's span, if the request is part of a client's trace.
     #[cfg(feature = "otlp")]
@@ -24,28 +24,29 @@ pub struct RequestTag {
 }
 
 impl RequestTag {
-    /// The tag that a client chose; none if it is empty, too long, or has other characters.
-    pub fn parse(given: &[u8]) -> Option<Self> {
-        let plain = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-        if given.is_empty() || given.len() > LONGEST || !given.iter().all(plain) {
+    /// Parses a client-supplied tag. Returns `None` if it is empty, too long, or has invalid characters.
+    pub fn parse(input: &[u8]) -> Option<Self> {
+        let is_allowed =
+            |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+        if input.is_empty() || input.len() > MAX_LEN || !input.iter().all(is_allowed) {
             return None;
         }
-        let mut bytes = [0; LONGEST];
-        bytes[..given.len()].copy_from_slice(given);
-        Some(Self::of(bytes, given.len() as u8))
+        let mut bytes = [0; MAX_LEN];
+        bytes[..input.len()].copy_from_slice(input);
+        Some(Self::new(bytes, input.len() as u8))
     }
 
-    /// A number as a tag, in 16 hex digits.
-    pub fn numbered(number: u64) -> Self {
+    /// Formats a number as a tag of 16 hex digits.
+    pub fn from_u64(number: u64) -> Self {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let mut bytes = [0; LONGEST];
-        for (at, byte) in bytes[..16].iter_mut().enumerate() {
-            *byte = DIGITS[(number >> (60 - 4 * at)) as usize & 15];
+        let mut bytes = [0; MAX_LEN];
+        for (index, byte) in bytes[..16].iter_mut().enumerate() {
+            *byte = DIGITS[(number >> (60 - 4 * index)) as usize & 15];
         }
-        Self::of(bytes, 16)
+        Self::new(bytes, 16)
     }
 
-    const fn of(bytes: [u8; LONGEST], len: u8) -> Self {
+    const fn new(bytes: [u8; MAX_LEN], len: u8) -> Self {
         Self {
             bytes,
             len,
@@ -54,13 +55,13 @@ impl RequestTag {
         }
     }
 
-    /// The same tag, with this parent span of the client.
+    /// Sets the client's span as the request's parent.
     #[cfg(feature = "otlp")]
-    pub const fn below(self, parent: Option<crate::TraceParent>) -> Self {
+    pub const fn with_parent(self, parent: Option<crate::TraceParent>) -> Self {
         Self { parent, ..self }
     }
 
-    /// The client's span of which the request is a part, if the client named one.
+    /// The client's parent span, if it sent one.
     #[cfg(feature = "otlp")]
     pub const fn parent(&self) -> Option<crate::TraceParent> {
         self.parent
@@ -71,7 +72,7 @@ impl RequestTag {
         text.expect("a tag is made of ASCII characters")
     }
 
-    /// Runs the work for the request.
+    /// Runs `work` with this tag as the current one.
     pub async fn scope<F: Future>(self, work: F) -> F::Output {
         CURRENT.scope(self, work).await
     }
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clients_tag_is_taken_if_it_is_short_and_plain() {
+    fn parse_validates_length_and_characters() {
         for good in ["a", "0af7651916cd43dd8448eb211c80319c", "req-1_2.3", &"x".repeat(64)] {
             assert_eq!(RequestTag::parse(good.as_bytes()).expect(good).as_str(), good);
         }
@@ -109,16 +110,17 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_told_in_sixteen_digits() {
-        assert_eq!(RequestTag::numbered(0x1f).as_str(), "000000000000001f");
-        assert_eq!(RequestTag::numbered(0xfedc_ba98_7654_3210).as_str(), "fedcba9876543210");
+    fn formats_number_as_sixteen_hex_digits() {
+        assert_eq!(RequestTag::from_u64(0x1f).as_str(), "000000000000001f");
+        assert_eq!(RequestTag::from_u64(0xfedc_ba98_7654_3210).as_str(), "fedcba9876543210");
     }
 
     #[tokio::test]
-    async fn work_within_a_scope_finds_its_own_tag() {
+    async fn each_scope_sees_its_own_tag() {
         assert_eq!(RequestTag::current(), None);
-        let find = |number| RequestTag::numbered(number).scope(async { RequestTag::current() });
-        let found = tokio::join!(find(1), find(2));
-        assert_eq!(found, (Some(RequestTag::numbered(1)), Some(RequestTag::numbered(2))));
+        let tag_in_scope =
+            |number| RequestTag::from_u64(number).scope(async { RequestTag::current() });
+        let tags = tokio::join!(tag_in_scope(1), tag_in_scope(2));
+        assert_eq!(tags, (Some(RequestTag::from_u64(1)), Some(RequestTag::from_u64(2))));
     }
 }

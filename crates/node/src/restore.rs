@@ -14,9 +14,9 @@ use crate::identity::{DataDir, Identity};
 use crate::owner;
 use crate::salvage::{Loss, ownership, salvage};
 
-/// What was restored.
+/// The scope of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restore {
+pub enum RestoreScope {
     /// This node alone. The other replicas have the newer data.
     Node,
     /// Every node, so that no newer data exists.
@@ -26,46 +26,47 @@ pub enum Restore {
     },
 }
 
-/// What became of the restored store.
+/// How the restored store was handled.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Restored {
-    /// It is used as it is.
+pub enum RestoreOutcome {
+    /// The store is used unchanged.
     Accepted,
-    /// It was moved here, and the other replicas refill an empty one.
-    SetAside(PathBuf),
+    /// The store was moved to this path, and the other replicas refill an empty one.
+    Quarantined(PathBuf),
 }
 
-pub fn declare_restore(path: &Path, restore: Restore) -> Result<Restored, StartError> {
-    let data = DataDir::hold_existing(path)?;
-    let mut identity = Identity::look(&data.identity())?;
-    data.resume_salvage()?;
-    let shown = path.display();
-    if !data.has_store() {
+pub fn declare_restore(path: &Path, scope: RestoreScope) -> Result<RestoreOutcome, StartError> {
+    let data_dir = DataDir::lock_existing(path)?;
+    let mut identity = Identity::peek(&data_dir.identity())?;
+    data_dir.resume_salvage()?;
+    let dir = path.display();
+    if !data_dir.has_store() {
         return Err(StartError::Config(format!(
-            "{shown} has no store: start the node, and it is refilled"
+            "{dir} has no store: start the node, and it is refilled"
         )));
     }
-    let Restore::Cluster { highest_version } = restore else {
-        if ownership(&identity).is_some_and(|it| it.has_sole_partition()) {
+    let RestoreScope::Cluster { highest_version } = scope else {
+        if ownership(&identity).is_some_and(|ownership| ownership.has_sole_partition()) {
             return Err(StartError::Config(format!(
-                "no other replica can refill the node of {shown}. To go on with its older data, run \
-                 `stator declare-restore --data {shown} --whole-cluster`"
+                "no other replica can refill the node of {dir}. To go on with its older data, run \
+                 `stator declare-restore --data {dir} --whole-cluster`"
             )));
         }
-        return data.set_store_aside(identity.store_boot).map(Restored::SetAside);
+        return data_dir.quarantine_store(identity.store_boot).map(RestoreOutcome::Quarantined);
     };
     let settings =
-        DiskSettings { engine: DiskEngine::detect(&data.store()), ..DiskSettings::default() };
-    let opened = open_on_disk(&data.store(), &settings)?;
-    let (store, _) = salvage(opened, Loss::NotAccepted, &settings, &data, &identity)?;
+        DiskSettings { engine: DiskEngine::detect(&data_dir.store()), ..DiskSettings::default() };
+    let opened = open_on_disk(&data_dir.store(), &settings)?;
+    let (store, _) = salvage(opened, Loss::NotAccepted, &settings, &data_dir, &identity)?;
     // The identity comes first: a store that is newer than its identity is refused.
     identity.skip_ahead()?;
     accept(&*store, &identity, highest_version)
-        .map_err(|source| StartError::Store { path: data.store(), source })?;
-    Ok(Restored::Accepted)
+        .map_err(|source| StartError::Store { path: data_dir.store(), source })?;
+    Ok(RestoreOutcome::Accepted)
 }
 
-/// Voids all marks that peers have of the store, and makes strong keys continue above all lost versions.
+/// Invalidates the marks that peers hold for this store, and makes strong keys continue above all lost
+/// versions.
 fn accept(store: &dyn Store, identity: &Identity, highest_version: u64) -> Result<(), StoreError> {
     let Some(mut batch) = owner::adopt(store, identity)? else { return Ok(()) };
     RunHistory::load(store)?.clear(&mut batch);

@@ -1,10 +1,10 @@
-//! Salvages the readable part of a damaged store before a node starts on it (rule 19, lost data; the
-//! trap "damaged blocks").
+//! Salvages the readable part of a damaged store before a node starts on it (rule 19, lost data).
 //!
-//! If anything of a partition is unreadable, its other owners refill all of it, as they do after the loss of a whole
-//! store: a readable state may be older than an unreadable one, with versions minted or tombstones collected since.
-//! A sole owner keeps what is readable ([`stator_core::replica::salvage`]). Hints are kept as far as they are readable,
-//! since each stands alone. After a gap in the log, or without the node's own records, any partition may lack anything.
+//! If any part of a partition is unreadable, its other owners refill all of it, as after the loss of a whole
+//! store. The readable states can't be trusted: one may be older than an unreadable one, with versions minted
+//! or tombstones collected since. A sole owner keeps the readable data ([`stator_core::replica::salvage`]).
+//! Readable hints are kept, since they are independent of each other. After a gap in the log, or the loss of
+//! the node's metadata, any partition may be missing data.
 //!
 //! ```text
 //! DATA/store            the damaged store, until the copy is complete and on disk
@@ -37,9 +37,9 @@ use crate::identity::{DataDir, Identity};
 use crate::owner;
 
 /// How often progress is logged.
-const TELL_EVERY: Duration = Duration::from_secs(10);
-/// How often a range with unreadable keys is halved, to keep its readable part.
-const HALVINGS: u32 = 12;
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum depth to which a range with unreadable keys is bisected to find its readable parts.
+const MAX_BISECT_DEPTH: u32 = 12;
 
 /// Whether an operator has accepted the loss of unknown keys that no other replica has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,169 +48,175 @@ pub(crate) enum Loss {
     Accepted,
 }
 
-/// What was found in a store.
+/// The result of scanning a store for damage.
 #[derive(Debug, Default)]
-struct Findings {
+struct DamageReport {
     /// The key ranges of fully readable partitions.
-    whole: Vec<KeyRange>,
+    intact: Vec<KeyRange>,
     /// All other partitions.
     damaged: Vec<(Partition, SalvageAction)>,
-    /// What is kept of damaged partitions. Some of its values may be unreadable.
+    /// The retained ranges of damaged partitions. Some of their values may be unreadable.
     partial: Vec<KeyRange>,
     hints: Vec<KeyRange>,
     has_lost_hints: bool,
-    records: Records,
+    records: MetaRecords,
 }
 
-/// How much of the node's own records is readable.
+/// The readable part of the node's metadata records.
 #[derive(Debug, Default)]
-struct Records {
+struct MetaRecords {
     readable: Vec<KeyRange>,
-    is_whole: bool,
-    /// Whether some are missing that can't be rebuilt.
+    is_intact: bool,
+    /// Whether any missing records can't be rebuilt.
     is_lost: bool,
 }
 
-impl Findings {
-    fn is_whole(&self) -> bool {
-        self.damaged.is_empty() && !self.has_lost_hints && self.records.is_whole
+impl DamageReport {
+    fn is_intact(&self) -> bool {
+        self.damaged.is_empty() && !self.has_lost_hints && self.records.is_intact
     }
 
     fn count(&self, treatment: SalvageAction) -> usize {
-        self.damaged.iter().filter(|(_, its)| *its == treatment).count()
+        self.damaged.iter().filter(|(_, other)| *other == treatment).count()
     }
 }
 
-/// Returns a store that the node can start on: the opened one if nothing is damaged, otherwise a copy of the readable
-/// part or an empty store. Returns also where a damaged store was set aside.
+/// Returns a store that the node can start on: the opened one if it is intact, otherwise a copy of its
+/// readable part or an empty store. Also returns the quarantine path of a damaged store.
 pub(crate) fn salvage(
     opened: OpenedStore,
     loss: Loss,
     settings: &DiskSettings,
-    data: &DataDir,
+    data_dir: &DataDir,
     identity: &Identity,
 ) -> Result<(Arc<dyn Store>, Option<PathBuf>), StartError> {
-    let OpenedStore { store, gap, suspect_reason: suspicion, .. } = opened;
-    let Some(why) = gap.map(|gap| gap.to_string()).or(suspicion) else { return Ok((store, None)) };
-    let failed = |source| StartError::Salvage { store: data.store(), source };
-    let refused = || StartError::DataLost { path: data.root().to_owned(), why: why.clone() };
-    let records = readable_records(&*store).map_err(failed)?;
-    let least = if gap.is_some() || records.is_lost { Damage::Keys } else { Damage::None };
+    let OpenedStore { store, gap, suspect_reason, .. } = opened;
+    let Some(reason) = gap.map(|gap| gap.to_string()).or(suspect_reason) else {
+        return Ok((store, None));
+    };
+    let store_error = |source| StartError::Salvage { store: data_dir.store(), source };
+    let data_lost =
+        || StartError::DataLost { path: data_dir.root().to_owned(), reason: reason.clone() };
+    let records = readable_records(&*store).map_err(store_error)?;
+    let min_damage = if gap.is_some() || records.is_lost { Damage::Keys } else { Damage::None };
     let ownership = ownership(identity);
-    if least == Damage::Keys && !ownership.is_some_and(|it| it.has_sole_partition()) {
+    if min_damage == Damage::Keys
+        && !ownership.is_some_and(|ownership| ownership.has_sole_partition())
+    {
         drop(store);
-        let aside = data.set_store_aside(identity.store_boot)?;
+        let quarantine_path = data_dir.quarantine_store(identity.store_boot)?;
         tracing::error!(
-            %why, aside = %aside.display(),
+            why = %reason, aside = %quarantine_path.display(),
             "the store is damaged, and nobody can tell what it has lost: it was set aside, not deleted; \
              the node starts with an empty one, which the other replicas refill"
         );
-        return Ok((open_on_disk(&data.store(), settings)?.store, Some(aside)));
+        return Ok((open_on_disk(&data_dir.store(), settings)?.store, Some(quarantine_path)));
     }
-    if least == Damage::Keys && loss == Loss::NotAccepted {
-        return Err(refused());
+    if min_damage == Damage::Keys && loss == Loss::NotAccepted {
+        return Err(data_lost());
     }
-    tracing::warn!(%why, "the store may be damaged: the node reads all of it before it starts");
-    let mut found = Findings { records, ..Findings::default() };
+    tracing::warn!(why = %reason, "the store may be damaged: the node reads all of it before it starts");
+    let mut report = DamageReport { records, ..DamageReport::default() };
     if let Some(ownership) = ownership {
-        look_through(&*store, ownership, least, &mut found).map_err(failed)?;
+        scan_partitions(&*store, ownership, min_damage, &mut report).map_err(store_error)?;
     }
-    if found.is_whole() {
-        clear_suspect(&data.store())
-            .map_err(|error| failed(StoreError::Engine(error.to_string())))?;
+    if report.is_intact() {
+        clear_suspect(&data_dir.store())
+            .map_err(|error| store_error(StoreError::Engine(error.to_string())))?;
         tracing::info!("the whole store can be read: it is used as it is");
         return Ok((store, None));
     }
-    if found.count(SalvageAction::AcceptLoss) > 0 && loss == Loss::NotAccepted {
-        return Err(refused());
+    if report.count(SalvageAction::AcceptLoss) > 0 && loss == Loss::NotAccepted {
+        return Err(data_lost());
     }
-    copy_beside(&*store, &found, settings, data, identity)?;
+    create_salvage_copy(&*store, &report, settings, data_dir, identity)?;
     drop(store);
-    let aside = data.finish_salvage(identity.store_boot)?;
-    if found.partial.is_empty() {
+    let quarantine_path = data_dir.finish_salvage(identity.store_boot)?;
+    if report.partial.is_empty() {
         tracing::error!(
-            aside = %aside.display(), lost = found.damaged.len(), kept = found.whole.len(),
-            hints_lost = found.has_lost_hints,
+            aside = %quarantine_path.display(), lost = report.damaged.len(), kept = report.intact.len(),
+            hints_lost = report.has_lost_hints,
             "the store is damaged: its readable part was copied to a new one, and the other replicas \
              refill the partitions that could not be read. The damaged store was set aside: delete it \
              once the node counts in reads again, and check the disk"
         );
     } else {
         tracing::error!(
-            aside = %aside.display(), refilled = found.count(SalvageAction::Refill),
-            hints_lost = found.has_lost_hints,
+            aside = %quarantine_path.display(), refilled = report.count(SalvageAction::Refill),
+            hints_lost = report.has_lost_hints,
             "the store is damaged: its readable part was copied to a new one. No other replica has the \
              objects named above, so requests for them fail until they are replaced or deleted, or \
              dropped by `stator accept-loss`. The damaged store was set aside; check the disk"
         );
     }
-    Ok((open_on_disk(&data.store(), settings)?.store, Some(aside)))
+    Ok((open_on_disk(&data_dir.store(), settings)?.store, Some(quarantine_path)))
 }
 
-/// Copies the readable part of a store to a new one, which is on disk afterwards. If that fails, the copy is
-/// deleted: on a disk that it has filled, no later start would get far enough to do so.
-fn copy_beside(
+/// Durably copies the readable part of a store to a new one. On failure the copy is deleted, because if it
+/// has filled the disk, no later start would get far enough to delete it.
+fn create_salvage_copy(
     store: &dyn Store,
-    found: &Findings,
+    report: &DamageReport,
     settings: &DiskSettings,
-    data: &DataDir,
+    data_dir: &DataDir,
     identity: &Identity,
 ) -> Result<(), StartError> {
-    let failed = |source| StartError::Salvage { store: data.store(), source };
-    let place = data.begin_salvage()?;
-    let copied = open_on_disk(&place, settings).map_err(StartError::from).and_then(|copy| {
-        copy_over(store, &*copy.store, found)
-            .and_then(|()| record_losses(&*copy.store, found, identity))
-            .map_err(failed)
+    let store_error = |source| StartError::Salvage { store: data_dir.store(), source };
+    let path = data_dir.start_salvage()?;
+    let result = open_on_disk(&path, settings).map_err(StartError::from).and_then(|copy| {
+        copy_ranges(store, &*copy.store, report)
+            .and_then(|()| record_losses(&*copy.store, report, identity))
+            .map_err(store_error)
     });
-    if copied.is_err()
-        && let Err(error) = data.give_up_salvage()
+    if result.is_err()
+        && let Err(error) = data_dir.abort_salvage()
     {
         tracing::warn!(%error, "the incomplete copy of the store is left behind");
     }
-    copied
+    result
 }
 
 /// None for a node that knows no ring, and so has stored no objects.
 pub(crate) fn ownership(identity: &Identity) -> Option<Ownership<'_>> {
     let (_, facts) = identity.cluster.as_ref()?;
-    let left = facts.active_change().map(|(_, left)| left.as_ref());
-    Some(Ownership { me: identity.node, ring: identity.ring()?, previous: left })
+    let previous = facts.active_change().map(|(_, previous)| previous.as_ref());
+    Some(Ownership { me: identity.node, ring: identity.ring()?, previous })
 }
 
-/// Reads all partitions. Each counts as having the `least` damage, even if it can be read.
-fn look_through(
+/// Scans all partitions. Each counts as having at least `min_damage`, even if it is readable.
+fn scan_partitions(
     store: &dyn Store,
     ownership: Ownership<'_>,
-    least: Damage,
-    found: &mut Findings,
+    min_damage: Damage,
+    report: &mut DamageReport,
 ) -> Result<(), StoreError> {
-    let (partitions, mut told) = (ownership.ring.partitions, Instant::now());
+    let (partitions, mut last_logged) = (ownership.ring.partitions, Instant::now());
     for partition in partitions.all() {
-        if told.elapsed() >= TELL_EVERY {
-            told = Instant::now();
+        if last_logged.elapsed() >= PROGRESS_LOG_INTERVAL {
+            last_logged = Instant::now();
             tracing::info!(?partition, of = partitions.get(), "checking the store");
         }
         let tokens = partitions.range_of(partition);
         let objects = StoreKey::range(tokens.0, tokens.1);
         let damage = find_damage(store, Keyspace::Objects, &objects)?;
-        let treatment = ownership.action(partition, damage.max(least));
+        let treatment = ownership.action(partition, damage.max(min_damage));
         match treatment {
-            SalvageAction::Keep => found.whole.push(objects),
+            SalvageAction::Keep => report.intact.push(objects),
             SalvageAction::Drop | SalvageAction::Refill => {}
-            SalvageAction::Quarantine => found.partial.push(objects),
+            SalvageAction::Quarantine => report.partial.push(objects),
             SalvageAction::AcceptLoss => {
                 let has_keys = |range: &KeyRange| {
                     Ok(find_damage(store, Keyspace::Objects, range)? < Damage::Keys)
                 };
-                find_usable(tokens, HALVINGS, &has_keys, &mut found.partial)?;
+                find_usable(tokens, MAX_BISECT_DEPTH, &has_keys, &mut report.partial)?;
             }
         }
         if treatment != SalvageAction::Keep {
-            found.damaged.push((partition, treatment));
+            report.damaged.push((partition, treatment));
         }
         let has_hints = |range: &KeyRange| is_readable(store, Keyspace::Hints, range);
-        found.has_lost_hints |= !find_usable(tokens, HALVINGS, &has_hints, &mut found.hints)?;
+        report.has_lost_hints |=
+            !find_usable(tokens, MAX_BISECT_DEPTH, &has_hints, &mut report.hints)?;
     }
     Ok(())
 }
@@ -218,7 +224,7 @@ fn look_through(
 /// Collects the usable parts of a range of tokens by halving it. Returns whether all of it is usable.
 fn find_usable(
     (first, last): (Token, Token),
-    halvings: u32,
+    depth: u32,
     is_usable: &dyn Fn(&KeyRange) -> Result<bool, StoreError>,
     usable: &mut Vec<KeyRange>,
 ) -> Result<bool, StoreError> {
@@ -227,62 +233,67 @@ fn find_usable(
         usable.push(range);
         return Ok(true);
     }
-    if halvings == 0 {
+    if depth == 0 {
         return Ok(false);
     }
     let middle = Token::new(first.get() + (last.get() - first.get()) / 2);
-    let above = Token::new(middle.get() + 1);
-    let lower = find_usable((first, middle), halvings - 1, is_usable, usable)?;
-    Ok(find_usable((above, last), halvings - 1, is_usable, usable)? && lower)
+    let upper_start = Token::new(middle.get() + 1);
+    let is_lower_usable = find_usable((first, middle), depth - 1, is_usable, usable)?;
+    Ok(find_usable((upper_start, last), depth - 1, is_usable, usable)? && is_lower_usable)
 }
 
-/// The node's own records by their first byte. Saved Merkle trees and change logs can be rebuilt.
-fn readable_records(store: &dyn Store) -> Result<Records, StoreError> {
-    if is_readable(store, Keyspace::Meta, &everything())? {
-        return Ok(Records { readable: vec![everything()], is_whole: true, is_lost: false });
+/// Finds the readable metadata records, grouped by their first byte. Saved Merkle trees and change logs can
+/// be rebuilt.
+fn readable_records(store: &dyn Store) -> Result<MetaRecords, StoreError> {
+    if is_readable(store, Keyspace::Meta, &full_range())? {
+        return Ok(MetaRecords { readable: vec![full_range()], is_intact: true, is_lost: false });
     }
-    let mut records = Records::default();
-    let dispensable = [snapshot_rows(), change_log_rows(), key_index_rows()];
-    for first in 0..=u8::MAX {
-        let range = KeyRange { from: vec![first].into(), to: vec![first].into() };
+    let mut records = MetaRecords::default();
+    let rebuildable = [snapshot_rows(), change_log_rows(), key_index_rows()];
+    for prefix in 0..=u8::MAX {
+        let range = KeyRange { from: vec![prefix].into(), to: vec![prefix].into() };
         if is_readable(store, Keyspace::Meta, &range)? {
             records.readable.push(range);
-        } else if !dispensable.iter().any(|rows| rows.from.starts_with(&range.from)) {
+        } else if !rebuildable.iter().any(|rows| rows.from.starts_with(&range.from)) {
             records.is_lost = true;
         }
     }
     Ok(records)
 }
 
-fn everything() -> KeyRange {
+fn full_range() -> KeyRange {
     KeyRange { from: Bytes::new(), to: Bytes::new() }
 }
 
-fn copy_over(store: &dyn Store, copy: &dyn Store, found: &Findings) -> Result<(), StoreError> {
-    for range in &found.records.readable {
+fn copy_ranges(
+    store: &dyn Store,
+    copy: &dyn Store,
+    report: &DamageReport,
+) -> Result<(), StoreError> {
+    for range in &report.records.readable {
         copy_range(store, copy, Keyspace::Meta, range)?;
     }
-    // A reader notices a missing change log, but not a missing entry.
+    // Drop these entirely: a reader detects a missing change log, but not a missing entry.
     copy.drop_range(Keyspace::Meta, &change_log_rows())?;
     copy.drop_range(Keyspace::Meta, &key_index_rows())?;
-    for range in &found.hints {
+    for range in &report.hints {
         copy_range(store, copy, Keyspace::Hints, range)?;
     }
-    let (mut told, of) = (Instant::now(), found.whole.len() + found.partial.len());
+    let (mut last_logged, total) = (Instant::now(), report.intact.len() + report.partial.len());
     let mut done = 0;
-    let mut tell_progress = || {
-        if told.elapsed() >= TELL_EVERY {
-            told = Instant::now();
-            tracing::info!(done, of, "copying the store");
+    let mut log_progress = || {
+        if last_logged.elapsed() >= PROGRESS_LOG_INTERVAL {
+            last_logged = Instant::now();
+            tracing::info!(done, of = total, "copying the store");
         }
         done += 1;
     };
-    for range in &found.whole {
-        tell_progress();
+    for range in &report.intact {
+        log_progress();
         copy_range(store, copy, Keyspace::Objects, range)?;
     }
-    for range in &found.partial {
-        tell_progress();
+    for range in &report.partial {
+        log_progress();
         let mut batch = Batch::new();
         for key in copy_readable(store, copy, Keyspace::Objects, range)? {
             let object = mark_quarantined(&mut batch, &StoreKey::from_bytes(key));
@@ -293,18 +304,18 @@ fn copy_over(store: &dyn Store, copy: &dyn Store, found: &Findings) -> Result<()
     Ok(())
 }
 
-/// Records in the copy what became of the damaged partitions, and makes the whole copy durable.
+/// Records each damaged partition's treatment in the copy, and syncs it.
 fn record_losses(
     copy: &dyn Store,
-    found: &Findings,
+    report: &DamageReport,
     identity: &Identity,
 ) -> Result<(), StoreError> {
     let (mut rounds, mut batch) = (Rounds::default(), Batch::new());
     rounds.load(|_| true, copy)?;
-    for (partition, treatment) in &found.damaged {
+    for (partition, treatment) in &report.damaged {
         treatment.record(*partition, &rounds, identity.store_boot, &mut batch);
     }
-    if found.count(SalvageAction::AcceptLoss) > 0 {
+    if report.count(SalvageAction::AcceptLoss) > 0 {
         batch.append(owner::renew(copy, identity)?);
     }
     copy.write(&[batch])?;

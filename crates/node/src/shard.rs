@@ -1,8 +1,8 @@
 //! Shards: one thread each, which reads and writes its own sockets and steps its own
 //! [`stator_core::shard::Shard`] (the paper, 5; architecture, "How a node runs").
 //!
-//! Invariant: only a shard's own thread touches what belongs to the shard. Other threads reach it
-//! through its [`ShardMailbox`] and in no other way.
+//! Invariant: only a shard's own thread touches its state. Other threads communicate with it only through its
+//! [`ShardMailbox`].
 
 mod alarm;
 mod core_loop;
@@ -36,13 +36,14 @@ use crate::me::Me;
 use crate::stats::Counters;
 use crate::store_writer::{ShardIndex, WriteQueue};
 
-pub(crate) use route::{Home, home, of_partition};
+pub(crate) use route::{RouteTarget, resolve_route, shard_for_partition};
 
-/// How long a caller waits past its deadline, before the next check: at most a second in all.
-const GRACE_MICROS: u64 = 750_000;
+/// How long past its deadline a call is expired. Together with the check interval, a caller waits at most one
+/// extra second.
+const EXPIRY_GRACE_MICROS: u64 = 750_000;
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the shards of a node share.
+/// The resources shared by all shards of a node.
 pub(crate) struct ShardParts {
     pub(crate) trunks: Arc<Trunks>,
     pub(crate) me: Arc<Me>,
@@ -55,14 +56,13 @@ pub(crate) struct ShardParts {
     /// The root of the shards' randomness.
     pub(crate) random: Random,
     pub(crate) store_dir: PathBuf,
-    /// What happened to the store since the node last ran.
+    /// Whether the store has survived since the node last ran.
     pub(crate) standing: StoreCondition,
 }
 
 /// All shards of a node. None run before the node's cluster is known, since contexts are sealed for it.
 pub(crate) struct Shards {
-    /// None once the shards run or the node stops, since nothing may keep the store open after its
-    /// users.
+    /// Taken when the shards start or the node stops, so that it doesn't keep the store open.
     parts: Mutex<Option<ShardParts>>,
     me: Arc<Me>,
     mailboxes: OnceLock<Arc<[ShardMailbox]>>,
@@ -80,14 +80,14 @@ impl Shards {
     /// Starts the shards unless they run already.
     pub(crate) fn start(&self, cluster: ClusterId) {
         let Some(parts) = lock(&self.parts).take().map(Arc::new) else { return };
-        let (mailboxes, inboxes): (Vec<_>, Vec<_>) =
+        let (mailboxes, receivers): (Vec<_>, Vec<_>) =
             (0..parts.me.shards).map(|_| mailbox(parts.config.max_requests)).unzip();
         let mailboxes: Arc<[ShardMailbox]> = mailboxes.into();
         let sealer = sealer(&parts.me.keyring, cluster);
-        let mut runtimes = Vec::with_capacity(inboxes.len());
-        for (index, mail) in (0..parts.me.shards).map(ShardIndex).zip(inboxes) {
+        let mut runtimes = Vec::with_capacity(receivers.len());
+        for (index, receiver) in (0..parts.me.shards).map(ShardIndex).zip(receivers) {
             let setup = thread::Setup::new(&parts, index, sealer.clone(), Arc::clone(&mailboxes));
-            match thread::spawn(setup, mail) {
+            match thread::spawn(setup, receiver) {
                 Ok((thread, runtime)) => {
                     lock(&self.threads).push(thread);
                     runtimes.push(runtime);
@@ -113,19 +113,19 @@ impl Shards {
         self.runtimes.get().map_or(&[], |runtimes| runtimes)
     }
 
-    /// Ends the wait for requests that are long overdue. The core answers by the deadline, so only a shard that hangs has
-    /// any. Runs for ever, on a thread that never uses the disk.
+    /// Periodically abandons overdue requests. The core always responds by the deadline, so only a hung shard
+    /// has any. Never returns, and runs on a thread that does no disk I/O.
     pub(crate) async fn expire_calls(&self) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
-            let micros = self.me.clock.instant().as_micros().saturating_sub(GRACE_MICROS);
+            let micros = self.me.clock.instant().as_micros().saturating_sub(EXPIRY_GRACE_MICROS);
             for mailbox in self.mailboxes() {
                 mailbox.calls.expire(Instant::from_micros(micros));
             }
         }
     }
 
-    /// Ends the wait for all requests, even at shards that hang.
+    /// Abandons all pending requests, even on hung shards.
     pub(crate) fn close_calls(&self) {
         self.mailboxes().iter().for_each(|mailbox| mailbox.calls.close());
     }
@@ -134,7 +134,7 @@ impl Shards {
     pub(crate) fn join(&self) {
         drop(lock(&self.parts).take());
         for thread in std::mem::take(&mut *lock(&self.threads)) {
-            // One that panicked has failed the node.
+            // A panic has already failed the node.
             let _ = thread.join();
         }
     }

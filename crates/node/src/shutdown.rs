@@ -1,4 +1,4 @@
-//! How the threads of a node learn that they must end.
+//! The shutdown signal for a node's threads.
 
 use tokio::sync::watch;
 
@@ -10,12 +10,12 @@ impl Shutdown {
         Self(watch::Sender::new(false))
     }
 
-    pub(crate) fn begin(&self) {
+    pub(crate) fn trigger(&self) {
         self.0.send_replace(true);
     }
 
-    /// Waits until the threads must end.
-    pub(crate) async fn begun(&self) {
+    /// Waits until shutdown is triggered.
+    pub(crate) async fn wait(&self) {
         // It can't fail, since `self` keeps the sender.
         let _ = self.0.subscribe().wait_for(|stopping| *stopping).await;
     }

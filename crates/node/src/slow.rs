@@ -6,69 +6,78 @@ use std::time::Duration;
 use stator_core::object::ObjectKey;
 use stator_core::time::Instant;
 
-use crate::calls::Stages;
+use crate::calls::StageTimes;
 use crate::log_limit::LogLimit;
 use crate::request_tag::RequestTag;
 use crate::stats::{Api, OperationKind, RequestOutcome};
 
-/// The most lines per second.
-const LINES: u32 = 10;
+/// The rate limit of the slow log.
+const MAX_LINES_PER_SECOND: u32 = 10;
 
 #[derive(Debug)]
 pub(crate) struct SlowLog {
-    after: Option<Duration>,
-    lines: LogLimit,
+    threshold: Option<Duration>,
+    rate_limit: LogLimit,
 }
 
-/// A client's request that has been answered.
+/// A completed client request.
 #[derive(Debug)]
-pub(crate) struct Finished {
+pub(crate) struct FinishedRequest {
     pub(crate) api: Api,
-    pub(crate) asked: OperationKind,
+    pub(crate) kind: OperationKind,
     pub(crate) outcome: RequestOutcome,
-    pub(crate) began: Instant,
-    pub(crate) ended: Instant,
-    /// None if no shard has answered.
-    pub(crate) stages: Option<Stages>,
+    pub(crate) started_at: Instant,
+    pub(crate) finished_at: Instant,
+    /// `None` if no shard responded.
+    pub(crate) stages: Option<StageTimes>,
 }
 
 impl SlowLog {
     /// A log of requests that take at least this long; without a threshold, nothing is logged.
-    pub(crate) fn new(after: Option<Duration>) -> Self {
-        Self { after, lines: LogLimit::new(LINES) }
+    pub(crate) fn new(threshold: Option<Duration>) -> Self {
+        Self { threshold, rate_limit: LogLimit::new(MAX_LINES_PER_SECOND) }
     }
 
     /// Whether a request that took this long belongs in the log.
-    pub(crate) fn is_slow(&self, took: Duration) -> bool {
-        self.after.is_some_and(|after| took >= after)
+    pub(crate) fn is_slow(&self, elapsed: Duration) -> bool {
+        self.threshold.is_some_and(|threshold| elapsed >= threshold)
     }
 
     /// Writes a line unless there were too many within this second.
-    pub(crate) fn log(&self, slow: &Finished, subject: Option<&ObjectKey>) {
-        let Some(left_out) = self.lines.may_write(std::time::Instant::now()) else { return };
+    pub(crate) fn log(&self, request: &FinishedRequest, key: Option<&ObjectKey>) {
+        let Some(suppressed) = self.rate_limit.try_acquire(std::time::Instant::now()) else {
+            return;
+        };
         let tag = RequestTag::current();
-        let [queued, at_shard, back] = slow.times().map(|time| time.map(millis));
+        let [queued, at_shard, returning] = request.stage_durations().map(|time| time.map(millis));
         tracing::warn!(
             request_id = tag.as_ref().map(RequestTag::as_str),
-            door = slow.api.name(),
-            operation = slow.asked.name(),
-            key = subject.map(ObjectKey::for_logs),
-            outcome = slow.outcome.name(),
-            took_ms = millis(slow.ended.since(slow.began)),
+            door = request.api.name(),
+            operation = request.kind.name(),
+            key = key.map(ObjectKey::for_logs),
+            outcome = request.outcome.name(),
+            took_ms = millis(request.finished_at.since(request.started_at)),
             queued_ms = queued,
             at_shard_ms = at_shard,
-            back_ms = back,
-            left_out,
+            back_ms = returning,
+            left_out = suppressed,
             "a slow request"
         );
     }
 }
 
-impl Finished {
+impl FinishedRequest {
     /// How long the request waited for its shard, was processed there, and took to return.
-    fn times(&self) -> [Option<Duration>; 3] {
-        let Some(Stages { taken, answered, .. }) = self.stages else { return [None; 3] };
-        [taken.since(self.began), answered.since(taken), self.ended.since(answered)].map(Some)
+    fn stage_durations(&self) -> [Option<Duration>; 3] {
+        let Some(StageTimes { dequeued_at, completed_at, .. }) = self.stages else {
+            return [None; 3];
+        };
+        [
+            dequeued_at.since(self.started_at),
+            completed_at.since(dequeued_at),
+            self.finished_at.since(completed_at),
+        ]
+        .map(Some)
     }
 }
 
@@ -83,32 +92,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_threshold_decides_and_without_one_nothing_is_slow() {
+    fn is_slow_follows_threshold() {
         let log = SlowLog::new(Some(Duration::from_millis(500)));
         assert!(
             log.is_slow(Duration::from_millis(500)) && !log.is_slow(Duration::from_millis(499))
         );
-        let off = SlowLog::new(None);
-        assert!(!off.is_slow(Duration::MAX));
+        let disabled = SlowLog::new(None);
+        assert!(!disabled.is_slow(Duration::MAX));
     }
 
     #[test]
-    fn the_stages_add_up_to_the_whole() {
+    fn stage_durations_sum_to_total() {
         let at = |millis| Instant::default().after(Duration::from_millis(millis));
-        let slow = Finished {
+        let request = FinishedRequest {
             api: Api::Http,
-            asked: OperationKind::Get,
+            kind: OperationKind::Get,
             outcome: RequestOutcome::Done,
-            began: at(10),
-            ended: at(1_000),
-            stages: Some(Stages {
-                taken: at(15),
-                answered: at(990),
+            started_at: at(10),
+            finished_at: at(1_000),
+            stages: Some(StageTimes {
+                dequeued_at: at(15),
+                completed_at: at(990),
                 wall: WallTime::default(),
                 trace: None,
             }),
         };
-        assert_eq!(slow.times().map(|time| time.map(millis)), [Some(5), Some(975), Some(10)]);
-        assert_eq!(Finished { stages: None, ..slow }.times(), [None; 3]);
+        assert_eq!(
+            request.stage_durations().map(|time| time.map(millis)),
+            [Some(5), Some(975), Some(10)]
+        );
+        assert_eq!(FinishedRequest { stages: None, ..request }.stage_durations(), [None; 3]);
     }
 }

@@ -1,4 +1,4 @@
-//! Finished spans, where they go, and which requests are traced.
+//! Spans, the sink that receives them, and request sampling.
 
 mod ids;
 mod parent;
@@ -19,29 +19,29 @@ pub use self::ids::{SpanId, SpanName, TraceId};
 pub use self::parent::TraceParent;
 use crate::clock::Clock;
 
-/// A finished piece of work.
+/// A finished span.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Span {
     pub name: SpanName,
     pub parent: Option<SpanName>,
     /// Related spans of other traces.
     pub links: Vec<SpanName>,
-    /// What was done, in a few words.
+    /// A short name for the operation.
     pub title: &'static str,
     pub kind: SpanKind,
-    pub began: SystemTime,
-    pub ended: SystemTime,
+    pub started_at: SystemTime,
+    pub ended_at: SystemTime,
     pub attributes: Vec<(&'static str, Attribute)>,
     /// Why the work failed, if it did.
     pub failure: Option<String>,
 }
 
-/// For whom the work was done.
+/// The span's OpenTelemetry kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpanKind {
-    /// For a client or another node.
+    /// Handles a request from a client or another node.
     Server,
-    /// For the node itself.
+    /// Work internal to the node.
     Internal,
 }
 
@@ -56,34 +56,34 @@ pub trait SpanSink: Send + Sync {
     fn ended(&self, span: Span);
 }
 
-/// How a node's requests are traced: not at all by default.
+/// A node's tracing configuration. Disabled by default.
 #[derive(Clone, Default)]
 pub struct Traces(Option<Arc<Sampling>>);
 
 struct Sampling {
     sink: Box<dyn SpanSink>,
-    /// A request is traced if the chance derived from its trace id is below this.
-    below: u64,
+    /// A request is sampled if its trace id's random bits are below this value.
+    threshold: u64,
 }
 
 impl Traces {
-    /// Traces this share of all requests, from 0 to 1. All nodes choose the same requests.
+    /// Samples `ratio` (0 to 1) of all requests. All nodes choose the same requests.
     pub fn new(sink: impl SpanSink + 'static, ratio: f64) -> Self {
-        let all = (1_u64 << TraceId::CHANCE_BITS) as f64;
-        let below = (ratio.clamp(0.0, 1.0) * all) as u64;
-        Self(Some(Arc::new(Sampling { sink: Box::new(sink), below })))
+        let range = (1_u64 << TraceId::RANDOM_BITS) as f64;
+        let threshold = (ratio.clamp(0.0, 1.0) * range) as u64;
+        Self(Some(Arc::new(Sampling { sink: Box::new(sink), threshold })))
     }
 
-    pub(crate) const fn are_on(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
-    pub(crate) fn traces(&self, coordinator: NodeId, request: RequestId) -> bool {
+    pub(crate) fn is_sampled(&self, coordinator: NodeId, request: RequestId) -> bool {
         let Some(sampling) = &self.0 else { return false };
-        TraceId::of(coordinator, request).chance() < sampling.below
+        TraceId::for_request(coordinator, request).random_bits() < sampling.threshold
     }
 
-    pub(crate) fn ended(&self, span: Span) {
+    pub(crate) fn export(&self, span: Span) {
         if let Some(sampling) = &self.0 {
             sampling.sink.ended(span);
         }
@@ -92,16 +92,16 @@ impl Traces {
 
 impl fmt::Debug for Traces {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Traces").field(&self.0.as_ref().map(|sampling| sampling.below)).finish()
+        f.debug_tuple("Traces").field(&self.0.as_ref().map(|sampling| sampling.threshold)).finish()
     }
 }
 
 impl Span {
-    /// A span between two moments, with nothing else set.
-    pub(crate) fn of(
+    /// Creates an internal span without a parent or attributes.
+    pub(crate) fn new(
         name: SpanName,
         title: &'static str,
-        (began, ended): (Instant, Instant),
+        (started_at, ended_at): (Instant, Instant),
         clock: &Clock,
     ) -> Self {
         Self {
@@ -110,46 +110,51 @@ impl Span {
             links: Vec::new(),
             title,
             kind: SpanKind::Internal,
-            began: clock.wall_of(began),
-            ended: clock.wall_of(ended),
+            started_at: clock.to_system_time(started_at),
+            ended_at: clock.to_system_time(ended_at),
             attributes: Vec::new(),
             failure: None,
         }
     }
 
-    pub(crate) fn below(mut self, parent: SpanName) -> Self {
+    pub(crate) fn with_parent(mut self, parent: SpanName) -> Self {
         self.parent = Some(parent);
         self
     }
 
-    pub(crate) fn served(mut self) -> Self {
+    pub(crate) fn with_server_kind(mut self) -> Self {
         self.kind = SpanKind::Server;
         self
     }
 
-    pub(crate) fn linked(mut self, to: Option<SpanName>) -> Self {
-        self.links.extend(to);
+    pub(crate) fn with_link(mut self, link: Option<SpanName>) -> Self {
+        self.links.extend(link);
         self
     }
 
-    pub(crate) fn text(self, name: &'static str, text: impl Into<Cow<'static, str>>) -> Self {
-        self.with(name, Attribute::Text(text.into()))
+    pub(crate) fn with_text(
+        self,
+        name: &'static str,
+        with_text: impl Into<Cow<'static, str>>,
+    ) -> Self {
+        self.with_attribute(name, Attribute::Text(with_text.into()))
     }
 
-    pub(crate) fn number(self, name: &'static str, number: impl Into<i64>) -> Self {
-        self.with(name, Attribute::Number(number.into()))
+    pub(crate) fn with_number(self, name: &'static str, with_number: impl Into<i64>) -> Self {
+        self.with_attribute(name, Attribute::Number(with_number.into()))
     }
 
-    pub(crate) fn key(self, key: &ObjectKey) -> Self {
-        self.text("stator.bucket", key.bucket().to_string()).text("stator.key", key.for_logs())
+    pub(crate) fn with_key(self, with_key: &ObjectKey) -> Self {
+        self.with_text("stator.bucket", with_key.bucket().to_string())
+            .with_text("stator.key", with_key.for_logs())
     }
 
-    pub(crate) fn failed(mut self, why: impl fmt::Display) -> Self {
-        self.failure = Some(why.to_string());
+    pub(crate) fn with_error(mut self, reason: impl fmt::Display) -> Self {
+        self.failure = Some(reason.to_string());
         self
     }
 
-    fn with(mut self, name: &'static str, value: Attribute) -> Self {
+    fn with_attribute(mut self, name: &'static str, value: Attribute) -> Self {
         self.attributes.push((name, value));
         self
     }
@@ -159,28 +164,31 @@ impl Span {
 mod tests {
     use super::*;
 
-    struct Nowhere;
+    struct NullSink;
 
-    impl SpanSink for Nowhere {
+    impl SpanSink for NullSink {
         fn ended(&self, _: Span) {}
     }
 
-    fn traced(ratio: f64) -> usize {
-        let traces = Traces::new(Nowhere, ratio);
+    fn count_sampled(ratio: f64) -> usize {
+        let traces = Traces::new(NullSink, ratio);
         let node = NodeId::new(0xfeed);
-        (0..10_000).filter(|&number| traces.traces(node, RequestId::new(0, number))).count()
+        (0..10_000).filter(|&number| traces.is_sampled(node, RequestId::new(0, number))).count()
     }
 
     #[test]
-    fn the_part_asked_for_is_traced_and_a_larger_part_has_the_smaller_one_in_it() {
-        assert_eq!((traced(0.0), traced(1.0), traced(7.0)), (0, 10_000, 10_000));
-        let tenth = traced(0.1);
-        assert!((800..1_200).contains(&tenth), "{tenth}");
-        let (few, many) = (Traces::new(Nowhere, 0.1), Traces::new(Nowhere, 0.5));
+    fn sampling_matches_ratio_and_is_nested() {
+        assert_eq!(
+            (count_sampled(0.0), count_sampled(1.0), count_sampled(7.0)),
+            (0, 10_000, 10_000)
+        );
+        let sampled = count_sampled(0.1);
+        assert!((800..1_200).contains(&sampled), "{sampled}");
+        let (low_ratio, high_ratio) = (Traces::new(NullSink, 0.1), Traces::new(NullSink, 0.5));
         for number in 0..1_000 {
             let (node, request) = (NodeId::new(7), RequestId::new(1, number));
-            assert!(!few.traces(node, request) || many.traces(node, request));
+            assert!(!low_ratio.is_sampled(node, request) || high_ratio.is_sampled(node, request));
         }
-        assert!(!Traces::default().traces(NodeId::new(7), RequestId::new(1, 1)));
+        assert!(!Traces::default().is_sampled(NodeId::new(7), RequestId::new(1, 1)));
     }
 }

@@ -1,9 +1,9 @@
-//! A node's counters. Those of the core's work are derived from its observations alone, so that logs and
-//! figures never disagree. The shell's own (APIs, store writer, queues) are counted where the work is
-//! done.
+//! A node's counters. Those for the core's work derive only from its observations, so that logs and metrics
+//! never disagree. The shell's (APIs, store writer, queues) are updated where the work is done.
 //!
-//! Invariant: counting takes no lock and no memory. Each shard has its own counters on their own cache
-//! lines, and the reader adds them up ([`NodeStats`]). Only the counts by bucket take a lock, one for each shard.
+//! Invariant: counting neither locks nor allocates. Each shard has its own counters on separate cache lines,
+//! and the reader sums them ([`NodeStats`]). The exception is the per-bucket counts, which take a per-shard
+//! lock.
 
 mod apis;
 mod buckets;
@@ -33,16 +33,16 @@ pub(crate) use apis::ApiCounters;
 pub(crate) use buckets::BucketCounters;
 pub(crate) use writer::WriterCounters;
 
-use histogram::{Micros, SiblingCounts};
+use histogram::{LatencyHistogram, SiblingHistogram};
 
-/// A node's figures at one moment. Counts are since the node's start.
+/// A snapshot of a node's statistics. Counts are since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStats {
     pub store: StoreStats,
     pub uptime: Duration,
     /// How far the system's clock is ahead of the cluster's time; negative if it is behind.
     pub clock_offset_millis: i64,
-    /// Whether the disk has not answered for several seconds.
+    /// Whether the disk has been unresponsive for several seconds.
     pub is_disk_stalled: bool,
     /// None before the first measurement, and with the memory engine.
     pub disk: Option<DiskSpace>,
@@ -55,10 +55,10 @@ pub struct NodeStats {
     /// Jobs from shards that wait for the store writer.
     pub writes_queued: u64,
     pub writer: WriterStats,
-    /// Gets that this node coordinated and answered.
+    /// Successful gets that this node coordinated.
     pub gets: u64,
     pub gets_failed: u64,
-    /// The duration of all gets, answered or not, in microseconds.
+    /// The duration of all gets, including failed ones, in microseconds.
     pub get_micros: Distribution,
     /// Puts and deletes that this node coordinated and that were acknowledged.
     pub puts: u64,
@@ -78,14 +78,14 @@ pub struct NodeStats {
     pub minted: u64,
     /// Peers' states that were merged here.
     pub merged: u64,
-    /// How often a request suspected a peer that did not answer.
+    /// How often a request suspected an unresponsive peer.
     pub suspicions: u64,
-    /// Reads that asked one more replica because another was slow.
+    /// Reads that queried an extra replica because another was slow.
     pub hedged: u64,
     /// How often damaged data was found in the store.
     pub damaged: u64,
     /// Messages that could not be queued because the peer was not connected or too slow.
-    pub not_sent: u64,
+    pub send_failures: u64,
     /// How often a peer was considered down.
     pub peers_down: u64,
     /// How often a peer was considered up again.
@@ -106,19 +106,19 @@ pub struct DiskSpace {
 pub struct ShortfallStats {
     /// Gets for which too few replicas could be reached.
     pub gets_unreachable: u64,
-    /// Gets that too few replicas answered in time.
-    pub gets_late: u64,
+    /// Gets for which too few replicas responded in time.
+    pub gets_timed_out: u64,
     /// Refused puts: too few replicas could be reached.
     pub puts_unreachable: u64,
     /// Indeterminate puts: too few replicas acknowledged in time.
-    pub puts_late: u64,
+    pub puts_timed_out: u64,
     /// Puts that were acknowledged with the help of fallbacks.
     pub puts_on_fallbacks: u64,
-    /// Puts that were acknowledged although the ring has fewer nodes than the bucket wants replicas.
+    /// Puts that were acknowledged although the ring has fewer nodes than the bucket's `n`.
     pub puts_on_fewer_nodes: u64,
 }
 
-/// What waits for a shard. The last three figures are from the shard's latest status.
+/// A shard's queue lengths. The last three fields are as of its latest status query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueStats {
     /// Client requests that the shard has not taken yet.
@@ -138,17 +138,17 @@ pub struct QueueStats {
 pub(crate) struct Counters {
     gets: AtomicU64,
     gets_failed: AtomicU64,
-    get_micros: Micros,
+    get_micros: LatencyHistogram,
     puts: AtomicU64,
     puts_refused: AtomicU64,
     puts_indeterminate: AtomicU64,
-    put_micros: Micros,
-    get_siblings: SiblingCounts,
-    put_siblings: SiblingCounts,
+    put_micros: LatencyHistogram,
+    get_siblings: SiblingHistogram,
+    put_siblings: SiblingHistogram,
     gets_unreachable: AtomicU64,
-    gets_late: AtomicU64,
+    gets_timed_out: AtomicU64,
     puts_unreachable: AtomicU64,
-    puts_late: AtomicU64,
+    puts_timed_out: AtomicU64,
     puts_on_fallbacks: AtomicU64,
     puts_on_fewer_nodes: AtomicU64,
     minted: AtomicU64,
@@ -156,7 +156,7 @@ pub(crate) struct Counters {
     suspicions: AtomicU64,
     hedged: AtomicU64,
     damaged: AtomicU64,
-    not_sent: AtomicU64,
+    send_failures: AtomicU64,
     peers_down: AtomicU64,
     peers_up: AtomicU64,
     messages: AtomicU64,
@@ -166,20 +166,21 @@ pub(crate) struct Counters {
     disk_reserve_bytes: AtomicU64,
     /// 0 until the disk was measured.
     disk_total_bytes: AtomicU64,
-    /// When the shard last worked for a client, in seconds since the clock began, plus one; 0 if it never has.
-    served: AtomicU64,
+    /// When the shard last served a client, as seconds of uptime plus one; 0 means never.
+    last_served_secs: AtomicU64,
     headroom: Mutex<Headroom>,
 }
 
 impl Counters {
-    /// Notes that the shard works for a client, as its coordinator or as a replica.
-    pub(crate) fn serves(&self, now: Instant) {
-        self.served.store(now.since(Instant::default()).as_secs() + 1, Ordering::Relaxed);
+    /// Records that the shard is serving a client, as coordinator or replica.
+    pub(crate) fn record_client_activity(&self, now: Instant) {
+        self.last_served_secs.store(now.since(Instant::default()).as_secs() + 1, Ordering::Relaxed);
     }
 
-    /// Whether it has done so in this second or the last.
+    /// Whether the shard has served a client in the current or previous second.
     pub(crate) fn has_clients(&self, now: Instant) -> bool {
-        self.served.load(Ordering::Relaxed) >= now.since(Instant::default()).as_secs().max(1)
+        self.last_served_secs.load(Ordering::Relaxed)
+            >= now.since(Instant::default()).as_secs().max(1)
     }
 
     pub(crate) fn set_headroom(&self, headroom: Headroom) {
@@ -193,15 +194,15 @@ impl Counters {
     /// Counts and logs what a shard observed. Logs refer to nodes by name.
     pub(crate) fn observe(&self, observation: &Observation, name_of: impl Fn(NodeId) -> String) {
         match observation {
-            Observation::GetFinished { key, elapsed: took, result } => {
-                self.get_micros.add(micros(*took));
-                self.got(result.as_ref());
-                tracing::trace!(%key, ?took, ?result, "get finished");
+            Observation::GetFinished { key, elapsed, result } => {
+                self.get_micros.add(micros(*elapsed));
+                self.record_get(result.as_ref());
+                tracing::trace!(%key, took = ?elapsed, ?result, "get finished");
             }
-            Observation::PutFinished { key, elapsed: took, result } => {
-                self.put_micros.add(micros(*took));
-                self.put(result.as_ref());
-                tracing::trace!(%key, ?took, ?result, "put finished");
+            Observation::PutFinished { key, elapsed, result } => {
+                self.put_micros.add(micros(*elapsed));
+                self.record_put(result.as_ref());
+                tracing::trace!(%key, took = ?elapsed, ?result, "put finished");
             }
             Observation::Minted { key, dot, siblings } => {
                 add(&self.minted, 1);
@@ -220,9 +221,9 @@ impl Counters {
                 add(&self.hedged, 1);
                 tracing::trace!(?request, to = %name_of(*to), "hedged");
             }
-            Observation::Damaged { description: what } => {
+            Observation::Damaged { description } => {
                 add(&self.damaged, 1);
-                tracing::error!(%what, "damaged data was found and was not returned to any client");
+                tracing::error!(what = %description, "damaged data was found and was not returned to any client");
             }
             // The HTTP API's history logs one line for all refilled partitions together.
             Observation::Refilled(partition) => {
@@ -312,13 +313,13 @@ impl Counters {
         }
     }
 
-    pub(crate) fn not_sent(&self) {
-        add(&self.not_sent, 1);
+    pub(crate) fn record_send_failure(&self) {
+        add(&self.send_failures, 1);
     }
 
     /// Updates the queue lengths and the number of connections, as of the shard's status.
-    pub(crate) fn waiting(&self, messages: usize, unsynced_bytes: usize, links: usize) {
-        let set = |gauge: &AtomicU64, to: usize| gauge.store(to as u64, Ordering::Relaxed);
+    pub(crate) fn set_queue_gauges(&self, messages: usize, unsynced_bytes: usize, links: usize) {
+        let set = |gauge: &AtomicU64, value: usize| gauge.store(value as u64, Ordering::Relaxed);
         set(&self.messages, messages);
         set(&self.unsynced_bytes, unsynced_bytes);
         set(&self.links, links);
@@ -330,7 +331,7 @@ impl Counters {
         self.disk_total_bytes.store(space.total_bytes, Ordering::Release);
     }
 
-    /// The disk, as the shard has last measured it.
+    /// The shard's latest measurement of disk space.
     pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
         let total_bytes = self.disk_total_bytes.load(Ordering::Acquire);
         (total_bytes > 0).then(|| DiskSpace {
@@ -353,34 +354,35 @@ impl Counters {
     }
 
     pub(crate) fn add_to(&self, stats: &mut NodeStats) {
-        let to = |sum: &mut u64, counter: &AtomicU64| *sum += counter.load(Ordering::Relaxed);
-        to(&mut stats.gets, &self.gets);
-        to(&mut stats.gets_failed, &self.gets_failed);
-        stats.get_micros.absorb(self.get_micros.read());
-        to(&mut stats.puts, &self.puts);
-        to(&mut stats.puts_refused, &self.puts_refused);
-        to(&mut stats.puts_indeterminate, &self.puts_indeterminate);
-        stats.put_micros.absorb(self.put_micros.read());
-        stats.get_siblings.absorb(self.get_siblings.read());
-        stats.put_siblings.absorb(self.put_siblings.read());
-        let short = &mut stats.shortfalls;
-        to(&mut short.gets_unreachable, &self.gets_unreachable);
-        to(&mut short.gets_late, &self.gets_late);
-        to(&mut short.puts_unreachable, &self.puts_unreachable);
-        to(&mut short.puts_late, &self.puts_late);
-        to(&mut short.puts_on_fallbacks, &self.puts_on_fallbacks);
-        to(&mut short.puts_on_fewer_nodes, &self.puts_on_fewer_nodes);
-        to(&mut stats.minted, &self.minted);
-        to(&mut stats.merged, &self.merged);
-        to(&mut stats.suspicions, &self.suspicions);
-        to(&mut stats.hedged, &self.hedged);
-        to(&mut stats.damaged, &self.damaged);
-        to(&mut stats.not_sent, &self.not_sent);
-        to(&mut stats.peers_down, &self.peers_down);
-        to(&mut stats.peers_up, &self.peers_up);
+        let accumulate =
+            |sum: &mut u64, counter: &AtomicU64| *sum += counter.load(Ordering::Relaxed);
+        accumulate(&mut stats.gets, &self.gets);
+        accumulate(&mut stats.gets_failed, &self.gets_failed);
+        stats.get_micros.merge(self.get_micros.read());
+        accumulate(&mut stats.puts, &self.puts);
+        accumulate(&mut stats.puts_refused, &self.puts_refused);
+        accumulate(&mut stats.puts_indeterminate, &self.puts_indeterminate);
+        stats.put_micros.merge(self.put_micros.read());
+        stats.get_siblings.merge(self.get_siblings.read());
+        stats.put_siblings.merge(self.put_siblings.read());
+        let shortfalls = &mut stats.shortfalls;
+        accumulate(&mut shortfalls.gets_unreachable, &self.gets_unreachable);
+        accumulate(&mut shortfalls.gets_timed_out, &self.gets_timed_out);
+        accumulate(&mut shortfalls.puts_unreachable, &self.puts_unreachable);
+        accumulate(&mut shortfalls.puts_timed_out, &self.puts_timed_out);
+        accumulate(&mut shortfalls.puts_on_fallbacks, &self.puts_on_fallbacks);
+        accumulate(&mut shortfalls.puts_on_fewer_nodes, &self.puts_on_fewer_nodes);
+        accumulate(&mut stats.minted, &self.minted);
+        accumulate(&mut stats.merged, &self.merged);
+        accumulate(&mut stats.suspicions, &self.suspicions);
+        accumulate(&mut stats.hedged, &self.hedged);
+        accumulate(&mut stats.damaged, &self.damaged);
+        accumulate(&mut stats.send_failures, &self.send_failures);
+        accumulate(&mut stats.peers_down, &self.peers_down);
+        accumulate(&mut stats.peers_up, &self.peers_up);
     }
 
-    fn got(&self, result: Result<&u32, &RequestError>) {
+    fn record_get(&self, result: Result<&u32, &RequestError>) {
         match result {
             Ok(siblings) => {
                 add(&self.gets, 1);
@@ -388,26 +390,26 @@ impl Counters {
             }
             Err(error) => {
                 add(&self.gets_failed, 1);
-                short(error, &self.gets_unreachable, &self.gets_late);
+                record_shortfall(error, &self.gets_unreachable, &self.gets_timed_out);
             }
         }
     }
 
-    fn put(&self, result: Result<&ReplicaCounts, &RequestError>) {
+    fn record_put(&self, result: Result<&ReplicaCounts, &RequestError>) {
         let error = match result {
-            Ok(answered) => {
+            Ok(replicas) => {
                 add(&self.puts, 1);
-                if answered.fallbacks > 0 {
+                if replicas.fallbacks > 0 {
                     add(&self.puts_on_fallbacks, 1);
                 }
-                if answered.existing < answered.configured {
+                if replicas.existing < replicas.configured {
                     add(&self.puts_on_fewer_nodes, 1);
                 }
                 return;
             }
             Err(error) => error,
         };
-        short(error, &self.puts_unreachable, &self.puts_late);
+        record_shortfall(error, &self.puts_unreachable, &self.puts_timed_out);
         match error.outcome() {
             Outcome::Refused => add(&self.puts_refused, 1),
             Outcome::Indeterminate => add(&self.puts_indeterminate, 1),
@@ -416,10 +418,10 @@ impl Counters {
 }
 
 /// Counts an error that is due to missing replicas.
-fn short(error: &RequestError, unreachable: &AtomicU64, late: &AtomicU64) {
+fn record_shortfall(error: &RequestError, unreachable: &AtomicU64, timed_out: &AtomicU64) {
     match error {
         RequestError::NotEnoughReplicas { .. } => add(unreachable, 1),
-        error if error.is_timeout() => add(late, 1),
+        error if error.is_timeout() => add(timed_out, 1),
         _ => {}
     }
 }
@@ -428,8 +430,8 @@ fn add(counter: &AtomicU64, count: u64) {
     counter.fetch_add(count, Ordering::Relaxed);
 }
 
-fn micros(took: Duration) -> u64 {
-    u64::try_from(took.as_micros()).unwrap_or(u64::MAX)
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

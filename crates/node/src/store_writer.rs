@@ -1,9 +1,9 @@
 //! The only thread of a node that writes to its store.
 //!
-//! It takes all batches that the shards have gathered, writes them, syncs once, and tells each shard how
-//! far its writes are on disk. Whatever arrives meanwhile is the next round (group commit; the paper, 5).
-//! Until then, reads find it in memory (`crates/core/src/replica/buffer.rs`). Invariant: **a write is reported as on disk only after a sync
-//! that began after the write has returned**; after an error nothing more is reported.
+//! The writer takes all queued batches, writes them, syncs once, and sends each shard its last durable
+//! ticket. Batches that arrive meanwhile form the next group (group commit; the paper, 5). Until then, reads
+//! find them in memory (`crates/core/src/replica/buffer.rs`). Invariant: **a write is reported as durable
+//! only after a sync that started after the write has returned**. After an error, nothing more is reported.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
@@ -26,18 +26,17 @@ pub(crate) type OnSynced = Box<dyn Fn(ShardIndex, Ticket, Mark) + Send>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ShardIndex(pub(crate) u8);
 
-/// What one shard wants written after a turn.
+/// The batches from one iteration of a shard's loop.
 #[derive(Debug)]
 pub(crate) struct Job {
     /// The shard to notify and the job's last ticket; none for the node's own records.
-    pub(crate) waits: Option<(ShardIndex, Ticket)>,
+    pub(crate) waiter: Option<(ShardIndex, Ticket)>,
     /// In the order of their tickets.
     pub(crate) batches: Vec<Batch>,
 }
 
-/// The shards' queue to the writer. Pushing a job never waits. The shards keep the queue bounded: each
-/// stops reading from peers while it has too much on its way to the disk, and accepts a bounded number
-/// of client requests.
+/// The queue from the shards to the writer. Pushing never blocks. The shards keep it bounded: each stops
+/// reading from peers while it has too many unsynced bytes, and limits its client requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WriteQueue {
     shared: Arc<Shared>,
@@ -72,7 +71,7 @@ impl WriteQueue {
         lock(&self.shared.state).jobs.len()
     }
 
-    /// Lets the writer end once it has written everything queued.
+    /// Makes the writer exit once it has written all queued jobs.
     pub(crate) fn close(&self) {
         lock(&self.shared.state).closed = true;
         self.shared.ready.notify_one();
@@ -95,11 +94,11 @@ impl WriteQueue {
     }
 }
 
-/// What the writer's thread works with.
+/// The state of the writer thread.
 pub(crate) struct Writer {
     pub(crate) queue: WriteQueue,
     pub(crate) store: Arc<dyn Store>,
-    /// How far the store has synced. It is written with each group (rule 19, lost data).
+    /// The store's sync position, written with each group (rule 19, lost data).
     pub(crate) mark: Mark,
     pub(crate) counters: Arc<WriterCounters>,
     pub(crate) pulse: Arc<Pulse>,
@@ -114,10 +113,10 @@ impl Writer {
             while let Some(jobs) = self.queue.take() {
                 match self.write(jobs) {
                     Ok(()) => {}
-                    // The queue was closed: what is left was never acknowledged.
+                    // The queue was closed on a full disk. The remaining writes were never acknowledged.
                     Err(StoreError::Full(_)) => return,
                     Err(error) => {
-                        failure.store_failed(&error);
+                        failure.fail_store(&error);
                         self.queue.close();
                         return;
                     }
@@ -128,44 +127,44 @@ impl Writer {
 
     fn write(&mut self, jobs: Vec<Job>) -> Result<(), StoreError> {
         let mut batches = Vec::with_capacity(jobs.iter().map(|job| job.batches.len()).sum());
-        let mut waiting: Vec<(ShardIndex, Ticket)> = Vec::new();
+        let mut waiters: Vec<(ShardIndex, Ticket)> = Vec::new();
         for job in jobs {
             batches.extend(job.batches);
-            let Some((shard, ticket)) = job.waits else { continue };
-            match waiting.iter_mut().find(|(waits, _)| *waits == shard) {
-                Some((_, last)) => *last = ticket.max(*last),
-                None => waiting.push((shard, ticket)),
+            let Some((shard, ticket)) = job.waiter else { continue };
+            match waiters.iter_mut().find(|(waiting_shard, _)| *waiting_shard == shard) {
+                Some((_, last_ticket)) => *last_ticket = ticket.max(*last_ticket),
+                None => waiters.push((shard, ticket)),
             }
         }
         self.mark.advance(&mut batches);
-        let (count, began) = (batches.len(), Instant::now());
-        self.write_when_there_is_room(&batches)?;
-        let (written, synced_for) = (Instant::now(), self.store.last_sync_duration());
-        self.pulse.during(|| self.store.sync())?;
-        let wrote_for = (written - began).saturating_sub(synced_for);
-        self.counters.synced(count, wrote_for, written.elapsed() + synced_for);
-        for (shard, ticket) in waiting {
+        let (count, started_at) = (batches.len(), Instant::now());
+        self.write_with_retry(&batches)?;
+        let (written_at, inline_sync_time) = (Instant::now(), self.store.last_sync_duration());
+        self.pulse.track(|| self.store.sync())?;
+        let write_time = (written_at - started_at).saturating_sub(inline_sync_time);
+        self.counters.record_sync(count, write_time, written_at.elapsed() + inline_sync_time);
+        for (shard, ticket) in waiters {
             (self.on_synced)(shard, ticket, self.mark);
         }
         Ok(())
     }
 
-    /// Writes batches. Without room on the disk, tries again until there is some, or until the queue is closed.
-    fn write_when_there_is_room(&self, batches: &[Batch]) -> Result<(), StoreError> {
-        let mut is_told = false;
+    /// Writes batches. While the disk is full, retries until it succeeds or the queue is closed.
+    fn write_with_retry(&self, batches: &[Batch]) -> Result<(), StoreError> {
+        let mut has_logged = false;
         loop {
-            match self.pulse.during(|| self.store.write(batches)) {
-                Err(StoreError::Full(why)) if !self.queue.is_closed() => {
-                    if !is_told {
-                        tracing::error!(%why, "writes wait, since the disk is full: free some space on it");
+            match self.pulse.track(|| self.store.write(batches)) {
+                Err(StoreError::Full(reason)) if !self.queue.is_closed() => {
+                    if !has_logged {
+                        tracing::error!(why = %reason, "writes wait, since the disk is full: free some space on it");
                     }
-                    is_told = true;
+                    has_logged = true;
                 }
-                outcome => {
-                    if is_told && outcome.is_ok() {
+                result => {
+                    if has_logged && result.is_ok() {
                         tracing::warn!("the disk has room again: writes go on");
                     }
-                    return outcome;
+                    return result;
                 }
             }
         }

@@ -1,10 +1,9 @@
 //! A node's busiest keys: those with the most reads, writes, bytes moved and siblings.
 //!
-//! Each request is counted only by the node that a client sent it to, so the counts of all nodes add up
-//! to what the cluster was asked. The counters are filtered space-saving ones ([`sketch`]), which need
-//! bounded memory for any number of keys. Keys are identified by their tokens; long names are cut.
-//! Counts start anew every [`SPAN`], and reports cover the current span and the previous one, so that
-//! last week's busy keys don't hide today's.
+//! Each request is counted only by the node that received it from a client, so the counts of all nodes sum to
+//! the cluster's load. Filtered space-saving counters ([`sketch`]) keep memory bounded for any number of
+//! keys. Keys are identified by token, and long names are truncated. Counts reset every [`WINDOW`], and
+//! reports cover the current and the previous window, so that formerly hot keys don't hide current ones.
 
 mod sketch;
 
@@ -18,43 +17,43 @@ use stator_core::strong::Work;
 use stator_core::time::Instant;
 use stator_core::token::Token;
 
-use self::sketch::{Counted, Largest, Sketch};
+use self::sketch::{KeyCount, Sketch, TopValues};
 use crate::lock::lock;
 
-/// How long counts accumulate before they start anew.
-const SPAN: Duration = Duration::from_mins(10);
+/// How long counts accumulate before they are reset.
+const WINDOW: Duration = Duration::from_mins(10);
 
-/// How many requests of a span a shard counts one by one.
-const EXACT: u64 = 4096;
-/// Beyond those, one in this many is counted, with this weight.
-const SAMPLED: u64 = 16;
+/// The number of requests per window that a shard counts exactly.
+const MAX_EXACT_REQUESTS: u64 = 4096;
+/// After that, one in this many requests is sampled, and counted with this weight.
+const SAMPLING_INTERVAL: u64 = 16;
 
-/// How many bytes of a bucket's name, and of a key, are kept.
-const NAME_BYTES: usize = 256;
+/// The length to which bucket names and keys are truncated.
+const MAX_NAME_BYTES: usize = 256;
 
 /// The busiest keys. Each list starts with the busiest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopKeys {
     /// The time that the counts cover.
-    pub span: Duration,
+    pub period: Duration,
     pub reads: Vec<TopKey>,
     /// By writes, including deletes.
     pub writes: Vec<TopKey>,
     /// By bytes of values, read and written.
     pub bytes: Vec<TopKey>,
-    /// By siblings, as the last read found them.
+    /// By sibling count at the last read.
     pub siblings: Vec<TopKey>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopKey {
     pub token: Token,
-    /// The bucket's name, or the beginning of it.
+    /// The bucket's name, possibly truncated.
     pub bucket: Bytes,
-    /// The key, or the beginning of it.
+    /// The key, possibly truncated.
     pub key: Bytes,
-    /// Whether the bucket's name or the key was cut.
-    pub is_cut: bool,
+    /// Whether the bucket's name or the key was truncated.
+    pub is_truncated: bool,
     /// The count: never too low, unless the shard had more than 4,096 requests and counted a sample.
     pub count: u64,
     /// How much of the count may belong to other keys.
@@ -62,51 +61,52 @@ pub struct TopKey {
 }
 
 #[derive(Debug)]
-struct Name {
+struct KeyName {
     bucket: Bytes,
     key: Bytes,
-    is_cut: bool,
+    is_truncated: bool,
 }
 
-impl Name {
+impl KeyName {
     /// Copies the bytes, since a key may be a slice of a large buffer.
-    fn of(key: &ObjectKey) -> Self {
-        let cut = |bytes: &[u8]| Bytes::copy_from_slice(&bytes[..bytes.len().min(NAME_BYTES)]);
+    fn new(key: &ObjectKey) -> Self {
+        let truncate =
+            |bytes: &[u8]| Bytes::copy_from_slice(&bytes[..bytes.len().min(MAX_NAME_BYTES)]);
         let (bucket, key) = (key.bucket().as_bytes(), key.key().as_bytes());
-        let is_cut = bucket.len().max(key.len()) > NAME_BYTES;
-        Self { bucket: cut(bucket), key: cut(key), is_cut }
+        let is_truncated = bucket.len().max(key.len()) > MAX_NAME_BYTES;
+        Self { bucket: truncate(bucket), key: truncate(key), is_truncated }
     }
 }
 
 /// A key that is being counted. Its name is created once, and only if a list needs it.
-struct Seen<'a> {
+struct LazyKey<'a> {
     key: &'a ObjectKey,
-    name: Option<Arc<Name>>,
+    name: Option<Arc<KeyName>>,
 }
 
-impl Seen<'_> {
+impl LazyKey<'_> {
     fn token(&self) -> Token {
         self.key.token()
     }
 
-    fn name(&mut self) -> Arc<Name> {
-        let name = self.name.get_or_insert_with(|| Arc::new(Name::of(self.key)));
+    fn name(&mut self) -> Arc<KeyName> {
+        let name = self.name.get_or_insert_with(|| Arc::new(KeyName::new(self.key)));
         Arc::clone(name)
     }
 }
 
-/// What is counted of a request; taken before the request is passed on.
+/// The parts of a request needed for counting, captured before it is submitted.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
+pub(crate) struct KeyAccess {
     key: ObjectKey,
     /// The bytes that the request writes; none for a read.
-    writes: Option<u64>,
+    write_bytes: Option<u64>,
 }
 
-impl Request {
+impl KeyAccess {
     /// None for a listing, which has no single object.
-    pub(crate) fn of(operation: &Operation) -> Option<Self> {
-        let (key, writes) = match operation {
+    pub(crate) fn from_operation(operation: &Operation) -> Option<Self> {
+        let (key, write_bytes) = match operation {
             Operation::Get { key, .. } => (key, None),
             Operation::Delete { key, .. } => (key, Some(0)),
             Operation::Put(request) => (&request.key, Some(request.value.bytes() as u64)),
@@ -116,7 +116,7 @@ impl Request {
                 Work::Write(write) => (&request.key, Some(write.change.bytes())),
             },
         };
-        Some(Self { key: key.clone(), writes })
+        Some(Self { key: key.clone(), write_bytes })
     }
 
     pub(crate) const fn key(&self) -> &ObjectKey {
@@ -124,15 +124,17 @@ impl Request {
     }
 
     pub(crate) const fn is_write(&self) -> bool {
-        self.writes.is_some()
+        self.write_bytes.is_some()
     }
 }
 
 /// The size of the values that a read has returned.
-fn read_bytes(done: &Response) -> u64 {
-    let bytes = match done {
-        Response::Get(found) => found.state.siblings().iter().map(|one| one.content.bytes()).sum(),
-        Response::Strong(done) if let StrongOutcome::State(state) = &done.outcome => {
+fn read_bytes(response: &Response) -> u64 {
+    let bytes = match response {
+        Response::Get(get) => {
+            get.state.siblings().iter().map(|sibling| sibling.content.bytes()).sum()
+        }
+        Response::Strong(strong) if let StrongOutcome::State(state) = &strong.outcome => {
             state.content.bytes()
         }
         _ => 0,
@@ -146,19 +148,20 @@ struct Counts {
     reads: Sketch,
     writes: Sketch,
     bytes: Sketch,
-    siblings: Largest,
+    siblings: TopValues,
 }
 
 impl Counts {
-    /// How often the next request counts.
+    /// The weight of the next request, or 0 if it is not sampled.
     const fn next_weight(&mut self) -> u64 {
         self.requests += 1;
-        // Multiples of the golden ratio are spread evenly, also over every nth request of a periodic load.
-        let draw = self.requests.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        if self.requests <= EXACT {
+        // Multiples of the golden ratio are evenly distributed, so sampling doesn't alias with a periodic
+        // load.
+        let hash = self.requests.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        if self.requests <= MAX_EXACT_REQUESTS {
             1
-        } else if draw <= u64::MAX / SAMPLED {
-            SAMPLED
+        } else if hash <= u64::MAX / SAMPLING_INTERVAL {
+            SAMPLING_INTERVAL
         } else {
             0
         }
@@ -167,56 +170,56 @@ impl Counts {
 
 /// The counters for one shard's keys.
 #[derive(Debug, Default)]
-struct Spans {
-    began: Instant,
-    now: Counts,
-    before: Counts,
-    /// Whether there was an earlier span.
-    has_before: bool,
+struct Windows {
+    started_at: Instant,
+    current: Counts,
+    previous: Counts,
+    /// Whether there was a previous window.
+    has_previous: bool,
 }
 
-impl Spans {
-    /// Starts a new span if it is time.
-    fn turn(&mut self, now: Instant) {
-        let elapsed = now.since(self.began);
-        if elapsed < SPAN {
+impl Windows {
+    /// Starts a new window if the current one has ended.
+    fn rotate(&mut self, now: Instant) {
+        let elapsed = now.since(self.started_at);
+        if elapsed < WINDOW {
             return;
         }
-        self.before = std::mem::take(&mut self.now);
-        self.has_before = true;
-        self.began = now;
-        if elapsed >= 2 * SPAN {
-            // There were no requests for a whole span, so the previous span is empty.
-            self.before = Counts::default();
+        self.previous = std::mem::take(&mut self.current);
+        self.has_previous = true;
+        self.started_at = now;
+        if elapsed >= 2 * WINDOW {
+            // A full window passed without requests, so the previous one is empty.
+            self.previous = Counts::default();
         }
     }
 
-    fn count(&mut self, request: &Request, done: Option<&Response>) {
-        let mut seen = Seen { key: &request.key, name: None };
-        let counts = &mut self.now;
+    fn count(&mut self, request: &KeyAccess, response: Option<&Response>) {
+        let mut key = LazyKey { key: &request.key, name: None };
+        let counts = &mut self.current;
         let weight = counts.next_weight();
-        if let Some(Response::Get(found)) = done {
-            counts.siblings.see(&mut seen, found.state.siblings().len() as u64);
+        if let Some(Response::Get(get)) = response {
+            counts.siblings.record(&mut key, get.state.siblings().len() as u64);
         }
         if weight == 0 {
             return;
         }
-        let (requests, bytes) = match request.writes {
-            Some(written) => (&mut counts.writes, done.map_or(0, |_| written)),
-            None => (&mut counts.reads, done.map_or(0, read_bytes)),
+        let (requests, bytes) = match request.write_bytes {
+            Some(written) => (&mut counts.writes, response.map_or(0, |_| written)),
+            None => (&mut counts.reads, response.map_or(0, read_bytes)),
         };
-        requests.add(&mut seen, weight);
-        counts.bytes.add(&mut seen, bytes * weight);
+        requests.add(&mut key, weight);
+        counts.bytes.add(&mut key, bytes * weight);
     }
 }
 
 /// A node's counters: one set for each shard, so that shards don't wait for each other.
 #[derive(Debug)]
-pub(crate) struct Top {
-    shards: Vec<Mutex<Spans>>,
+pub(crate) struct HotKeys {
+    shards: Vec<Mutex<Windows>>,
 }
 
-impl Top {
+impl HotKeys {
     pub(crate) fn new(shards: u8) -> Self {
         Self { shards: (0..shards).map(|_| Mutex::default()).collect() }
     }
@@ -225,45 +228,45 @@ impl Top {
     pub(crate) fn count(
         &self,
         shard: u8,
-        request: &Request,
-        done: Option<&Response>,
+        request: &KeyAccess,
+        response: Option<&Response>,
         now: Instant,
     ) {
-        let Some(spans) = self.shards.get(usize::from(shard)) else { return };
-        let mut spans = lock(spans);
-        spans.turn(now);
-        spans.count(request, done);
+        let Some(windows) = self.shards.get(usize::from(shard)) else { return };
+        let mut windows = lock(windows);
+        windows.rotate(now);
+        windows.count(request, response);
     }
 
-    /// The busiest keys of all shards, at most `most` in each list. Each key belongs to one shard, so
+    /// The busiest keys of all shards, at most `limit` in each list. Each key belongs to one shard, so
     /// merging the lists counts nothing twice.
-    pub(crate) fn keys(&self, most: usize, now: Instant) -> TopKeys {
-        let mut found = TopKeys::default();
-        for spans in &self.shards {
-            let mut spans = lock(spans);
-            spans.turn(now);
-            let before = if spans.has_before { SPAN } else { Duration::ZERO };
-            found.span = found.span.max(now.since(spans.began) + before);
-            let Spans { now, before, .. } = &*spans;
-            found.reads.extend(told(now.reads.and(&before.reads)));
-            found.writes.extend(told(now.writes.and(&before.writes)));
-            found.bytes.extend(told(now.bytes.and(&before.bytes)));
-            found.siblings.extend(told(now.siblings.and(&before.siblings)));
+    pub(crate) fn keys(&self, limit: usize, now: Instant) -> TopKeys {
+        let mut top = TopKeys::default();
+        for windows in &self.shards {
+            let mut windows = lock(windows);
+            windows.rotate(now);
+            let previous_len = if windows.has_previous { WINDOW } else { Duration::ZERO };
+            top.period = top.period.max(now.since(windows.started_at) + previous_len);
+            let Windows { current, previous, .. } = &*windows;
+            top.reads.extend(to_top_keys(current.reads.combine(&previous.reads)));
+            top.writes.extend(to_top_keys(current.writes.combine(&previous.writes)));
+            top.bytes.extend(to_top_keys(current.bytes.combine(&previous.bytes)));
+            top.siblings.extend(to_top_keys(current.siblings.combine(&previous.siblings)));
         }
-        for list in [&mut found.reads, &mut found.writes, &mut found.bytes, &mut found.siblings] {
+        for list in [&mut top.reads, &mut top.writes, &mut top.bytes, &mut top.siblings] {
             list.sort_by_key(|key| (std::cmp::Reverse(key.count), key.token));
-            list.truncate(most);
+            list.truncate(limit);
         }
-        found
+        top
     }
 }
 
-fn told(counted: Vec<Counted>) -> impl Iterator<Item = TopKey> {
-    counted.into_iter().map(|Counted { token, name, count, error }| TopKey {
+fn to_top_keys(counts: Vec<KeyCount>) -> impl Iterator<Item = TopKey> {
+    counts.into_iter().map(|KeyCount { token, name, count, error }| TopKey {
         token,
         bucket: name.bucket.clone(),
         key: name.key.clone(),
-        is_cut: name.is_cut,
+        is_truncated: name.is_truncated,
         count,
         error,
     })

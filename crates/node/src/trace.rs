@@ -1,10 +1,10 @@
-//! Spans of requests: how long each request took in which part of which node (the paper, 6, looks into
-//! where the time of the slowest requests goes).
+//! Distributed tracing: spans that show where each request spent its time, on each node (compare the tail
+//! latency analysis in the paper, 6).
 //!
-//! Invariant: no message carries trace data. Every node that works on a request knows its coordinator
-//! and the coordinator's id for it. From these two follow the trace's id, the id of the parent span, and
-//! whether the request is traced at all (`docs/internals/decisions/0014-spans-across-nodes.md`). A shard's spans
-//! are derived from the inputs and outputs of its core, which knows nothing of spans.
+//! Invariant: no message carries trace data. Every node that works on a request knows its coordinator and
+//! request id, which determine the trace id, the parent span id, and the sampling decision
+//! (`docs/internals/decisions/0014-spans-across-nodes.md`). A shard's spans are derived from the inputs and
+//! effects of its core, which is unaware of tracing.
 //!
 //! Without the feature `otlp`, everything here is empty and compiles to nothing.
 

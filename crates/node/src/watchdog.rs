@@ -1,34 +1,35 @@
-//! Notices a disk that hangs. Such a disk reports no error: the threads that use it just don't return.
+//! Detects a hung disk, which reports no error: calls to it just never return.
 //!
-//! Each of these threads has a [`Pulse`]. The watchdog counts its own looks instead of seconds, so that a pause of the
-//! whole process is not taken for a hung disk.
+//! Each thread that uses the disk has a [`Pulse`]. The watchdog counts checks instead of seconds, so that a
+//! pause of the whole process isn't mistaken for a hung disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-const INTERVAL: Duration = Duration::from_secs(1);
-/// After how many looks at the same unfinished work the disk counts as stalled.
-const MAX_LOOKS: u32 = 5;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of consecutive checks without progress after which the disk counts as stalled.
+const MAX_STALLED_CHECKS: u32 = 5;
 
-/// Counts how often one thread has begun or ended work that may wait for the disk. Odd while it works.
+/// A counter that a thread increments before and after work that may block on the disk. It is odd during that
+/// work.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct Pulse(AtomicU64);
 
 impl Pulse {
-    fn begin(&self) {
+    fn enter(&self) {
         self.0.store(self.0.load(Ordering::Relaxed) | 1, Ordering::Relaxed);
     }
 
-    fn end(&self) {
+    fn exit(&self) {
         self.0.store((self.0.load(Ordering::Relaxed) | 1) + 1, Ordering::Relaxed);
     }
 
-    pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.begin();
+    pub(crate) fn track<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.enter();
         let result = work();
-        self.end();
+        self.exit();
         result
     }
 }
@@ -52,24 +53,28 @@ impl Watchdog {
 
     /// Runs for ever, on a thread that never uses the disk.
     pub(crate) async fn run(&self) {
-        let mut seen = vec![(0, 0); self.shards.len() + 1];
+        let mut history = vec![(0, 0); self.shards.len() + 1];
         loop {
-            tokio::time::sleep(INTERVAL).await;
-            self.look(&mut seen);
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.check(&mut history);
         }
     }
 
-    /// `seen` has the last count of each pulse, and how often that was seen.
-    fn look(&self, seen: &mut [(u64, u32)]) {
-        for (pulse, (last, looks)) in self.shards.iter().chain([&*self.writer]).zip(&mut *seen) {
+    /// `history` holds each pulse's last count, and for how many checks it has been stuck.
+    fn check(&self, history: &mut [(u64, u32)]) {
+        for (pulse, (last, stalled_checks)) in
+            self.shards.iter().chain([&*self.writer]).zip(&mut *history)
+        {
             let count = pulse.0.load(Ordering::Relaxed);
-            *looks = if count == *last && count % 2 == 1 { looks.saturating_add(1) } else { 0 };
+            *stalled_checks =
+                if count == *last && count % 2 == 1 { stalled_checks.saturating_add(1) } else { 0 };
             *last = count;
         }
-        let is_stalled = seen.iter().any(|&(_, looks)| looks >= MAX_LOOKS);
+        let is_stalled =
+            history.iter().any(|&(_, stalled_checks)| stalled_checks >= MAX_STALLED_CHECKS);
         match (self.is_stalled.swap(is_stalled, Ordering::Relaxed), is_stalled) {
             (false, true) => tracing::error!(
-                "the disk has not answered for {MAX_LOOKS} s: this node is not ready until it does, and other \
+                "the disk has not answered for {MAX_STALLED_CHECKS} s: this node is not ready until it does, and other \
                  nodes avoid it; check the disk"
             ),
             (true, false) => tracing::warn!("the disk answers again"),
@@ -83,25 +88,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_work_that_does_not_end_is_a_stall() {
-        let (watchdog, mut seen) = (Watchdog::new(1), [(0, 0); 2]);
-        let mut stalls = |between: &dyn Fn()| {
-            for _ in 0..=MAX_LOOKS {
-                between();
-                watchdog.look(&mut seen);
+    fn only_unfinished_work_counts_as_stall() {
+        let (watchdog, mut history) = (Watchdog::new(1), [(0, 0); 2]);
+        let mut stalls = |between_checks: &dyn Fn()| {
+            for _ in 0..=MAX_STALLED_CHECKS {
+                between_checks();
+                watchdog.check(&mut history);
             }
             watchdog.is_stalled()
         };
         assert!(!stalls(&|| ()), "idle");
-        let next = || {
-            watchdog.writer.end();
-            watchdog.writer.begin();
+        let start_next_job = || {
+            watchdog.writer.exit();
+            watchdog.writer.enter();
         };
-        assert!(!stalls(&next), "always busy");
+        assert!(!stalls(&start_next_job), "always busy");
         assert!(stalls(&|| ()), "the last sync hangs");
-        watchdog.writer.end();
+        watchdog.writer.exit();
         assert!(!stalls(&|| ()));
-        watchdog.shards[0].begin();
+        watchdog.shards[0].enter();
         assert!(stalls(&|| ()), "a read hangs");
     }
 }

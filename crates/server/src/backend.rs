@@ -18,7 +18,7 @@ use stator_core::protocol::request::{ClientResult, Operation};
 use stator_core::protocol::status::NodeStatus;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
-use stator_node::{NodeStats, PendingReply, PubSub, Readiness, Subscribers, TopKeys};
+use stator_node::{NodeStats, PubSub, Readiness, ResponseFuture, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
 /// The default time limit of requests for data.
@@ -28,7 +28,7 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The answer to an operation. That of a real node needs no allocation.
-pub type OperationReply<'a> = Either<PendingReply<'a>, Reply<'a, ClientResult>>;
+pub type OperationReply<'a> = Either<ResponseFuture<'a>, Reply<'a, ClientResult>>;
 
 /// A node as its APIs see it.
 ///

@@ -111,7 +111,7 @@ pub(crate) async fn accept<F>(
                 refuse(&stream);
                 turned_away.count("the limit of connections is reached");
             }
-            Ok(stream) if !open_files::has_room_for_client(&stream) => {
+            Ok(stream) if !open_files::can_accept_client(&stream) => {
                 refuse(&stream);
                 turned_away.count(
                     "the remaining file descriptors are reserved for peers and the store: raise \

@@ -206,7 +206,7 @@ impl Identity {
         else {
             return;
         };
-        if let Some(left_out) = self.lines.may_write(Instant::now()) {
+        if let Some(left_out) = self.lines.try_acquire(Instant::now()) {
             tracing::warn!(client, left_out, "no TLS connection: {error}");
         }
     }

@@ -19,7 +19,7 @@ use stator_client::{
 use stator_core::object::{ConflictRule, ObjectState, Sibling, Value};
 use stator_core::time::WallTime;
 use stator_core::types::{Head, Seen, member_value};
-use stator_node::{Remains, Remnant};
+use stator_node::{OfflineObject, OfflineStore};
 use stator_tool::owners::Owners;
 use tokio::sync::Mutex;
 
@@ -68,7 +68,7 @@ struct Rescue {
 pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection) -> Ended {
     let client = connection.administrator().await?;
     client.ready().await?;
-    let mut remains = Remains::open(data).map_err(|error| {
+    let mut remains = OfflineStore::open(data).map_err(|error| {
         Failure::new(error.to_string())
             .try_next("stop the node, and name its data directory with --data")
     })?;
@@ -126,7 +126,7 @@ struct Found {
 }
 
 impl Rescue {
-    async fn bring_back(&self, object: Remnant) -> (String, Result<Found, String>) {
+    async fn bring_back(&self, object: OfflineObject) -> (String, Result<Found, String>) {
         let (bucket, key) = (object.key.bucket().as_bytes(), object.key.key().as_bytes());
         let member = object.key.member().map(|(_, name)| format!(", member {}", show(&name)));
         let shown = format!("{}/{}{}", show(bucket), show(key), member.unwrap_or_default());
@@ -134,7 +134,11 @@ impl Rescue {
         (shown, found)
     }
 
-    async fn put_unseen(&self, name: ObjectName<'_>, object: &Remnant) -> Result<Found, String> {
+    async fn put_unseen(
+        &self,
+        name: ObjectName<'_>,
+        object: &OfflineObject,
+    ) -> Result<Found, String> {
         if self.drops(name.bucket).await.map_err(|error| error.to_string())?
             != object.key.generation().0
         {
@@ -176,7 +180,7 @@ impl Rescue {
         Ok(*known.entry(bucket.to_vec()).or_insert(drops))
     }
 
-    async fn merge(&self, object: &Remnant, state: &ObjectState) -> Result<Found, String> {
+    async fn merge(&self, object: &OfflineObject, state: &ObjectState) -> Result<Found, String> {
         let row = Seen { round: object.round, generation: None, state: state.clone() };
         let mut request = RescueRequest::new(&object.key, &row);
         request.with_doubtful = self.with_doubtful;
@@ -230,7 +234,7 @@ impl Rescue {
 }
 
 /// Whether readers of the removed node would see a typed value or a member in this row.
-fn has_typed_value(object: &Remnant, state: &ObjectState, now: WallTime) -> bool {
+fn has_typed_value(object: &OfflineObject, state: &ObjectState, now: WallTime) -> bool {
     let Some((container, _)) = object.key.member() else {
         return Head::from_state(state).live(now).is_some();
     };

@@ -18,15 +18,15 @@ fn take(shard: &CallReceiver, max: usize) -> (Vec<ClientRequestId>, bool) {
     (batch.iter().map(|request| request.id).collect(), has_more)
 }
 
-fn reply_of(call: &mut Call<'_>) -> Poll<Option<ClientResult>> {
+fn poll_result(call: &mut Call<'_>) -> Poll<Option<ClientResult>> {
     call.poll(&Context::from_waker(Waker::noop())).map(|outcome| Some(outcome?.0))
 }
 
 #[test]
-fn the_queue_is_bounded_and_taken_in_batches() {
+fn queue_is_bounded_and_drained_in_batches() {
     let (calls, shard) = calls(3);
-    let waiting: Vec<_> = (0..3).map(|_| submit(&calls, 1)).collect();
-    assert!(waiting.iter().all(Result::is_ok));
+    let pending: Vec<_> = (0..3).map(|_| submit(&calls, 1)).collect();
+    assert!(pending.iter().all(Result::is_ok));
     assert_eq!(submit(&calls, 1).err(), Some(RequestError::Overloaded));
     let (first, has_more) = take(&shard, 2);
     assert!(first.len() == 2 && has_more && calls.queued() == 1);
@@ -35,7 +35,7 @@ fn the_queue_is_bounded_and_taken_in_batches() {
 }
 
 #[test]
-fn a_request_whose_caller_has_gone_is_not_executed() {
+fn dropped_request_is_not_executed() {
     let (calls, shard) = calls(3);
     drop(submit(&calls, 1));
     let _next = submit(&calls, 1);
@@ -43,35 +43,38 @@ fn a_request_whose_caller_has_gone_is_not_executed() {
 }
 
 #[test]
-fn a_late_reply_does_not_reach_the_next_user_of_its_slot() {
+fn late_result_does_not_reach_reused_slot() {
     let (calls, mut shard) = calls(3);
-    let gone = submit(&calls, 1);
+    let abandoned_call = submit(&calls, 1);
     let first = take(&shard, 1).0[0];
-    drop(gone);
+    drop(abandoned_call);
     let mut call = submit(&calls, 1).expect("there is room");
     let second = take(&shard, 1).0[0];
-    assert_eq!(index(first), index(second));
+    assert_eq!(slot_index(first), slot_index(second));
     shard.reply(first, Err(RequestError::Expired), None);
     shard.flush(Now::default);
-    assert_eq!(reply_of(&mut call), Poll::Pending);
+    assert_eq!(poll_result(&mut call), Poll::Pending);
     shard.reply(second, Err(RequestError::Forgotten), None);
     shard.flush(Now::default);
-    assert_eq!(reply_of(&mut call), Poll::Ready(Some(Err(RequestError::Forgotten))));
+    assert_eq!(poll_result(&mut call), Poll::Ready(Some(Err(RequestError::Forgotten))));
 }
 
 #[test]
-fn callers_stop_waiting_for_a_shard_that_hangs_or_has_ended() {
+fn calls_end_when_shard_hangs_or_stops() {
     let (calls, shard) = calls(3);
     let [mut early, mut late] = [1, 3].map(|seconds| submit(&calls, seconds).expect("room"));
     calls.expire(Instant::from_micros(2_000_000));
-    assert_eq!((reply_of(&mut early), reply_of(&mut late)), (Poll::Ready(None), Poll::Pending));
+    assert_eq!(
+        (poll_result(&mut early), poll_result(&mut late)),
+        (Poll::Ready(None), Poll::Pending)
+    );
     drop(shard);
-    assert_eq!(reply_of(&mut late), Poll::Ready(None));
+    assert_eq!(poll_result(&mut late), Poll::Ready(None));
     assert_eq!(submit(&calls, 1).err(), Some(RequestError::NotMember));
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_side_wakes_the_other() {
+async fn caller_and_shard_wake_each_other() {
     let (calls, mut shard) = calls(1);
     let shard = tokio::spawn(async move {
         poll_fn(|context| shard.poll_queued(context)).await;
@@ -82,9 +85,9 @@ async fn each_side_wakes_the_other() {
     tokio::task::yield_now().await;
     let caller = tokio::spawn(async move {
         let mut call = submit(&calls, 1).expect("there is room");
-        poll_fn(|context| call.poll(context)).await.map(|(reply, _)| reply)
+        poll_fn(|context| call.poll(context)).await.map(|(result, _)| result)
     });
-    let reply = tokio::time::timeout(Duration::from_secs(1), caller).await;
-    assert_eq!(reply.expect("it is woken").expect("no panic"), Some(Err(RequestError::Expired)));
+    let result = tokio::time::timeout(Duration::from_secs(1), caller).await;
+    assert_eq!(result.expect("it is woken").expect("no panic"), Some(Err(RequestError::Expired)));
     drop(shard);
 }

@@ -1,4 +1,4 @@
-//! A client's request at the node: submits it to the shard of its key, waits for the reply, and counts it.
+//! Submits a client request to its key's shard, awaits the result, and records metrics.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,47 +10,48 @@ use stator_core::strong::Work;
 use stator_core::time::{Deadline, Instant};
 
 use super::{InFlightGuard, NodeHandle};
-use crate::calls::{Call, Stages};
-use crate::shard::of_partition;
-use crate::slow::Finished;
+use crate::calls::{Call, StageTimes};
+use crate::shard::shard_for_partition;
+use crate::slow::FinishedRequest;
 use crate::stats::{BucketLoad, OperationKind, RequestOutcome};
 use crate::store_writer::ShardIndex;
 use crate::top;
 
-/// The future of [`NodeHandle::request`]. Dropping it only ends the wait: a write that was sent goes on.
+/// The future of [`NodeHandle::request`]. Dropping it doesn't cancel a write that was already sent.
 #[must_use]
-pub struct PendingReply<'a> {
+pub struct ResponseFuture<'a> {
     handle: &'a NodeHandle,
-    began: Instant,
-    asked: OperationKind,
-    /// Readers of the change feed ask all the time, also nodes that are down. That says nothing about requests.
+    started_at: Instant,
+    kind: OperationKind,
+    /// Change feed polls are excluded from metrics. They run constantly, even against nodes that are down,
+    /// and would skew them.
     is_poll: bool,
-    counted: Option<top::Request>,
-    submitted: Result<Submitted<'a>, RequestError>,
+    access: Option<top::KeyAccess>,
+    submission: Result<Submission<'a>, RequestError>,
 }
 
-struct Submitted<'a> {
+struct Submission<'a> {
     call: Call<'a>,
     shard: u8,
     _guard: InFlightGuard<'a>,
 }
 
-impl<'a> PendingReply<'a> {
+impl<'a> ResponseFuture<'a> {
     pub(super) fn submit(handle: &'a NodeHandle, operation: Operation, timeout: Duration) -> Self {
-        let began = handle.shared.me.clock.instant();
+        let started_at = handle.shared.me.clock.instant();
         Self {
             handle,
-            began,
-            asked: OperationKind::of(&operation),
+            started_at,
+            kind: OperationKind::from_operation(&operation),
             is_poll: matches!(operation, Operation::Changes(_)),
-            counted: top::Request::of(&operation),
-            submitted: submit(handle, operation, Deadline::after(began, timeout)),
+            access: top::KeyAccess::from_operation(&operation),
+            submission: submit(handle, operation, Deadline::after(started_at, timeout)),
         }
     }
 
-    /// The error of a request whose shard hangs or has ended.
+    /// The error for a request whose shard is hung or has stopped.
     const fn unknown_outcome(&self) -> RequestError {
-        match self.asked {
+        match self.kind {
             OperationKind::Put | OperationKind::Delete => {
                 RequestError::Indeterminate { needed: 1, acked: 0 }
             }
@@ -61,52 +62,55 @@ impl<'a> PendingReply<'a> {
     }
 
     /// Counts and logs the request.
-    fn finish(&self, reply: &ClientResult, stages: Option<Stages>) {
-        let (NodeHandle { shared, api }, asked) = (self.handle, self.asked);
-        let (began, ended) = (self.began, shared.me.clock.instant());
-        if let (Ok(Submitted { shard, .. }), Some(counted)) = (&self.submitted, &self.counted) {
-            shared.top.count(*shard, counted, reply.as_ref().ok(), ended);
-            self.count_by_bucket(*shard, counted, reply.as_ref().ok());
+    fn finish(&self, result: &ClientResult, stages: Option<StageTimes>) {
+        let (NodeHandle { shared, api }, kind) = (self.handle, self.kind);
+        let (started_at, finished_at) = (self.started_at, shared.me.clock.instant());
+        if let (Ok(Submission { shard, .. }), Some(access)) = (&self.submission, &self.access) {
+            shared.top.count(*shard, access, result.as_ref().ok(), finished_at);
+            self.count_by_bucket(*shard, access, result.as_ref().ok());
         }
-        let outcome =
-            RequestOutcome::of(asked, reply, stages.map(|stages| stages.wall).unwrap_or_default());
-        let took = ended.since(began);
-        shared.counters.apis.answered(*api, asked, outcome, took);
-        let finished = Finished { api: *api, asked, outcome, began, ended, stages };
-        let key = self.counted.as_ref().map(top::Request::key);
-        shared.me.traces.finished(&shared.me, &finished, key);
-        if shared.slow.is_slow(took) {
-            shared.counters.apis.slow(*api);
-            shared.slow.log(&finished, key);
+        let outcome = RequestOutcome::from_result(
+            kind,
+            result,
+            stages.map(|stages| stages.wall).unwrap_or_default(),
+        );
+        let elapsed = finished_at.since(started_at);
+        shared.counters.apis.record(*api, kind, outcome, elapsed);
+        let record = FinishedRequest { api: *api, kind, outcome, started_at, finished_at, stages };
+        let key = self.access.as_ref().map(top::KeyAccess::key);
+        shared.me.traces.record_request(&shared.me, &record, key);
+        if shared.slow_log.is_slow(elapsed) {
+            shared.counters.apis.record_slow(*api);
+            shared.slow_log.log(&record, key);
         }
     }
 
-    fn count_by_bucket(&self, shard: u8, request: &top::Request, done: Option<&Response>) {
+    fn count_by_bucket(&self, shard: u8, request: &top::KeyAccess, response: Option<&Response>) {
         let shared = &self.handle.shared;
         let (bucket, is_write) = (request.key().bucket(), request.is_write());
         let load = BucketLoad { reads: u64::from(!is_write), writes: u64::from(is_write) };
-        // The view may not have the bucket yet that this write has created.
+        // If this write created the bucket, the view may not have it yet.
         let exists =
-            || is_write && done.is_some() || shared.me.view.load().buckets.contains_key(bucket);
+            || is_write && response.is_some() || shared.me.view.load().buckets.contains_key(bucket);
         shared.counters.buckets.count(shard, bucket, load, exists);
     }
 }
 
-impl Future for PendingReply<'_> {
+impl Future for ResponseFuture<'_> {
     type Output = ClientResult;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<ClientResult> {
-        let (reply, stages) = match &mut self.submitted {
-            Ok(submitted) => match ready!(submitted.call.poll(context)) {
-                Some((reply, stages)) => (reply, Some(stages)),
+        let (result, stages) = match &mut self.submission {
+            Ok(submission) => match ready!(submission.call.poll(context)) {
+                Some((result, stages)) => (result, Some(stages)),
                 None => (Err(self.unknown_outcome()), None),
             },
             Err(error) => (Err(error.clone()), None),
         };
         if !self.is_poll {
-            self.finish(&reply, stages);
+            self.finish(&result, stages);
         }
-        Poll::Ready(reply)
+        Poll::Ready(result)
     }
 }
 
@@ -114,14 +118,15 @@ fn submit(
     handle: &NodeHandle,
     operation: Operation,
     deadline: Deadline,
-) -> Result<Submitted<'_>, RequestError> {
+) -> Result<Submission<'_>, RequestError> {
     let shared = &handle.shared;
-    let Some(guard) = shared.in_flight.enter().filter(|_| !shared.me.failure.happened()) else {
+    let Some(guard) = shared.in_flight.enter().filter(|_| !shared.me.failure.has_failed()) else {
         return Err(RequestError::Overloaded);
     };
     let view = shared.me.view.load();
     let Some(ring) = &view.ring else { return Err(RequestError::NotMember) };
-    let ShardIndex(shard) = of_partition(operation.partition(ring.partitions), shared.me.shards);
+    let ShardIndex(shard) =
+        shard_for_partition(operation.partition(ring.partitions), shared.me.shards);
     if let Some(bucket) = written_bucket(&operation)
         && !view.buckets.contains_key(bucket)
     {
@@ -130,10 +135,10 @@ fn submit(
     let Some(mailbox) = shared.shards.mailboxes().get(usize::from(shard)) else {
         return Err(RequestError::NotMember);
     };
-    Ok(Submitted { call: mailbox.calls.submit(operation, deadline)?, shard, _guard: guard })
+    Ok(Submission { call: mailbox.calls.submit(operation, deadline)?, shard, _guard: guard })
 }
 
-/// The bucket to which an operation writes. A delete writes too: a tombstone.
+/// The bucket that an operation writes to. Deletes count, since they write a tombstone.
 pub fn written_bucket(operation: &Operation) -> Option<&BucketName> {
     match operation {
         Operation::Put(put) => Some(put.key.bucket()),

@@ -1,12 +1,12 @@
-//! A small file of `identity/`: checked when it is read, and replaced whole or not at all.
+//! The small files in `identity/`, which are checksummed and replaced atomically.
 //!
 //! ```text
 //! file = format (1 byte, 1) kind (1 byte) payload checksum (4 bytes, big-endian CRC-32C of all before)
 //! ```
 //!
-//! The file is written under a temporary name, synced and renamed, and then the directory is synced: a
-//! crash leaves either the old file or the new one. On a full disk, the new version is written over a spare file
-//! instead, which then changes places with the old one.
+//! A file is written under a temporary name, synced and renamed, and then the directory is synced, so a crash
+//! leaves either the old or the new version. On a full disk, the new version overwrites a preallocated spare
+//! file instead, which is then swapped with the old one.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,24 +14,24 @@ use std::path::{Path, PathBuf};
 
 use stator_store::file_system;
 
-const FORMAT: u8 = 1;
-const HEADER: usize = 2;
-const CHECKSUM: usize = 4;
-const TEMPORARY: &str = "tmp";
-const SPARE: &str = "spare";
-/// By how much a file can grow on a full disk, at least.
+const FORMAT_VERSION: u8 = 1;
+const HEADER_LEN: usize = 2;
+const CHECKSUM_LEN: usize = 4;
+const TEMP_EXTENSION: &str = "tmp";
+const SPARE_EXTENSION: &str = "spare";
+/// The minimum amount by which a file can grow on a full disk.
 const SPARE_BYTES: u64 = 4096;
 
 /// The files of `identity/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileKind {
-    /// The node's id and count of starts.
+    /// The node's id and boot number.
     Node,
     /// The cluster and all facts about it.
     Cluster,
-    /// The votes that the node gave in registers.
+    /// The node's votes in ring registers.
     Votes,
-    /// The addresses through which a node without a cluster was to join one.
+    /// The seed addresses of a requested join.
     Join,
     /// When the last complete backup ended.
     Backup,
@@ -67,7 +67,7 @@ pub(super) enum ReadError {
     /// The file system's error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The file is not what was written.
+    /// The file's contents are corrupt.
     #[error("{0}")]
     Damaged(&'static str),
 }
@@ -79,36 +79,36 @@ pub(super) fn read(directory: &Path, kind: FileKind) -> Result<Option<Vec<u8>>, 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    payload(&bytes, kind).map(|payload| Some(payload.to_vec())).map_err(ReadError::Damaged)
+    verify(&bytes, kind).map(|payload| Some(payload.to_vec())).map_err(ReadError::Damaged)
 }
 
-fn payload(bytes: &[u8], kind: FileKind) -> Result<&[u8], &'static str> {
-    if bytes.len() < HEADER + CHECKSUM {
+fn verify(bytes: &[u8], kind: FileKind) -> Result<&[u8], &'static str> {
+    if bytes.len() < HEADER_LEN + CHECKSUM_LEN {
         return Err("it is too short");
     }
-    let (checked, checksum) = bytes.split_at(bytes.len() - CHECKSUM);
-    if crc32c::crc32c(checked).to_be_bytes() != *checksum {
+    let (body, checksum) = bytes.split_at(bytes.len() - CHECKSUM_LEN);
+    if crc32c::crc32c(body).to_be_bytes() != *checksum {
         return Err("its checksum does not match");
     }
-    if checked[0] != FORMAT {
+    if body[0] != FORMAT_VERSION {
         return Err("it was written in a format that this version of Stator does not know");
     }
-    if checked[1] != kind.tag() {
+    if body[1] != kind.tag() {
         return Err("it is a copy of another file of identity/");
     }
-    Ok(&checked[HEADER..])
+    Ok(&body[HEADER_LEN..])
 }
 
 /// Replaces a file durably.
 pub(super) fn write(directory: &Path, kind: FileKind, payload: &[u8]) -> io::Result<()> {
-    let mut bytes = Vec::with_capacity(HEADER + payload.len() + CHECKSUM);
-    bytes.extend_from_slice(&[FORMAT, kind.tag()]);
+    let mut bytes = Vec::with_capacity(HEADER_LEN + payload.len() + CHECKSUM_LEN);
+    bytes.extend_from_slice(&[FORMAT_VERSION, kind.tag()]);
     bytes.extend_from_slice(payload);
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_be_bytes());
 
     match replace(directory, kind, &bytes) {
-        Err(error) if file_system::is_full(&error) => replace_by_spare(directory, kind, &bytes)?,
-        replaced => replaced?,
+        Err(error) if file_system::is_full(&error) => replace_with_spare(directory, kind, &bytes)?,
+        result => result?,
     }
     sync_directory(directory)?;
     reserve(directory, kind);
@@ -116,18 +116,18 @@ pub(super) fn write(directory: &Path, kind: FileKind, payload: &[u8]) -> io::Res
 }
 
 fn replace(directory: &Path, kind: FileKind, bytes: &[u8]) -> io::Result<()> {
-    let temporary = temporary(directory, kind);
-    let mut file = File::create(&temporary)?;
+    let temp = temp_path(directory, kind);
+    let mut file = File::create(&temp)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    file_system::rename(&temporary, &directory.join(kind.name()))
+    file_system::rename(&temp, &directory.join(kind.name()))
 }
 
-/// Needs no new blocks, unless the file system is copy-on-write.
-fn replace_by_spare(directory: &Path, kind: FileKind, bytes: &[u8]) -> io::Result<()> {
-    // If the last exchange is not on disk, the spare is still the file there.
+/// Replaces a file without allocating blocks, unless the file system is copy-on-write.
+fn replace_with_spare(directory: &Path, kind: FileKind, bytes: &[u8]) -> io::Result<()> {
+    // Until the last swap is durable, the spare is still the live file on disk.
     sync_directory(directory)?;
-    let (spare, path) = (spare(directory, kind), directory.join(kind.name()));
+    let (spare, path) = (spare_path(directory, kind), directory.join(kind.name()));
     let mut file = File::options().create(true).truncate(false).write(true).open(&spare)?;
     file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;
@@ -135,12 +135,13 @@ fn replace_by_spare(directory: &Path, kind: FileKind, bytes: &[u8]) -> io::Resul
     if file_system::exchange(&spare, &path)? { Ok(()) } else { file_system::rename(&spare, &path) }
 }
 
-/// Makes the spare of a file large enough for the next version, as far as the disk has room.
+/// Grows a file's spare to fit the next version, if the disk has space.
 pub(super) fn reserve(directory: &Path, kind: FileKind) {
-    let length = |path: &Path| file_system::metadata(path).map_or(0, |found| found.len());
-    let spare = spare(directory, kind);
-    let wanted = (length(&directory.join(kind.name())) + SPARE_BYTES).next_multiple_of(SPARE_BYTES);
-    let missing = wanted.saturating_sub(length(&spare));
+    let length = |path: &Path| file_system::metadata(path).map_or(0, |metadata| metadata.len());
+    let spare = spare_path(directory, kind);
+    let target_len =
+        (length(&directory.join(kind.name())) + SPARE_BYTES).next_multiple_of(SPARE_BYTES);
+    let missing = target_len.saturating_sub(length(&spare));
     let extend = || {
         // As above, only a synced directory shows which file is the spare.
         sync_directory(directory)?;
@@ -160,12 +161,12 @@ pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-fn temporary(directory: &Path, kind: FileKind) -> PathBuf {
-    directory.join(kind.name()).with_extension(TEMPORARY)
+fn temp_path(directory: &Path, kind: FileKind) -> PathBuf {
+    directory.join(kind.name()).with_extension(TEMP_EXTENSION)
 }
 
-fn spare(directory: &Path, kind: FileKind) -> PathBuf {
-    directory.join(kind.name()).with_extension(SPARE)
+fn spare_path(directory: &Path, kind: FileKind) -> PathBuf {
+    directory.join(kind.name()).with_extension(SPARE_EXTENSION)
 }
 
 #[cfg(test)]

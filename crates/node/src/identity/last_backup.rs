@@ -14,7 +14,7 @@ use crate::lock::lock;
 pub(crate) struct LastBackup {
     /// Locked during a write. Readers never wait for the disk.
     directory: Mutex<PathBuf>,
-    /// Since 1970; 0 if there was no backup.
+    /// Seconds since the Unix epoch, or 0 if there has been no backup.
     seconds: AtomicU64,
 }
 
@@ -38,7 +38,7 @@ impl LastBackup {
     pub(crate) fn set(&self, time: WallTime) -> io::Result<()> {
         let seconds = time.as_millis() / 1000;
         let directory = lock(&self.directory);
-        // However often clients report, this syncs once a second.
+        // Sync at most once per second, however often clients report a backup.
         if self.seconds.load(Ordering::Relaxed) != seconds {
             file::write(&directory, FileKind::Backup, &seconds.to_be_bytes())?;
             self.seconds.store(seconds, Ordering::Relaxed);
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_is_read_back_and_a_damaged_file_counts_as_no_backup() {
+    fn persists_time_and_ignores_damaged_file() {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let load = || LastBackup::load(directory.path().to_owned());
         assert_eq!(load().get(), None);

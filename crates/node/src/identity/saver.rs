@@ -13,16 +13,16 @@ use super::write_save;
 use crate::failure::Failure;
 use crate::open_files;
 
-/// How often a save is retried while no file can be opened, and the pause between tries.
-const TRIES: u32 = 100;
-const PAUSE: Duration = Duration::from_millis(100);
+/// The retry limit for a save while file descriptors are exhausted, and the delay between retries.
+const MAX_RETRIES: u32 = 100;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Membership's queue of saves. It needs no limit of its own: membership sends nothing that depends on a
 /// save before it is done.
 #[derive(Debug)]
 pub(crate) struct Saver {
     saves: mpsc::Sender<(SaveId, Save)>,
-    /// Tells a thread that waits for room when this is dropped.
+    /// Dropping this stops the thread if it is waiting for disk space.
     _alive: Arc<()>,
 }
 
@@ -34,17 +34,17 @@ impl Saver {
     }
 }
 
-/// Writes a save. Retries for a while if no more files can be opened, and on a full disk until `is_stopping`. Returns
-/// whether it was written.
-fn write_retrying(
+/// Writes a save. Retries for a while if file descriptors are exhausted, and on a full disk until
+/// `is_stopping`. Returns whether it was written.
+fn write_with_retry(
     directory: &Path,
     save: &Save,
     is_stopping: impl Fn() -> bool,
 ) -> io::Result<bool> {
-    let (mut tries, mut was_full) = (0, false);
+    let (mut retries, mut was_full) = (0, false);
     loop {
         match write_save(directory, save) {
-            Err(error) if open_files::is_shortage(&error) && tries < TRIES => tries += 1,
+            Err(error) if open_files::is_exhausted(&error) && retries < MAX_RETRIES => retries += 1,
             Err(error) if file_system::is_full(&error) => {
                 if is_stopping() {
                     return Ok(false);
@@ -56,14 +56,14 @@ fn write_retrying(
                     );
                 }
             }
-            written => return written.map(|()| true),
+            result => return result.map(|()| true),
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_INTERVAL);
     }
 }
 
-/// Starts the thread. It calls `on_saved` for each save that is on disk. It ends when the saver is
-/// dropped, or at the first lasting error, which fails the node.
+/// Starts the thread, which calls `on_saved` for each durable save. It exits when the saver is dropped, or on
+/// the first permanent error, which fails the node.
 pub(crate) fn spawn(
     directory: PathBuf,
     failure: Failure,
@@ -76,7 +76,7 @@ pub(crate) fn spawn(
         std::thread::Builder::new().name("stator-identity".to_owned()).spawn(move || {
             let _guard = failure.guard();
             for (id, save) in queue {
-                match write_retrying(&directory, &save, || saver_alive.strong_count() == 0) {
+                match write_with_retry(&directory, &save, || saver_alive.strong_count() == 0) {
                     Ok(true) => on_saved(id),
                     Ok(false) => return,
                     Err(error) => {

@@ -9,36 +9,36 @@ use super::*;
 use crate::failure::Failure;
 use crate::me::tests::ring;
 
-const FRESH: NodeId = NodeId::new(0xabc);
+const NEW_ID: NodeId = NodeId::new(0xabc);
 const NONCE: BootNonce = BootNonce(9);
 
 fn start(directory: &Path) -> Result<Identity, StartError> {
-    Identity::begin_start(directory, FRESH, NONCE)
+    Identity::start_boot(directory, NEW_ID, NONCE)
 }
 
 #[test]
-fn a_start_is_counted_and_the_id_stays() {
+fn restart_increments_boot_and_keeps_id() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let first = start(dir.path()).expect("new");
     assert!(!first.had_store());
-    assert_eq!((first.node, first.boot), (FRESH, BootNumber(1)));
+    assert_eq!((first.node, first.boot), (NEW_ID, BootNumber(1)));
     let mut second =
-        Identity::begin_start(dir.path(), NodeId::new(0xdef), NONCE).expect("there already");
+        Identity::start_boot(dir.path(), NodeId::new(0xdef), NONCE).expect("there already");
     assert_eq!(
         (second.node, second.boot, second.store_boot),
-        (FRESH, BootNumber(2), BootNumber(0))
+        (NEW_ID, BootNumber(2), BootNumber(0))
     );
-    second.store_is_marked().expect("written");
+    second.record_store_boot().expect("written");
     assert_eq!(start(dir.path()).expect("third").store_boot, BootNumber(2));
 }
 
 #[test]
-fn what_was_saved_is_there_at_the_next_start() {
+fn saves_survive_restart() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     start(dir.path()).expect("new");
-    let (told, saved) = std::sync::mpsc::channel();
-    let (saver, thread) = spawn_saver(dir.path().to_owned(), Failure::none(), move |id| {
-        told.send(id).expect("open");
+    let (saved_tx, saved_rx) = std::sync::mpsc::channel();
+    let (saver, thread) = spawn_saver(dir.path().to_owned(), Failure::new(), move |id| {
+        saved_tx.send(id).expect("open");
     })
     .expect("a thread");
     let votes = Votes {
@@ -52,37 +52,38 @@ fn what_was_saved_is_there_at_the_next_start() {
     saver.save(SaveId(2), Save::Votes(votes.clone()));
     drop(saver);
     thread.join().expect("ended");
-    assert_eq!(saved.iter().collect::<Vec<_>>(), [SaveId(1), SaveId(2)]);
-    let again = start(dir.path()).expect("there already");
-    assert_eq!(again.cluster, Some((cluster, Facts::default())));
-    assert_eq!(again.votes, Some(votes));
+    assert_eq!(saved_rx.iter().collect::<Vec<_>>(), [SaveId(1), SaveId(2)]);
+    let reloaded = start(dir.path()).expect("there already");
+    assert_eq!(reloaded.cluster, Some((cluster, Facts::default())));
+    assert_eq!(reloaded.votes, Some(votes));
 }
 
 #[test]
-fn a_save_that_fails_fails_the_node() {
+fn failed_save_fails_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let failure = Failure::none();
-    let gone = dir.path().join("gone");
+    let failure = Failure::new();
+    let missing_dir = dir.path().join("gone");
     let (saver, thread) =
-        spawn_saver(gone, failure.clone(), |_| panic!("nothing was saved")).expect("a thread");
+        spawn_saver(missing_dir, failure.clone(), |_| panic!("nothing was saved"))
+            .expect("a thread");
     saver.save(SaveId(1), Save::Votes(Votes::default()));
     thread.join().expect("ended without a panic");
-    assert!(failure.happened());
+    assert!(failure.has_failed());
 }
 
 #[test]
-fn a_thread_that_panics_fails_the_node() {
+fn saver_panic_fails_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (directory, failure) = (dir.path().to_owned(), Failure::none());
+    let (directory, failure) = (dir.path().to_owned(), Failure::new());
     let (saver, thread) =
         spawn_saver(directory, failure.clone(), |_| panic!("on purpose")).expect("a thread");
     saver.save(SaveId(1), Save::Votes(Votes::default()));
     thread.join().expect_err("it panicked");
-    assert!(failure.happened());
+    assert!(failure.has_failed());
 }
 
 #[test]
-fn a_damaged_file_is_named() {
+fn error_names_damaged_file() {
     for kind in [FileKind::Node, FileKind::Cluster, FileKind::Votes] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         start(dir.path()).expect("new");
@@ -90,14 +91,14 @@ fn a_damaged_file_is_named() {
         fs::write(&path, b"not what was written").expect("written");
         let error = start(dir.path()).expect_err("damaged");
         assert!(
-            matches!(&error, StartError::DamagedIdentity { path: named, .. } if *named == path)
+            matches!(&error, StartError::DamagedIdentity { path: reported, .. } if *reported == path)
         );
         assert!(error.to_string().contains("join again as a new node"), "{error}");
     }
 }
 
 #[test]
-fn an_identity_without_its_node_file_is_no_new_identity() {
+fn missing_node_file_counts_as_damage() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     start(dir.path()).expect("new");
     write_save(dir.path(), &Save::Votes(Votes::default())).expect("written");
@@ -106,27 +107,27 @@ fn an_identity_without_its_node_file_is_no_new_identity() {
 }
 
 #[test]
-fn a_directory_is_held_by_one_process() {
+fn data_dir_lock_is_exclusive() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let held = DataDir::hold(dir.path()).expect("free");
-    let error = DataDir::hold(dir.path()).expect_err("in use");
+    let data_dir = DataDir::lock(dir.path()).expect("free");
+    let error = DataDir::lock(dir.path()).expect_err("in use");
     assert!(matches!(error, StartError::InUse { .. }), "{error}");
-    drop(held);
-    DataDir::hold(dir.path()).expect("free again");
+    drop(data_dir);
+    DataDir::lock(dir.path()).expect("free again");
 }
 
 #[test]
-fn a_node_that_nobody_names_keeps_the_name_that_it_has() {
+fn default_name_is_stable() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut identity = start(dir.path()).expect("new");
-    assert_eq!(identity.usual_name(true), "n1", "it founds a cluster");
-    let own = identity.usual_name(false);
-    assert!(own.starts_with("n-"), "{own}");
-    assert_eq!(start(dir.path()).expect("again").usual_name(false), own);
+    assert_eq!(identity.default_name(true), "n1", "it founds a cluster");
+    let name = identity.default_name(false);
+    assert!(name.starts_with("n-"), "{name}");
+    assert_eq!(start(dir.path()).expect("again").default_name(false), name);
 
     let mut ring = ring(identity.node);
     ring.members.get_mut(&identity.node).expect("a member").name = "web-3".to_owned();
     let facts = Facts { ring: Some(Arc::new(ring)), ..Facts::default() };
     identity.cluster = Some((ClusterId::new(7), facts));
-    assert_eq!(identity.usual_name(true), "web-3");
+    assert_eq!(identity.default_name(true), "web-3");
 }

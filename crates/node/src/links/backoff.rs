@@ -1,45 +1,45 @@
-//! How long to wait before redialling a peer: longer each time, and never in step with other nodes.
+//! Exponential backoff with jitter for redialling a peer.
 
 use std::time::Duration;
 
 use rand::Rng;
 
-const FIRST: Duration = Duration::from_millis(50);
-const LONGEST: Duration = Duration::from_secs(2);
-/// A connection that lasted at least as long as the longest wait was a good one.
-const GOOD: Duration = LONGEST;
+const INITIAL_DELAY: Duration = Duration::from_millis(50);
+const MAX_DELAY: Duration = Duration::from_secs(2);
+/// A connection that lasts this long counts as stable, and resets the backoff.
+const MIN_STABLE_DURATION: Duration = MAX_DELAY;
 
-/// Waits double from 50 ms to 2 s, each shortened at random by up to a half. A sign of life from the
-/// peer cuts one wait short, and the next only after a good connection: otherwise two nodes that refuse
-/// each other would redial without pause.
+/// Delays double from 50 ms to 2 s, with up to 50% subtracted as jitter. An incoming connection from the peer
+/// may skip one delay per stable connection. Without that limit, two nodes that refuse each other would
+/// redial in a tight loop.
 #[derive(Debug)]
 pub(super) struct Backoff {
     next: Duration,
-    may_be_cut: bool,
+    can_skip: bool,
 }
 
 impl Backoff {
     pub(super) fn new() -> Self {
-        Self { next: FIRST, may_be_cut: true }
+        Self { next: INITIAL_DELAY, can_skip: true }
     }
 
-    /// Notes how long a connection lasted. One that closes at once is no success; otherwise two nodes
-    /// that disagree would greet each other without pause.
-    pub(super) fn connection_lived(&mut self, lived: Duration) {
-        if lived >= GOOD {
+    /// Resets the backoff if the connection was stable. A short-lived one doesn't count, or two nodes that
+    /// reject each other would reconnect in a tight loop.
+    pub(super) fn on_disconnect(&mut self, uptime: Duration) {
+        if uptime >= MIN_STABLE_DURATION {
             *self = Self::new();
         }
     }
 
-    /// Notes a sign of life from the peer. Returns whether it ends the wait.
-    pub(super) fn cut(&mut self) -> bool {
-        std::mem::replace(&mut self.may_be_cut, false)
+    /// Called when the peer is seen to be up. Returns whether to skip the current delay.
+    pub(super) fn try_skip(&mut self) -> bool {
+        std::mem::replace(&mut self.can_skip, false)
     }
 
-    pub(super) fn wait(&mut self) -> Duration {
-        let whole = self.next;
-        self.next = (whole * 2).min(LONGEST);
-        whole.mul_f64(rand::rng().random_range(0.5..=1.0))
+    pub(super) fn next_delay(&mut self) -> Duration {
+        let base = self.next;
+        self.next = (base * 2).min(MAX_DELAY);
+        base.mul_f64(rand::rng().random_range(0.5..=1.0))
     }
 }
 
@@ -48,29 +48,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_to_a_bound_and_start_again_after_a_good_connection() {
+    fn delay_is_capped_and_resets_after_stable_connection() {
         let mut backoff = Backoff::new();
-        let mut waits = Vec::new();
+        let mut delays = Vec::new();
         for _ in 0..20 {
-            let wait = backoff.wait();
-            assert!(wait >= FIRST / 2 && wait <= LONGEST, "{wait:?}");
-            waits.push(wait);
+            let delay = backoff.next_delay();
+            assert!(delay >= INITIAL_DELAY / 2 && delay <= MAX_DELAY, "{delay:?}");
+            delays.push(delay);
         }
-        assert!(waits[19] >= LONGEST / 2);
-        backoff.connection_lived(Duration::from_millis(1));
-        assert!(backoff.wait() >= LONGEST / 2, "a short connection changes nothing");
-        backoff.connection_lived(GOOD);
-        assert!(backoff.wait() <= FIRST);
+        assert!(delays[19] >= MAX_DELAY / 2);
+        backoff.on_disconnect(Duration::from_millis(1));
+        assert!(backoff.next_delay() >= MAX_DELAY / 2, "a short connection changes nothing");
+        backoff.on_disconnect(MIN_STABLE_DURATION);
+        assert!(backoff.next_delay() <= INITIAL_DELAY);
     }
 
     #[test]
-    fn one_wait_is_cut_short_for_each_good_connection() {
+    fn allows_one_skip_per_stable_connection() {
         let mut backoff = Backoff::new();
-        assert!(backoff.cut());
-        assert!(!backoff.cut(), "a second sign of life changes nothing");
-        backoff.connection_lived(Duration::from_millis(1));
-        assert!(!backoff.cut());
-        backoff.connection_lived(GOOD);
-        assert!(backoff.cut());
+        assert!(backoff.try_skip());
+        assert!(!backoff.try_skip(), "a second sign of life changes nothing");
+        backoff.on_disconnect(Duration::from_millis(1));
+        assert!(!backoff.try_skip());
+        backoff.on_disconnect(MIN_STABLE_DURATION);
+        assert!(backoff.try_skip());
     }
 }

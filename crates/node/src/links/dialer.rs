@@ -11,24 +11,24 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::backoff::Backoff;
-use super::handshake::{Dialled, MeetError, dial};
+use super::handshake::{ConnectError, DialledConnection, dial};
 use super::outbound::Outbound;
 use super::trunk::Trunk;
 use crate::lock::lock;
 use crate::me::Me;
 
 /// How long until a persistent failure is logged again.
-const REPEAT_LOG: Duration = Duration::from_mins(1);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Whether a peer refused this node because it was removed from the ring.
-pub(crate) const fn is_expulsion(error: &MeetError) -> bool {
+pub(crate) const fn is_expulsion(error: &ConnectError) -> bool {
     matches!(
         error,
-        MeetError::Handshake(HandshakeError::Refused { code: RefusalCode::Removed, .. })
+        ConnectError::Handshake(HandshakeError::Refused { code: RefusalCode::Removed, .. })
     )
 }
 
-/// What a link reports to its owner.
+/// An event that a link reports to its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkEvent {
     Up(Introduction),
@@ -50,21 +50,21 @@ pub(super) struct Dialer {
     pub(super) outbound: Arc<Outbound>,
     pub(super) on_event: OnEvent,
     /// Notified when the peer has dialled this node, which shows that it is up.
-    pub(super) sign_of_life: Arc<Notify>,
+    pub(super) peer_seen: Arc<Notify>,
 }
 
 /// A connection on which messages can be queued.
-pub(super) struct Connected {
+pub(super) struct ActiveConnection {
     stream: Arc<TcpStream>,
     hello: Hello,
-    /// Whether the link's owner knows already that the peer is connected.
+    /// Whether the link's owner has already been notified that the peer is up.
     is_reported: bool,
 }
 
-impl Connected {
+impl ActiveConnection {
     /// Starts sending over a new connection.
-    pub(super) fn new(dialled: Dialled, outbound: &Outbound) -> Self {
-        let Dialled { stream, sealer, hello, protocol } = dialled;
+    pub(super) fn new(dialled: DialledConnection, outbound: &Outbound) -> Self {
+        let DialledConnection { stream, sealer, hello, protocol } = dialled;
         let stream = Arc::new(stream);
         outbound.connect(Arc::clone(&stream), sealer, protocol);
         Self { stream, hello, is_reported: false }
@@ -72,28 +72,28 @@ impl Connected {
 }
 
 impl Dialer {
-    /// Maintains the connection until the task is aborted, starting with `first` if there is one.
-    pub(super) async fn run(self, mut first: Option<Connected>) {
+    /// Maintains the connection until the task is aborted, starting with `initial` if there is one.
+    pub(super) async fn run(self, mut initial: Option<ActiveConnection>) {
         let _guard = self.me.failure.guard();
         let mut backoff = Backoff::new();
         let mut log = FailureLog::default();
         loop {
-            let connected = match first.take() {
-                Some(connected) => Ok(connected),
+            let connection = match initial.take() {
+                Some(connection) => Ok(connection),
                 None => self.dial().await,
             };
             let has_hung_up =
-                matches!(connected, Err(MeetError::Handshake(HandshakeError::NoResponse)));
-            self.me.strangers.dialled(self.peer, has_hung_up);
-            match connected {
-                Ok(connected) => {
-                    let since = Instant::now();
-                    self.serve(connected).await;
-                    backoff.connection_lived(since.elapsed());
+                matches!(connection, Err(ConnectError::Handshake(HandshakeError::NoResponse)));
+            self.me.secret_mismatch.record_dial(self.peer, has_hung_up);
+            match connection {
+                Ok(connection) => {
+                    let connected_at = Instant::now();
+                    self.serve(connection).await;
+                    backoff.on_disconnect(connected_at.elapsed());
                     log = FailureLog::default();
                 }
                 Err(error) => {
-                    log.failed(&self, &error);
+                    log.record(&self, &error);
                     (self.on_event)(if is_expulsion(&error) {
                         LinkEvent::Expelled(self.peer)
                     } else {
@@ -101,75 +101,76 @@ impl Dialer {
                     });
                 }
             }
-            self.rest(&mut backoff).await;
+            self.back_off(&mut backoff).await;
         }
     }
 
-    /// Follows the trunk until a connection of its own is `needed` and made, and then maintains that one.
-    pub(super) async fn run_on_demand(self, trunk: Arc<Trunk>, needed: Arc<Notify>) {
+    /// Mirrors the trunk's state until `dial_trigger` fires and a dedicated connection is established, and
+    /// then maintains that one.
+    pub(super) async fn run_on_demand(self, trunk: Arc<Trunk>, dial_trigger: Arc<Notify>) {
         let _guard = self.me.failure.guard();
         let mut is_up = false;
         let connect = async {
             let (mut backoff, mut log) = (Backoff::new(), FailureLog::default());
             loop {
-                needed.notified().await;
+                dial_trigger.notified().await;
                 match self.dial().await {
-                    Ok(connected) => return connected,
-                    Err(error) => log.failed(&self, &error),
+                    Ok(connection) => return connection,
+                    Err(error) => log.record(&self, &error),
                 }
-                self.rest(&mut backoff).await;
+                self.back_off(&mut backoff).await;
             }
         };
-        let connected = tokio::select! {
+        let connection = tokio::select! {
             biased;
             () = trunk.follow((self.peer, &self.on_event), &mut is_up) => return,
-            connected = connect => connected,
+            connection = connect => connection,
         };
-        self.run(Some(Connected { is_reported: is_up, ..connected })).await;
+        self.run(Some(ActiveConnection { is_reported: is_up, ..connection })).await;
     }
 
     /// Waits before redialling the peer. A restarted peer dials this node at once, which ends the wait.
-    async fn rest(&self, backoff: &mut Backoff) {
-        let wait = tokio::time::sleep(backoff.wait());
+    async fn back_off(&self, backoff: &mut Backoff) {
+        let wait = tokio::time::sleep(backoff.next_delay());
         tokio::pin!(wait);
         loop {
             tokio::select! {
                 biased;
                 () = &mut wait => return,
-                () = self.sign_of_life.notified() => {}
+                () = self.peer_seen.notified() => {}
             }
-            if backoff.cut() {
+            if backoff.try_skip() {
                 return;
             }
         }
     }
 
-    /// An address is only a hint: the node that answers must be the expected peer.
-    async fn dial(&self) -> Result<Connected, MeetError> {
+    /// Dials the peer and verifies its id, since its address may have been reassigned.
+    async fn dial(&self) -> Result<ActiveConnection, ConnectError> {
         let address = lock(&self.address).clone();
         let dialled = dial(&address, self.lane, &self.me).await?;
         if self.lane == Lane::Bulk && dialled.protocol < PROTOCOL_WITH_PUBSUB {
-            return Err(MeetError::SentAway("it now runs a release without pub/sub".to_owned()));
+            return Err(ConnectError::Rejected("it now runs a release without pub/sub".to_owned()));
         }
         if dialled.hello.node == self.peer {
-            return Ok(Connected::new(dialled, &self.outbound));
+            return Ok(ActiveConnection::new(dialled, &self.outbound));
         }
-        Err(MeetError::SentAway(format!(
+        Err(ConnectError::Rejected(format!(
             "{} answers there now: its address was given to another node",
             dialled.hello.name
         )))
     }
 
-    async fn serve(&self, connected: Connected) {
-        let Connected { stream, hello, is_reported } = connected;
-        let _contact = self.me.contact(&hello);
+    async fn serve(&self, connection: ActiveConnection) {
+        let ActiveConnection { stream, hello, is_reported } = connection;
+        let _token = self.me.liveness_token(&hello);
         tracing::debug!(peer = %hello.name, lane = ?self.lane, "connected");
         if !is_reported {
             (self.on_event)(LinkEvent::Up(hello.introduction()));
         }
         let reason = tokio::select! {
             biased;
-            reason = closed(&stream) => reason,
+            reason = wait_for_close(&stream) => reason,
             error = self.outbound.drive(&stream) => error.to_string(),
         };
         self.outbound.disconnect();
@@ -179,7 +180,7 @@ impl Dialer {
 }
 
 /// Waits until the peer closes the connection, on which it must never send anything.
-async fn closed(stream: &TcpStream) -> String {
+async fn wait_for_close(stream: &TcpStream) -> String {
     loop {
         if let Err(error) = stream.readable().await {
             return error.to_string();
@@ -201,18 +202,18 @@ struct FailureLog {
 }
 
 impl FailureLog {
-    fn failed(&mut self, link: &Dialer, error: &MeetError) {
+    fn record(&mut self, link: &Dialer, error: &ConnectError) {
         let text = error.to_string();
-        if let Some((last, at)) = &self.last
-            && *last == text
-            && at.elapsed() < REPEAT_LOG
+        if let Some((last_text, logged_at)) = &self.last
+            && *last_text == text
+            && logged_at.elapsed() < LOG_REPEAT_INTERVAL
         {
             return;
         }
         let peer = link.me.name_of(link.peer);
-        // A peer that is down is nothing unusual, and membership reports it. Other failures need a
-        // person.
-        if matches!(error, MeetError::Io(_) | MeetError::Timeout) {
+        // A peer being down is routine, and membership reports it. Other failures need an operator's
+        // attention.
+        if matches!(error, ConnectError::Io(_) | ConnectError::Timeout) {
             tracing::debug!(%peer, address = %lock(&link.address), error = %text, "peer not reached");
         } else {
             tracing::warn!(%peer, address = %lock(&link.address), error = %text, "no connection to a peer");

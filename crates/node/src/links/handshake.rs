@@ -1,4 +1,4 @@
-//! Greets a peer: the handshake of the wire format over a socket, within a time limit.
+//! Runs the wire handshake over a socket, with a timeout.
 
 use std::io;
 use std::time::Duration;
@@ -21,26 +21,27 @@ use crate::clients::ClientConnection;
 use crate::lock::lock;
 use crate::me::Me;
 
-/// How long connecting and greeting may take.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit for connecting and completing the handshake.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a node that has restarted waits until its peers notice the end of its last process.
-const NOTICE: Duration = Duration::from_secs(3);
+/// How long a handshake with a restarted peer waits for the connections of its previous process to close.
+const PREVIOUS_BOOT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// After this time, a process whose earlier start is still up considers itself a copy.
-const COPY_PATIENCE: Duration = Duration::from_secs(10);
+/// If peers report for this long that its previous boot is still up, a process concludes that it is a
+/// duplicate.
+const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After how long an idle connection is checked by the system, and how often from then on.
-const IDLE: Duration = Duration::from_secs(10);
-const ASK_EVERY: Duration = Duration::from_secs(5);
+/// TCP keepalive: the idle time before the first probe, and the interval between probes.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The system closes a connection whose peer has acknowledged or accepted nothing for so long. A peer that only
-/// stands still for seconds, or reads slowly, keeps it.
+/// The kernel closes a connection whose peer has acknowledged or accepted no data for this long. A peer that
+/// stalls for a few seconds, or reads slowly, stays connected.
 #[cfg(target_os = "linux")]
-const LOST_AFTER: Duration = Duration::from_secs(20);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum MeetError {
+pub(crate) enum ConnectError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -48,16 +49,16 @@ pub(crate) enum MeetError {
     /// The connection broke before the peer had proved that it has the secret.
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("no answer within {} s", TIMEOUT.as_secs())]
+    #[error("no answer within {} s", HANDSHAKE_TIMEOUT.as_secs())]
     Timeout,
     /// This node refused the peer.
     #[error("refused: {0}")]
-    SentAway(String),
+    Rejected(String),
 }
 
-/// A connection that this node made. This node only sends on it.
+/// An outgoing connection, which this node uses only for sending.
 #[derive(Debug)]
-pub(crate) struct Dialled {
+pub(crate) struct DialledConnection {
     pub(super) stream: TcpStream,
     pub(super) sealer: Sealer,
     pub(crate) hello: Hello,
@@ -65,110 +66,122 @@ pub(crate) struct Dialled {
     pub(super) protocol: u32,
 }
 
-/// A connection that a peer made. Only the peer sends on it, and it has proved that it has the secret.
+/// An authenticated incoming connection, on which only the peer sends.
 #[derive(Debug)]
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedConnection {
     pub(crate) stream: TcpStream,
     pub(crate) decoder: Decoder,
     pub(crate) hello: Hello,
 }
 
-/// Connects to an address and greets the node there.
-pub(crate) async fn dial(address: &str, lane: Lane, me: &Me) -> Result<Dialled, MeetError> {
-    timeout(TIMEOUT, greet(address, lane, me)).await.unwrap_or(Err(MeetError::Timeout))
+/// Connects to an address and performs the handshake.
+pub(crate) async fn dial(
+    address: &str,
+    lane: Lane,
+    me: &Me,
+) -> Result<DialledConnection, ConnectError> {
+    timeout(HANDSHAKE_TIMEOUT, initiate(address, lane, me))
+        .await
+        .unwrap_or(Err(ConnectError::Timeout))
 }
 
-async fn greet(address: &str, lane: Lane, me: &Me) -> Result<Dialled, MeetError> {
+async fn initiate(address: &str, lane: Lane, me: &Me) -> Result<DialledConnection, ConnectError> {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    notice_loss(&stream)?;
+    set_keepalive(&stream)?;
     let (initiator, message) = Initiator::new(&me.keyring, me.hello(lane))?;
     stream.write_all(&message).await?;
     let mut raw = BytesMut::new();
-    let answer = read_message(&mut stream, &mut raw).await?;
+    let response = read_message(&mut stream, &mut raw).await?;
     let Established { transport, hello, protocol } =
-        initiator.finish(&answer).inspect_err(|error| heed(error, me))?;
-    notice_end(&hello, me).await;
-    me.judge(&hello).map_err(|refusal| MeetError::SentAway(refusal.text))?;
-    me.remember(&hello);
+        initiator.finish(&response).inspect_err(|error| handle_refusal(error, me))?;
+    wait_for_previous_boot(&hello, me).await;
+    me.check_peer(&hello).map_err(|refusal| ConnectError::Rejected(refusal.text))?;
+    me.record_peer(&hello);
     *lock(&me.refused_since) = None;
-    Ok(Dialled { stream, sealer: transport.sealer, hello, protocol })
+    Ok(DialledConnection { stream, sealer: transport.sealer, hello, protocol })
 }
 
-/// Lets the system close a connection soon after the peer's machine has vanished. By default that takes a
-/// quarter of an hour, in which a peer that has returned would hear nothing.
-fn notice_loss(stream: &TcpStream) -> io::Result<()> {
+/// Makes the kernel close a connection soon after the peer's machine disappears. The default takes 15
+/// minutes, during which a restarted peer would receive nothing.
+fn set_keepalive(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new().with_time(IDLE).with_interval(ASK_EVERY);
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_INTERVAL);
     socket.set_tcp_keepalive(&keepalive)?;
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(LOST_AFTER))?;
+    socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
     Ok(())
 }
 
-/// Greets a node that has connected, or refuses it. Returns none for a client, which is passed to the
+/// Performs the handshake on an incoming connection. Returns `None` for a client, which is handed to the
 /// native API.
-pub(crate) async fn accept(stream: TcpStream, me: &Me) -> Result<Option<Accepted>, MeetError> {
-    timeout(TIMEOUT, answer(stream, me)).await.unwrap_or(Err(MeetError::Timeout))
+pub(crate) async fn accept(
+    stream: TcpStream,
+    me: &Me,
+) -> Result<Option<AcceptedConnection>, ConnectError> {
+    timeout(HANDSHAKE_TIMEOUT, respond(stream, me)).await.unwrap_or(Err(ConnectError::Timeout))
 }
 
-async fn answer(mut stream: TcpStream, me: &Me) -> Result<Option<Accepted>, MeetError> {
+async fn respond(
+    mut stream: TcpStream,
+    me: &Me,
+) -> Result<Option<AcceptedConnection>, ConnectError> {
     stream.set_nodelay(true)?;
     let mut raw = BytesMut::new();
     let message = read_message(&mut stream, &mut raw).await?;
     match accept_any(&me.keyring, &message)? {
-        Incoming::Peer(responder) => answer_peer(stream, raw, responder, me).await.map(Some),
+        Incoming::Peer(responder) => accept_peer(stream, raw, responder, me).await.map(Some),
         Incoming::Client(responder) => {
-            answer_client(stream, raw, responder, me).await?;
+            accept_client(stream, raw, responder, me).await?;
             Ok(None)
         }
     }
 }
 
-async fn answer_peer(
+async fn accept_peer(
     mut stream: TcpStream,
     raw: BytesMut,
     responder: Responder,
     me: &Me,
-) -> Result<Accepted, MeetError> {
-    notice_loss(&stream)?;
-    notice_end(responder.hello(), me).await;
-    if let Err(refusal) = me.judge(responder.hello()) {
+) -> Result<AcceptedConnection, ConnectError> {
+    set_keepalive(&stream)?;
+    wait_for_previous_boot(responder.hello(), me).await;
+    if let Err(refusal) = me.check_peer(responder.hello()) {
         let name = responder.hello().name.clone();
         stream.write_all(&responder.refuse(&refusal)?).await?;
-        return Err(MeetError::SentAway(format!("{name}: {}", refusal.text)));
+        return Err(ConnectError::Rejected(format!("{name}: {}", refusal.text)));
     }
-    let mine = me.hello(responder.hello().lane);
-    let reply = responder.reply(&mine)?;
-    stream.write_all(&reply.message).await?;
-    let Established { transport: Transport { opener, .. }, hello, protocol } = reply.outcome?;
+    let local_hello = me.hello(responder.hello().lane);
+    let response = responder.reply(&local_hello)?;
+    stream.write_all(&response.message).await?;
+    let Established { transport: Transport { opener, .. }, hello, protocol } = response.outcome?;
     let mut decoder = Decoder::new(opener, raw, protocol);
-    if !decoder.prove_peer(&mut stream).await? {
+    if !decoder.authenticate_peer(&mut stream).await? {
         return Err(HandshakeError::NoResponse.into());
     }
-    me.remember(&hello);
-    Ok(Accepted { stream, decoder, hello })
+    me.record_peer(&hello);
+    Ok(AcceptedConnection { stream, decoder, hello })
 }
 
-/// Accepts a client and passes it to the native API. Its first message may be a replayed recording, so
-/// the client is passed on only once a record encrypted for this connection has been decrypted.
-async fn answer_client(
+/// Accepts a client and hands it to the native API. Its first message may be a replay, so this first waits
+/// for a record encrypted with this connection's keys.
+async fn accept_client(
     mut stream: TcpStream,
     mut raw: BytesMut,
     responder: ClientResponder,
     me: &Me,
-) -> Result<(), MeetError> {
+) -> Result<(), ConnectError> {
     if let Some(refusal) = me.clients.refusal(&stream) {
         stream.write_all(&responder.refuse(&refusal)?).await?;
-        return Err(MeetError::SentAway(refusal.text));
+        return Err(ConnectError::Rejected(refusal.text));
     }
-    let reply = responder.reply(&me.welcome())?;
+    let response = responder.reply(&me.welcome())?;
     let welcomed_at = std::time::Instant::now();
-    stream.write_all(&reply.message).await?;
-    let (mut transport, hello) = reply.outcome?;
-    let mut heard = BytesMut::new();
+    stream.write_all(&response.message).await?;
+    let (mut transport, hello) = response.outcome?;
+    let mut plaintext = BytesMut::new();
     loop {
-        transport.opener.feed(&mut raw, &mut heard).map_err(ReadError::from)?;
+        transport.opener.feed(&mut raw, &mut plaintext).map_err(ReadError::from)?;
         if transport.opener.has_opened() {
             break;
         }
@@ -176,46 +189,55 @@ async fn answer_client(
             return Err(HandshakeError::NoResponse.into());
         }
     }
-    let (from, stream) = (stream.peer_addr()?, stream.into_std()?);
+    let (remote_addr, stream) = (stream.peer_addr()?, stream.into_std()?);
     // Without a common version, the handshake has failed above.
     let protocol = CLIENT_PROTOCOLS.negotiate(hello.protocols).unwrap_or(CLIENT_PROTOCOLS.min);
     let name = hello.name;
-    let client =
-        ClientConnection { stream, transport, raw, heard, name, protocol, from, welcomed_at };
-    if me.clients.hand_on(client) {
+    let client = ClientConnection {
+        stream,
+        transport,
+        raw,
+        plaintext,
+        name,
+        protocol,
+        remote_addr,
+        welcomed_at,
+    };
+    if me.clients.try_send(client) {
         return Ok(());
     }
-    Err(MeetError::SentAway("too many clients are connecting at once".to_owned()))
+    Err(ConnectError::Rejected("too many clients are connecting at once".to_owned()))
 }
 
-/// Waits while an earlier start of the same node seems to be up: its end may only not have been noticed yet.
-async fn notice_end(theirs: &Hello, me: &Me) {
-    let until = Instant::now() + NOTICE;
-    while me.is_still_up(theirs) && Instant::now() < until {
+/// Waits while the peer's previous boot still appears connected, since its exit may not have been detected
+/// yet.
+async fn wait_for_previous_boot(peer_hello: &Hello, me: &Me) {
+    let deadline = Instant::now() + PREVIOUS_BOOT_TIMEOUT;
+    while me.is_previous_boot_up(peer_hello) && Instant::now() < deadline {
         sleep(Duration::from_millis(10)).await;
     }
 }
 
 /// Stops this node if a peer refuses its identity. An identity that is in use twice, or older than peers
 /// remember, may have forgotten votes (rule 19, lost data).
-fn heed(error: &HandshakeError, me: &Me) {
+fn handle_refusal(error: &HandshakeError, me: &Me) {
     let HandshakeError::Refused { code, text } = error else { return };
-    let is_final = match code {
+    let is_fatal = match code {
         RefusalCode::Identity => true,
         RefusalCode::StillUp => {
             let mut since = lock(&me.refused_since);
-            since.get_or_insert_with(Instant::now).elapsed() > COPY_PATIENCE
+            since.get_or_insert_with(Instant::now).elapsed() > DUPLICATE_TIMEOUT
         }
         _ => false,
     };
-    if is_final {
+    if is_fatal {
         me.failure.fail(format!("a peer refuses this node's identity: {text}"));
     }
 }
 
-/// Reads one handshake message. A connection that closes without a byte is also an answer: it is how a
-/// node with another secret hangs up.
-async fn read_message(stream: &mut TcpStream, raw: &mut BytesMut) -> Result<Bytes, MeetError> {
+/// Reads one handshake message. EOF gets its own error, because that is how a node with a different secret
+/// responds.
+async fn read_message(stream: &mut TcpStream, raw: &mut BytesMut) -> Result<Bytes, ConnectError> {
     loop {
         if let Some(message) = take_message(raw)? {
             return Ok(message);

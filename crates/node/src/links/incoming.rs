@@ -1,6 +1,6 @@
-//! The receiving end of a peer's connection: decrypts records and cuts them into frames.
+//! The receiving end of a peer's connection: decrypts records and splits them into frames.
 //!
-//! Invariant: bytes that can't be decrypted or are no frame end this connection and harm nothing else.
+//! Invariant: undecryptable or malformed input closes this connection and affects nothing else.
 
 use std::io;
 
@@ -13,9 +13,9 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 /// The read size for a connection with little traffic. This is the memory that an idle connection costs.
-const READ_LITTLE: usize = 8 * 1024;
+const SMALL_READ_BYTES: usize = 8 * 1024;
 /// The read size for a connection that fills every read.
-const READ_MUCH: usize = 64 * 1024;
+const LARGE_READ_BYTES: usize = 64 * 1024;
 
 /// Why reading a connection ended.
 #[derive(Debug, thiserror::Error)]
@@ -29,21 +29,20 @@ pub(crate) enum ReadError {
     Frame(#[from] FrameError),
     /// The connection ended in the middle of a message.
     #[error("the connection ended in the middle of a message, after {0} bytes")]
-    CutOff(usize),
+    Truncated(usize),
 }
 
-/// The readable half of a connection that a peer made.
+/// The read half of an incoming peer connection.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     stream: OwnedReadHalf,
-    /// Nothing is ever written to this half. Dropping it tells the peer that no more is accepted.
-    other_half: Option<OwnedWriteHalf>,
+    /// Never written to. Dropping it signals the peer to stop sending.
+    write_half: Option<OwnedWriteHalf>,
     decoder: Decoder,
-    read: usize,
+    read_size: usize,
 }
 
-/// What it takes to decode a connection's bytes, without the socket, so that both can move to another
-/// thread.
+/// A connection's decoding state. It is separate from the socket, so that both can move to another thread.
 #[derive(Debug)]
 pub(crate) struct Decoder {
     opener: Opener,
@@ -60,7 +59,10 @@ impl Decoder {
 
     /// Reads until a first record has been decrypted, which proves that the peer is live and has the
     /// secret. False if the connection ends first.
-    pub(super) async fn prove_peer(&mut self, stream: &mut TcpStream) -> Result<bool, ReadError> {
+    pub(super) async fn authenticate_peer(
+        &mut self,
+        stream: &mut TcpStream,
+    ) -> Result<bool, ReadError> {
         loop {
             self.opener.feed(&mut self.raw, self.frames.input())?;
             if self.opener.has_opened() {
@@ -75,18 +77,18 @@ impl Decoder {
 
 impl Incoming {
     pub(crate) fn new(stream: TcpStream, decoder: Decoder) -> Self {
-        let (stream, other_half) = stream.into_split();
-        Self { stream, other_half: Some(other_half), decoder, read: READ_LITTLE }
+        let (stream, write_half) = stream.into_split();
+        Self { stream, write_half: Some(write_half), decoder, read_size: SMALL_READ_BYTES }
     }
 
-    /// Takes the half whose closing tells the peer to send no more. What the peer has sent by then is
-    /// still read.
-    pub(crate) const fn take_other_half(&mut self) -> Option<OwnedWriteHalf> {
-        self.other_half.take()
+    /// Takes the write half, whose closing signals the peer to stop sending. Data sent before that is still
+    /// read.
+    pub(crate) const fn take_write_half(&mut self) -> Option<OwnedWriteHalf> {
+        self.write_half.take()
     }
 
-    /// The next frame if it has been received. Otherwise, and after an error, call [`Self::next_frame`].
-    pub(crate) fn received_frame(&mut self) -> Option<Bytes> {
+    /// The next buffered frame. Returns `None` if there is none or on error; then call [`Self::next_frame`].
+    pub(crate) fn try_next_frame(&mut self) -> Option<Bytes> {
         self.decoder.frames.next_frame().ok()?
     }
 
@@ -97,14 +99,19 @@ impl Incoming {
             if let Some(frame) = frames.next_frame()? {
                 return Ok(Some(frame));
             }
-            raw.reserve(self.read);
-            let room = raw.capacity() - raw.len();
-            let read = self.stream.read_buf(raw).await?;
-            if read == 0 {
-                let left = raw.len() + frames.pending();
-                return if left == 0 { Ok(None) } else { Err(ReadError::CutOff(left)) };
+            raw.reserve(self.read_size);
+            let spare_capacity = raw.capacity() - raw.len();
+            let bytes_read = self.stream.read_buf(raw).await?;
+            if bytes_read == 0 {
+                let remaining = raw.len() + frames.pending();
+                return if remaining == 0 {
+                    Ok(None)
+                } else {
+                    Err(ReadError::Truncated(remaining))
+                };
             }
-            self.read = if read == room { READ_MUCH } else { READ_LITTLE };
+            self.read_size =
+                if bytes_read == spare_capacity { LARGE_READ_BYTES } else { SMALL_READ_BYTES };
             opener.feed(raw, frames.input())?;
         }
     }

@@ -1,6 +1,6 @@
-//! The sending end of a link. Frames queue up during a turn, are encrypted together and leave in one
-//! write. Large messages leave in pieces as the socket takes them; frames queued in the meantime
-//! overtake the remaining pieces. Between pieces, the thread serves its other connections.
+//! The sending end of a link. Frames queued during a loop iteration are encrypted together and sent in one
+//! write. Large messages are sent in chunks as the socket accepts them, and newer frames overtake the
+//! remaining chunks. Between chunks, the thread serves its other connections.
 //!
 //! Invariant: a frame is either refused at once and completely, or queued on a live connection. If the
 //! connection breaks, queued frames may or may not have arrived, and are never sent again.
@@ -21,22 +21,22 @@ use tokio::task::yield_now;
 use crate::lock::lock;
 use crate::me::Me;
 
-/// With this many bytes queued for one peer by all shards, further messages are refused. What counts is only
-/// what is queued already, so that a message of any size passes.
+/// Messages are refused once all shards together have queued this many bytes for one peer. The new message
+/// itself doesn't count, so that one of any size can be sent.
 const QUEUE_LIMIT: usize = 64 * 1024 * 1024;
 
-/// The same for pub/sub, whose messages are copied for every peer.
+/// The queue limit for pub/sub, whose messages are copied for every peer.
 const PUBSUB_QUEUE_LIMIT: usize = 16 * 1024 * 1024;
 
-/// After this many bytes the thread does other work first. A fast socket takes all that is queued, which
-/// would hold up a shard, and the clients that it serves, for as long as that takes to encrypt.
-const AT_ONCE: usize = MAX_UNCHUNKED_LEN;
+/// The thread yields after writing this many bytes. Otherwise a fast socket would accept the whole queue, and
+/// encrypting it would stall the shard and its clients.
+const MAX_BYTES_PER_WRITE: usize = MAX_UNCHUNKED_LEN;
 
-/// Why a message was not queued. Nothing of it has left the node.
+/// Why a message was not queued. No part of it was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotQueued {
+pub(crate) enum SendError {
     NotConnected,
-    /// The peer does not keep up.
+    /// The queue is full, because the peer is too slow.
     Full,
     /// The message does not fit into a frame.
     TooLong,
@@ -46,11 +46,11 @@ pub(crate) enum NotQueued {
 #[derive(Debug)]
 pub(crate) struct Outbound {
     connection: Mutex<Option<Connection>>,
-    /// Notified when a turn has not written everything.
-    unfinished: Notify,
+    /// Notified when a flush leaves data unwritten.
+    write_pending: Notify,
     /// This queue's share of [`QUEUE_LIMIT`].
     limit: usize,
-    /// Whether large messages go whole, so that none is overtaken.
+    /// Disables chunking, so that no message is overtaken.
     keeps_order: bool,
 }
 
@@ -61,38 +61,39 @@ struct Connection {
     sealer: Sealer,
     /// Frames not yet encrypted.
     queue: FrameQueue,
-    /// Encrypted records that the socket has not taken yet.
+    /// Encrypted records not yet written to the socket.
     sealed: BytesMut,
-    /// Why the connection is unusable; its task has yet to notice.
+    /// A fatal error that the connection's task has not handled yet.
     broken: Option<io::Error>,
 }
 
 impl Outbound {
     pub(super) fn new(me: &Me, lane: Lane) -> Self {
         let keeps_order = lane == Lane::Bulk;
-        let limit = if keeps_order { PUBSUB_QUEUE_LIMIT } else { me.share_of(QUEUE_LIMIT) };
-        Self { connection: Mutex::default(), unfinished: Notify::new(), limit, keeps_order }
+        let limit = if keeps_order { PUBSUB_QUEUE_LIMIT } else { me.per_shard_limit(QUEUE_LIMIT) };
+        Self { connection: Mutex::default(), write_pending: Notify::new(), limit, keeps_order }
     }
 
-    /// Queues a message by calling `push`, and returns how many bytes that has added.
+    /// Queues a message by calling `push`, and returns the number of bytes added.
     pub(crate) fn push(
         &self,
         push: impl FnOnce(&mut FrameQueue, &mut ShardEncoder) -> Result<(), FrameError>,
-    ) -> Result<usize, NotQueued> {
+    ) -> Result<usize, SendError> {
         let mut connection = lock(&self.connection);
-        let Some(connection) = connection.as_mut().filter(|it| it.broken.is_none()) else {
-            return Err(NotQueued::NotConnected);
+        let Some(connection) = connection.as_mut().filter(|connection| connection.broken.is_none())
+        else {
+            return Err(SendError::NotConnected);
         };
-        let before = connection.queue.len();
-        if before + connection.sealed.len() >= self.limit {
-            return Err(NotQueued::Full);
+        let old_len = connection.queue.len();
+        if old_len + connection.sealed.len() >= self.limit {
+            return Err(SendError::Full);
         }
-        push(&mut connection.queue, &mut connection.encoder).map_err(|_| NotQueued::TooLong)?;
-        Ok(connection.queue.len() - before)
+        push(&mut connection.queue, &mut connection.encoder).map_err(|_| SendError::TooLong)?;
+        Ok(connection.queue.len() - old_len)
     }
 
-    /// Encrypts the queued frames and writes as much as the socket takes at once, up to [`AT_ONCE`].
-    /// [`Self::drive`] writes the rest. Never waits.
+    /// Encrypts and writes queued frames without blocking, up to [`MAX_BYTES_PER_WRITE`]. [`Self::drive`]
+    /// writes the rest.
     pub(crate) fn flush(&self) {
         let mut connection = lock(&self.connection);
         let Some(connection) = connection.as_mut() else { return };
@@ -102,7 +103,7 @@ impl Outbound {
         }
         connection.write();
         if connection.has_more() || connection.broken.is_some() {
-            self.unfinished.notify_one();
+            self.write_pending.notify_one();
         }
     }
 
@@ -117,7 +118,7 @@ impl Outbound {
         let mut connection = Connection { stream, encoder, sealer, queue, sealed, broken };
         connection.write();
         *lock(&self.connection) = Some(connection);
-        self.unfinished.notify_one();
+        self.write_pending.notify_one();
     }
 
     /// Drops the connection and everything queued.
@@ -129,10 +130,10 @@ impl Outbound {
         lock(&self.connection).is_some()
     }
 
-    /// Writes what turns have left, until the connection fails.
+    /// Writes the data that flushes have left behind, until the connection fails.
     pub(super) async fn drive(&self, stream: &TcpStream) -> io::Error {
         loop {
-            self.unfinished.notified().await;
+            self.write_pending.notified().await;
             while self.has_more() {
                 if let Err(error) = stream.writable().await {
                     return error;
@@ -165,15 +166,15 @@ impl Outbound {
 }
 
 impl Connection {
-    /// Whether anything waits that can still be sent.
+    /// Whether the connection is usable and has unsent data.
     fn has_more(&self) -> bool {
         self.broken.is_none() && !(self.sealed.is_empty() && self.queue.is_empty())
     }
 
-    /// Encrypts and writes until the queue is empty, the socket takes no more, or [`AT_ONCE`] is reached.
+    /// Encrypts and writes until the queue is empty, the socket takes no more, or [`MAX_BYTES_PER_WRITE`] is reached.
     fn write(&mut self) {
-        let mut at_once = 0;
-        while self.broken.is_none() && at_once < AT_ONCE {
+        let mut total_written = 0;
+        while self.broken.is_none() && total_written < MAX_BYTES_PER_WRITE {
             if self.sealed.is_empty() {
                 clear(&mut self.sealed);
                 if self.queue.is_empty() {
@@ -188,7 +189,7 @@ impl Connection {
                 Ok(0) => self.broken = Some(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     self.sealed.advance(written);
-                    at_once += written;
+                    total_written += written;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => self.broken = Some(error),

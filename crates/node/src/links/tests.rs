@@ -16,13 +16,13 @@ use super::*;
 use crate::inbox::Inbox;
 use crate::me::tests::me;
 
-const LONG: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const A: NodeId = NodeId::new(1);
 const B: NodeId = NodeId::new(2);
 
 /// Runs a test on a single thread, as links do, within a time limit.
-async fn on_one_thread(test: impl Future<Output = ()>) {
-    timeout(LONG, LocalSet::new().run_until(test)).await.expect("in time");
+async fn run_local(test: impl Future<Output = ()>) {
+    timeout(TEST_TIMEOUT, LocalSet::new().run_until(test)).await.expect("in time");
 }
 
 /// A's links and the events that they report.
@@ -35,12 +35,12 @@ fn links(me: &Arc<Me>) -> (Links, Arc<Inbox<LinkEvent>>) {
     (Links::new(Arc::clone(me), Lane::Membership, on_event), events)
 }
 
-async fn next(events: &Inbox<LinkEvent>) -> LinkEvent {
+async fn next_event(events: &Inbox<LinkEvent>) -> LinkEvent {
     loop {
         if let Some(event) = events.pop() {
             return event;
         }
-        events.pushed().await;
+        events.wait_for_input().await;
     }
 }
 
@@ -50,46 +50,46 @@ async fn listen() -> (TcpListener, BTreeMap<NodeId, String>) {
     (listener, BTreeMap::from([(B, address)]))
 }
 
-async fn accept_one(listener: &TcpListener, me: &Me) -> Result<Accepted, MeetError> {
+async fn accept_one(listener: &TcpListener, me: &Me) -> Result<AcceptedConnection, ConnectError> {
     let (stream, _) = listener.accept().await.expect("a connection");
     accept(stream, me).await.map(|peer| peer.expect("it is no client"))
 }
 
 /// Accepts until a handshake succeeds, since a link redials after every refusal.
-async fn accept_good(listener: &TcpListener, me: &Me) -> Incoming {
+async fn accept_until_ok(listener: &TcpListener, me: &Me) -> Incoming {
     loop {
-        if let Ok(Accepted { stream, decoder, .. }) = accept_one(listener, me).await {
+        if let Ok(AcceptedConnection { stream, decoder, .. }) = accept_one(listener, me).await {
             return Incoming::new(stream, decoder);
         }
     }
 }
 
 /// A's links, connected to B, and the receiving end at B.
-async fn linked() -> (Links, Incoming) {
-    linked_by_one_of(1).await
+async fn connected_pair() -> (Links, Incoming) {
+    connected_pair_with_shards(1).await
 }
 
-/// The same if A has so many shards.
-async fn linked_by_one_of(shards: u8) -> (Links, Incoming) {
+/// Like [`connected_pair`], but A has `shards` shards.
+async fn connected_pair_with_shards(shards: u8) -> (Links, Incoming) {
     let (a, b) = (Arc::new(Me { shards, ..me(A, b"") }), me(B, b""));
     let (listener, addresses) = listen().await;
     let (mut links, events) = links(&a);
-    links.keep(&addresses);
-    let incoming = accept_good(&listener, &b).await;
-    assert!(matches!(next(&events).await, LinkEvent::Up(_)));
+    links.set_peers(&addresses);
+    let incoming = accept_until_ok(&listener, &b).await;
+    assert!(matches!(next_event(&events).await, LinkEvent::Up(_)));
     (links, incoming)
 }
 
 #[tokio::test]
-async fn frames_arrive_and_a_lost_connection_is_made_again() {
-    on_one_thread(async {
+async fn delivers_frames_and_reconnects() {
+    run_local(async {
         let (a, b) = (Arc::new(me(A, b"secret")), me(B, b"secret"));
         let (listener, addresses) = listen().await;
         let (mut links, events) = links(&a);
-        assert_eq!(links.send(B, |_| ()), Err(NotQueued::NotConnected), "no link yet");
-        links.keep(&addresses);
-        let mut incoming = accept_good(&listener, &b).await;
-        assert!(matches!(next(&events).await, LinkEvent::Up(up) if up.node == B));
+        assert_eq!(links.send(B, |_| ()), Err(SendError::NotConnected), "no link yet");
+        links.set_peers(&addresses);
+        let mut incoming = accept_until_ok(&listener, &b).await;
+        assert!(matches!(next_event(&events).await, LinkEvent::Up(peer) if peer.node == B));
         let large = vec![7; 3_000_000];
         for payload in [&b"one"[..], &large, b""] {
             links.send(B, |out| out.extend_from_slice(payload)).expect("connected");
@@ -100,10 +100,10 @@ async fn frames_arrive_and_a_lost_connection_is_made_again() {
             assert!(frame == payload, "{} bytes", frame.len());
         }
         drop(incoming);
-        assert_eq!(next(&events).await, LinkEvent::Down(B));
-        assert_eq!(links.send(B, |_| ()), Err(NotQueued::NotConnected));
-        let mut incoming = accept_good(&listener, &b).await;
-        assert!(matches!(next(&events).await, LinkEvent::Up(_)));
+        assert_eq!(next_event(&events).await, LinkEvent::Down(B));
+        assert_eq!(links.send(B, |_| ()), Err(SendError::NotConnected));
+        let mut incoming = accept_until_ok(&listener, &b).await;
+        assert!(matches!(next_event(&events).await, LinkEvent::Up(_)));
         links.send(B, |out| out.extend_from_slice(b"again")).expect("connected");
         links.flush();
         let frame = incoming.next_frame().await.expect("readable").expect("a frame");
@@ -112,7 +112,7 @@ async fn frames_arrive_and_a_lost_connection_is_made_again() {
     .await;
 }
 
-fn assert_notices_loss(stream: &TcpStream) {
+fn assert_keepalive(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     assert!(socket.keepalive().expect("readable"), "an idle connection is watched");
     #[cfg(target_os = "linux")]
@@ -120,55 +120,55 @@ fn assert_notices_loss(stream: &TcpStream) {
 }
 
 #[tokio::test]
-async fn both_ends_of_a_link_notice_when_the_other_machine_vanishes() {
-    on_one_thread(async {
+async fn both_ends_enable_keepalive() {
+    run_local(async {
         let (a, b) = (me(A, b""), me(B, b""));
         let (listener, addresses) = listen().await;
         let outbound = Outbound::new(&a, Lane::Membership);
-        let dialled = async {
+        let connect = async {
             let dialled = dial(&addresses[&B], Lane::Membership, &a).await.expect("a peer");
-            assert_notices_loss(&dialled.stream);
-            Connected::new(dialled, &outbound)
+            assert_keepalive(&dialled.stream);
+            ActiveConnection::new(dialled, &outbound)
         };
-        let (_connected, accepted) = tokio::join!(dialled, accept_one(&listener, &b));
-        assert_notices_loss(&accepted.expect("a peer").stream);
+        let (_connected, accepted) = tokio::join!(connect, accept_one(&listener, &b));
+        assert_keepalive(&accepted.expect("a peer").stream);
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_peer_with_a_new_address_is_not_unreachable_for_its_old_one() {
-    on_one_thread(async {
+async fn address_change_clears_unreachable_state() {
+    run_local(async {
         let (a, b) = (Arc::new(me(A, b"")), me(B, b""));
-        let (closed, old) = listen().await;
-        drop(closed);
+        let (old_listener, old_addresses) = listen().await;
+        drop(old_listener);
         let (mut links, events) = links(&a);
-        links.keep(&old);
-        assert_eq!(next(&events).await, LinkEvent::Unreachable(B));
-        let (listener, new) = listen().await;
-        links.keep(&new);
-        while next(&events).await != LinkEvent::Down(B) {}
-        accept_good(&listener, &b).await;
-        assert!(matches!(next(&events).await, LinkEvent::Up(_)));
+        links.set_peers(&old_addresses);
+        assert_eq!(next_event(&events).await, LinkEvent::Unreachable(B));
+        let (listener, new_addresses) = listen().await;
+        links.set_peers(&new_addresses);
+        while next_event(&events).await != LinkEvent::Down(B) {}
+        accept_until_ok(&listener, &b).await;
+        assert!(matches!(next_event(&events).await, LinkEvent::Up(_)));
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_peer_that_does_not_read_is_not_waited_for() {
-    on_one_thread(async {
-        let (mut links, mut incoming) = linked().await;
+async fn slow_peer_fills_queue_without_blocking() {
+    run_local(async {
+        let (mut links, mut incoming) = connected_pair().await;
         let payload = vec![1; 1024 * 1024];
         let mut queued = 0;
-        let refused = loop {
+        let error = loop {
             match links.send(B, |out| out.extend_from_slice(&payload)) {
                 Ok(()) => queued += 1,
-                Err(refused) => break refused,
+                Err(error) => break error,
             }
             links.flush();
             assert!(queued < 1000, "the queue is bounded");
         };
-        assert_eq!(refused, NotQueued::Full);
+        assert_eq!(error, SendError::Full);
         for _ in 0..queued {
             let frame = incoming.next_frame().await.expect("readable").expect("a frame");
             assert_eq!(frame.len(), payload.len());
@@ -179,13 +179,13 @@ async fn a_peer_that_does_not_read_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn one_of_many_shards_queues_little_but_the_largest_message_passes() {
-    on_one_thread(async {
-        let (mut links, mut incoming) = linked_by_one_of(u8::MAX).await;
+async fn small_queue_share_still_admits_largest_message() {
+    run_local(async {
+        let (mut links, mut incoming) = connected_pair_with_shards(u8::MAX).await;
         for len in [MAX_FRAME / 2, MAX_FRAME] {
             let large = vec![1; len];
             links.send(B, |out| out.extend_from_slice(&large)).expect("nothing is queued");
-            assert_eq!(links.send(B, |_| ()), Err(NotQueued::Full));
+            assert_eq!(links.send(B, |_| ()), Err(SendError::Full));
             links.flush();
             let frame = incoming.next_frame().await.expect("readable").expect("a frame");
             assert!(frame == large);
@@ -194,11 +194,11 @@ async fn one_of_many_shards_queues_little_but_the_largest_message_passes() {
     .await;
 }
 
-/// Sixteen megabytes exceed what the sockets of both ends buffer (4 and 6 by Linux's defaults).
+/// 16 MiB exceeds both ends' socket buffers (4 and 6 MiB by default on Linux).
 #[tokio::test]
-async fn a_small_message_does_not_wait_behind_a_large_one() {
-    on_one_thread(async {
-        let (mut links, mut incoming) = linked().await;
+async fn small_message_overtakes_large_ones() {
+    run_local(async {
+        let (mut links, mut incoming) = connected_pair().await;
         let large = vec![1; 16 << 20];
         for _ in 0..2 {
             links.send(B, |out| out.extend_from_slice(&large)).expect("connected");
@@ -206,34 +206,35 @@ async fn a_small_message_does_not_wait_behind_a_large_one() {
         }
         links.send(B, |out| out.extend_from_slice(b"small")).expect("connected");
         links.flush();
-        let mut frame = async || incoming.next_frame().await.expect("readable").expect("a frame");
-        assert_eq!(frame().await, &b"small"[..], "it passed both");
+        let mut next_frame =
+            async || incoming.next_frame().await.expect("readable").expect("a frame");
+        assert_eq!(next_frame().await, &b"small"[..], "it passed both");
         for _ in 0..2 {
-            assert!(frame().await == large);
+            assert!(next_frame().await == large);
         }
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_node_without_the_secret_does_not_get_in_and_is_told_so() {
-    on_one_thread(async {
+async fn wrong_secret_is_reported_on_both_sides() {
+    run_local(async {
         let (a, b) = (me(A, b"wrong"), me(B, b"secret"));
         let (listener, addresses) = listen().await;
         let address = &addresses[&B];
-        let (dialled, accepted) =
+        let (dial_result, accept_result) =
             tokio::join!(dial(address, Lane::Membership, &a), accept_one(&listener, &b));
-        let accepted = accepted.expect_err("a stranger").to_string();
-        assert!(accepted.contains("secret"), "{accepted}");
-        let dialled = dialled.expect_err("a stranger").to_string();
-        assert!(dialled.contains("secret"), "{dialled}");
+        let accept_error = accept_result.expect_err("a stranger").to_string();
+        assert!(accept_error.contains("secret"), "{accept_error}");
+        let dial_error = dial_result.expect_err("a stranger").to_string();
+        assert!(dial_error.contains("secret"), "{dial_error}");
     })
     .await;
 }
 
 #[tokio::test]
-async fn garbage_half_messages_and_silence_are_not_peers() {
-    on_one_thread(async {
+async fn rejects_garbage_truncated_and_empty_handshakes() {
+    run_local(async {
         let b = me(B, b"");
         let (listener, addresses) = listen().await;
         for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"\0\x60half", b"", &[0xff; 5000]] {
@@ -241,45 +242,45 @@ async fn garbage_half_messages_and_silence_are_not_peers() {
                 let mut stream = TcpStream::connect(&addresses[&B]).await.expect("connected");
                 stream.write_all(garbage).await.expect("written");
             };
-            let (accepted, ()) = tokio::join!(accept_one(&listener, &b), send);
-            assert!(accepted.is_err(), "{garbage:?}");
+            let (result, ()) = tokio::join!(accept_one(&listener, &b), send);
+            assert!(result.is_err(), "{garbage:?}");
         }
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_says_nothing_is_hung_up_on() {
+async fn silent_connection_times_out() {
     let b = me(B, b"");
     let (listener, addresses) = listen().await;
     let _silent = TcpStream::connect(&addresses[&B]).await.expect("connected");
-    assert!(matches!(accept_one(&listener, &b).await, Err(MeetError::Timeout)));
+    assert!(matches!(accept_one(&listener, &b).await, Err(ConnectError::Timeout)));
 }
 
 #[tokio::test]
-async fn a_node_of_another_cluster_is_sent_away_with_words() {
-    on_one_thread(async {
+async fn foreign_cluster_is_refused_with_reason() {
+    run_local(async {
         let (a, b) = (me(A, b""), me(B, b""));
         a.cluster.set(stator_core::identity::ClusterId::new(7)).expect("unset");
         b.cluster.set(stator_core::identity::ClusterId::new(8)).expect("unset");
         let (listener, addresses) = listen().await;
         let address = &addresses[&B];
-        let (dialled, accepted) =
+        let (dial_result, accept_result) =
             tokio::join!(dial(address, Lane::Membership, &a), accept_one(&listener, &b));
-        assert!(matches!(accepted, Err(MeetError::SentAway(_))));
-        let text = dialled.expect_err("refused").to_string();
+        assert!(matches!(accept_result, Err(ConnectError::Rejected(_))));
+        let text = dial_result.expect_err("refused").to_string();
         assert!(text.contains("belongs to cluster"), "{text}");
     })
     .await;
 }
 
 #[tokio::test]
-async fn an_address_that_answers_for_another_node_is_not_a_link() {
-    on_one_thread(async {
+async fn wrong_node_at_address_counts_as_unreachable() {
+    run_local(async {
         let (a, other) = (Arc::new(me(A, b"")), me(NodeId::new(3), b""));
         let (listener, addresses) = listen().await;
         let (mut links, events) = links(&a);
-        links.keep(&addresses);
+        links.set_peers(&addresses);
         let server = RefCell::new(None);
         let accept = async {
             loop {
@@ -287,7 +288,7 @@ async fn an_address_that_answers_for_another_node_is_not_a_link() {
             }
         };
         tokio::select! {
-            event = next(&events) => assert_eq!(event, LinkEvent::Unreachable(B)),
+            event = next_event(&events) => assert_eq!(event, LinkEvent::Unreachable(B)),
             () = accept => {}
         }
     })

@@ -29,7 +29,7 @@ pub(super) struct Trunk {
 }
 
 impl Trunks {
-    pub(super) fn to(&self, peer: NodeId, me: &Me) -> Arc<Trunk> {
+    pub(super) fn get_or_create(&self, peer: NodeId, me: &Me) -> Arc<Trunk> {
         let mut trunks = lock(&self.0);
         if let Some(trunk) = trunks.get(&peer).and_then(Weak::upgrade) {
             return trunk;
@@ -43,18 +43,20 @@ impl Trunks {
 }
 
 impl Trunk {
-    /// Tells the shards that share the connection.
+    /// Notifies the shards that share the connection.
     pub(super) fn publish(&self, event: LinkEvent) {
         self.last_event.send_replace(Some(event));
     }
 
-    /// Reports the trunk's events as those of another shard's link, for ever. `is_up` is the last reported state.
+    /// Forwards the trunk's events to another shard's link. Never returns. `is_up` tracks the last reported
+    /// state.
     pub(super) async fn follow(&self, (peer, on_event): (NodeId, &OnEvent), is_up: &mut bool) {
         let mut events = self.last_event.subscribe();
         loop {
             let last = *events.borrow_and_update();
             if let Some(event) = last {
-                // Events that follow each other quickly hide the first. A loss must not go unnoticed.
+                // The watch channel keeps only the latest event, so synthesize a `Down` that it may have
+                // overwritten.
                 if *is_up && event != LinkEvent::Down(peer) {
                     on_event(LinkEvent::Down(peer));
                 }

@@ -2,53 +2,55 @@ use std::task::{Context, Waker};
 
 use super::*;
 
-fn bucket(number: usize) -> BucketName {
-    BucketName::new(number.to_string().into()).expect("a name")
+fn bucket(index: usize) -> BucketName {
+    BucketName::new(index.to_string().into()).expect("a name")
 }
 
-/// Sends a request if it is admitted at once. Its caller then goes away.
-fn ask(mailbox: &MembershipMailbox, request: AdminRequest) {
-    let asked = std::pin::pin!(mailbox.admin(request, Duration::ZERO));
-    assert!(asked.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+/// Sends a request if it is admitted immediately, and then drops the caller.
+fn send_and_abandon(mailbox: &MembershipMailbox, request: AdminRequest) {
+    let future = std::pin::pin!(mailbox.admin(request, Duration::ZERO));
+    assert!(future.poll(&mut Context::from_waker(Waker::noop())).is_pending());
 }
 
-/// On a runtime like a shard's.
+/// Needs a runtime, as on a shard's thread.
 #[tokio::test]
-async fn a_report_that_is_not_repeated_waits_for_room() {
-    let (mailbox, mut mail) = MembershipMailbox::new();
-    for _ in 0..MAIL {
+async fn one_off_report_survives_full_queue() {
+    let (mailbox, mut receiver) = MembershipMailbox::new();
+    for _ in 0..MEMBERSHIP_QUEUE_CAPACITY {
         mailbox.suspect(NodeId::new(2));
     }
-    mailbox.bucket_created((bucket(0), Generation::FIRST));
+    mailbox.report_new_bucket((bucket(0), Generation::FIRST));
     drop(mailbox);
-    for _ in 0..MAIL {
-        mail.recv().await.expect("a suspicion");
+    for _ in 0..MEMBERSHIP_QUEUE_CAPACITY {
+        receiver.recv().await.expect("a suspicion");
     }
-    assert!(matches!(mail.recv().await, Some(MembershipMail::NewBuckets(_))));
+    assert!(matches!(receiver.recv().await, Some(MembershipEvent::NewBuckets(_))));
 }
 
 #[test]
-fn new_buckets_take_one_place_in_the_queue() {
-    let (mailbox, mut mail) = MembershipMailbox::new();
+fn new_buckets_share_one_queue_entry() {
+    let (mailbox, mut receiver) = MembershipMailbox::new();
     for _ in 0..2 {
-        (0..100).for_each(|number| mailbox.bucket_created((bucket(number), Generation::FIRST)));
-        assert_eq!(mail.len(), 1);
-        let Ok(MembershipMail::NewBuckets(buckets)) = mail.try_recv() else { panic!("no buckets") };
+        (0..100).for_each(|index| mailbox.report_new_bucket((bucket(index), Generation::FIRST)));
+        assert_eq!(receiver.len(), 1);
+        let Ok(MembershipEvent::NewBuckets(buckets)) = receiver.try_recv() else {
+            panic!("no buckets")
+        };
         assert_eq!(buckets.take().len(), 100);
     }
 }
 
 #[test]
-fn operators_wait_behind_few_requests_of_clients() {
-    let (mailbox, mut mail) = MembershipMailbox::new();
+fn limits_client_requests_but_not_operator_requests() {
+    let (mailbox, mut receiver) = MembershipMailbox::new();
     for request in [AdminRequest::Buckets, AdminRequest::Status, AdminRequest::ResetAccess] {
-        (0..100).for_each(|_| ask(&mailbox, request.clone()));
+        (0..100).for_each(|_| send_and_abandon(&mailbox, request.clone()));
     }
-    assert_eq!(mail.len(), 2 * MAX_IN_FLIGHT + 100);
+    assert_eq!(receiver.len(), 2 * MAX_IN_FLIGHT + 100);
 
-    let Ok(MembershipMail::Admin(listing)) = mail.try_recv() else { panic!("no request") };
-    assert!(!listing.caller.can_be_forgotten(), "membership is still working on it");
+    let Ok(MembershipEvent::Admin(listing)) = receiver.try_recv() else { panic!("no request") };
+    assert!(!listing.caller.is_discardable(), "membership is still working on it");
     drop(listing);
-    (0..2).for_each(|_| ask(&mailbox, AdminRequest::Buckets));
-    assert_eq!(mail.len(), 2 * MAX_IN_FLIGHT + 100, "one reply makes room for one request");
+    (0..2).for_each(|_| send_and_abandon(&mailbox, AdminRequest::Buckets));
+    assert_eq!(receiver.len(), 2 * MAX_IN_FLIGHT + 100, "one reply makes room for one request");
 }

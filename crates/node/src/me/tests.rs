@@ -23,15 +23,15 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
         cluster: OnceLock::new(),
         view: ArcSwap::from_pointee(View::alone(node)),
         is_restricted: false.into(),
-        apart: Apart::default(),
-        failure: Failure::none(),
+        join_status: JoinStatus::default(),
+        failure: Failure::new(),
         watchdog: Watchdog::new(2),
         shutdown: Shutdown::new(),
         clients: ClientListener::default(),
         traces: Traces::default(),
-        met: Mutex::default(),
+        known_peers: Mutex::default(),
         refused_since: Mutex::default(),
-        strangers: Strangers::default(),
+        secret_mismatch: SecretMismatch::default(),
     }
 }
 
@@ -50,60 +50,62 @@ pub(crate) fn ring(node: NodeId) -> Ring {
     Ring::bootstrap(ClusterId::new(7), partitions, 3, node, member("n1"))
 }
 
-fn peer() -> Hello {
+fn peer_hello() -> Hello {
     me(PEER, b"").hello(Lane::Membership)
 }
 
 #[test]
-fn shards_share_a_limit_on_memory_and_none_gets_too_little() {
-    let share = |shards| Me { shards, ..me(ME, b"") }.share_of(4 * LEAST_SHARE);
-    assert_eq!(share(1), 4 * LEAST_SHARE);
-    assert_eq!(share(2), 2 * LEAST_SHARE);
-    assert_eq!(share(64), LEAST_SHARE);
+fn per_shard_limit_divides_with_minimum() {
+    let share = |shards| Me { shards, ..me(ME, b"") }.per_shard_limit(4 * MIN_SHARE_BYTES);
+    assert_eq!(share(1), 4 * MIN_SHARE_BYTES);
+    assert_eq!(share(2), 2 * MIN_SHARE_BYTES);
+    assert_eq!(share(64), MIN_SHARE_BYTES);
 }
 
 #[test]
-fn a_peer_of_no_cluster_or_of_the_same_is_welcome() {
+fn accepts_peer_of_same_or_no_cluster() {
     let me = me(ME, b"");
-    assert_eq!(me.judge(&peer()), Ok(()));
+    assert_eq!(me.check_peer(&peer_hello()), Ok(()));
     me.cluster.set(ClusterId::new(7)).expect("unset");
-    assert_eq!(me.judge(&peer()), Ok(()));
-    assert_eq!(me.judge(&Hello { cluster: Some(ClusterId::new(7)), ..peer() }), Ok(()));
+    assert_eq!(me.check_peer(&peer_hello()), Ok(()));
+    assert_eq!(me.check_peer(&Hello { cluster: Some(ClusterId::new(7)), ..peer_hello() }), Ok(()));
 }
 
 #[test]
-fn a_peer_of_another_cluster_is_refused_with_both_ids_and_the_way_out() {
+fn foreign_cluster_refusal_has_both_ids_and_remedy() {
     let me = me(ME, b"");
     me.cluster.set(ClusterId::new(7)).expect("unset");
-    let theirs = ClusterId::new(8);
-    let refusal = me.judge(&Hello { cluster: Some(theirs), ..peer() }).expect_err("foreign");
+    let foreign_cluster = ClusterId::new(8);
+    let refusal = me
+        .check_peer(&Hello { cluster: Some(foreign_cluster), ..peer_hello() })
+        .expect_err("foreign");
     assert_eq!(refusal.code, RefusalCode::ForeignCluster);
-    assert!(refusal.text.contains(&theirs.to_string()), "{}", refusal.text);
+    assert!(refusal.text.contains(&foreign_cluster.to_string()), "{}", refusal.text);
     assert!(refusal.text.contains(&ClusterId::new(7).to_string()), "{}", refusal.text);
     assert!(refusal.text.contains("an empty data directory"), "{}", refusal.text);
 }
 
 #[test]
-fn a_removed_node_is_refused() {
+fn refuses_removed_node() {
     let me = me(ME, b"");
     let mut ring = ring(ME);
     ring.removed.insert(PEER);
     me.view.store(Arc::new(View { ring: Some(Arc::new(ring)), ..View::alone(ME) }));
-    let refusal = me.judge(&peer()).expect_err("removed");
+    let refusal = me.check_peer(&peer_hello()).expect_err("removed");
     assert_eq!(refusal.code, RefusalCode::Removed);
     assert!(refusal.text.contains("removed"), "{}", refusal.text);
 }
 
 #[test]
-fn a_node_that_has_just_left_is_welcome() {
+fn accepts_node_that_just_left() {
     let me = me(ME, b"");
-    let (mut left, mut ring) = (ring(PEER), ring(ME));
-    left.members.insert(ME, member("n2"));
-    ring.version = left.version.next();
+    let (mut old_ring, mut ring) = (ring(PEER), ring(ME));
+    old_ring.members.insert(ME, member("n2"));
+    ring.version = old_ring.version.next();
     ring.removed.insert(PEER);
-    let (left, ring) = (Arc::new(left), Arc::new(ring));
-    let change = Transition::new(left, Arc::clone(&ring)).expect("its owner changes");
-    let show = |transition: Option<&Transition>, dead: &[NodeId]| {
+    let (old_ring, ring) = (Arc::new(old_ring), Arc::new(ring));
+    let change = Transition::new(old_ring, Arc::clone(&ring)).expect("its owner changes");
+    let set_view = |transition: Option<&Transition>, dead: &[NodeId]| {
         let transition = transition.cloned().map(Arc::new);
         let dead = Arc::new(dead.iter().copied().collect());
         me.view.store(Arc::new(View {
@@ -113,55 +115,56 @@ fn a_node_that_has_just_left_is_welcome() {
             ..View::alone(ME)
         }));
     };
-    show(Some(&change), &[]);
-    assert_eq!(me.judge(&peer()), Ok(()));
-    show(Some(&change), &[PEER]);
-    assert!(me.judge(&peer()).is_err(), "nobody waits for it any more");
-    show(None, &[]);
-    assert!(me.judge(&peer()).is_err(), "another ring has followed");
+    set_view(Some(&change), &[]);
+    assert_eq!(me.check_peer(&peer_hello()), Ok(()));
+    set_view(Some(&change), &[PEER]);
+    assert!(me.check_peer(&peer_hello()).is_err(), "nobody waits for it any more");
+    set_view(None, &[]);
+    assert!(me.check_peer(&peer_hello()).is_err(), "another ring has followed");
 }
 
 #[test]
-fn a_node_knows_itself_from_a_copy_of_itself() {
+fn is_me_distinguishes_copy_by_nonce() {
     let me = me(ME, b"");
     assert!(me.is_me(&me.hello(Lane::Membership)));
     assert!(!me.is_me(&Hello { nonce: BootNonce(99), ..me.hello(Lane::Membership) }));
 }
 
 #[test]
-fn an_older_start_or_another_process_of_the_same_start_is_refused() {
+fn refuses_older_or_duplicate_boot() {
     let me = me(ME, b"");
-    let start = |boot, nonce| Hello { boot: BootNumber(boot), nonce: BootNonce(nonce), ..peer() };
-    me.remember(&start(5, 50));
-    me.remember(&start(4, 40));
-    assert_eq!(me.judge(&start(5, 50)), Ok(()), "the same process");
-    assert_eq!(me.judge(&start(6, 60)), Ok(()), "a later start");
-    for other in [start(5, 51), start(4, 40)] {
-        let refusal = me.judge(&other).expect_err("a copy");
+    let hello =
+        |boot, nonce| Hello { boot: BootNumber(boot), nonce: BootNonce(nonce), ..peer_hello() };
+    me.record_peer(&hello(5, 50));
+    me.record_peer(&hello(4, 40));
+    assert_eq!(me.check_peer(&hello(5, 50)), Ok(()), "the same process");
+    assert_eq!(me.check_peer(&hello(6, 60)), Ok(()), "a later start");
+    for other in [hello(5, 51), hello(4, 40)] {
+        let refusal = me.check_peer(&other).expect_err("a copy");
         assert_eq!(refusal.code, RefusalCode::Identity);
         assert!(refusal.text.contains("copy"), "{}", refusal.text);
     }
-    me.remember(&start(6, 60));
-    assert!(me.judge(&start(5, 50)).is_err(), "a later start was met");
+    me.record_peer(&hello(6, 60));
+    assert!(me.check_peer(&hello(5, 50)).is_err(), "a later start was met");
 }
 
 #[test]
-fn a_later_start_is_refused_while_an_earlier_one_is_up() {
+fn refuses_new_boot_while_previous_is_up() {
     let me = me(ME, b"");
-    let start = |boot| Hello { boot: BootNumber(boot), nonce: BootNonce(boot), ..peer() };
-    me.remember(&start(5));
-    assert_eq!(me.judge(&start(6)), Ok(()), "there is no connection to the earlier one");
-    let contact = me.contact(&start(5)).expect("it was met");
-    let refusal = me.judge(&start(6)).expect_err("a copy");
+    let hello = |boot| Hello { boot: BootNumber(boot), nonce: BootNonce(boot), ..peer_hello() };
+    me.record_peer(&hello(5));
+    assert_eq!(me.check_peer(&hello(6)), Ok(()), "there is no connection to the earlier one");
+    let token = me.liveness_token(&hello(5)).expect("it was met");
+    let refusal = me.check_peer(&hello(6)).expect_err("a copy");
     assert_eq!(refusal.code, RefusalCode::StillUp);
     assert!(refusal.text.contains("copy"), "{}", refusal.text);
     let suspected = Arc::new(BTreeMap::from([(PEER, Suspicion::Down)]));
     me.view.store(Arc::new(View { suspected, ..View::alone(ME) }));
-    assert_eq!(me.judge(&start(6)), Ok(()), "its machine is gone, and the connection hangs");
+    assert_eq!(me.check_peer(&hello(6)), Ok(()), "its machine is gone, and the connection hangs");
     me.view.store(Arc::new(View::alone(ME)));
-    drop(contact);
-    assert_eq!(me.judge(&start(6)), Ok(()), "the connection has ended");
+    drop(token);
+    assert_eq!(me.check_peer(&hello(6)), Ok(()), "the connection has ended");
 
-    let copy = Hello { node: ME, boot: BootNumber(2), nonce: BootNonce(9), ..peer() };
-    assert_eq!(me.judge(&copy).expect_err("a copy").code, RefusalCode::StillUp);
+    let copy = Hello { node: ME, boot: BootNumber(2), nonce: BootNonce(9), ..peer_hello() };
+    assert_eq!(me.check_peer(&copy).expect_err("a copy").code, RefusalCode::StillUp);
 }

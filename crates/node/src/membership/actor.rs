@@ -1,4 +1,4 @@
-//! The actor: passes events to the state machine and carries out its effects in order.
+//! The membership actor: feeds events to the state machine and executes its effects in order.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -11,35 +11,35 @@ use stator_core::protocol::effect::Input;
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant};
 
-use super::peers::{Event, Peers};
+use super::peers::{Peers, SocketEvent};
 use super::thread::Setup;
 use crate::inbox::Inbox;
-use crate::listener::{Arrival, Listener};
-use crate::mail::{AdminCall, Caller, MembershipMail, ShardEvent};
-use crate::owner::Owner;
+use crate::listener::{Listener, PeerConnection};
+use crate::mail::{AdminCall, Caller, MembershipEvent, ShardEvent};
+use crate::owner::OwnerRecord;
 use crate::store_writer::Job;
 
-/// With this many events waiting, nothing more is read from peers.
-const INBOX: usize = 1024;
+/// The number of queued events at which reading from peers stops.
+const INBOX_CAPACITY: usize = 1024;
 
-/// Membership's one long task.
+/// The main task of the membership thread.
 pub(super) struct Actor {
     setup: Setup,
     machine: Membership,
-    inbox: Arc<Inbox<Event>>,
+    inbox: Arc<Inbox<SocketEvent>>,
     peers: Peers,
     timer: Option<Instant>,
     /// Peers whose shards have connected to this node.
     dialled_by: BTreeSet<NodeId>,
     /// A cluster id that is being saved. The rest of the node learns it once it is on disk.
-    cluster_to_come: Option<(SaveId, ClusterId)>,
-    operators: HashMap<AdminId, Caller>,
-    next_admin: u64,
+    pending_cluster: Option<(SaveId, ClusterId)>,
+    callers: HashMap<AdminId, Caller>,
+    next_admin_id: u64,
 }
 
 impl Actor {
     pub(super) fn new(setup: Setup, machine: Membership) -> Self {
-        let inbox = Arc::new(Inbox::new(INBOX));
+        let inbox = Arc::new(Inbox::new(INBOX_CAPACITY));
         let peers = Peers::new(Arc::clone(&setup.me), Arc::clone(&inbox));
         Self {
             setup,
@@ -48,9 +48,9 @@ impl Actor {
             peers,
             timer: None,
             dialled_by: BTreeSet::new(),
-            cluster_to_come: None,
-            operators: HashMap::new(),
-            next_admin: 0,
+            pending_cluster: None,
+            callers: HashMap::new(),
+            next_admin_id: 0,
         }
     }
 
@@ -62,31 +62,32 @@ impl Actor {
                 return;
             }
         };
-        let mut arrivals = listener.run();
+        let mut connections = listener.run();
         if let Some(cluster) = self.setup.me.cluster.get() {
             self.setup.shards.start(*cluster);
         }
         let mut effects = Vec::new();
         self.machine.start(self.setup.me.clock.now(), &mut effects);
         self.apply(effects).await;
-        self.setup.remembers = None;
+        self.setup.restored_signal = None;
         loop {
             self.peers.flush();
-            self.inbox.turned(false);
-            let due = self.timer.map(|at| self.setup.me.clock.wake_at(at));
+            self.inbox.end_iteration(false);
+            let wake_at = self.timer.map(|at| self.setup.me.clock.wake_at(at));
             tokio::select! {
                 biased;
-                // Clients can keep the mail from running dry. Every step does what is due, so the timer can come last.
-                Some(arrival) = arrivals.recv() => self.arrived(arrival).await,
-                Some(mail) = self.setup.mail.recv() => self.take_mail(mail).await,
-                () = self.inbox.pushed() => {}
-                () = sleep_until(due) => {
+                // Clients can keep the event queue busy, so it comes after new connections. The timer can
+                // come last, since every step runs any work that is due.
+                Some(connection) = connections.recv() => self.on_connection(connection).await,
+                Some(event) = self.setup.events.recv() => self.on_thread_event(event).await,
+                () = self.inbox.wait_for_input() => {}
+                () = sleep_until(wake_at) => {
                     self.timer = None;
                     self.step(MembershipInput::Tick).await;
                 }
             }
             while let Some(event) = self.inbox.pop() {
-                self.take_event(event).await;
+                self.on_socket_event(event).await;
             }
         }
     }
@@ -96,61 +97,61 @@ impl Actor {
         Ok(Listener::new(Arc::clone(&self.setup.me), listener))
     }
 
-    async fn take_mail(&mut self, mail: MembershipMail) {
-        match mail {
-            MembershipMail::Input(input) => self.step(input).await,
-            MembershipMail::Saved(id) => {
-                self.cluster_is_durable(id).await;
+    async fn on_thread_event(&mut self, event: MembershipEvent) {
+        match event {
+            MembershipEvent::Input(input) => self.step(input).await,
+            MembershipEvent::Saved(id) => {
+                self.on_cluster_saved(id).await;
                 self.step(MembershipInput::Saved(id)).await;
             }
-            MembershipMail::NewBuckets(buckets) => {
+            MembershipEvent::NewBuckets(buckets) => {
                 self.step(MembershipInput::BucketsCreated(buckets.take())).await;
             }
-            MembershipMail::Admin(AdminCall { request, timeout, caller }) => {
-                self.operators.retain(|_, caller| !caller.can_be_forgotten());
-                self.next_admin += 1;
-                let id = AdminId(self.next_admin);
-                self.operators.insert(id, caller);
+            MembershipEvent::Admin(AdminCall { request, timeout, caller }) => {
+                self.callers.retain(|_, caller| !caller.is_discardable());
+                self.next_admin_id += 1;
+                let id = AdminId(self.next_admin_id);
+                self.callers.insert(id, caller);
                 let deadline = Deadline::after(self.setup.me.clock.instant(), timeout);
                 self.step(MembershipInput::Admin { id, request, deadline }).await;
             }
         }
     }
 
-    async fn take_event(&mut self, event: Event) {
+    async fn on_socket_event(&mut self, event: SocketEvent) {
         let input = match event {
-            Event::Input(input) => input,
-            Event::Link(event) => {
-                let input = self.peers.link_event(event);
+            SocketEvent::Input(input) => input,
+            SocketEvent::Link(event) => {
+                let input = self.peers.on_link_event(event);
                 self.check_gate();
                 input
             }
-            Event::Seed { address, dialled } => {
-                let introduction = self.peers.seed_met(&address, *dialled);
+            SocketEvent::Seed { address, dialled } => {
+                let introduction = self.peers.on_seed_connected(&address, *dialled);
                 MembershipInput::SeedReached { seed: address, introduction }
             }
         };
         self.step(input).await;
     }
 
-    /// Handles a peer that has connected and proved that it has the secret.
-    async fn arrived(&mut self, arrival: Arrival) {
-        let introduction = arrival.hello.introduction();
-        self.setup.pubsub_peers.greeted_by(&arrival.hello);
-        match arrival.into_lane() {
-            Ok(crate::listener::Lanes::PubSub(accepted)) => {
-                self.setup.pubsub_peers.accept(accepted);
+    /// Handles a newly authenticated peer connection.
+    async fn on_connection(&mut self, connection: PeerConnection) {
+        let introduction = connection.hello.introduction();
+        self.setup.pubsub_peers.on_hello(&connection.hello);
+        match connection.into_lane() {
+            Ok(crate::listener::LaneConnection::PubSub(stream)) => {
+                self.setup.pubsub_peers.accept(stream);
             }
-            Ok(crate::listener::Lanes::Membership(incoming)) => {
-                self.peers.read(introduction.node, incoming);
+            Ok(crate::listener::LaneConnection::Membership(incoming)) => {
+                self.peers.spawn_reader(introduction.node, incoming);
             }
-            Ok(crate::listener::Lanes::Shard(accepted)) => {
+            Ok(crate::listener::LaneConnection::Shard(stream)) => {
                 self.dialled_by.insert(introduction.node);
                 self.check_gate();
                 let mailboxes = self.setup.shards.mailboxes();
                 let count = mailboxes.len().max(1);
-                if let Some(shard) = mailboxes.get(usize::from(accepted.lane) % count) {
-                    let _ = shard.events.send(ShardEvent::Accepted(Box::new(accepted))).await;
+                if let Some(shard) = mailboxes.get(usize::from(stream.lane) % count) {
+                    let _ = shard.events.send(ShardEvent::Accepted(Box::new(stream))).await;
                 }
             }
             Err(error) => {
@@ -176,9 +177,9 @@ impl Actor {
         for effect in effects {
             match effect {
                 MembershipEffect::Send { to, message } => self.peers.send(to, &message),
-                MembershipEffect::Introduce(address) => self.peers.introduce(address),
-                MembershipEffect::Reply { id, result: reply } => {
-                    replies.extend(self.operators.remove(&id).map(|operator| (operator, reply)));
+                MembershipEffect::Introduce(address) => self.peers.dial_seed(address),
+                MembershipEffect::Reply { id, result } => {
+                    replies.extend(self.callers.remove(&id).map(|caller| (caller, result)));
                 }
                 MembershipEffect::Save { id, save } => self.save(id, save),
                 MembershipEffect::Publish { view, addresses } => {
@@ -187,55 +188,55 @@ impl Actor {
                 MembershipEffect::SetTimer(at) => self.timer = Some(at),
                 MembershipEffect::Stop(reason) => self.setup.me.failure.fail(reason),
                 MembershipEffect::Observe(observation) => {
-                    self.setup.me.apart.heed(self.setup.me.node, &observation);
+                    self.setup.me.join_status.observe(self.setup.me.node, &observation);
                     let setup = &self.setup;
                     setup.counters.observe_membership(&observation, |node| setup.me.name_of(node));
                 }
             }
         }
-        // Whoever learns that a change is done finds it in effect on this node.
-        for (operator, reply) in replies {
-            let _ = operator.reply.send(reply);
+        // Reply last, so that a change is in effect on this node before its caller learns of it.
+        for (caller, reply) in replies {
+            let _ = caller.reply.send(reply);
         }
     }
 
     fn save(&mut self, id: SaveId, save: Save) {
         if let Save::Cluster { cluster, .. } = &save
             && self.setup.me.cluster.get().is_none()
-            && self.cluster_to_come.is_none()
+            && self.pending_cluster.is_none()
         {
-            self.cluster_to_come = Some((id, *cluster));
+            self.pending_cluster = Some((id, *cluster));
         }
         self.setup.saver.save(id, save);
     }
 
-    /// Once the id of a new cluster is on disk, the node belongs to the cluster: the store is marked,
-    /// and the shards may start, which seal contexts for the cluster.
-    async fn cluster_is_durable(&mut self, saved: SaveId) {
-        let Some((_, cluster)) = self.cluster_to_come.take_if(|(id, _)| *id <= saved) else {
+    /// Completes the join once the cluster id is on disk: writes the store's owner record and starts the
+    /// shards, which need the id to seal contexts.
+    async fn on_cluster_saved(&mut self, save_id: SaveId) {
+        let Some((_, cluster)) = self.pending_cluster.take_if(|(id, _)| *id <= save_id) else {
             return;
         };
         let me = &self.setup.me;
         let _ = me.cluster.set(cluster);
-        let owner = Owner { node: me.node, cluster: Some(cluster), boot: me.boot };
-        self.setup.writes.push(Job { waits: None, batches: vec![owner.batch()] });
+        let owner = OwnerRecord { node: me.node, cluster: Some(cluster), boot: me.boot };
+        self.setup.writes.push(Job { waiter: None, batches: vec![owner.to_batch()] });
         self.setup.shards.start(cluster);
         let view = me.view();
         let addresses = self.peers.published().clone();
-        self.show_shards(&view, &Arc::new(addresses)).await;
+        self.publish_to_shards(&view, &Arc::new(addresses)).await;
     }
 
     async fn publish(&mut self, view: Arc<View>, addresses: &Arc<BTreeMap<NodeId, String>>) {
-        self.setup.me.clock.share(view.clock);
+        self.setup.me.clock.publish(view.clock);
         self.setup.me.publish(Arc::clone(&view));
         self.peers.publish(addresses);
         self.setup.pubsub_peers.set_addresses(addresses);
-        self.peers.send_away(&view);
+        self.peers.disconnect_expelled(&view);
         self.check_gate();
-        self.show_shards(&view, addresses).await;
+        self.publish_to_shards(&view, addresses).await;
     }
 
-    async fn show_shards(&self, view: &Arc<View>, addresses: &Arc<BTreeMap<NodeId, String>>) {
+    async fn publish_to_shards(&self, view: &Arc<View>, addresses: &Arc<BTreeMap<NodeId, String>>) {
         for shard in self.setup.shards.mailboxes() {
             let input = Box::new(Input::View(Arc::clone(view)));
             let _ = shard.events.send(ShardEvent::Input(input)).await;

@@ -1,6 +1,6 @@
-//! Whether the node has met all members, which it must before it reports itself ready: it tried each
-//! member's address once, and every member that is reachable has connected back. Answers come on
-//! connections that the answering side dials, so earlier requests would time out.
+//! Delays readiness until the node has contacted all members: it has dialled each one, and every reachable
+//! one has connected back. Responses travel on connections that the responder dials, so earlier requests
+//! would time out.
 //!
 //! Once open, the gate stays open: a member that fails or joins later is no reason to take a node out of
 //! service.
@@ -14,9 +14,9 @@ use stator_core::ring::view::View;
 
 /// Shared with the code that reports readiness.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Gate(Arc<AtomicBool>);
+pub(crate) struct ReadinessGate(Arc<AtomicBool>);
 
-impl Gate {
+impl ReadinessGate {
     pub(crate) fn is_open(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
@@ -32,8 +32,9 @@ impl Gate {
         let Some(ring) = view.ring_as_member() else { return };
         let reaches_us =
             |node: &NodeId| dialled_by.contains(node) || view.suspected.contains_key(node);
-        let is_met = |node: &NodeId| *node == view.me || tried.contains(node) && reaches_us(node);
-        if ring.members.keys().all(is_met) {
+        let is_contacted =
+            |node: &NodeId| *node == view.me || tried.contains(node) && reaches_us(node);
+        if ring.members.keys().all(is_contacted) {
             self.0.store(true, Ordering::Release);
         }
     }
@@ -47,27 +48,27 @@ mod tests {
     use crate::me::tests::{member, ring};
 
     #[test]
-    fn opens_when_every_other_member_was_tried_and_stays_open() {
+    fn opens_once_all_members_are_contacted_and_stays_open() {
         let (me, peer) = (NodeId::new(1), NodeId::new(2));
         let mut ring = ring(me);
         ring.members.insert(peer, member("n2"));
-        let gate = Gate::default();
-        let (nobody, met) = (BTreeSet::new(), BTreeSet::from([peer]));
-        gate.check(&View::alone(me), &met, &met);
+        let gate = ReadinessGate::default();
+        let (no_peers, all_peers) = (BTreeSet::new(), BTreeSet::from([peer]));
+        gate.check(&View::alone(me), &all_peers, &all_peers);
         assert!(!gate.is_open(), "no ring");
         let view = View { ring: Some(Arc::new(ring)), ..View::alone(me) };
-        gate.check(&view, &nobody, &met);
+        gate.check(&view, &no_peers, &all_peers);
         assert!(!gate.is_open(), "a member was not tried");
-        gate.check(&view, &met, &nobody);
+        gate.check(&view, &all_peers, &no_peers);
         assert!(!gate.is_open(), "its answers have no way back");
-        gate.check(&view, &met, &met);
+        gate.check(&view, &all_peers, &all_peers);
         assert!(gate.is_open());
-        gate.check(&view, &nobody, &nobody);
+        gate.check(&view, &no_peers, &no_peers);
         assert!(gate.is_open(), "stays open");
 
-        let gate = Gate::default();
+        let gate = ReadinessGate::default();
         let suspected = Arc::new([(peer, Suspicion::Doubted)].into());
-        gate.check(&View { suspected, ..view }, &met, &nobody);
+        gate.check(&View { suspected, ..view }, &all_peers, &no_peers);
         assert!(gate.is_open(), "one that can't be reached is not waited for");
     }
 }

@@ -1,4 +1,4 @@
-//! Membership's own connections: links to all known nodes, seeds to ask, and peers' incoming messages.
+//! Membership's connections: links to all known nodes, seed dials, and incoming peer messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,52 +12,54 @@ use stator_wire::proto;
 use tokio::task::AbortHandle;
 
 use crate::inbox::Inbox;
-use crate::links::{Dialled, Incoming, LinkEvent, Links, MeetError, dial, is_expulsion};
+use crate::links::{
+    ConnectError, DialledConnection, Incoming, LinkEvent, Links, dial, is_expulsion,
+};
 use crate::me::{Me, is_expelled};
 
-/// What membership's socket tasks report to it.
-pub(super) enum Event {
+/// An event from one of membership's socket tasks.
+pub(super) enum SocketEvent {
     Input(MembershipInput),
     Link(LinkEvent),
     Seed {
         /// The address as the operator gave it.
         address: String,
-        dialled: Box<Dialled>,
+        dialled: Box<DialledConnection>,
     },
 }
 
 /// Membership's connections by peer.
 pub(super) struct Peers {
     me: Arc<Me>,
-    inbox: Arc<Inbox<Event>>,
+    inbox: Arc<Inbox<SocketEvent>>,
     links: Links,
     /// Peers with the addresses that membership published.
     published: BTreeMap<NodeId, String>,
     /// Peers reached through a seed's address, until membership publishes an address for them.
-    met: BTreeMap<NodeId, String>,
+    seed_peers: BTreeMap<NodeId, String>,
     /// Peers that were dialled at least once, successfully or not.
     tried: BTreeSet<NodeId>,
     readers: BTreeMap<NodeId, AbortHandle>,
 }
 
 impl Peers {
-    pub(super) fn new(me: Arc<Me>, inbox: Arc<Inbox<Event>>) -> Self {
+    pub(super) fn new(me: Arc<Me>, inbox: Arc<Inbox<SocketEvent>>) -> Self {
         let on_event = {
             let inbox = Arc::clone(&inbox);
-            Arc::new(move |event| inbox.push(Event::Link(event)))
+            Arc::new(move |event| inbox.push(SocketEvent::Link(event)))
         };
         let links = Links::new(Arc::clone(&me), Lane::Membership, on_event);
-        let (published, met, tried) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { me, inbox, links, published, met, tried, readers: BTreeMap::new() }
+        let (published, seed_peers, tried) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        Self { me, inbox, links, published, seed_peers, tried, readers: BTreeMap::new() }
     }
 
-    /// Keeps links to these nodes, and to nodes that were met and have no published address.
+    /// Maintains links to these nodes, and to seed peers that have no published address yet.
     pub(super) fn publish(&mut self, addresses: &BTreeMap<NodeId, String>) {
         self.published.clone_from(addresses);
-        self.met.retain(|node, _| !addresses.contains_key(node));
-        let mut all = self.met.clone();
-        all.extend(addresses.iter().map(|(node, address)| (*node, address.clone())));
-        self.links.keep(&all);
+        self.seed_peers.retain(|node, _| !addresses.contains_key(node));
+        let mut all_addresses = self.seed_peers.clone();
+        all_addresses.extend(addresses.iter().map(|(node, address)| (*node, address.clone())));
+        self.links.set_peers(&all_addresses);
     }
 
     pub(super) fn published(&self) -> &BTreeMap<NodeId, String> {
@@ -69,7 +71,7 @@ impl Peers {
         &self.tried
     }
 
-    /// Queues a message. Messages that can't be sent are dropped, since each is repeated or timed out.
+    /// Queues a message. On failure it is dropped, since every message is retried or has a timeout.
     pub(super) fn send(&mut self, to: NodeId, message: &MembershipMessage) {
         if let Err(reason) = self.links.send(to, |out| proto::encode_membership(message, out)) {
             tracing::trace!(peer = %self.me.name_of(to), ?reason, "a message was not sent");
@@ -81,7 +83,7 @@ impl Peers {
     }
 
     /// Translates a link's event for the state machine.
-    pub(super) fn link_event(&mut self, event: LinkEvent) -> MembershipInput {
+    pub(super) fn on_link_event(&mut self, event: LinkEvent) -> MembershipInput {
         match event {
             LinkEvent::Up(introduction) => {
                 self.tried.insert(introduction.node);
@@ -100,23 +102,23 @@ impl Peers {
     }
 
     /// Dials a seed to learn which node is there.
-    pub(super) fn introduce(&self, address: String) {
+    pub(super) fn dial_seed(&self, address: String) {
         let (me, inbox) = (Arc::clone(&self.me), Arc::clone(&self.inbox));
         tokio::task::spawn_local(async move {
             match dial(&address, Lane::Membership, &me).await {
                 Ok(dialled) => {
-                    me.apart.met();
-                    inbox.push(Event::Seed { address, dialled: Box::new(dialled) });
+                    me.join_status.on_seed_reached();
+                    inbox.push(SocketEvent::Seed { address, dialled: Box::new(dialled) });
                 }
-                Err(error @ (MeetError::Io(_) | MeetError::Timeout)) => {
-                    me.apart.not_reached(address.clone(), error.to_string());
+                Err(error @ (ConnectError::Io(_) | ConnectError::Timeout)) => {
+                    me.join_status.on_seed_unreachable(address.clone(), error.to_string());
                     tracing::info!(%address, %error, "a node named with --join can't be reached yet");
                 }
                 Err(error) => {
-                    me.apart.refused(address.clone(), error.to_string());
+                    me.join_status.on_seed_refused(address.clone(), error.to_string());
                     tracing::warn!(%address, %error, "a node named with --join refuses this one");
                     if is_expulsion(&error) {
-                        inbox.push(Event::Input(MembershipInput::Expelled));
+                        inbox.push(SocketEvent::Input(MembershipInput::Expelled));
                     }
                 }
             }
@@ -124,41 +126,45 @@ impl Peers {
     }
 
     /// Keeps the connection to a seed as the link to the node that was found there.
-    pub(super) fn seed_met(&mut self, address: &str, dialled: Dialled) -> Introduction {
+    pub(super) fn on_seed_connected(
+        &mut self,
+        address: &str,
+        dialled: DialledConnection,
+    ) -> Introduction {
         let introduction = dialled.hello.introduction();
         if self.me.is_me(&dialled.hello) {
             return introduction;
         }
         self.tried.insert(introduction.node);
         if !self.published.contains_key(&introduction.node) {
-            self.met.insert(introduction.node, address.to_owned());
+            self.seed_peers.insert(introduction.node, address.to_owned());
         }
         self.links.adopt(address, dialled);
         introduction
     }
 
     /// Closes the connections of expelled nodes. They redial and are refused with the reason.
-    pub(super) fn send_away(&mut self, view: &View) {
+    pub(super) fn disconnect_expelled(&mut self, view: &View) {
         for (_, reader) in self.readers.extract_if(.., |node, _| is_expelled(view, *node)) {
             reader.abort();
         }
     }
 
-    /// Starts to read a peer's connection. It replaces an older one.
-    pub(super) fn read(&mut self, from: NodeId, incoming: Incoming) {
+    /// Spawns a reader for a peer's connection, replacing any previous one.
+    pub(super) fn spawn_reader(&mut self, from: NodeId, incoming: Incoming) {
         let (me, inbox) = (Arc::clone(&self.me), Arc::clone(&self.inbox));
         let task = tokio::task::spawn_local(async move {
             read_frames(&me, from, incoming, &inbox).await;
         });
-        if let Some(older) = self.readers.insert(from, task.abort_handle()) {
-            older.abort();
+        if let Some(previous) = self.readers.insert(from, task.abort_handle()) {
+            previous.abort();
         }
     }
 }
 
-async fn read_frames(me: &Me, from: NodeId, mut incoming: Incoming, inbox: &Inbox<Event>) {
+async fn read_frames(me: &Me, from: NodeId, mut incoming: Incoming, inbox: &Inbox<SocketEvent>) {
     loop {
-        inbox.room().await;
+        inbox.wait_for_capacity().await;
         let frame = match incoming.next_frame().await {
             Ok(Some(frame)) => frame,
             Ok(None) => return,
@@ -168,7 +174,7 @@ async fn read_frames(me: &Me, from: NodeId, mut incoming: Incoming, inbox: &Inbo
             }
         };
         match proto::decode_membership(frame) {
-            Ok(message) => inbox.push(Event::Input(MembershipInput::Peer { from, message })),
+            Ok(message) => inbox.push(SocketEvent::Input(MembershipInput::Peer { from, message })),
             Err(error) if error.is_from_newer_version() => {
                 tracing::debug!(peer = %me.name_of(from), %error, "ignoring a message");
             }

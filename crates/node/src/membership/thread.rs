@@ -1,4 +1,4 @@
-//! The thread: a current-thread runtime for the actor, the listener and their sockets.
+//! The membership thread: a current-thread runtime for the actor, the listener and their sockets.
 
 use std::io;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use stator_core::random::Random;
 use tokio::sync::mpsc;
 
 use super::actor::Actor;
-use super::gate::Gate;
+use super::gate::ReadinessGate;
 use crate::identity::Saver;
-use crate::mail::MembershipMail;
+use crate::mail::MembershipEvent;
 use crate::me::Me;
 use crate::pubsub_peers::PubSubPeers;
 use crate::shard::Shards;
@@ -25,19 +25,19 @@ pub(crate) struct Setup {
     /// The contents of `identity/`.
     pub(crate) restored: RestoredState,
     pub(crate) random: Random,
-    pub(crate) mail: mpsc::Receiver<MembershipMail>,
+    pub(crate) events: mpsc::Receiver<MembershipEvent>,
     /// Writes membership's promises to disk.
     pub(crate) saver: Saver,
-    /// Receive each new view.
+    /// The shards, which receive each new view.
     pub(crate) shards: Arc<Shards>,
-    /// For the store's owner record.
+    /// Used to write the store's owner record.
     pub(crate) writes: WriteQueue,
-    pub(crate) gate: Gate,
+    pub(crate) gate: ReadinessGate,
     pub(crate) counters: Arc<Counters>,
     pub(crate) listener: std::net::TcpListener,
     pub(crate) pubsub_peers: Arc<PubSubPeers>,
-    /// Dropped once the node knows again what it knew when it stopped.
-    pub(crate) remembers: Option<std::sync::mpsc::Sender<()>>,
+    /// Dropped to signal that membership has restored and published its saved state.
+    pub(crate) restored_signal: Option<std::sync::mpsc::Sender<()>>,
 }
 
 /// Starts the thread. It ends when the node stops or fails.
@@ -52,7 +52,7 @@ pub(crate) fn spawn(setup: Setup) -> io::Result<JoinHandle<()>> {
                 Membership::new(setup.config.clone(), setup.restored.clone(), setup.random.clone());
             tokio::select! {
                             biased;
-                            () = me.shutdown.begun() => {}
+                            () = me.shutdown.wait() => {}
                             _ = me.failure.wait() => shards.close_calls(),
                             () = me.watchdog.run() => {}
             () = shards.expire_calls() => {}

@@ -1,5 +1,5 @@
-//! Starts a node in the order that rule 19 (lost data) requires: lock the directory, count the start,
-//! claim the store, and only then talk to anyone.
+//! Starts a node in the order that rule 19 (lost data) requires: lock the directory, increment the boot
+//! number, claim the store, and only then contact peers.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -25,10 +25,10 @@ use stator_core::token::PartitionCount;
 use stator_store::{MemoryStore, open_on_disk, release_spare};
 
 use super::{Node, Threads};
+use crate::backup_pacer::BackupPacer;
 use crate::clients::ClientListener;
 use crate::clock::Clock;
-use crate::config::{Engine, Founding, NodeConfig};
-use crate::copying::Copying;
+use crate::config::{Engine, FoundingMode, NodeConfig};
 use crate::disk;
 use crate::error::StartError;
 use crate::failure::Failure;
@@ -36,10 +36,10 @@ use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
 use crate::identity::{DataDir, Identity, LastBackup, spawn_saver};
 use crate::key_locks::KeyLocks;
 use crate::mail::{MembershipMailbox, ShardEvent};
-use crate::me::{Apart, Me, Strangers};
-use crate::membership::{self, Gate};
+use crate::me::{JoinStatus, Me, SecretMismatch};
+use crate::membership::{self, ReadinessGate};
 use crate::open_files;
-use crate::owner::{self, Found};
+use crate::owner::{self, ClaimOutcome};
 use crate::pubsub_peers::PubSubPeers;
 use crate::salvage::{Loss, salvage};
 use crate::shard::{ShardParts, Shards};
@@ -47,28 +47,28 @@ use crate::shutdown::Shutdown;
 use crate::slow::SlowLog;
 use crate::stats::{ApiCounters, BucketCounters, Counters, WriterCounters};
 use crate::store_writer::{ShardIndex, WriteQueue, Writer};
-use crate::top::Top;
+use crate::top::HotKeys;
 use crate::watchdog::Watchdog;
 
-/// How much of the store's prepared space a start on a full disk releases for each attempt.
-const RELEASED_BYTES: u64 = 256 * 1024;
+/// The amount of the store's preallocated space that each attempt to start on a full disk releases.
+const RELEASE_STEP_BYTES: u64 = 256 * 1024;
 
-/// The blocking part of a start.
+/// The blocking part of startup.
 pub(super) fn start(config: &NodeConfig) -> Result<Node, StartError> {
-    check(config)?;
+    validate(config)?;
     loop {
         match try_start(config.clone()) {
-            // A copy-on-write file system needs room even to overwrite data.
-            Err(error) if error.is_disk_full() && make_room(config) => {}
-            started => return started,
+            // A copy-on-write file system needs free space even to overwrite data.
+            Err(error) if error.is_disk_full() && release_space(config) => {}
+            result => return result,
         }
     }
 }
 
 /// Returns whether any space was released.
-fn make_room(config: &NodeConfig) -> bool {
-    let Ok(data) = DataDir::hold(&config.data_dir) else { return false };
-    let bytes = release_spare(&data.store(), RELEASED_BYTES).unwrap_or(0);
+fn release_space(config: &NodeConfig) -> bool {
+    let Ok(data_dir) = DataDir::lock(&config.data_dir) else { return false };
+    let bytes = release_spare(&data_dir.store(), RELEASE_STEP_BYTES).unwrap_or(0);
     if bytes > 0 {
         tracing::warn!(bytes, "the disk is full: released some of the log's spare space to start");
     }
@@ -77,34 +77,34 @@ fn make_room(config: &NodeConfig) -> bool {
 
 fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     let clock = Clock::start();
-    let data = DataDir::hold(&config.data_dir)?;
+    let data_dir = DataDir::lock(&config.data_dir)?;
     if let Engine::Disk(settings) = &mut config.engine {
-        settings.fjall.max_open_files = open_files::tables(settings.fjall.max_open_files);
-        settings.min_free_bytes = disk::comfortable_bytes(&config.data_dir, config.disk_reserve);
+        settings.fjall.max_open_files = open_files::max_open_tables(settings.fjall.max_open_files);
+        settings.min_free_bytes = disk::target_free_bytes(&config.data_dir, config.disk_reserve);
     }
     let listener = listen(config.peer_listen)?;
     let mut random = random()?;
-    let fresh = NodeId::new(random.bits());
+    let new_id = NodeId::new(random.bits());
     let nonce = BootNonce(random.bits());
-    let mut identity = Identity::begin_start(&data.identity(), fresh, nonce)?;
-    may_be_alone(&config, &identity, &data)?;
+    let mut identity = Identity::start_boot(&data_dir.identity(), new_id, nonce)?;
+    check_join_or_found(&config, &identity, &data_dir)?;
     if config.name.is_empty() {
-        config.name = identity.usual_name(config.join.is_empty());
+        config.name = identity.default_name(config.join.is_empty());
     }
-    keep_place(&mut config, &identity);
-    let (store, found) = claim_store(&config.engine, &data, &mut identity)?;
-    report(&config, &identity, found, &data);
-    let standing = found.standing();
-    Parts { config, clock, data, listener, identity, store, standing, random }.assemble()
+    reconcile_with_ring(&mut config, &identity);
+    let (store, claim) = claim_store(&config.engine, &data_dir, &mut identity)?;
+    log_startup(&config, &identity, claim, &data_dir);
+    let standing = claim.standing();
+    NodeParts { config, clock, data_dir, listener, identity, store, standing, random }.assemble()
 }
 
-fn check(config: &NodeConfig) -> Result<(), StartError> {
-    let must = |holds: bool, what: &str| {
-        if holds { Ok(()) } else { Err(StartError::Config(what.to_owned())) }
+fn validate(config: &NodeConfig) -> Result<(), StartError> {
+    let ensure = |condition: bool, message: &str| {
+        if condition { Ok(()) } else { Err(StartError::Config(message.to_owned())) }
     };
-    must(config.shards > 0, "a node needs at least 1 shard")?;
-    must(config.max_requests > 0, "a node needs room for at least 1 request under way")?;
-    must(config.replicas > 0, "a cluster needs at least 1 replica of each partition")
+    ensure(config.shards > 0, "a node needs at least 1 shard")?;
+    ensure(config.max_requests > 0, "a node needs room for at least 1 request under way")?;
+    ensure(config.replicas > 0, "a cluster needs at least 1 replica of each partition")
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, StartError> {
@@ -117,47 +117,49 @@ fn listen(address: SocketAddr) -> Result<TcpListener, StartError> {
 fn random() -> Result<Random, StartError> {
     let mut seed = [0; 32];
     OsRng.try_fill_bytes(&mut seed).map_err(|error| StartError::System {
-        what: "random number",
+        resource: "random number",
         source: io::Error::other(error),
     })?;
     Ok(Random::from_seed(seed))
 }
 
-/// Refuses a node without a cluster that may neither found nor join one: it would wait for ever. A node that
-/// was to join a cluster must not found another one because a later start doesn't name the first.
-fn may_be_alone(
+/// Fails if a node without a cluster may neither found nor join one, since it would wait forever. Also keeps
+/// a node that once tried to join from founding its own cluster when a later start omits `--join`.
+fn check_join_or_found(
     config: &NodeConfig,
     identity: &Identity,
-    data: &DataDir,
+    data_dir: &DataDir,
 ) -> Result<(), StartError> {
     if identity.cluster.is_some() {
         return Ok(());
     }
     if !config.join.is_empty() {
-        return identity.is_to_join(&config.join);
+        return identity.save_join_seeds(&config.join);
     }
-    match (config.found, identity.was_to_join()) {
-        (Founding::No, _) => Err(StartError::NoCluster { path: data.root().to_owned() }),
-        (Founding::IfEmpty, Some(seeds)) => {
-            Err(StartError::NeverJoined { path: data.root().to_owned(), seeds })
+    match (config.founding, identity.join_seeds()) {
+        (FoundingMode::Never, _) => Err(StartError::NoCluster { path: data_dir.root().to_owned() }),
+        (FoundingMode::IfEmpty, Some(seeds)) => {
+            Err(StartError::NeverJoined { path: data_dir.root().to_owned(), seeds })
         }
         _ => Ok(()),
     }
 }
 
-/// Says which settings have no effect, since the cluster was founded with others.
-fn compare(config: &NodeConfig, ring: &Ring) {
-    // The defaults say nothing about what the operator wants.
+/// Warns about settings that are ignored because the cluster was founded with different values.
+fn warn_ignored_settings(config: &NodeConfig, ring: &Ring) {
+    // Don't warn about default values, which the operator may not have chosen.
     const DEFAULT_REPLICAS: u8 = 3;
     if ![ring.partitions, PartitionCount::DEFAULT].contains(&config.partitions) {
-        let (now, then) = (config.partitions.get(), ring.partitions.get());
-        tracing::warn!("--partitions {now} has no effect: the cluster was founded with {then}");
-    }
-    let founding = ring.replica_history.map_or(ring.replicas, |history| history.initial);
-    if ![ring.replicas, founding, DEFAULT_REPLICAS].contains(&config.replicas) {
-        let now = config.replicas;
+        let (configured, actual) = (config.partitions.get(), ring.partitions.get());
         tracing::warn!(
-            "--replicas {now} has no effect: the cluster was founded with {founding}; `stator cluster replicas {now}` changes it"
+            "--partitions {configured} has no effect: the cluster was founded with {actual}"
+        );
+    }
+    let initial = ring.replica_history.map_or(ring.replicas, |history| history.initial);
+    if ![ring.replicas, initial, DEFAULT_REPLICAS].contains(&config.replicas) {
+        let configured = config.replicas;
+        tracing::warn!(
+            "--replicas {configured} has no effect: the cluster was founded with {initial}; `stator cluster replicas {configured}` changes it"
         );
     }
     if config.strong_databases && !ring.strong_databases {
@@ -165,11 +167,11 @@ fn compare(config: &NodeConfig, ring: &Ring) {
     }
 }
 
-/// A member keeps the name, zone and weight that the ring has, whatever it is started with.
-fn keep_place(config: &mut NodeConfig, identity: &Identity) {
+/// A member's name, zone and weight in the ring take precedence over its configuration.
+fn reconcile_with_ring(config: &mut NodeConfig, identity: &Identity) {
     let Some(Member { name, zone, weight }) = identity.member() else { return };
     if let Some(ring) = identity.ring() {
-        compare(config, ring);
+        warn_ignored_settings(config, ring);
     }
     if config.name != *name {
         tracing::warn!("--name {} has no effect: this node is {name} in its cluster", config.name);
@@ -189,17 +191,17 @@ fn keep_place(config: &mut NodeConfig, identity: &Identity) {
 
 fn open_store(
     engine: &Engine,
-    data: &DataDir,
+    data_dir: &DataDir,
     identity: &Identity,
 ) -> Result<Arc<dyn Store>, StartError> {
     match engine {
         Engine::Memory => {
-            data.must_have_no_store()?;
+            data_dir.check_no_store()?;
             Ok(Arc::new(MemoryStore::new()))
         }
         Engine::Disk(settings) => {
-            data.resume_salvage()?;
-            let opened = open_on_disk(&data.store(), settings)?;
+            data_dir.resume_salvage()?;
+            let opened = open_on_disk(&data_dir.store(), settings)?;
             if let Some(bytes) = opened.missing_bytes {
                 tracing::warn!(
                     "the store keeps its old engine, since the disk lacks {} MiB to move it to the new one: \
@@ -221,57 +223,57 @@ fn open_store(
                      Stator can't open it any more"
                 );
             }
-            let (store, _) = salvage(opened, Loss::NotAccepted, settings, data, identity)?;
+            let (store, _) = salvage(opened, Loss::NotAccepted, settings, data_dir, identity)?;
             Ok(store)
         }
     }
 }
 
-/// Opens the store and marks it as this node's. A store from an earlier start, restored from a copy, is
-/// treated as lost (rule 19): it is set aside and replaced by an empty one.
+/// Opens the store and marks it as this node's. A store restored from an earlier boot's copy is treated as
+/// lost (rule 19): it is quarantined and replaced by an empty one.
 fn claim_store(
     engine: &Engine,
-    data: &DataDir,
+    data_dir: &DataDir,
     identity: &mut Identity,
-) -> Result<(Arc<dyn Store>, Found), StartError> {
-    let store = open_store(engine, data, identity)?;
-    match owner::claim(data, identity, &*store) {
-        Err(StartError::OlderStore { found, expected, .. }) => {
+) -> Result<(Arc<dyn Store>, ClaimOutcome), StartError> {
+    let store = open_store(engine, data_dir, identity)?;
+    match owner::claim(data_dir, identity, &*store) {
+        Err(StartError::OlderStore { actual, expected, .. }) => {
             drop(store);
-            let aside = data.set_store_aside(found)?;
+            let quarantine_path = data_dir.quarantine_store(actual)?;
             tracing::error!(
-                aside = %aside.display(), found = found.0, expected = expected.0,
+                aside = %quarantine_path.display(), found = actual.0, expected = expected.0,
                 "the store is older than this node's identity, as after restoring a backup, so it \
                  may have data that was deleted since. It was set aside, not deleted; the node \
                  starts with an empty store, which the other replicas refill"
             );
-            let store = open_store(engine, data, identity)?;
-            let found = owner::claim(data, identity, &*store)?;
-            Ok((store, found))
+            let store = open_store(engine, data_dir, identity)?;
+            let claim = owner::claim(data_dir, identity, &*store)?;
+            Ok((store, claim))
         }
-        claimed => claimed.map(|found| (store, found)),
+        result => result.map(|claim| (store, claim)),
     }
 }
 
-fn report(config: &NodeConfig, identity: &Identity, found: Found, data: &DataDir) {
+fn log_startup(config: &NodeConfig, identity: &Identity, claim: ClaimOutcome, data_dir: &DataDir) {
     tracing::info!(node = %identity.node, name = %config.name, boot = identity.boot.0, "starting");
-    if found == Found::Lost && config.engine != Engine::Memory {
+    if claim == ClaimOutcome::Lost && config.engine != Engine::Memory {
         tracing::warn!(
-            store = %data.store().display(),
+            store = %data_dir.store().display(),
             "this node was in use before, but its store is empty: the other replicas refill it, \
              and after that it counts in reads again"
         );
     }
-    if identity.cluster.is_some() && config.found == Founding::Init {
+    if identity.cluster.is_some() && config.founding == FoundingMode::Init {
         tracing::info!("this node already belongs to a cluster: --init has no effect");
     }
 }
 
-/// Everything that the start has found and opened. Only the threads are missing.
-struct Parts {
+/// Everything that startup has opened, before the threads are spawned.
+struct NodeParts {
     config: NodeConfig,
     clock: Clock,
-    data: DataDir,
+    data_dir: DataDir,
     listener: TcpListener,
     identity: Identity,
     store: Arc<dyn Store>,
@@ -279,7 +281,7 @@ struct Parts {
     random: Random,
 }
 
-impl Parts {
+impl NodeParts {
     fn assemble(mut self) -> Result<Node, StartError> {
         let peer_address = self
             .listener
@@ -292,8 +294,8 @@ impl Parts {
             apis: ApiCounters::default(),
             buckets: BucketCounters::new(self.config.shards),
         };
-        let (gate, writes) = (Gate::default(), WriteQueue::default());
-        let (mailbox, mail) = MembershipMailbox::new();
+        let (gate, writes) = (ReadinessGate::default(), WriteQueue::default());
+        let (mailbox, events) = MembershipMailbox::new();
         let me = self.me();
         let shards = Arc::new(Shards::new(ShardParts {
             trunks: Arc::default(),
@@ -304,24 +306,26 @@ impl Parts {
             membership: mailbox.clone(),
             counters: Arc::clone(&counters.shards),
             random: self.random.child("shards"),
-            store_dir: self.data.store(),
+            store_dir: self.data_dir.store(),
             standing: self.standing,
         }));
         let writer = self.spawn_writer(&writes, &shards, &counters.writer, &me)?;
         let (saver, saver_thread) = {
             let mailbox = mailbox.clone();
-            spawn_saver(self.data.identity(), me.failure.clone(), move |id| mailbox.saved(id))
-                .map_err(no_thread)?
+            spawn_saver(self.data_dir.identity(), me.failure.clone(), move |id| {
+                mailbox.report_saved(id)
+            })
+            .map_err(spawn_error)?
         };
         let config = self.membership_config(peer_address);
         let pubsub_peers = Arc::<PubSubPeers>::default();
-        let (remembers, remembered) = std::sync::mpsc::channel();
+        let (restored_tx, restored_rx) = std::sync::mpsc::channel();
         let membership = membership::spawn(membership::Setup {
             me: Arc::clone(&me),
             config,
-            restored: restored(self.identity),
+            restored: restored_state(self.identity),
             random: self.random.child("membership"),
-            mail,
+            events,
             saver,
             shards: Arc::clone(&shards),
             writes: writes.clone(),
@@ -329,13 +333,14 @@ impl Parts {
             counters: Arc::clone(&counters.membership),
             listener: self.listener,
             pubsub_peers: Arc::clone(&pubsub_peers),
-            remembers: Some(remembers),
+            restored_signal: Some(restored_tx),
         })
-        .map_err(no_thread)?;
-        // Before that, a member that was restarted would say that it is none. The sender only hangs up.
-        let _ = remembered.recv();
-        let top = Top::new(me.shards);
-        let copying = (0..me.shards).map(|_| Copying::default()).collect();
+        .map_err(spawn_error)?;
+        // Wait for membership to restore its state, or a restarted member would report that it isn't one. The
+        // sender signals by being dropped.
+        let _ = restored_rx.recv();
+        let top = HotKeys::new(me.shards);
+        let backup_pacers = (0..me.shards).map(|_| BackupPacer::default()).collect();
         let handle = NodeHandle::new(Shared {
             me,
             shards: Arc::clone(&shards),
@@ -345,17 +350,17 @@ impl Parts {
             gate,
             counters,
             writes: writes.clone(),
-            slow: SlowLog::new(self.config.slow_after),
+            slow_log: SlowLog::new(self.config.slow_threshold),
             in_flight: InFlight::default(),
-            turns: AtomicUsize::new(0),
+            next_shard: AtomicUsize::new(0),
             key_locks: KeyLocks::default(),
             bucket_limit: BucketLimit::new(self.config.max_buckets).into(),
             top,
-            copying,
-            last_backup: LastBackup::load(self.data.identity()),
+            backup_pacers,
+            last_backup: LastBackup::load(self.data_dir.identity()),
         });
-        let data = self.data;
-        let threads = Threads { membership, shards, writes, writer, saver: saver_thread, data };
+        let data_dir = self.data_dir;
+        let threads = Threads { membership, shards, writes, writer, saver: saver_thread, data_dir };
         Ok(Node { handle, peer_address, threads: Some(threads) })
     }
 
@@ -376,15 +381,15 @@ impl Parts {
             cluster,
             view: ArcSwap::from_pointee(View::alone(identity.node)),
             is_restricted: false.into(),
-            failure: Failure::none(),
+            failure: Failure::new(),
             watchdog: Watchdog::new(config.shards),
             shutdown: Shutdown::new(),
             clients: ClientListener::default(),
             traces: config.traces.clone(),
-            apart: Apart::default(),
-            met: Mutex::default(),
+            join_status: JoinStatus::default(),
+            known_peers: Mutex::default(),
             refused_since: Mutex::default(),
-            strangers: Strangers::default(),
+            secret_mismatch: SecretMismatch::default(),
         })
     }
 
@@ -410,18 +415,18 @@ impl Parts {
             pulse: Arc::clone(&me.watchdog.writer),
             on_synced,
         };
-        writer.spawn(me.failure.clone()).map_err(no_thread)
+        writer.spawn(me.failure.clone()).map_err(spawn_error)
     }
 
     fn membership_config(&mut self, peer_address: SocketAddr) -> MembershipConfig {
         let (config, identity) = (&self.config, &self.identity);
-        let may_found = match config.found {
-            Founding::Init => true,
-            Founding::IfEmpty => config.join.is_empty(),
-            Founding::No => false,
+        let may_found = match config.founding {
+            FoundingMode::Init => true,
+            FoundingMode::IfEmpty => config.join.is_empty(),
+            FoundingMode::Never => false,
         };
         let (high, low) = (u128::from(self.random.bits()), u128::from(self.random.bits()));
-        let found = BootstrapConfig {
+        let bootstrap = BootstrapConfig {
             cluster: ClusterId::new(high << 64 | low),
             partitions: config.partitions,
             replicas: config.replicas,
@@ -434,9 +439,9 @@ impl Parts {
             name: config.name.clone(),
             zone: config.zone.clone(),
             weight: config.weight,
-            addresses: advertised(&config.advertise, peer_address),
+            addresses: advertised_addresses(&config.advertise, peer_address),
             seeds: config.join.clone(),
-            bootstrap: may_found.then_some(found),
+            bootstrap: may_found.then_some(bootstrap),
             heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
             phi_threshold: MembershipConfig::PHI_THRESHOLD,
             shards: config.shards,
@@ -444,20 +449,20 @@ impl Parts {
     }
 }
 
-fn no_thread(source: io::Error) -> StartError {
-    StartError::System { what: "thread", source }
+fn spawn_error(source: io::Error) -> StartError {
+    StartError::System { resource: "thread", source }
 }
 
-/// The addresses for other nodes. Port 0 is replaced by the port that was taken.
-fn advertised(wanted: &Addresses, peer_address: SocketAddr) -> Addresses {
-    let mut addresses = wanted.clone();
-    if let Some(host) = wanted.peer.strip_suffix(":0") {
+/// The addresses to advertise, with port 0 replaced by the bound port.
+fn advertised_addresses(configured: &Addresses, peer_address: SocketAddr) -> Addresses {
+    let mut addresses = configured.clone();
+    if let Some(host) = configured.peer.strip_suffix(":0") {
         addresses.peer = format!("{host}:{}", peer_address.port());
     }
     addresses
 }
 
-fn restored(identity: Identity) -> RestoredState {
+fn restored_state(identity: Identity) -> RestoredState {
     let (cluster, facts) = identity.cluster.unzip();
     RestoredState {
         cluster,

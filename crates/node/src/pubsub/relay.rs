@@ -1,4 +1,4 @@
-//! The thread's work: sends this node's messages to its peers, and delivers theirs.
+//! The pub/sub thread's loop: sends this node's messages to its peers, and delivers theirs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet, yield_now};
 
 use super::{MAX_QUEUED, Subscribers};
-use crate::links::{Incoming, Links, NotQueued};
+use crate::links::{Incoming, Links, SendError};
 use crate::log_limit::LogLimit;
 use crate::mail::AcceptedStream;
 use crate::me::{Me, is_expelled};
-use crate::pubsub_peers::{PubSubPeers, Update};
+use crate::pubsub_peers::{PeersUpdate, PubSubPeers};
 
-/// Takes one response from each peer, and closes after the last.
+/// Collects one response from each peer, and closes after the last.
 type Responses = mpsc::UnboundedSender<Vec<u64>>;
 
 #[derive(Debug)]
@@ -35,10 +35,10 @@ pub(super) struct Relay {
     subscribers: Arc<dyn Subscribers>,
     links: Links,
     tasks: JoinSet<()>,
-    /// The peers that take part, each with the task that reads its connection.
+    /// The participating peers, each with the task that reads its connection.
     readers: BTreeMap<NodeId, AbortHandle>,
     inbox: mpsc::Sender<(NodeId, PubSubMessage)>,
-    /// The counts that peers still owe.
+    /// Count requests that await a peer's response.
     pending: BTreeMap<(NodeId, u64), Responses>,
     next_id: u64,
     warnings: LogLimit,
@@ -51,7 +51,7 @@ impl Relay {
         subscribers: Arc<dyn Subscribers>,
         mut requests: mpsc::Receiver<Request>,
     ) {
-        let (inbox, mut received) = mpsc::channel(MAX_QUEUED);
+        let (inbox, mut inbox_rx) = mpsc::channel(MAX_QUEUED);
         let mut relay = Self {
             links: Links::new(Arc::clone(&me), Lane::Bulk, Arc::new(|_| {})),
             subscribers,
@@ -59,7 +59,7 @@ impl Relay {
             readers: BTreeMap::new(),
             inbox,
             pending: BTreeMap::new(),
-            // A response to an earlier start must match no request.
+            // Start at a random id, so that responses meant for a previous boot match no request.
             next_id: me.nonce.0,
             warnings: LogLimit::new(1),
             me,
@@ -68,10 +68,10 @@ impl Relay {
             // Not biased, so that neither peers nor publishers can starve the others.
             tokio::select! {
                 update = peers.next() => relay.update(update),
-                Some(_) = relay.tasks.join_next() => relay.forget_departed(),
-                Some((from, message)) = received.recv() => {
+                Some(_) = relay.tasks.join_next() => relay.prune_disconnected(),
+                Some((from, message)) = inbox_rx.recv() => {
                     relay.receive(from, message);
-                    while let Ok((from, message)) = received.try_recv() {
+                    while let Ok((from, message)) = inbox_rx.try_recv() {
                         relay.receive(from, message);
                     }
                 }
@@ -84,20 +84,21 @@ impl Relay {
                 }
             }
             relay.links.flush();
-            // The links' tasks write what the sockets haven't taken yet.
+            // Let the link tasks write any data that the sockets haven't accepted yet.
             yield_now().await;
         }
     }
 
-    fn update(&mut self, Update { addresses, greeted, accepted }: Update) {
-        self.links.keep(&addresses);
-        for node in greeted {
-            self.links.heard_of(node);
+    fn update(&mut self, PeersUpdate { addresses, connected, streams }: PeersUpdate) {
+        self.links.set_peers(&addresses);
+        for node in connected {
+            self.links.on_peer_seen(node);
         }
-        for (node, stream) in accepted {
-            let reader = self.tasks.spawn(read(Arc::clone(&self.me), stream, self.inbox.clone()));
-            if let Some(older) = self.readers.insert(node, reader) {
-                older.abort();
+        for (node, stream) in streams {
+            let reader =
+                self.tasks.spawn(read_messages(Arc::clone(&self.me), stream, self.inbox.clone()));
+            if let Some(previous) = self.readers.insert(node, reader) {
+                previous.abort();
             }
         }
         let view = self.me.view();
@@ -106,18 +107,18 @@ impl Relay {
         }
     }
 
-    fn forget_departed(&mut self) {
+    fn prune_disconnected(&mut self) {
         self.readers.retain(|_, reader| !reader.is_finished());
         self.pending.retain(|(node, _), _| self.readers.contains_key(node));
     }
 
-    /// Returns about how many bytes were queued for each peer.
+    /// Returns the approximate number of bytes queued per peer.
     fn execute(&mut self, request: Request) -> usize {
-        const OVERHEAD: usize = 256;
+        const MESSAGE_OVERHEAD_BYTES: usize = 256;
         let peers: Vec<NodeId> = self.readers.keys().copied().collect();
         match request {
             Request::Publish { channel, payload } => {
-                let bytes = OVERHEAD + channel.len() + payload.len();
+                let bytes = MESSAGE_OVERHEAD_BYTES + channel.len() + payload.len();
                 let message = PubSubMessage::Publish { channel, payload };
                 for peer in peers {
                     self.send(peer, &message);
@@ -128,7 +129,7 @@ impl Relay {
                 self.pending.retain(|_, responses| !responses.is_closed());
                 self.next_id = self.next_id.wrapping_add(1);
                 let (id, view) = (self.next_id, self.me.view());
-                let bytes = OVERHEAD + channels.iter().map(Bytes::len).sum::<usize>();
+                let bytes = MESSAGE_OVERHEAD_BYTES + channels.iter().map(Bytes::len).sum::<usize>();
                 let message = PubSubMessage::Count { id, channels };
                 for peer in peers {
                     let is_down = view.suspected.get(&peer) == Some(&Suspicion::Down);
@@ -161,19 +162,23 @@ impl Relay {
 
     /// Returns whether the message was queued.
     fn send(&mut self, to: NodeId, message: &PubSubMessage) -> bool {
-        let queued = self.links.send(to, |out| encode_pubsub(message, out));
-        if queued == Err(NotQueued::Full)
-            && let Some(more) = self.warnings.may_write(Instant::now())
+        let result = self.links.send(to, |out| encode_pubsub(message, out));
+        if result == Err(SendError::Full)
+            && let Some(suppressed) = self.warnings.try_acquire(Instant::now())
         {
             let peer = self.me.name_of(to);
-            tracing::warn!(%peer, more, "dropping published messages: the peer doesn't keep up");
+            tracing::warn!(%peer, more = suppressed, "dropping published messages: the peer doesn't keep up");
         }
-        queued.is_ok()
+        result.is_ok()
     }
 }
 
-/// Passes a peer's messages on until its connection ends.
-async fn read(me: Arc<Me>, accepted: AcceptedStream, inbox: mpsc::Sender<(NodeId, PubSubMessage)>) {
+/// Forwards a peer's messages to `inbox` until its connection closes.
+async fn read_messages(
+    me: Arc<Me>,
+    accepted: AcceptedStream,
+    inbox: mpsc::Sender<(NodeId, PubSubMessage)>,
+) {
     let AcceptedStream { from, stream, decoder, .. } = accepted;
     let Ok(stream) = TcpStream::from_std(stream) else { return };
     let mut incoming = Incoming::new(stream, decoder);

@@ -11,43 +11,44 @@ use super::{Loss, ownership, salvage};
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
 
-/// What was given up.
+/// The outcome of [`accept_loss`].
 #[derive(Debug)]
 pub struct AcceptedLoss {
     /// Where the damaged store is now, if it was replaced by a copy of its readable part.
-    pub aside: Option<PathBuf>,
-    /// The names of the objects that were known to be lost. They are absent now.
+    pub quarantine_path: Option<PathBuf>,
+    /// The names of the objects known to be lost, which now read as absent.
     pub dropped: Vec<String>,
 }
 
-/// Lets a stopped node go on with what is readable of the partitions that only it has.
+/// Lets a stopped node continue with the readable data of the partitions that only it has.
 pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
-    let data = DataDir::hold_existing(path)?;
-    let identity = Identity::look(&data.identity())?;
+    let data_dir = DataDir::lock_existing(path)?;
+    let identity = Identity::peek(&data_dir.identity())?;
     let Some(ownership) = ownership(&identity).filter(Ownership::has_sole_partition) else {
         return Err(StartError::Config(format!(
             "the node of {} has no data that other replicas lack: start it, and they refill what it has lost",
             path.display()
         )));
     };
-    data.resume_salvage()?;
-    if !data.has_store() {
+    data_dir.resume_salvage()?;
+    if !data_dir.has_store() {
         return Err(StartError::Config(format!("{} has no store", path.display())));
     }
     let settings =
-        DiskSettings { engine: DiskEngine::detect(&data.store()), ..DiskSettings::default() };
-    let opened = open_on_disk(&data.store(), &settings)?;
-    let (store, aside) = salvage(opened, Loss::Accepted, &settings, &data, &identity)?;
+        DiskSettings { engine: DiskEngine::detect(&data_dir.store()), ..DiskSettings::default() };
+    let opened = open_on_disk(&data_dir.store(), &settings)?;
+    let (store, quarantine_path) =
+        salvage(opened, Loss::Accepted, &settings, &data_dir, &identity)?;
     let dropped = drop_lost(&*store, ownership);
-    let dropped = dropped.map_err(|source| StartError::Store { path: data.store(), source })?;
-    Ok(AcceptedLoss { aside, dropped })
+    let dropped = dropped.map_err(|source| StartError::Store { path: data_dir.store(), source })?;
+    Ok(AcceptedLoss { quarantine_path, dropped })
 }
 
 fn drop_lost(store: &dyn Store, ownership: Ownership<'_>) -> Result<Vec<String>, StoreError> {
     let mut batch = Batch::new();
     let dropped = drop_lost_objects(store, ownership, &mut batch)?;
     if !dropped.is_empty() {
-        // The feed has no entries for these deletions, so its readers must begin anew.
+        // The feed has no entries for these deletions, so its readers must start over.
         store.drop_range(Keyspace::Meta, &change_log_rows())?;
         store.drop_range(Keyspace::Meta, &key_index_rows())?;
         store.write(&[batch])?;

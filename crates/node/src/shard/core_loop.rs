@@ -1,8 +1,8 @@
-//! A shard's turns: take in everything that is ready, step the core for each input, then flush with one
-//! write for each peer and one job for the store writer.
+//! A shard's event loop. Each iteration takes all ready inputs, steps the core for each, and then flushes:
+//! one write per peer, and one job for the store writer.
 //!
-//! Nothing in a turn waits. If the core asks for something that can't be done at once, such as a message
-//! to a peer that isn't connected, it gets that back as an input of the same turn.
+//! An iteration never waits. If an effect can't be executed immediately, such as a message to a disconnected
+//! peer, the failure is fed back to the core in the same iteration.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -26,76 +26,77 @@ use super::reader::{Reader, Readers};
 use super::thread::Setup;
 use super::timers::Timers;
 use super::traffic::Traffic;
-use super::unsynced::Unsynced;
+use super::unsynced::UnsyncedWrites;
 use crate::disk::DiskGauge;
 use crate::inbox::Inbox;
-use crate::links::{LinkEvent, Links, NotQueued};
-use crate::mail::{ShardEvent, ShardMail};
+use crate::links::{LinkEvent, Links, SendError};
+use crate::mail::{ShardEvent, ShardReceiver};
 use crate::store_writer::Job;
 use crate::trace::ShardTracer;
 use stator_core::identity::NodeId;
 
-/// With this many inputs waiting, nothing more is read from peers.
-const INBOX: usize = 4096;
-/// The most events or calls from one source per turn, so that none starves another.
-const PER_TURN: usize = 1024;
-/// After this time a turn takes no more calls. Otherwise a thousand reads would load their values before the first is sent.
-const MAX_TURN: Duration = Duration::from_millis(5);
-/// How many calls a turn takes between two looks at the clock.
-const MAX_BATCH: usize = 8;
-/// With this many bytes of all shards on their way to the disk, nothing more is read from peers.
+/// The number of queued inputs at which reading from peers stops.
+const INBOX_CAPACITY: usize = 4096;
+/// The maximum number of events or calls per source and iteration, so that no source starves another.
+const MAX_INPUTS_PER_SOURCE: usize = 1024;
+/// An iteration takes no more calls after this time. Otherwise a thousand reads would load their values
+/// before the first response is sent.
+const MAX_ITERATION_TIME: Duration = Duration::from_millis(5);
+/// The number of calls processed between two clock checks.
+const CALL_BATCH_SIZE: usize = 8;
+/// The number of unsynced bytes, across all shards, at which reading from peers stops.
 const UNSYNCED_LIMIT: usize = 128 * 1024 * 1024;
-/// How long a stopping shard lets puts finish that peers have forwarded to it.
-const LAST_REQUESTS: Duration = Duration::from_secs(3);
+/// How long a stopping shard waits for forwarded puts to finish.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a stopping shard checks whether peers have closed their connections.
-const LOOKS_EVERY: Duration = Duration::from_millis(5);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a stopping shard waits for the disk.
-const LAST_SYNC: Duration = Duration::from_secs(5);
+const FINAL_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The shard's one long task.
+/// The main task of a shard's thread.
 pub(super) struct CoreLoop {
     setup: Setup,
     core: Shard,
-    mail: ShardMail,
+    receiver: ShardReceiver,
     inbox: Arc<Inbox<Input>>,
-    /// An empty queue, which takes turns with that of the inbox.
-    spare: VecDeque<Input>,
+    /// An empty queue that is swapped with the inbox's, to reuse its allocation.
+    spare_queue: VecDeque<Input>,
     links: Links,
     readers: Readers,
     timers: Timers,
     alarm: Alarm,
-    unsynced: Unsynced,
+    unsynced: UnsyncedWrites,
     headroom: HeadroomGauge,
-    /// This turn's batches, and the ticket of the last.
+    /// This iteration's batches, and the ticket of the last one.
     batches: Vec<Batch>,
     ticket: Ticket,
-    /// An empty list for the next batch of client requests.
+    /// A reusable buffer for batches of client requests.
     requests: Vec<ClientRequest>,
-    last_query: u64,
+    last_query_id: u64,
     effects: Effects,
     /// Bytes that background work has sent.
     traffic: Traffic,
     tracer: ShardTracer,
     queries: HashMap<QueryId, oneshot::Sender<QueryResponse>>,
-    /// Inputs to step next: events from other threads, and those that this turn itself has produced.
+    /// Inputs to step next: events from other threads, and those that this iteration has produced.
     pending: VecDeque<Input>,
-    /// Whether requests with default settings could ever be carried out.
+    /// Whether the shard has ever been able to execute requests with default settings.
     has_served: bool,
     /// Whether the node is stopping: puts forwarded by peers are refused, so that the peers try other
     /// replicas.
-    is_leaving: bool,
+    is_draining: bool,
 }
 
-/// Shared by all steps of a turn.
-struct Turn {
+/// State shared by all steps of an iteration.
+struct Iteration {
     now: Now,
     /// Empty between steps.
     effects: Effects,
 }
 
 impl CoreLoop {
-    pub(super) fn new(setup: Setup, mail: ShardMail) -> Self {
-        let inbox = Arc::new(Inbox::new(INBOX));
+    pub(super) fn new(setup: Setup, receiver: ShardReceiver) -> Self {
+        let inbox = Arc::new(Inbox::new(INBOX_CAPACITY));
         let on_event = {
             let inbox = Arc::clone(&inbox);
             Arc::new(move |event| match event {
@@ -110,83 +111,81 @@ impl CoreLoop {
         let tracer = ShardTracer::new(&setup.me);
         Self {
             core: Shard::new(setup.config.clone(), setup.random.clone(), setup.me.view()),
-            links: Links::of_shard(Arc::clone(&setup.me), lane, on_event),
+            links: Links::for_shard(Arc::clone(&setup.me), lane, on_event),
             setup,
-            mail,
+            receiver,
             inbox,
-            spare: VecDeque::new(),
+            spare_queue: VecDeque::new(),
             readers: Readers::default(),
             timers: Timers::default(),
             alarm: Alarm::new(),
-            unsynced: Unsynced::default(),
+            unsynced: UnsyncedWrites::default(),
             headroom: HeadroomGauge::default(),
             batches: Vec::new(),
             ticket: Ticket::default(),
             requests: Vec::new(),
-            last_query: 0,
+            last_query_id: 0,
             effects: Effects::new(),
             traffic: Traffic::default(),
             tracer,
             pending: VecDeque::from([Input::Started]),
             queries: HashMap::new(),
             has_served: false,
-            is_leaving: false,
+            is_draining: false,
         }
     }
 
-    /// Takes turns until the node stops or fails.
+    /// Runs the loop until the node stops or fails.
     pub(super) async fn run(mut self) {
         let me = Arc::clone(&self.setup.me);
-        // A task of its own, so that a turn need not poll both signals.
+        // Wait in a separate task, so that iterations don't have to poll both signals.
         let has_failed = tokio::spawn(async move {
             tokio::select! {
                 biased;
                 _ = me.failure.wait() => true,
-                () = me.shutdown.begun() => false,
+                () = me.shutdown.wait() => false,
             }
         });
         tokio::select! {
             biased;
             has_failed = has_failed => if has_failed.unwrap_or(true) { return },
-            () = self.take_turns() => {}
+            () = self.run_loop() => {}
         }
-        self.leave().await;
+        self.drain().await;
         self.readers.stop();
-        // The core's last change. From here on, the shard only waits for writes on their way to the
-        // disk.
+        // This is the core's last input that writes. Afterwards the shard only waits for pending syncs.
         self.pending.push_back(Input::Stopping);
-        self.turn();
+        self.run_once();
         // Everything accepted is synced and acknowledged before the thread ends.
-        let _ = timeout(LAST_SYNC, async {
+        let _ = timeout(FINAL_SYNC_TIMEOUT, async {
             while !self.unsynced.is_empty() {
                 self.wait().await;
-                self.turn();
+                self.run_once();
             }
         })
         .await;
     }
 
-    /// Membership has ended, so peers will send new requests to other nodes. Requests that they have
-    /// already sent must not end in doubt: puts in progress finish, and those still arriving are
-    /// refused.
-    async fn leave(&mut self) {
-        self.is_leaving = true;
-        let _ = timeout(LAST_REQUESTS, async {
+    /// Drains requests from peers. Membership has stopped, so they will send new ones elsewhere. Those
+    /// already sent must not end as indeterminate: active puts finish, and late arrivals are refused.
+    async fn drain(&mut self) {
+        self.is_draining = true;
+        let _ = timeout(DRAIN_TIMEOUT, async {
             while self.core.request_count() > 0 {
                 self.wait().await;
-                self.turn();
+                self.run_once();
             }
-            self.readers.say_goodbye();
-            while self.readers.are_reading() {
-                // The end of a connection wakes nobody, so check regularly.
-                let _ = timeout(LOOKS_EVERY, self.wait()).await;
-                self.turn();
+            self.readers.half_close_all();
+            while self.readers.any_active() {
+                // A closing connection doesn't wake this task, so poll.
+                let _ = timeout(DRAIN_POLL_INTERVAL, self.wait()).await;
+                self.run_once();
             }
         })
         .await;
     }
 
-    async fn take_turns(&mut self) {
+    async fn run_loop(&mut self) {
         loop {
             if self.is_idle() {
                 self.wait().await;
@@ -194,132 +193,137 @@ impl CoreLoop {
                 // More inputs are ready: let the socket tasks run too.
                 tokio::task::yield_now().await;
             }
-            self.turn();
+            self.run_once();
         }
     }
 
     fn is_idle(&self) -> bool {
-        self.inbox.is_empty() && self.mail.events.is_empty() && self.mail.calls.is_empty()
+        self.inbox.is_empty() && self.receiver.events.is_empty() && self.receiver.calls.is_empty()
     }
 
-    /// Waits until something is ready. Mail is put where the next turn finds it.
+    /// Waits until an input or timer is ready. A received event is queued for the next iteration.
     async fn wait(&mut self) {
         let next = self.timers.wake_at(|timer| self.core.needs_timer(timer));
         let next = next.map(|at| self.setup.me.clock.wake_at(at));
         tokio::select! {
             biased;
-            () = poll_fn(|context| self.mail.calls.poll_queued(context)) => {}
-            () = self.inbox.pushed() => {}
-            Some(event) = self.mail.events.recv() => self.take_event(event),
-            () = self.alarm.rings(next) => {}
+            () = poll_fn(|context| self.receiver.calls.poll_queued(context)) => {}
+            () = self.inbox.wait_for_input() => {}
+            Some(event) = self.receiver.events.recv() => self.on_event(event),
+            () = self.alarm.wait_until(next) => {}
         }
     }
 
-    fn turn(&mut self) {
+    fn run_once(&mut self) {
         let me = Arc::clone(&self.setup.me);
-        me.watchdog.shards[usize::from(self.setup.index.0)].during(|| self.take_inputs());
+        me.watchdog.shards[usize::from(self.setup.index.0)].track(|| self.process_inputs());
     }
 
-    fn take_inputs(&mut self) {
-        for _ in 0..self.mail.events.len().min(PER_TURN) {
-            let Ok(event) = self.mail.events.try_recv() else { break };
-            self.take_event(event);
+    fn process_inputs(&mut self) {
+        for _ in 0..self.receiver.events.len().min(MAX_INPUTS_PER_SOURCE) {
+            let Ok(event) = self.receiver.events.try_recv() else { break };
+            self.on_event(event);
         }
-        // Read after all messages of this turn have arrived, so that a deadline is never judged by an earlier time.
-        let turn = &mut Turn {
+        // Read the clock after this iteration's messages have arrived, so that no deadline is checked against
+        // an earlier time.
+        let iteration = &mut Iteration {
             now: self.setup.me.clock.now(),
             effects: std::mem::take(&mut self.effects),
         };
-        self.step_returned(turn);
-        let mut arrived = self.inbox.replace(std::mem::take(&mut self.spare));
-        while let Some(input) = arrived.pop_front() {
-            self.step(turn, input);
+        self.step_pending(iteration);
+        let mut inputs = self.inbox.replace(std::mem::take(&mut self.spare_queue));
+        while let Some(input) = inputs.pop_front() {
+            self.step(iteration, input);
         }
-        self.spare = arrived;
-        self.step_requests(turn);
-        self.step_timers(turn);
-        self.effects = std::mem::take(&mut turn.effects);
+        self.spare_queue = inputs;
+        self.step_requests(iteration);
+        self.step_timers(iteration);
+        self.effects = std::mem::take(&mut iteration.effects);
         self.flush();
     }
 
-    fn step_requests(&mut self, turn: &mut Turn) {
+    fn step_requests(&mut self, iteration: &mut Iteration) {
         let mut batch = std::mem::take(&mut self.requests);
-        for _ in 0..PER_TURN / MAX_BATCH {
-            let has_more = self.mail.calls.take(MAX_BATCH, turn.now.instant, &mut batch);
+        for _ in 0..MAX_INPUTS_PER_SOURCE / CALL_BATCH_SIZE {
+            let has_more =
+                self.receiver.calls.take(CALL_BATCH_SIZE, iteration.now.instant, &mut batch);
             for request in batch.drain(..) {
-                self.step(turn, Input::Client(request));
+                self.step(iteration, Input::Client(request));
             }
-            if !has_more || self.setup.me.clock.instant().since(turn.now.instant) > MAX_TURN {
+            if !has_more
+                || self.setup.me.clock.instant().since(iteration.now.instant) > MAX_ITERATION_TIME
+            {
                 break;
             }
         }
         self.requests = batch;
     }
 
-    fn step_timers(&mut self, turn: &mut Turn) {
-        while let Some(timer) = self.timers.pop_due(turn.now.instant) {
+    fn step_timers(&mut self, iteration: &mut Iteration) {
+        while let Some(timer) = self.timers.pop_due(iteration.now.instant) {
             if timer == Timer::Tick {
-                self.look_at_the_disk(turn);
-                self.measure_headroom(turn);
+                self.check_disk(iteration);
+                self.measure_headroom(iteration);
             }
-            self.step(turn, Input::Timer(timer));
+            self.step(iteration, Input::Timer(timer));
         }
         if self.setup.disk.as_ref().is_some_and(DiskGauge::is_due) {
-            self.look_at_the_disk(turn);
+            self.check_disk(iteration);
         }
     }
 
-    fn measure_headroom(&mut self, turn: &mut Turn) {
-        if let Some(headroom) = self.headroom.measure(turn.now.instant) {
+    fn measure_headroom(&mut self, iteration: &mut Iteration) {
+        if let Some(headroom) = self.headroom.measure(iteration.now.instant) {
             self.setup.counters.set_headroom(headroom);
-            self.step(turn, Input::Headroom(headroom));
+            self.step(iteration, Input::Headroom(headroom));
         }
     }
 
-    /// A failed read must stop the node even while nothing is being written.
-    fn look_at_the_disk(&mut self, turn: &mut Turn) {
+    /// Checks free space and the store's health, since a failed read must stop the node even while nothing is
+    /// being written.
+    fn check_disk(&mut self, iteration: &mut Iteration) {
         let store = &*self.setup.parts.store;
         if let Err(error) = store.health() {
-            self.setup.me.failure.store_failed(&error);
+            self.setup.me.failure.fail_store(&error);
         }
         let Some(disk) = &mut self.setup.disk else { return };
-        let changed = disk.look(store);
+        let new_level = disk.check(store);
         if let Some(space) = disk.space() {
             self.setup.counters.set_disk_space(space);
         }
-        if let Some(room) = changed {
-            self.step(turn, Input::Disk(room));
+        if let Some(level) = new_level {
+            self.step(iteration, Input::Disk(level));
         }
     }
 
-    fn step_returned(&mut self, turn: &mut Turn) {
+    fn step_pending(&mut self, iteration: &mut Iteration) {
         while let Some(input) = self.pending.pop_front() {
-            self.step_one(turn, input);
+            self.step_one(iteration, input);
         }
     }
 
-    fn step(&mut self, turn: &mut Turn, input: Input) {
-        self.step_one(turn, input);
+    fn step(&mut self, iteration: &mut Iteration, input: Input) {
+        self.step_one(iteration, input);
         if !self.pending.is_empty() {
-            self.step_returned(turn);
+            self.step_pending(iteration);
         }
     }
 
-    fn step_one(&mut self, turn: &mut Turn, input: Input) {
-        if self.is_leaving
+    fn step_one(&mut self, iteration: &mut Iteration, input: Input) {
+        if self.is_draining
             && let Input::Peer { from, message: ShardMessage::ForwardPut { request, .. } } = input
         {
             let result = Err(RequestError::Overloaded);
             return self.send(from, ShardMessage::PutResponse { request, result });
         }
         if let Input::Synced(ticket, _) = input {
-            self.unsynced.synced(ticket);
+            self.unsynced.on_synced(ticket);
         }
         if input.is_foreground() {
-            self.setup.counters.serves(turn.now.instant);
+            self.setup.counters.record_client_activity(iteration.now.instant);
         }
-        self.tracer.takes(&input);
-        let may_serve_now = !self.has_served
+        self.tracer.on_input(&input);
+        let may_become_ready = !self.has_served
             && matches!(
                 &input,
                 Input::Started
@@ -329,42 +333,42 @@ impl CoreLoop {
                     | Input::Timer(Timer::Tick | Timer::Probe)
                     | Input::Peer { message: ShardMessage::ProbeResponse { .. }, .. }
             );
-        self.core.step(turn.now, input, &self.setup.parts.store, &mut turn.effects);
-        for effect in turn.effects.drain() {
+        self.core.step(iteration.now, input, &self.setup.parts.store, &mut iteration.effects);
+        for effect in iteration.effects.drain() {
             self.apply(effect);
         }
-        if may_serve_now && self.core.is_ready() {
+        if may_become_ready && self.core.is_ready() {
             self.has_served = true;
-            self.mail.has_served.store(true, Ordering::Release);
+            self.receiver.has_served.store(true, Ordering::Release);
         }
     }
 
-    fn take_event(&mut self, event: ShardEvent) {
+    fn on_event(&mut self, event: ShardEvent) {
         match event {
             ShardEvent::Input(input) => self.pending.push_back(*input),
-            ShardEvent::Peers(addresses) => self.links.keep(&addresses),
-            ShardEvent::Accepted(accepted) => {
-                self.links.heard_of(accepted.from);
+            ShardEvent::Peers(addresses) => self.links.set_peers(&addresses),
+            ShardEvent::Accepted(stream) => {
+                self.links.on_peer_seen(stream.from);
                 let reader = Reader {
                     me: Arc::clone(&self.setup.me),
                     shard: self.setup.index,
                     inbox: Arc::clone(&self.inbox),
                     shards: Arc::clone(&self.setup.shards),
                 };
-                self.readers.read(*accepted, reader);
+                self.readers.spawn(*stream, reader);
             }
-            ShardEvent::Query { query, reply } => self.take_query(*query, reply),
+            ShardEvent::Query { query, reply } => self.on_query(*query, reply),
         }
     }
 
-    fn take_query(&mut self, query: Query, reply: oneshot::Sender<QueryResponse>) {
+    fn on_query(&mut self, query: Query, reply: oneshot::Sender<QueryResponse>) {
         if matches!(query, Query::Status) {
             // Metrics read these gauges right after the status.
-            let (messages, links) = (self.inbox.len(), self.links.connected());
-            self.setup.counters.waiting(messages, self.unsynced.bytes(), links);
+            let (messages, links) = (self.inbox.len(), self.links.connected_count());
+            self.setup.counters.set_queue_gauges(messages, self.unsynced.bytes(), links);
         }
-        self.last_query += 1;
-        let id = QueryId(self.last_query);
+        self.last_query_id += 1;
+        let id = QueryId(self.last_query_id);
         self.queries.insert(id, reply);
         self.pending.push_back(Input::Query { id, query });
     }
@@ -375,31 +379,33 @@ impl CoreLoop {
         match effect {
             Effect::Send { to, message } => self.send(to, message),
             Effect::Reply { request, reply } => {
-                let trace = self.tracer.replies(request, &reply);
-                self.mail.calls.reply(request, reply, trace);
+                let trace = self.tracer.on_reply(request, &reply);
+                self.receiver.calls.reply(request, reply, trace);
             }
             Effect::Write { batch, ticket } => {
                 let bytes = self.unsynced.add(ticket, &batch);
                 if let Some(disk) = &mut self.setup.disk {
-                    disk.wrote(bytes);
+                    disk.record_write(bytes);
                 }
-                self.tracer.writes(ticket);
+                self.tracer.on_write(ticket);
                 self.batches.push(batch);
                 self.ticket = ticket;
             }
             Effect::ReadAhead { scan, page } => self.read_ahead(scan, page),
             Effect::SetTimer { at, timer } => self.set_timer(at, timer),
             Effect::Suspect(peer) => membership.suspect(peer),
-            Effect::RolledBack { witness } => self.rolled_back(witness),
-            Effect::NewerRing { peer: at, version } => membership.newer_ring(at, version),
+            Effect::RolledBack { witness } => self.on_rollback(witness),
+            Effect::NewerRing { peer, version } => membership.report_newer_ring(peer, version),
             Effect::BucketCreated(bucket, generation) => {
-                membership.bucket_created((bucket, generation));
+                membership.report_new_bucket((bucket, generation));
             }
             Effect::Inspected { conversion, is_empty } => {
-                membership.shard_inspected(self.setup.index.0, conversion, is_empty);
+                membership.report_inspection(self.setup.index.0, conversion, is_empty);
             }
-            Effect::Moved(progress) => membership.shard_moved(self.setup.index.0, progress),
-            Effect::QueryResponse { id, response: answer } => self.answer(id, answer),
+            Effect::Moved(progress) => {
+                membership.report_move_progress(self.setup.index.0, progress)
+            }
+            Effect::QueryResponse { id, response } => self.respond(id, response),
             Effect::Observe(observation) => {
                 let setup = &self.setup;
                 setup.counters.observe(&observation, |node| setup.me.name_of(node));
@@ -408,63 +414,63 @@ impl CoreLoop {
     }
 
     #[cold]
-    fn rolled_back(&self, witness: NodeId) {
-        self.setup.me.failure.rolled_back(&self.setup.me.name_of(witness));
+    fn on_rollback(&self, witness: NodeId) {
+        self.setup.me.failure.fail_rolled_back(&self.setup.me.name_of(witness));
     }
 
     #[cold]
-    fn answer(&mut self, id: QueryId, mut answer: QueryResponse) {
-        if let QueryResponse::Status(status) = &mut answer {
-            self.traffic.tell(&mut status.background);
+    fn respond(&mut self, id: QueryId, mut respond: QueryResponse) {
+        if let QueryResponse::Status(status) = &mut respond {
+            self.traffic.add_to(&mut status.background);
         }
         if let Some(reply) = self.queries.remove(&id) {
-            // The caller may have gone.
-            let _ = reply.send(answer);
+            // The caller may have timed out.
+            let _ = reply.send(respond);
         }
     }
 
     #[cold]
     fn read_ahead(&self, scan: Scan, page: Box<NextPage>) {
         let (store, inbox) = (Arc::clone(&self.setup.parts.store), Arc::clone(&self.inbox));
-        let read = tokio::task::spawn_blocking(move || page.read_ahead(&store));
+        let task = tokio::task::spawn_blocking(move || page.read_ahead(&store));
         tokio::spawn(async move {
-            // After a panic there, the shard meets the same one.
-            let _ = read.await;
+            // Ignore a panic here: the shard will hit the same one when it reads the page.
+            let _ = task.await;
             inbox.push(Input::ReadAhead(scan));
         });
     }
 
     fn set_timer(&mut self, at: Instant, timer: Timer) {
-        self.tracer.sets(timer);
+        self.tracer.on_set_timer(timer);
         self.timers.set(at, timer);
     }
 
     /// Queues a message. A message that can't be queued returns at once as [`Input::NotSent`].
     fn send(&mut self, to: NodeId, message: ShardMessage) {
-        self.tracer.sends(to, &message);
+        self.tracer.on_send(to, &message);
         match self.links.send_shard(to, &message) {
-            Ok(bytes) => self.traffic.sent(&message, bytes),
-            Err(reason) => self.not_sent(to, message, reason),
+            Ok(bytes) => self.traffic.record(&message, bytes),
+            Err(reason) => self.on_send_error(to, message, reason),
         }
     }
 
     #[cold]
-    fn not_sent(&mut self, to: NodeId, message: ShardMessage, reason: NotQueued) {
-        self.setup.counters.not_sent();
+    fn on_send_error(&mut self, to: NodeId, message: ShardMessage, reason: SendError) {
+        self.setup.counters.record_send_failure();
         tracing::trace!(peer = %self.setup.me.name_of(to), ?reason, "a message was not sent");
         self.pending.push_back(Input::NotSent { to, message });
     }
 
     fn flush(&mut self) {
-        self.mail.calls.flush(|| self.setup.me.clock.now());
+        self.receiver.calls.flush(|| self.setup.me.clock.now());
         self.links.flush();
         if !self.batches.is_empty() {
-            let room = Vec::with_capacity(self.batches.len().clamp(8, 256));
-            let batches = std::mem::replace(&mut self.batches, room);
-            let waits = Some((self.setup.index, self.ticket));
-            self.setup.parts.writes.push(Job { waits, batches });
+            let next_batches = Vec::with_capacity(self.batches.len().clamp(8, 256));
+            let batches = std::mem::replace(&mut self.batches, next_batches);
+            let waiter = Some((self.setup.index, self.ticket));
+            self.setup.parts.writes.push(Job { waiter, batches });
         }
-        let limit = self.setup.me.share_of(UNSYNCED_LIMIT);
-        self.inbox.turned(self.unsynced.bytes() >= limit);
+        let limit = self.setup.me.per_shard_limit(UNSYNCED_LIMIT);
+        self.inbox.end_iteration(self.unsynced.bytes() >= limit);
     }
 }

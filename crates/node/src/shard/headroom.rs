@@ -1,4 +1,4 @@
-//! Measures the time that a shard's thread has to spare, which refills, backups and collection may use.
+//! Measures the idle time of a shard's thread, which refills, backups and collection may use.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 
 #[derive(Debug, Default)]
 pub(super) struct HeadroomGauge {
-    /// The last measurement, and how long the thread had been busy until then.
+    /// The time of the last measurement, and the thread's total busy time at that point.
     last: Option<(Instant, Duration)>,
 }
 
@@ -16,7 +16,7 @@ impl HeadroomGauge {
     /// The headroom since the last call. Sockets and HTTP requests count too, since they run on the same thread.
     pub(super) fn measure(&mut self, now: Instant) -> Option<Headroom> {
         let busy = Handle::current().metrics().worker_total_busy_duration(0);
-        let (then, busy_then) = self.last.replace((now, busy))?;
-        Some(Headroom::from_busy_time(busy.saturating_sub(busy_then), now.since(then)))
+        let (last_at, last_busy) = self.last.replace((now, busy))?;
+        Some(Headroom::from_busy_time(busy.saturating_sub(last_busy), now.since(last_at)))
     }
 }

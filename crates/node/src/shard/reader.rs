@@ -1,5 +1,4 @@
-//! Reads a peer's connection to a shard: decodes frames into messages and passes each to the shard that
-//! it is for.
+//! Reads a peer's connection to a shard: decodes frames into messages and routes each to its target shard.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::{from_fn, once};
@@ -13,7 +12,7 @@ use stator_wire::{WireError, proto};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::task::AbortHandle;
 
-use super::route::{Home, home};
+use super::route::{RouteTarget, resolve_route};
 use crate::inbox::Inbox;
 use crate::links::Incoming;
 use crate::lock::lock;
@@ -21,41 +20,41 @@ use crate::mail::{AcceptedStream, ShardEvent, ShardMailbox};
 use crate::me::Me;
 use crate::store_writer::ShardIndex;
 
-/// The connections that a shard reads. A peer's new connection replaces its older one on the same lane,
-/// so that vanished hosts don't leave connections behind for ever.
+/// The connections that a shard reads. A peer's new connection replaces its previous one on the same lane, so
+/// that dead hosts don't leak connections.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    tasks: BTreeMap<(NodeId, u8), Reading>,
+    tasks: BTreeMap<(NodeId, u8), ReaderTask>,
 }
 
 #[derive(Debug)]
-struct Reading {
+struct ReaderTask {
     task: AbortHandle,
-    other_half: OtherHalf,
+    write_half: SharedWriteHalf,
 }
 
-/// The half of a connection whose closing tells the peer to send no more. Closed no later than the
-/// reading task ends.
+/// A connection's write half. Closing it signals the peer to stop sending, which happens at the latest when
+/// the reader task ends.
 #[derive(Clone, Debug, Default)]
-struct OtherHalf(Arc<Mutex<Option<OwnedWriteHalf>>>);
+struct SharedWriteHalf(Arc<Mutex<Option<OwnedWriteHalf>>>);
 
-impl OtherHalf {
+impl SharedWriteHalf {
     fn close(&self) {
         drop(lock(&self.0).take());
     }
 }
 
-/// Closes the half when the task ends, however it ends.
-struct Closes(OtherHalf);
+/// Closes the write half when the task ends, even if it is aborted.
+struct CloseGuard(SharedWriteHalf);
 
-impl Drop for Closes {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.close();
     }
 }
 
 impl Readers {
-    pub(super) fn read(&mut self, accepted: AcceptedStream, reader: Reader) {
+    pub(super) fn spawn(&mut self, accepted: AcceptedStream, reader: Reader) {
         let AcceptedStream { from, lane, stream, decoder } = accepted;
         let stream = match tokio::net::TcpStream::from_std(stream) {
             Ok(stream) => stream,
@@ -65,36 +64,36 @@ impl Readers {
             }
         };
         let mut incoming = Incoming::new(stream, decoder);
-        let other_half = OtherHalf(Arc::new(Mutex::new(incoming.take_other_half())));
-        let closes = Closes(other_half.clone());
+        let write_half = SharedWriteHalf(Arc::new(Mutex::new(incoming.take_write_half())));
+        let guard = CloseGuard(write_half.clone());
         let task = tokio::spawn(async move {
-            let _closes = closes;
+            let _guard = guard;
             reader.run(from, incoming).await;
         });
-        let reading = Reading { task: task.abort_handle(), other_half };
-        if let Some(older) = self.tasks.insert((from, lane), reading) {
-            older.task.abort();
+        let entry = ReaderTask { task: task.abort_handle(), write_half };
+        if let Some(previous) = self.tasks.insert((from, lane), entry) {
+            previous.task.abort();
         }
     }
 
-    /// Tells all peers to send no more. Messages already on their way are still read.
-    pub(super) fn say_goodbye(&self) {
-        self.tasks.values().for_each(|reading| reading.other_half.close());
+    /// Signals all peers to stop sending. Messages in flight are still read.
+    pub(super) fn half_close_all(&self) {
+        self.tasks.values().for_each(|entry| entry.write_half.close());
     }
 
     /// Whether any peer may still send something.
-    pub(super) fn are_reading(&self) -> bool {
-        self.tasks.values().any(|reading| !reading.task.is_finished())
+    pub(super) fn any_active(&self) -> bool {
+        self.tasks.values().any(|entry| !entry.task.is_finished())
     }
 
     pub(super) fn stop(&mut self) {
-        for reading in std::mem::take(&mut self.tasks).into_values() {
-            reading.task.abort();
+        for entry in std::mem::take(&mut self.tasks).into_values() {
+            entry.task.abort();
         }
     }
 }
 
-/// What a reading task needs.
+/// The context of a reader task.
 #[derive(Clone)]
 pub(super) struct Reader {
     pub(super) me: Arc<Me>,
@@ -105,9 +104,9 @@ pub(super) struct Reader {
 
 impl Reader {
     async fn run(self, from: NodeId, mut incoming: Incoming) {
-        let (mut own, mut others) = (VecDeque::new(), Vec::new());
+        let (mut local_inputs, mut foreign_inputs) = (VecDeque::new(), Vec::new());
         loop {
-            self.inbox.room().await;
+            self.inbox.wait_for_capacity().await;
             let first = match incoming.next_frame().await {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return,
@@ -116,15 +115,15 @@ impl Reader {
                     return;
                 }
             };
-            // One read usually brings all messages of the peer's turn. They are passed on together.
-            let frames = once(first).chain(from_fn(|| incoming.received_frame()));
-            let routed = self.route(from, frames, &mut own, &mut others);
-            self.inbox.append(&mut own);
-            for (ShardIndex(shard), input) in others.drain(..) {
+            // One read usually contains everything that the peer flushed, so route those messages as a batch.
+            let frames = once(first).chain(from_fn(|| incoming.try_next_frame()));
+            let result = self.route(from, frames, &mut local_inputs, &mut foreign_inputs);
+            self.inbox.append(&mut local_inputs);
+            for (ShardIndex(shard), input) in foreign_inputs.drain(..) {
                 // The other shard's queue is bounded. Only this connection waits for it, not this shard.
                 let _ = self.shards[usize::from(shard)].events.send(ShardEvent::Input(input)).await;
             }
-            if let Err(error) = routed {
+            if let Err(error) = result {
                 tracing::warn!(peer = %self.me.name_of(from), %error, "invalid message: closing");
                 return;
             }
@@ -136,27 +135,33 @@ impl Reader {
         &self,
         from: NodeId,
         frames: impl Iterator<Item = Bytes>,
-        own: &mut VecDeque<Input>,
-        others: &mut Vec<(ShardIndex, Box<Input>)>,
+        local_inputs: &mut VecDeque<Input>,
+        foreign_inputs: &mut Vec<(ShardIndex, Box<Input>)>,
     ) -> Result<(), WireError> {
         let view = self.me.view.load();
-        let sort = |message: ShardMessage, own: &mut VecDeque<Input>, others: &mut Vec<_>| {
-            match home(message.route(), view.ring.as_deref(), self.me.shards) {
-                Home::Shard(shard) if shard != self.shard => {
-                    others.push((shard, Box::new(Input::Peer { from, message })));
+        let dispatch = |message: ShardMessage,
+                        local_inputs: &mut VecDeque<Input>,
+                        foreign_inputs: &mut Vec<_>| {
+            match resolve_route(message.route(), view.ring.as_deref(), self.me.shards) {
+                RouteTarget::Shard(shard) if shard != self.shard => {
+                    foreign_inputs.push((shard, Box::new(Input::Peer { from, message })));
                 }
-                Home::Shard(_) | Home::Any => own.push_back(Input::Peer { from, message }),
-                Home::Nowhere => {
+                RouteTarget::Shard(_) | RouteTarget::Any => {
+                    local_inputs.push_back(Input::Peer { from, message })
+                }
+                RouteTarget::Unknown => {
                     tracing::debug!(peer = %self.me.name_of(from), "an answer is for an unknown shard");
                 }
             }
         };
         for frame in frames {
-            match proto::decode_shard_frame(frame, |message| sort(message, own, others)) {
+            match proto::decode_shard_frame(frame, |message| {
+                dispatch(message, local_inputs, foreign_inputs)
+            }) {
                 Err(error) if error.is_from_newer_version() => {
                     tracing::debug!(peer = %self.me.name_of(from), %error, "ignoring a message");
                 }
-                decoded => decoded?,
+                result => result?,
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Decides which shard of this node a peer's message or a query is for.
+//! Routes peer messages and queries to this node's shards.
 
 use stator_core::protocol::message::Route;
 use stator_core::ring::Ring;
@@ -7,30 +7,30 @@ use stator_core::token::Partition;
 use crate::store_writer::ShardIndex;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Home {
+pub(crate) enum RouteTarget {
     Shard(ShardIndex),
     /// Any shard: without a ring no shard owns anything, and each refuses the request.
     Any,
-    /// None: the message answers a shard that this node does not have.
-    Nowhere,
+    /// No shard: the message is a response to a shard that this node doesn't have.
+    Unknown,
 }
 
-/// The shard at the end of a route.
-pub(crate) fn home(route: Route<'_>, ring: Option<&Ring>, shards: u8) -> Home {
+/// Resolves a route to a shard.
+pub(crate) fn resolve_route(route: Route<'_>, ring: Option<&Ring>, shards: u8) -> RouteTarget {
     match route {
-        Route::Key(key) => ring.map_or(Home::Any, |ring| {
-            Home::Shard(of_partition(ring.partition_of(key.token()), shards))
+        Route::Key(key) => ring.map_or(RouteTarget::Any, |ring| {
+            RouteTarget::Shard(shard_for_partition(ring.partition_of(key.token()), shards))
         }),
-        Route::Partition(partition) => Home::Shard(of_partition(partition, shards)),
-        Route::Shard(shard) => Home::Shard(ShardIndex(shard % shards)),
+        Route::Partition(partition) => RouteTarget::Shard(shard_for_partition(partition, shards)),
+        Route::Shard(shard) => RouteTarget::Shard(ShardIndex(shard % shards)),
         Route::Response(request) if request.shard() < shards => {
-            Home::Shard(ShardIndex(request.shard()))
+            RouteTarget::Shard(ShardIndex(request.shard()))
         }
-        Route::Response(_) => Home::Nowhere,
+        Route::Response(_) => RouteTarget::Unknown,
     }
 }
 
-pub(crate) fn of_partition(partition: Partition, shards: u8) -> ShardIndex {
+pub(crate) fn shard_for_partition(partition: Partition, shards: u8) -> ShardIndex {
     ShardIndex(partition.shard(shards))
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use stator_core::token::PartitionCount;
 
     #[test]
-    fn requests_go_to_their_partitions_shard_and_answers_to_who_asked() {
+    fn routes_requests_by_partition_and_responses_by_id() {
         let partitions = PartitionCount::new(8).expect("a power of two");
         let ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), member("n1"));
         for name in 0..32 {
@@ -56,11 +56,11 @@ mod tests {
             let request = RequestId::new(0, 1);
             let (epoch, round) = (Epoch::settled(RingVersion(1)), CollectRound::default());
             let read = ShardMessage::Read { request, epoch, round, key, kind: ReadKind::State };
-            let expected = Home::Shard(ShardIndex((partition.get() % 3) as u8));
-            assert_eq!(home(read.route(), Some(&ring), 3), expected);
-            assert_eq!(home(read.route(), None, 3), Home::Any);
+            let expected = RouteTarget::Shard(ShardIndex((partition.get() % 3) as u8));
+            assert_eq!(resolve_route(read.route(), Some(&ring), 3), expected);
+            assert_eq!(resolve_route(read.route(), None, 3), RouteTarget::Any);
         }
-        let answer = |shard| ShardMessage::Replicated {
+        let response = |shard| ShardMessage::Replicated {
             request: RequestId::new(shard, 7),
             round: CollectRound::default(),
             hint_owner: None,
@@ -68,7 +68,10 @@ mod tests {
             mark: Mark::default(),
             stage: Ok(AckStage::Durable),
         };
-        assert_eq!(home(answer(2).route(), Some(&ring), 3), Home::Shard(ShardIndex(2)));
-        assert_eq!(home(answer(3).route(), Some(&ring), 3), Home::Nowhere);
+        assert_eq!(
+            resolve_route(response(2).route(), Some(&ring), 3),
+            RouteTarget::Shard(ShardIndex(2))
+        );
+        assert_eq!(resolve_route(response(3).route(), Some(&ring), 3), RouteTarget::Unknown);
     }
 }

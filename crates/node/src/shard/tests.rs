@@ -9,18 +9,18 @@ use stator_store::MemoryStore;
 use tokio::time::timeout;
 
 use super::*;
-use crate::config::{DiskReserve, Engine, Founding};
+use crate::config::{DiskReserve, Engine, FoundingMode};
 use crate::me::tests::{me, ring};
 use crate::span::Traces;
 
-const LONG: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const ME: NodeId = NodeId::new(1);
 
 fn config(me: &Me) -> NodeConfig {
     NodeConfig {
         name: me.name.clone(),
         data_dir: PathBuf::new(),
-        found: Founding::No,
+        founding: FoundingMode::Never,
         join: Vec::new(),
         peer_listen: ([127, 0, 0, 1], 0).into(),
         advertise: Addresses::default(),
@@ -38,9 +38,9 @@ fn config(me: &Me) -> NodeConfig {
         cache_bytes: 0,
         scrub_interval: Duration::from_hours(1),
         change_retention: Duration::from_hours(1),
-        background: BytesPerSecond::DEFAULT_CEILING,
+        background_rate: BytesPerSecond::DEFAULT_CEILING,
         disk_reserve: DiskReserve::Default,
-        slow_after: None,
+        slow_threshold: None,
         traces: Traces::default(),
     }
 }
@@ -62,14 +62,14 @@ fn shards(me: &Arc<Me>) -> Shards {
 }
 
 #[tokio::test]
-async fn a_shard_that_panics_fails_the_node() {
+async fn shard_panic_fails_node() {
     let me = Arc::new(me(ME, b""));
-    // No core can work with a ring that has partitions but no table of their owners.
-    let broken = Ring { table: Vec::new(), ..ring(ME) };
-    me.view.store(Arc::new(View { ring: Some(Arc::new(broken)), ..View::alone(ME) }));
+    // A ring with partitions but no owner table makes the core panic.
+    let broken_ring = Ring { table: Vec::new(), ..ring(ME) };
+    me.view.store(Arc::new(View { ring: Some(Arc::new(broken_ring)), ..View::alone(ME) }));
     let shards = shards(&me);
     shards.start(ClusterId::new(7));
-    let reason = timeout(LONG, me.failure.wait()).await.expect("it is noticed");
+    let reason = timeout(TEST_TIMEOUT, me.failure.wait()).await.expect("it is noticed");
     assert!(reason.contains("stator-shard-"), "{reason}");
     shards.join();
 }

@@ -1,4 +1,4 @@
-//! A shard's thread: a current-thread runtime with one long task that takes turns.
+//! A shard's thread: a current-thread runtime whose main task runs the event loop.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::ShardParts;
 use super::core_loop::CoreLoop;
 use crate::config::Engine;
 use crate::disk::DiskGauge;
-use crate::mail::{ShardMail, ShardMailbox};
+use crate::mail::{ShardMailbox, ShardReceiver};
 use crate::me::Me;
 use crate::stats::Counters;
 use crate::store_writer::ShardIndex;
@@ -53,7 +53,7 @@ impl Setup {
             max_scrub_bytes: MAX_SCRUB_BYTES,
             read_ahead: matches!(node.engine, Engine::Disk(_)),
             collect_interval: COLLECT_INTERVAL,
-            max_background_rate: node.background.per_shard(parts.me.shards),
+            max_background_rate: node.background_rate.per_shard(parts.me.shards),
             max_requests: node.max_requests,
         };
         let disk = match node.engine {
@@ -75,17 +75,18 @@ impl Setup {
 
 /// Starts the thread and returns a handle for spawning other tasks on it. The thread and its tasks end
 /// when the node stops or fails.
-pub(super) fn spawn(setup: Setup, mail: ShardMail) -> io::Result<(JoinHandle<()>, Handle)> {
+pub(super) fn spawn(setup: Setup, receiver: ShardReceiver) -> io::Result<(JoinHandle<()>, Handle)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let failure = setup.me.failure.clone();
-    let named = std::thread::Builder::new().name(format!("stator-shard-{}", setup.index.0));
-    let thread = named.spawn(move || {
+    let builder = std::thread::Builder::new().name(format!("stator-shard-{}", setup.index.0));
+    let thread = builder.spawn(move || {
         let _guard = failure.guard();
-        // The core runs as a spawned task, like those of its sockets: it is woken behind tasks that are
-        // already ready, and so its next turn includes what they bring. The runtime's `block_on` future
-        // would need a system call for each wake-up. Boxed, since it is large in builds with spans.
-        let core = runtime.spawn(async move { Box::pin(CoreLoop::new(setup, mail).run()).await });
+        // Run the core as a spawned task, like its sockets. It is then queued behind tasks that are already
+        // ready, so its next iteration includes their inputs. A `block_on` future would also need a system
+        // call per wake-up. Boxed, since the future is large in builds with spans.
+        let core =
+            runtime.spawn(async move { Box::pin(CoreLoop::new(setup, receiver).run()).await });
         if let Err(error) = runtime.block_on(core) {
             std::panic::resume_unwind(error.into_panic());
         }

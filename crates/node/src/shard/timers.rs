@@ -1,6 +1,5 @@
-//! A shard's timers. Timers that nobody waits for any more are dropped before they fire: nearly all
-//! requests end long before their deadline, and waking up for each of those would cost one wake-up per
-//! request.
+//! A shard's timers. Obsolete timers are dropped before they fire: nearly all requests finish long before
+//! their deadline, and firing those timers would cost a wake-up per request.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -10,16 +9,15 @@ use stator_core::time::Instant;
 
 /// The number of queues. Deadlines and hedges are set roughly in order of time, since most requests
 /// share a few delays.
-const QUEUES: usize = 4;
+const QUEUE_COUNT: usize = 4;
 
-/// Timers by time; those of the same moment come in no particular order. Nearly every timer is later
-/// than those set before it and only passes through a queue. A heap of the same size would cost a search
-/// for each.
+/// Timers ordered by time, with ties in no particular order. Nearly every timer is later than its
+/// predecessors and just passes through a FIFO queue, which is cheaper than a heap.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     /// Each queue is in order of time.
-    queues: [VecDeque<(Instant, Timer)>; QUEUES],
-    /// Timers that fit at the end of no queue.
+    queues: [VecDeque<(Instant, Timer)>; QUEUE_COUNT],
+    /// Timers that can't be appended to any queue in order.
     heap: BinaryHeap<Reverse<(Instant, Timer)>>,
 }
 
@@ -33,39 +31,38 @@ impl Timers {
         }
     }
 
-    /// When to wake: the time of the next timer that is `awaited`. Drops earlier ones that nobody waits
-    /// for any more.
-    pub(super) fn wake_at(&mut self, awaited: impl Fn(Timer) -> bool) -> Option<Instant> {
+    /// The time of the next timer for which `is_needed` holds. Drops any earlier ones.
+    pub(super) fn wake_at(&mut self, is_needed: impl Fn(Timer) -> bool) -> Option<Instant> {
         for queue in &mut self.queues {
-            while queue.front().is_some_and(|(_, timer)| !awaited(*timer)) {
+            while queue.front().is_some_and(|(_, timer)| !is_needed(*timer)) {
                 queue.pop_front();
             }
         }
-        while self.heap.peek().is_some_and(|Reverse((_, timer))| !awaited(*timer)) {
+        while self.heap.peek().is_some_and(|Reverse((_, timer))| !is_needed(*timer)) {
             self.heap.pop();
         }
         self.next_at()
     }
 
     fn next_at(&self) -> Option<Instant> {
-        self.queues.iter().filter_map(front).chain(self.top()).min()
+        self.queues.iter().filter_map(front_time).chain(self.heap_min()).min()
     }
 
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<Timer> {
         let next = self.next_at().filter(|next| *next <= now)?;
-        let of_queue = self.queues.iter_mut().find(|queue| front(queue) == Some(next));
-        match of_queue.and_then(VecDeque::pop_front) {
+        let due_queue = self.queues.iter_mut().find(|queue| front_time(queue) == Some(next));
+        match due_queue.and_then(VecDeque::pop_front) {
             Some((_, timer)) => Some(timer),
             None => self.heap.pop().map(|Reverse((_, timer))| timer),
         }
     }
 
-    fn top(&self) -> Option<Instant> {
+    fn heap_min(&self) -> Option<Instant> {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
 }
 
-fn front(queue: &VecDeque<(Instant, Timer)>) -> Option<Instant> {
+fn front_time(queue: &VecDeque<(Instant, Timer)>) -> Option<Instant> {
     queue.front().map(|(at, _)| *at)
 }
 
@@ -75,9 +72,9 @@ mod tests {
     use stator_core::protocol::message::RequestId;
 
     #[test]
-    fn timers_come_in_order_and_not_early() {
+    fn timers_fire_in_order_and_never_early() {
         let mut timers = Timers::default();
-        let deadline = |number| Timer::Deadline(RequestId::new(0, number));
+        let deadline = |id| Timer::Deadline(RequestId::new(0, id));
         timers.set(Instant::from_micros(20), deadline(2));
         timers.set(Instant::from_micros(10), deadline(1));
         assert_eq!(timers.next_at(), Some(Instant::from_micros(10)));
@@ -88,16 +85,16 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_waits_for_any_more_wakes_nobody() {
+    fn obsolete_timers_are_dropped() {
         let mut timers = Timers::default();
-        let deadline = |number| Timer::Deadline(RequestId::new(0, number));
-        // These times descend, so the last two fit at the end of no queue.
-        for (number, moment) in (0..).zip([60, 50, 40, 30, 20, 10]) {
-            timers.set(Instant::from_micros(moment), deadline(number));
+        let deadline = |id| Timer::Deadline(RequestId::new(0, id));
+        // The times descend, so the last two overflow to the heap.
+        for (id, micros) in (0..).zip([60, 50, 40, 30, 20, 10]) {
+            timers.set(Instant::from_micros(micros), deadline(id));
         }
         assert_eq!(timers.wake_at(|_| true), Some(Instant::from_micros(10)));
-        let is_late = |timer| timer <= deadline(1);
-        assert_eq!(timers.wake_at(is_late), Some(Instant::from_micros(50)));
+        let is_needed = |timer| timer <= deadline(1);
+        assert_eq!(timers.wake_at(is_needed), Some(Instant::from_micros(50)));
         assert_eq!(
             timers.pop_due(Instant::from_micros(49)),
             None,
@@ -108,21 +105,21 @@ mod tests {
     }
 
     #[test]
-    fn however_many_delays_there_are_timers_come_in_order() {
+    fn order_holds_across_queues_and_heap() {
         let mut timers = Timers::default();
-        // First descending times, which fit at the end of no queue, and then some that do fit.
-        let moments = (1..21).rev().chain(21..41).chain([5, 3, 17]);
-        for (number, moment) in moments.enumerate() {
-            let timer = Timer::Deadline(RequestId::new(0, number as u64));
-            timers.set(Instant::from_micros(moment), timer);
+        // Descending times, which overflow to the heap, and then some that fit a queue.
+        let times = (1..21).rev().chain(21..41).chain([5, 3, 17]);
+        for (id, micros) in times.enumerate() {
+            let timer = Timer::Deadline(RequestId::new(0, id as u64));
+            timers.set(Instant::from_micros(micros), timer);
         }
-        let mut came = Vec::new();
+        let mut fired = Vec::new();
         while let Some(next) = timers.next_at() {
             let before = Instant::from_micros(next.as_micros() - 1);
             assert_eq!(timers.pop_due(before), None);
             assert!(timers.pop_due(next).is_some());
-            came.push(next);
+            fired.push(next);
         }
-        assert!(came.len() == 43 && came.is_sorted(), "{came:?}");
+        assert!(fired.len() == 43 && fired.is_sorted(), "{fired:?}");
     }
 }

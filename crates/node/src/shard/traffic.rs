@@ -4,32 +4,32 @@
 use stator_core::protocol::message::{Purpose, ShardMessage};
 use stator_core::protocol::status::BackgroundCounts;
 
-/// What one shard has sent since the node started.
+/// The bytes that one shard has sent since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Traffic {
-    exchanges: u64,
-    repairs: u64,
+    exchange_bytes: u64,
+    repair_bytes: u64,
 }
 
 impl Traffic {
     /// Counts a message of this size that was queued for a peer.
-    pub(super) fn sent(&mut self, message: &ShardMessage, bytes: usize) {
+    pub(super) fn record(&mut self, message: &ShardMessage, bytes: usize) {
         match message {
             ShardMessage::Exchange { .. } | ShardMessage::ExchangeResponse { .. } => {
-                self.exchanges += bytes as u64;
+                self.exchange_bytes += bytes as u64;
             }
             ShardMessage::Replicate { purpose: Purpose::Repair, .. } => {
-                self.repairs += bytes as u64;
+                self.repair_bytes += bytes as u64;
             }
-            // Acknowledgements of repairs can't be told from those of writes, and are small.
+            // Repair acknowledgements are small, and indistinguishable from those of writes.
             _ => {}
         }
     }
 
     /// Adds these counts to the core's status of the shard.
-    pub(super) fn tell(self, counts: &mut BackgroundCounts) {
-        counts.exchange_bytes_sent += self.exchanges;
-        counts.repair_bytes_sent += self.repairs;
+    pub(super) fn add_to(self, counts: &mut BackgroundCounts) {
+        counts.exchange_bytes_sent += self.exchange_bytes;
+        counts.repair_bytes_sent += self.repair_bytes;
     }
 }
 
@@ -61,26 +61,25 @@ mod tests {
     }
 
     #[test]
-    fn exchanges_and_repairs_are_counted_apart_and_writes_not_at_all() {
+    fn counts_exchanges_and_repairs_but_not_writes() {
         let (request, round) = (RequestId::new(0, 1), CollectRound::default());
-        let ask = ShardMessage::Exchange {
+        let exchange = ShardMessage::Exchange {
             request,
             ring: RingVersion(1),
             partition: Partition::new(0),
             round,
             body: ExchangeRequest::Root(TreeSum::default()),
         };
-        let answer = ExchangeResponse::Same;
-        let has = Completeness::Complete;
-        let answer =
-            ShardMessage::ExchangeResponse { request, round, completeness: has, response: answer };
+        let response = ExchangeResponse::Same;
+        let completeness = Completeness::Complete;
+        let response = ShardMessage::ExchangeResponse { request, round, completeness, response };
         let mut traffic = Traffic::default();
-        traffic.sent(&ask, 10);
-        traffic.sent(&answer, 3);
-        traffic.sent(&replicate(Purpose::Repair), 500);
-        traffic.sent(&replicate(Purpose::Write), 7000);
+        traffic.record(&exchange, 10);
+        traffic.record(&response, 3);
+        traffic.record(&replicate(Purpose::Repair), 500);
+        traffic.record(&replicate(Purpose::Write), 7000);
         let mut counts = BackgroundCounts { exchange_bytes_sent: 1, ..BackgroundCounts::default() };
-        traffic.tell(&mut counts);
+        traffic.add_to(&mut counts);
         assert_eq!((counts.exchange_bytes_sent, counts.repair_bytes_sent), (14, 500));
     }
 }

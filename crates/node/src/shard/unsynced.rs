@@ -1,19 +1,19 @@
-//! How many bytes a shard has handed to the store writer that are not on disk yet. Above a limit, the
-//! shard stops reading from its peers until the disk has caught up.
+//! Tracks the bytes that a shard has handed to the store writer and that are not yet synced. Above a limit,
+//! the shard stops reading from its peers until the disk catches up.
 
 use std::collections::VecDeque;
 
 use stator_core::protocol::effect::Ticket;
 use stator_core::protocol::store::{Batch, WriteOp};
 
-/// Batches on their way to the disk, by ticket.
+/// The sizes of unsynced batches, by ticket.
 #[derive(Debug, Default)]
-pub(super) struct Unsynced {
+pub(super) struct UnsyncedWrites {
     batches: VecDeque<(Ticket, usize)>,
     bytes: usize,
 }
 
-impl Unsynced {
+impl UnsyncedWrites {
     /// Adds a batch that was handed to the store writer. Returns its bytes.
     pub(super) fn add(&mut self, ticket: Ticket, batch: &Batch) -> usize {
         let bytes = batch.ops().iter().map(size).sum();
@@ -23,7 +23,7 @@ impl Unsynced {
     }
 
     /// Removes everything up to `ticket`, which is on disk.
-    pub(super) fn synced(&mut self, ticket: Ticket) {
+    pub(super) fn on_synced(&mut self, ticket: Ticket) {
         while let Some(&(oldest, bytes)) = self.batches.front()
             && oldest <= ticket
         {
@@ -36,7 +36,7 @@ impl Unsynced {
         self.batches.is_empty()
     }
 
-    /// Bytes of keys and values on their way to the disk.
+    /// The total size of unsynced keys and values.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -57,18 +57,18 @@ mod tests {
 
     #[test]
     fn bytes_are_counted_until_their_ticket_is_synced() {
-        let mut unsynced = Unsynced::default();
+        let mut unsynced = UnsyncedWrites::default();
         for ticket in 1..=3 {
             let mut batch = Batch::new();
             batch.put(Keyspace::Objects, Bytes::from_static(b"key"), Bytes::from(vec![0; 97]));
             unsynced.add(Ticket(ticket), &batch);
         }
         assert_eq!(unsynced.bytes(), 300);
-        unsynced.synced(Ticket(2));
+        unsynced.on_synced(Ticket(2));
         assert_eq!(unsynced.bytes(), 100);
-        unsynced.synced(Ticket(2));
+        unsynced.on_synced(Ticket(2));
         assert_eq!(unsynced.bytes(), 100);
-        unsynced.synced(Ticket(3));
+        unsynced.on_synced(Ticket(3));
         assert_eq!(unsynced.bytes(), 0);
     }
 }

@@ -1,4 +1,5 @@
-//! Ids of traces and spans, derived from what every participating node knows anyway.
+//! Trace and span ids. They are derived from the coordinator and request id, which every participating node
+//! already knows.
 
 use std::fmt;
 
@@ -6,11 +7,11 @@ use stator_core::identity::NodeId;
 use stator_core::protocol::message::RequestId;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
-/// Seeds that keep apart the two spans of a request whose ids are derived.
-const ROOT: u64 = 1;
-const COORDINATOR: u64 = 2;
+/// Hash seeds that distinguish a request's two derived span ids.
+const ROOT_SEED: u64 = 1;
+const COORDINATOR_SEED: u64 = 2;
 
-/// The id of a trace: everything that was done for one request. Never zero.
+/// The id of one request's trace. Never zero.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TraceId(u128);
 
@@ -34,17 +35,16 @@ impl TraceId {
         self.0
     }
 
-    pub(crate) fn of(coordinator: NodeId, request: RequestId) -> Self {
-        Self(xxh3_128(&named(coordinator, request)).max(1))
+    pub(crate) fn for_request(coordinator: NodeId, request: RequestId) -> Self {
+        Self(xxh3_128(&request_key(coordinator, request)).max(1))
     }
 
-    /// The number that decides whether a request is traced: the 56 bits that W3C Trace Context declares
-    /// random.
-    pub(crate) const fn chance(self) -> u64 {
-        self.0 as u64 & ((1 << Self::CHANCE_BITS) - 1)
+    /// The 56 bits that W3C Trace Context declares random, which decide whether a request is sampled.
+    pub(crate) const fn random_bits(self) -> u64 {
+        self.0 as u64 & ((1 << Self::RANDOM_BITS) - 1)
     }
 
-    pub(crate) const CHANCE_BITS: u32 = 56;
+    pub(crate) const RANDOM_BITS: u32 = 56;
 }
 
 impl SpanId {
@@ -57,7 +57,7 @@ impl SpanId {
         self.0
     }
 
-    /// A span whose id no other node needs to know.
+    /// A random id, for a span that no other node refers to.
     pub(crate) fn random() -> Self {
         Self(rand::random::<u64>().max(1))
     }
@@ -66,27 +66,27 @@ impl SpanId {
 impl SpanName {
     /// The span of the whole request, as the client's API saw it.
     pub(crate) fn root(coordinator: NodeId, request: RequestId) -> Self {
-        Self::seeded(ROOT, coordinator, request)
+        Self::seeded(ROOT_SEED, coordinator, request)
     }
 
     /// The span of the coordinator's work, the parent of the replicas' spans.
     pub(crate) fn coordinator(coordinator: NodeId, request: RequestId) -> Self {
-        Self::seeded(COORDINATOR, coordinator, request)
+        Self::seeded(COORDINATOR_SEED, coordinator, request)
     }
 
     /// A new span of the same trace.
-    pub(crate) fn beside(self) -> Self {
+    pub(crate) fn new_span(self) -> Self {
         Self { span: SpanId::random(), ..self }
     }
 
     fn seeded(seed: u64, coordinator: NodeId, request: RequestId) -> Self {
-        let span = SpanId(xxh3_64_with_seed(&named(coordinator, request), seed).max(1));
-        Self { trace: TraceId::of(coordinator, request), span }
+        let span = SpanId(xxh3_64_with_seed(&request_key(coordinator, request), seed).max(1));
+        Self { trace: TraceId::for_request(coordinator, request), span }
     }
 }
 
-/// A request's unique name: its coordinator, and the coordinator's id for it.
-fn named(coordinator: NodeId, request: RequestId) -> [u8; 16] {
+/// A cluster-wide unique key for a request: its coordinator and its id there.
+fn request_key(coordinator: NodeId, request: RequestId) -> [u8; 16] {
     let bits = u128::from(coordinator.get()) << 64 | u128::from(request.to_bits());
     bits.to_be_bytes()
 }
@@ -109,7 +109,7 @@ mod tests {
 
     /// Nodes of different builds must agree on these.
     #[test]
-    fn names_are_the_same_on_every_node_and_in_every_version() {
+    fn derived_ids_are_stable() {
         let (node, request) = (NodeId::new(0x0123_4567_89ab_cdef), RequestId::new(3, 77));
         let root = SpanName::root(node, request);
         let coordinator = SpanName::coordinator(node, request);
@@ -120,10 +120,10 @@ mod tests {
     }
 
     #[test]
-    fn other_requests_and_other_coordinators_have_other_traces() {
-        let (one, two) = (NodeId::new(1), NodeId::new(2));
-        let trace = |node, number| TraceId::of(node, RequestId::new(0, number));
-        assert_ne!(trace(one, 1), trace(one, 2));
-        assert_ne!(trace(one, 1), trace(two, 1));
+    fn trace_id_depends_on_request_and_coordinator() {
+        let (node1, node2) = (NodeId::new(1), NodeId::new(2));
+        let trace = |node, number| TraceId::for_request(node, RequestId::new(0, number));
+        assert_ne!(trace(node1, 1), trace(node1, 2));
+        assert_ne!(trace(node1, 1), trace(node2, 1));
     }
 }

@@ -1,4 +1,4 @@
-//! The client's trace that a request is part of, from the header `traceparent` of W3C Trace Context.
+//! Parses the W3C Trace Context `traceparent` header, which links a request to the client's trace.
 
 use super::{SpanId, SpanName, TraceId};
 
@@ -17,17 +17,17 @@ impl TraceParent {
     pub fn parse(value: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(value).ok()?;
         let mut fields = text.split('-');
-        let version = hex(fields.next()?, 2)?;
-        let trace = TraceId::new(hex(fields.next()?, 32)?)?;
-        let span = SpanId::new(hex(fields.next()?, 16)? as u64)?;
-        let flags = hex(fields.next()?, 2)?;
-        let known = version == 0 && fields.next().is_none() || (1..0xff).contains(&version);
-        known.then_some(Self { name: SpanName { trace, span }, sampled: flags & 1 == 1 })
+        let version = parse_hex(fields.next()?, 2)?;
+        let trace = TraceId::new(parse_hex(fields.next()?, 32)?)?;
+        let span = SpanId::new(parse_hex(fields.next()?, 16)? as u64)?;
+        let flags = parse_hex(fields.next()?, 2)?;
+        let is_supported = version == 0 && fields.next().is_none() || (1..0xff).contains(&version);
+        is_supported.then_some(Self { name: SpanName { trace, span }, sampled: flags & 1 == 1 })
     }
 }
 
 /// Parses exactly this many lower-case hex digits.
-fn hex(text: &str, digits: usize) -> Option<u128> {
+fn parse_hex(text: &str, digits: usize) -> Option<u128> {
     let is_hex = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     (text.len() == digits && is_hex).then(|| u128::from_str_radix(text, 16).ok()).flatten()
 }
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_traceparent_is_read_and_nonsense_is_not() {
+    fn parses_valid_and_rejects_invalid_traceparent() {
         let text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let parent = TraceParent::parse(text.as_bytes()).expect(text);
         assert_eq!(parent.name.trace.get(), 0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c);
@@ -45,8 +45,8 @@ mod tests {
         assert!(parent.sampled);
         let unsampled = text.replace("-01", "-02");
         assert!(!TraceParent::parse(unsampled.as_bytes()).expect("well formed").sampled);
-        let later = format!("01{}-more", &text[2..]);
-        assert_eq!(TraceParent::parse(later.as_bytes()), Some(parent));
+        let future_version = format!("01{}-more", &text[2..]);
+        assert_eq!(TraceParent::parse(future_version.as_bytes()), Some(parent));
         let no_span = text.replace("b7ad6b7169203331", "0000000000000000");
         let (forbidden, long) = (format!("ff{}", &text[2..]), format!("{text}-more"));
         let upper = text.to_uppercase();

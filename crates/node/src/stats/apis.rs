@@ -1,4 +1,4 @@
-//! What clients asked of each API, the outcomes, and how long the requests took.
+//! Request counts, outcomes and latencies for each API.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use stator_core::protocol::request::{
 use stator_core::strong::Work;
 use stator_core::time::WallTime;
 
-use super::histogram::{Distribution, Micros};
+use super::histogram::{Distribution, LatencyHistogram};
 use super::micros;
 
 /// The API that a request came through.
@@ -28,7 +28,7 @@ pub enum Api {
 impl Api {
     pub const ALL: [Self; 4] = [Self::Http, Self::Resp, Self::Native, Self::Embedded];
 
-    /// The name in logs and figures.
+    /// The name used in logs and metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -51,7 +51,7 @@ pub enum OperationKind {
 impl OperationKind {
     pub const ALL: [Self; 4] = [Self::Get, Self::Put, Self::Delete, Self::List];
 
-    pub(crate) const fn of(operation: &Operation) -> Self {
+    pub(crate) const fn from_operation(operation: &Operation) -> Self {
         match operation {
             Operation::Get { .. } => Self::Get,
             Operation::Put(_) => Self::Put,
@@ -82,12 +82,12 @@ pub enum RequestOutcome {
     NotFound,
     /// A get found several versions.
     Conflict,
-    /// No node can carry out the request as it stands, because of its context, its condition, its quorum, or too
-    /// many siblings.
+    /// The request would fail on any node, because of its context, its condition, its quorum, or too many
+    /// siblings.
     Invalid,
-    /// The cluster could not carry out the request; nothing was done.
+    /// The cluster could not execute the request, and it had no effect.
     Refused,
-    /// Answers were too late: a write may still appear, and a read has no answer.
+    /// The request timed out: a write may still take effect, and a read has no result.
     Indeterminate,
 }
 
@@ -101,13 +101,13 @@ impl RequestOutcome {
         Self::Indeterminate,
     ];
 
-    pub(crate) fn of(kind: OperationKind, reply: &ClientResult, at: WallTime) -> Self {
-        match reply {
-            Ok(Response::Get(got)) => Self::found(&got.state, at),
-            Ok(Response::Strong(done)) => match &done.outcome {
+    pub(crate) fn from_result(kind: OperationKind, result: &ClientResult, now: WallTime) -> Self {
+        match result {
+            Ok(Response::Get(response)) => Self::from_state(&response.state, now),
+            Ok(Response::Strong(response)) => match &response.outcome {
                 StrongOutcome::Refused(..) => Self::Invalid,
                 StrongOutcome::State(state) if kind == OperationKind::Get => match &state.legacy {
-                    Some(object) => Self::found(object, at),
+                    Some(object) => Self::from_state(object, now),
                     None if state.value().is_none() => Self::NotFound,
                     None => Self::Done,
                 },
@@ -127,8 +127,8 @@ impl RequestOutcome {
         }
     }
 
-    fn found(state: &ObjectState, at: WallTime) -> Self {
-        match state.count_visible(at).values {
+    fn from_state(state: &ObjectState, now: WallTime) -> Self {
+        match state.count_visible(now).values {
             0 => Self::NotFound,
             1 => Self::Done,
             _ => Self::Conflict,
@@ -148,59 +148,59 @@ impl RequestOutcome {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct ApiCounters([OneApi; Api::ALL.len()]);
+pub(crate) struct ApiCounters([PerApiCounters; Api::ALL.len()]);
 
 /// Aligned to its own cache lines, since each API has its own threads.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct OneApi {
-    each: [OneKind; OperationKind::ALL.len()],
+struct PerApiCounters {
+    by_kind: [PerKindCounters; OperationKind::ALL.len()],
     slow: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct OneKind {
-    outcome: [AtomicU64; RequestOutcome::ALL.len()],
-    took: Micros,
+struct PerKindCounters {
+    outcomes: [AtomicU64; RequestOutcome::ALL.len()],
+    latency: LatencyHistogram,
 }
 
 impl ApiCounters {
-    pub(crate) fn answered(
+    pub(crate) fn record(
         &self,
         api: Api,
-        asked: OperationKind,
+        kind: OperationKind,
         outcome: RequestOutcome,
-        took: Duration,
+        elapsed: Duration,
     ) {
-        let kind = &self.0[api as usize].each[asked as usize];
-        kind.outcome[outcome as usize].fetch_add(1, Ordering::Relaxed);
-        kind.took.add(micros(took));
+        let counters = &self.0[api as usize].by_kind[kind as usize];
+        counters.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        counters.latency.add(micros(elapsed));
     }
 
     /// Counts a request above the slow log's threshold.
-    pub(crate) fn slow(&self, api: Api) {
+    pub(crate) fn record_slow(&self, api: Api) {
         self.0[api as usize].slow.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn read(&self) -> Vec<ApiStats> {
-        let of = |(api, counted): (Api, &OneApi)| ApiStats {
+        let to_stats = |(api, per_api): (Api, &PerApiCounters)| ApiStats {
             api,
-            slow: counted.slow.load(Ordering::Relaxed),
+            slow: per_api.slow.load(Ordering::Relaxed),
             requests: OperationKind::ALL
                 .into_iter()
-                .zip(&counted.each)
-                .map(|(asked, kind)| RequestStats {
-                    asked,
-                    outcome: RequestOutcome::ALL
+                .zip(&per_api.by_kind)
+                .map(|(kind, per_kind)| RequestStats {
+                    kind,
+                    outcomes: RequestOutcome::ALL
                         .into_iter()
-                        .zip(&kind.outcome)
+                        .zip(&per_kind.outcomes)
                         .map(|(outcome, count)| (outcome, count.load(Ordering::Relaxed)))
                         .collect(),
-                    micros: kind.took.read(),
+                    micros: per_kind.latency.read(),
                 })
                 .collect(),
         };
-        Api::ALL.into_iter().zip(&self.0).map(of).collect()
+        Api::ALL.into_iter().zip(&self.0).map(to_stats).collect()
     }
 }
 
@@ -215,9 +215,9 @@ pub struct ApiStats {
 /// Requests of one kind through one API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestStats {
-    pub asked: OperationKind,
+    pub kind: OperationKind,
     /// How often each outcome occurred.
-    pub outcome: Vec<(RequestOutcome, u64)>,
+    pub outcomes: Vec<(RequestOutcome, u64)>,
     /// How long the requests took at this node, whatever their outcome, in microseconds.
     pub micros: Distribution,
 }

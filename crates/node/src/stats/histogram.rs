@@ -4,26 +4,26 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Upper bounds of durations in microseconds, from a read out of memory to the longest timeout.
-static MICROS: [u64; 17] = [
+/// Bucket bounds for durations in microseconds, from an in-memory read to the maximum timeout.
+static LATENCY_BOUNDS_MICROS: [u64; 17] = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 2_000_000, 3_000_000, 5_000_000, 10_000_000,
 ];
 
-static SIBLINGS: [u64; 9] = [0, 1, 2, 3, 5, 10, 20, 50, 100];
+static SIBLING_BOUNDS: [u64; 9] = [0, 1, 2, 3, 5, 10, 20, 50, 100];
 
-pub(super) type Micros = Histogram<{ MICROS.len() }>;
-pub(super) type SiblingCounts = Histogram<{ SIBLINGS.len() }>;
+pub(super) type LatencyHistogram = Histogram<{ LATENCY_BOUNDS_MICROS.len() }>;
+pub(super) type SiblingHistogram = Histogram<{ SIBLING_BOUNDS.len() }>;
 
-impl Default for Micros {
+impl Default for LatencyHistogram {
     fn default() -> Self {
-        Self::new(&MICROS)
+        Self::new(&LATENCY_BOUNDS_MICROS)
     }
 }
 
-impl Default for SiblingCounts {
+impl Default for SiblingHistogram {
     fn default() -> Self {
-        Self::new(&SIBLINGS)
+        Self::new(&SIBLING_BOUNDS)
     }
 }
 
@@ -31,31 +31,31 @@ impl Default for SiblingCounts {
 #[derive(Debug)]
 pub(crate) struct Histogram<const N: usize> {
     bounds: &'static [u64; N],
-    within: [AtomicU64; N],
-    beyond: AtomicU64,
+    buckets: [AtomicU64; N],
+    overflow: AtomicU64,
     sum: AtomicU64,
 }
 
 impl<const N: usize> Histogram<N> {
     fn new(bounds: &'static [u64; N]) -> Self {
-        let within = std::array::from_fn(|_| AtomicU64::new(0));
-        Self { bounds, within, beyond: AtomicU64::new(0), sum: AtomicU64::new(0) }
+        let buckets = std::array::from_fn(|_| AtomicU64::new(0));
+        Self { bounds, buckets, overflow: AtomicU64::new(0), sum: AtomicU64::new(0) }
     }
 
     pub(super) fn add(&self, value: u64) {
-        let at = self.bounds.partition_point(|&bound| bound < value);
-        self.within.get(at).unwrap_or(&self.beyond).fetch_add(1, Ordering::Relaxed);
+        let index = self.bounds.partition_point(|&bound| bound < value);
+        self.buckets.get(index).unwrap_or(&self.overflow).fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(value, Ordering::Relaxed);
     }
 
     pub(super) fn read(&self) -> Distribution {
-        let all = self.within.iter().chain([&self.beyond]);
-        let counts = all.map(|count| count.load(Ordering::Relaxed)).collect();
+        let buckets = self.buckets.iter().chain([&self.overflow]);
+        let counts = buckets.map(|count| count.load(Ordering::Relaxed)).collect();
         Distribution { bounds: self.bounds, counts, sum: self.sum.load(Ordering::Relaxed) }
     }
 }
 
-/// The values that a histogram counted, by size.
+/// A snapshot of a histogram.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Distribution {
     /// The inclusive upper bounds of the buckets, ascending.
@@ -72,20 +72,23 @@ impl Distribution {
 
     /// The count of each non-empty bucket, by its upper bound. Values above every bound are counted with
     /// the last one.
-    pub fn classes(&self) -> BTreeMap<u64, u64> {
-        let mut classes = BTreeMap::new();
-        let ends = self.bounds.iter().chain(self.bounds.last());
-        for (end, count) in ends.zip(&self.counts).filter(|(_, count)| **count > 0) {
-            *classes.entry(*end).or_default() += count;
+    pub fn nonempty_buckets(&self) -> BTreeMap<u64, u64> {
+        let mut buckets = BTreeMap::new();
+        let bounds = self.bounds.iter().chain(self.bounds.last());
+        for (bound, count) in bounds.zip(&self.counts).filter(|(_, count)| **count > 0) {
+            *buckets.entry(*bound).or_default() += count;
         }
-        classes
+        buckets
     }
 
-    /// What was added since an earlier reading of the same histogram. An empty reading precedes all
-    /// others.
+    /// The difference from an earlier snapshot of the same histogram. An empty snapshot counts as all zeros.
     pub fn since(&self, earlier: &Self) -> Self {
-        let before = earlier.counts.iter().copied().chain(std::iter::repeat(0));
-        let counts = self.counts.iter().zip(before).map(|(now, before)| now.saturating_sub(before));
+        let earlier_counts = earlier.counts.iter().copied().chain(std::iter::repeat(0));
+        let counts = self
+            .counts
+            .iter()
+            .zip(earlier_counts)
+            .map(|(current, previous)| current.saturating_sub(previous));
         Self {
             bounds: self.bounds,
             counts: counts.collect(),
@@ -94,13 +97,13 @@ impl Distribution {
     }
 
     /// Adds another distribution of the same kind.
-    pub(super) fn absorb(&mut self, other: Self) {
+    pub(super) fn merge(&mut self, other: Self) {
         if self.counts.is_empty() {
             *self = other;
             return;
         }
-        for (count, more) in self.counts.iter_mut().zip(other.counts) {
-            *count += more;
+        for (count, other_count) in self.counts.iter_mut().zip(other.counts) {
+            *count += other_count;
         }
         self.sum += other.sum;
     }
@@ -111,42 +114,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_counted_under_the_smallest_bound_that_it_does_not_exceed() {
-        let histogram = SiblingCounts::default();
+    fn bucket_bounds_are_inclusive() {
+        let histogram = SiblingHistogram::default();
         for value in [0, 1, 1, 2, 4, 5, 100, 101, 5000] {
             histogram.add(value);
         }
-        let read = histogram.read();
-        assert_eq!(read.counts, [1, 2, 1, 0, 2, 0, 0, 0, 1, 2]);
-        assert_eq!((read.count(), read.sum), (9, 5214));
+        let snapshot = histogram.read();
+        assert_eq!(snapshot.counts, [1, 2, 1, 0, 2, 0, 0, 0, 1, 2]);
+        assert_eq!((snapshot.count(), snapshot.sum), (9, 5214));
     }
 
     #[test]
-    fn what_several_threads_counted_is_put_together() {
-        let (one, two) = (SiblingCounts::default(), SiblingCounts::default());
-        one.add(1);
-        two.add(1);
-        two.add(7);
-        let mut both = Distribution::default();
-        both.absorb(one.read());
-        both.absorb(two.read());
-        assert_eq!((both.counts[1], both.counts[5], both.sum), (2, 1, 9));
+    fn merge_sums_histograms() {
+        let (first, second) = (SiblingHistogram::default(), SiblingHistogram::default());
+        first.add(1);
+        second.add(1);
+        second.add(7);
+        let mut merged = Distribution::default();
+        merged.merge(first.read());
+        merged.merge(second.read());
+        assert_eq!((merged.counts[1], merged.counts[5], merged.sum), (2, 1, 9));
     }
 
     #[test]
-    fn what_came_between_two_readings_is_their_difference() {
-        let histogram = SiblingCounts::default();
-        let none = Distribution::default();
+    fn since_returns_difference() {
+        let histogram = SiblingHistogram::default();
+        let empty = Distribution::default();
         (0..99).for_each(|_| histogram.add(4));
         let earlier = histogram.read();
-        assert_eq!(earlier.since(&none), earlier);
-        assert_eq!(earlier.classes(), BTreeMap::from([(5, 99)]));
+        assert_eq!(earlier.since(&empty), earlier);
+        assert_eq!(earlier.nonempty_buckets(), BTreeMap::from([(5, 99)]));
         for value in [2, 100, 7000] {
             histogram.add(value);
         }
-        let since = histogram.read().since(&earlier);
-        assert_eq!((since.count(), since.sum), (3, 7102));
-        assert_eq!(since.classes(), BTreeMap::from([(2, 1), (100, 2)]), "7000 is beyond them all");
-        assert_eq!(none.classes(), BTreeMap::new());
+        let delta = histogram.read().since(&earlier);
+        assert_eq!((delta.count(), delta.sum), (3, 7102));
+        assert_eq!(
+            delta.nonempty_buckets(),
+            BTreeMap::from([(2, 1), (100, 2)]),
+            "7000 is beyond them all"
+        );
+        assert_eq!(empty.nonempty_buckets(), BTreeMap::new());
     }
 }

@@ -1,24 +1,24 @@
-//! The store writer's figures: how much each sync carried, and how long the disk took.
+//! Store writer statistics: batch counts, and write and sync latencies.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::histogram::{Distribution, Micros};
+use super::histogram::{Distribution, LatencyHistogram};
 use super::micros;
 
 /// Updated by the store writer alone.
 #[derive(Debug, Default)]
 pub(crate) struct WriterCounters {
     batches: AtomicU64,
-    write: Micros,
-    sync: Micros,
+    write: LatencyHistogram,
+    sync: LatencyHistogram,
 }
 
 impl WriterCounters {
-    pub(crate) fn synced(&self, batches: usize, write: Duration, sync: Duration) {
+    pub(crate) fn record_sync(&self, batches: usize, write_time: Duration, sync_time: Duration) {
         self.batches.fetch_add(batches as u64, Ordering::Relaxed);
-        self.write.add(micros(write));
-        self.sync.add(micros(sync));
+        self.write.add(micros(write_time));
+        self.sync.add(micros(sync_time));
     }
 
     pub(crate) fn read(&self) -> WriterStats {
@@ -30,7 +30,7 @@ impl WriterCounters {
     }
 }
 
-/// What the store writer did since the node started.
+/// The store writer's statistics since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriterStats {
     pub batches: u64,

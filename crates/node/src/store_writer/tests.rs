@@ -12,16 +12,19 @@ use super::*;
 /// A store whose syncs wait for a signal and can be made to fail. It records events in order.
 struct ScriptedStore {
     events: Mutex<Vec<String>>,
-    go: Mutex<mpsc::Receiver<()>>,
-    fail: AtomicBool,
+    sync_permits: Mutex<mpsc::Receiver<()>>,
+    should_fail: AtomicBool,
 }
 
 impl ScriptedStore {
     fn new() -> (Arc<Self>, mpsc::Sender<()>) {
-        let (go, wait) = mpsc::channel();
-        let store =
-            Self { events: Mutex::default(), go: Mutex::new(wait), fail: AtomicBool::new(false) };
-        (Arc::new(store), go)
+        let (allow_sync, permits) = mpsc::channel();
+        let store = Self {
+            events: Mutex::default(),
+            sync_permits: Mutex::new(permits),
+            should_fail: AtomicBool::new(false),
+        };
+        (Arc::new(store), allow_sync)
     }
 
     fn events(&self) -> Vec<String> {
@@ -46,8 +49,8 @@ impl Store for ScriptedStore {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        let _ = self.go.lock().expect("no panic").recv();
-        if self.fail.load(Ordering::SeqCst) {
+        let _ = self.sync_permits.lock().expect("no panic").recv();
+        if self.should_fail.load(Ordering::SeqCst) {
             return Err(StoreError::Engine("scripted".to_owned()));
         }
         self.events.lock().expect("no panic").push("sync".to_owned());
@@ -68,33 +71,33 @@ impl Store for ScriptedStore {
 }
 
 fn job(shard: u8, ticket: u64) -> Job {
-    Job { waits: Some((ShardIndex(shard), Ticket(ticket))), batches: vec![Batch::new()] }
+    Job { waiter: Some((ShardIndex(shard), Ticket(ticket))), batches: vec![Batch::new()] }
 }
 
-const LONG: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts a writer. The receiver gets the shard and the ticket of everything that is reported as synced.
-fn writer(
+fn spawn_writer(
     queue: &WriteQueue,
     store: &Arc<ScriptedStore>,
     failure: Failure,
 ) -> (JoinHandle<()>, mpsc::Receiver<(u8, u64)>) {
-    let (said, synced) = mpsc::channel();
+    let (synced_tx, synced_rx) = mpsc::channel();
     let on_synced: OnSynced =
-        Box::new(move |shard, ticket, _| said.send((shard.0, ticket.0)).expect("open"));
+        Box::new(move |shard, ticket, _| synced_tx.send((shard.0, ticket.0)).expect("open"));
     let (counters, pulse, mark) = Default::default();
     let writer =
         Writer { queue: queue.clone(), store: store.clone(), mark, counters, pulse, on_synced };
     let thread = writer.spawn(failure);
-    (thread.expect("a thread"), synced)
+    (thread.expect("a thread"), synced_rx)
 }
 
 #[test]
-fn jobs_that_gather_share_one_sync_and_nothing_is_said_before_it() {
-    let (store, go) = ScriptedStore::new();
+fn queued_jobs_share_one_sync_and_are_acked_after_it() {
+    let (store, allow_sync) = ScriptedStore::new();
     let queue = WriteQueue::default();
     queue.push(job(0, 1));
-    let (thread, synced) = writer(&queue, &store, Failure::none());
+    let (thread, synced_rx) = spawn_writer(&queue, &store, Failure::new());
     // The first round may include any job pushed before it starts, so wait until it is syncing.
     while store.events().is_empty() {
         std::thread::yield_now();
@@ -102,41 +105,41 @@ fn jobs_that_gather_share_one_sync_and_nothing_is_said_before_it() {
     queue.push(job(0, 2));
     queue.push(job(1, 1));
     queue.push(job(0, 3));
-    assert!(synced.try_recv().is_err(), "nothing is synced yet");
-    go.send(()).expect("open");
-    assert_eq!(synced.recv_timeout(LONG), Ok((0, 1)));
-    go.send(()).expect("open");
-    assert_eq!(synced.recv_timeout(LONG), Ok((0, 3)));
-    assert_eq!(synced.recv_timeout(LONG), Ok((1, 1)));
+    assert!(synced_rx.try_recv().is_err(), "nothing is synced yet");
+    allow_sync.send(()).expect("open");
+    assert_eq!(synced_rx.recv_timeout(TEST_TIMEOUT), Ok((0, 1)));
+    allow_sync.send(()).expect("open");
+    assert_eq!(synced_rx.recv_timeout(TEST_TIMEOUT), Ok((0, 3)));
+    assert_eq!(synced_rx.recv_timeout(TEST_TIMEOUT), Ok((1, 1)));
     queue.close();
     thread.join().expect("ended");
     assert_eq!(store.events(), ["write 1", "sync", "write 3", "sync"]);
 }
 
 #[test]
-fn a_failed_sync_fails_the_node_and_nothing_is_said_any_more() {
-    let (store, go) = ScriptedStore::new();
-    store.fail.store(true, Ordering::SeqCst);
-    let (queue, failure) = (WriteQueue::default(), Failure::none());
+fn failed_sync_fails_node_and_stops_acks() {
+    let (store, allow_sync) = ScriptedStore::new();
+    store.should_fail.store(true, Ordering::SeqCst);
+    let (queue, failure) = (WriteQueue::default(), Failure::new());
     queue.push(job(0, 1));
-    let (thread, synced) = writer(&queue, &store, failure.clone());
-    go.send(()).expect("open");
+    let (thread, synced_rx) = spawn_writer(&queue, &store, failure.clone());
+    allow_sync.send(()).expect("open");
     thread.join().expect("ended");
-    assert!(failure.happened());
-    store.fail.store(false, Ordering::SeqCst);
+    assert!(failure.has_failed());
+    store.should_fail.store(false, Ordering::SeqCst);
     queue.push(job(0, 2));
-    assert!(synced.recv_timeout(LONG).is_err(), "the sender is gone without a word");
+    assert!(synced_rx.recv_timeout(TEST_TIMEOUT).is_err(), "the sender is gone without a word");
 }
 
 #[test]
-fn what_was_handed_over_before_the_close_is_written() {
-    let (store, go) = ScriptedStore::new();
-    go.send(()).expect("open");
+fn close_flushes_queued_jobs() {
+    let (store, allow_sync) = ScriptedStore::new();
+    allow_sync.send(()).expect("open");
     let queue = WriteQueue::default();
     queue.push(job(0, 1));
     queue.close();
     queue.push(job(0, 2));
-    let (thread, _synced) = writer(&queue, &store, Failure::none());
+    let (thread, _synced_rx) = spawn_writer(&queue, &store, Failure::new());
     thread.join().expect("ended");
     assert_eq!(store.events(), ["write 1", "sync"]);
 }

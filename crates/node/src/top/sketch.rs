@@ -1,12 +1,11 @@
 //! Filtered space-saving counters (Homem, Carvalho: "Finding top-k elements in data streams",
 //! Information Sciences 180, 2010).
 //!
-//! A list has a fixed number of places. Keys without a place are counted together, by token, in one of
-//! [`CELLS`] cells. When a cell's count exceeds the lowest count in the list, the key that was counted
-//! last in the cell takes the place of the lowest, and starts from the cell's count, which is recorded
-//! as its error. So a count is never too low, and too high by its error at most. Every key that makes up
-//! more than one in [`PLACES`] of everything counted has a place. Among a great many equally busy keys,
-//! few ever change places.
+//! A list has a fixed number of slots. Keys without a slot share one of [`CELLS`] cells, chosen by token.
+//! When a cell's count exceeds the list's minimum, the key just counted evicts that minimum. It starts from
+//! the cell's count, which is recorded as its error. So a count is never too low, and too high by at most its
+//! error. Every key with more than 1/[`CAPACITY`] of the total has a slot. Among many equally busy keys,
+//! evictions are rare.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,49 +13,48 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use stator_core::token::Token;
 
-use super::{Name, Seen};
+use super::{KeyName, LazyKey};
 
-/// How many keys a list has room for.
-pub(super) const PLACES: usize = 128;
-/// How many cells count the other keys.
+/// The number of slots in a list.
+pub(super) const CAPACITY: usize = 128;
+/// The number of shared counters for keys without a slot.
 const CELLS: usize = 1024;
 
 #[derive(Clone, Debug)]
-pub(super) struct Counted {
+pub(super) struct KeyCount {
     pub(super) token: Token,
-    pub(super) name: Arc<Name>,
+    pub(super) name: Arc<KeyName>,
     pub(super) count: u64,
     pub(super) error: u64,
 }
 
-/// Keys by count.
+/// Approximate counts of the most frequent keys.
 #[derive(Debug, Default)]
 pub(super) struct Sketch {
-    places: HashMap<Token, usize, RandomState>,
+    slots: HashMap<Token, usize, RandomState>,
     /// Separate from `keys`, since it is often searched for the lowest count.
     counts: Vec<u64>,
-    keys: Vec<(Token, Arc<Name>, u64)>,
-    /// For each cell, an upper bound for the count of any key without a place; empty while the list has
-    /// room.
+    keys: Vec<(Token, Arc<KeyName>, u64)>,
+    /// For each cell, an upper bound on the count of any key without a slot. Empty until the list is full.
     cells: Vec<u64>,
     /// A lower bound for the counts in the list.
     floor: u64,
 }
 
 impl Sketch {
-    pub(super) fn add(&mut self, seen: &mut Seen<'_>, weight: u64) {
+    pub(super) fn add(&mut self, key: &mut LazyKey<'_>, weight: u64) {
         if weight == 0 {
             return;
         }
-        let token = seen.token();
-        if let Some(&place) = self.places.get(&token) {
-            self.counts[place] += weight;
+        let token = key.token();
+        if let Some(&slot) = self.slots.get(&token) {
+            self.counts[slot] += weight;
             return;
         }
-        if self.counts.len() < PLACES {
-            self.places.insert(token, self.counts.len());
+        if self.counts.len() < CAPACITY {
+            self.slots.insert(token, self.counts.len());
             self.counts.push(weight);
-            self.keys.push((token, seen.name(), 0));
+            self.keys.push((token, key.name(), 0));
             return;
         }
         self.cells.resize(CELLS, 0);
@@ -65,34 +63,34 @@ impl Sketch {
             self.cells[cell(token)] += weight;
             return;
         }
-        let (place, least) = self.least();
-        self.floor = least;
-        if error + weight <= least {
+        let (slot, min_count) = self.min_slot();
+        self.floor = min_count;
+        if error + weight <= min_count {
             self.cells[cell(token)] += weight;
             return;
         }
-        let (gone, ..) = self.keys[place];
-        self.places.remove(&gone);
-        let cell_of_gone = &mut self.cells[cell(gone)];
-        *cell_of_gone = least.max(*cell_of_gone);
-        self.places.insert(token, place);
-        self.keys[place] = (token, seen.name(), error);
-        self.counts[place] = error + weight;
+        let (evicted, ..) = self.keys[slot];
+        self.slots.remove(&evicted);
+        let evicted_cell = &mut self.cells[cell(evicted)];
+        *evicted_cell = min_count.max(*evicted_cell);
+        self.slots.insert(token, slot);
+        self.keys[slot] = (token, key.name(), error);
+        self.counts[slot] = error + weight;
     }
 
-    /// The place with the lowest count, and that count. Only for a full list.
-    fn least(&self) -> (usize, u64) {
+    /// The slot with the lowest count, and that count. Requires a full list.
+    fn min_slot(&self) -> (usize, u64) {
         let counts = self.counts.iter().copied().enumerate();
         counts.min_by_key(|&(_, count)| count).unwrap_or_default()
     }
 
-    /// An upper bound for the count of a key without a place.
-    fn most_unseen(&self, token: Token) -> u64 {
+    /// An upper bound on the count of a key without a slot.
+    fn untracked_bound(&self, token: Token) -> u64 {
         self.cells.get(cell(token)).copied().unwrap_or_default()
     }
 
-    fn counted(&self) -> impl Iterator<Item = Counted> {
-        self.keys.iter().zip(&self.counts).map(|((token, name, error), &count)| Counted {
+    fn entries(&self) -> impl Iterator<Item = KeyCount> {
+        self.keys.iter().zip(&self.counts).map(|((token, name, error), &count)| KeyCount {
             token: *token,
             name: Arc::clone(name),
             count,
@@ -100,70 +98,71 @@ impl Sketch {
         })
     }
 
-    /// The counts of this list and another together.
-    pub(super) fn and(&self, other: &Self) -> Vec<Counted> {
-        let ours = self.counted().map(|ours| other.added_to(ours));
-        let theirs = other.counted().filter(|theirs| !self.places.contains_key(&theirs.token));
-        ours.chain(theirs.map(|theirs| self.added_to(theirs))).collect()
+    /// The combined counts of this list and another.
+    pub(super) fn combine(&self, other: &Self) -> Vec<KeyCount> {
+        let ours = self.entries().map(|ours| other.add_to(ours));
+        let theirs = other.entries().filter(|theirs| !self.slots.contains_key(&theirs.token));
+        ours.chain(theirs.map(|theirs| self.add_to(theirs))).collect()
     }
 
-    /// Adds to another list's count what was, or may have been, counted here.
-    fn added_to(&self, mut elsewhere: Counted) -> Counted {
-        let place = self.places.get(&elsewhere.token);
-        let (count, error) = place.map_or_else(
-            || [self.most_unseen(elsewhere.token); 2].into(),
-            |&place| (self.counts[place], self.keys[place].2),
+    /// Adds this list's count for a key, or its upper bound, to an entry from another list.
+    fn add_to(&self, mut entry: KeyCount) -> KeyCount {
+        let slot = self.slots.get(&entry.token);
+        let (count, error) = slot.map_or_else(
+            || [self.untracked_bound(entry.token); 2].into(),
+            |&slot| (self.counts[slot], self.keys[slot].2),
         );
-        elsewhere.count += count;
-        elsewhere.error += error;
-        elsewhere
+        entry.count += count;
+        entry.error += error;
+        entry
     }
 }
 
-/// The cell that counts a key without a place.
+/// The cell that counts a key without a slot.
 const fn cell(token: Token) -> usize {
     token.get() as usize % CELLS
 }
 
-/// Keys by the latest figure seen for each, where only the largest are kept.
+/// Tracks the keys with the largest latest value.
 #[derive(Debug, Default)]
-pub(super) struct Largest {
-    seen: HashMap<Token, (u64, Arc<Name>), RandomState>,
+pub(super) struct TopValues {
+    entries: HashMap<Token, (u64, Arc<KeyName>), RandomState>,
 }
 
-impl Largest {
-    /// Records a key's latest figure. Figures below two don't get a place.
-    pub(super) fn see(&mut self, seen: &mut Seen<'_>, figure: u64) {
-        let token = seen.token();
-        if figure < 2 {
-            if !self.seen.is_empty() {
-                self.seen.remove(&token);
+impl TopValues {
+    /// Records a key's latest value. Values below two are not tracked.
+    pub(super) fn record(&mut self, key: &mut LazyKey<'_>, value: u64) {
+        let token = key.token();
+        if value < 2 {
+            if !self.entries.is_empty() {
+                self.entries.remove(&token);
             }
             return;
         }
-        if let Some((known, _)) = self.seen.get_mut(&token) {
-            *known = figure;
+        if let Some((current, _)) = self.entries.get_mut(&token) {
+            *current = value;
             return;
         }
-        if self.seen.len() == PLACES {
-            let least = self.seen.iter().map(|(token, (figure, _))| (*figure, *token)).min();
-            let Some((_, least)) = least.filter(|(least, _)| *least < figure) else { return };
-            self.seen.remove(&least);
+        if self.entries.len() == CAPACITY {
+            let min = self.entries.iter().map(|(token, (value, _))| (*value, *token)).min();
+            let Some((_, min)) = min.filter(|(min, _)| *min < value) else { return };
+            self.entries.remove(&min);
         }
-        self.seen.insert(token, (figure, seen.name()));
+        self.entries.insert(token, (value, key.name()));
     }
 
-    /// The figures of this list, and those of an earlier one for keys not in this list.
-    pub(super) fn and(&self, before: &Self) -> Vec<Counted> {
-        let earlier = before.seen.iter().filter(|(token, _)| !self.seen.contains_key(token));
-        let all = self.seen.iter().chain(earlier);
-        let told = all.map(|(&token, (figure, name))| Counted {
+    /// This list's values, plus those of `previous` for keys that this list doesn't have.
+    pub(super) fn combine(&self, previous: &Self) -> Vec<KeyCount> {
+        let earlier =
+            previous.entries.iter().filter(|(token, _)| !self.entries.contains_key(token));
+        let entries = self.entries.iter().chain(earlier);
+        let counts = entries.map(|(&token, (value, name))| KeyCount {
             token,
             name: Arc::clone(name),
-            count: *figure,
+            count: *value,
             error: 0,
         });
-        told.collect()
+        counts.collect()
     }
 }
 

@@ -22,12 +22,12 @@ fn put(name: &str, value: &'static [u8]) -> Operation {
 
 const REFUSED: ClientResult = Err(RequestError::Overloaded);
 
-fn written() -> Response {
+fn put_response() -> Response {
     let context = stator_core::object::context::SealedContext::new(Bytes::new());
-    let answered = stator_core::protocol::request::ReplicaCounts::default();
+    let replicas = stator_core::protocol::request::ReplicaCounts::default();
     Response::Put(stator_core::protocol::request::PutResponse {
         context,
-        replicas: answered,
+        replicas,
         versions: None,
         row: None,
     })
@@ -37,11 +37,11 @@ fn at(minutes: u64) -> Instant {
     Instant::default().after(Duration::from_mins(minutes))
 }
 
-fn count(top: &Top, shard: u8, operation: &Operation, reply: &ClientResult, minutes: u64) {
+fn count(top: &HotKeys, shard: u8, operation: &Operation, result: &ClientResult, minutes: u64) {
     top.count(
         shard,
-        &Request::of(operation).expect("one object"),
-        reply.as_ref().ok(),
+        &KeyAccess::from_operation(operation).expect("one object"),
+        result.as_ref().ok(),
         at(minutes),
     );
 }
@@ -51,51 +51,51 @@ fn counts(keys: &[TopKey]) -> Vec<(&str, u64)> {
 }
 
 #[test]
-fn reads_writes_and_bytes_of_all_shards_are_told_from_the_busiest_on() {
-    let top = Top::new(2);
+fn merges_shards_and_sorts_by_count() {
+    let top = HotKeys::new(2);
     for _ in 0..3 {
         count(&top, 0, &get("a"), &REFUSED, 0);
     }
     count(&top, 1, &get("b"), &REFUSED, 0);
-    count(&top, 1, &put("b", b"12345"), &Ok(written()), 0);
+    count(&top, 1, &put("b", b"12345"), &Ok(put_response()), 0);
     count(&top, 1, &put("b", b"12345"), &REFUSED, 0);
-    count(&top, 0, &put("c", b"1"), &Ok(written()), 0);
+    count(&top, 0, &put("c", b"1"), &Ok(put_response()), 0);
     count(&top, 9, &get("a shard that is none"), &REFUSED, 0);
     let keys = top.keys(10, at(1));
     assert_eq!(counts(&keys.reads), [("a", 3), ("b", 1)]);
     assert_eq!(counts(&keys.writes), [("b", 2), ("c", 1)]);
     assert_eq!(counts(&keys.bytes), [("b", 5), ("c", 1)], "what is refused moves nothing");
     assert_eq!(counts(&top.keys(1, at(1)).reads), [("a", 3)]);
-    assert_eq!(keys.span, Duration::from_mins(1));
+    assert_eq!(keys.period, Duration::from_mins(1));
 }
 
 #[test]
-fn what_was_counted_is_forgotten_after_two_spans() {
-    let top = Top::new(1);
+fn counts_expire_after_two_windows() {
+    let top = HotKeys::new(1);
     count(&top, 0, &get("old"), &REFUSED, 0);
     count(&top, 0, &get("new"), &REFUSED, 11);
     let keys = top.keys(10, at(12));
     assert_eq!(counts(&keys.reads).len(), 2);
-    assert_eq!(keys.span, Duration::from_mins(11), "a minute, and the span before");
+    assert_eq!(keys.period, Duration::from_mins(11), "a minute, and the span before");
     assert_eq!(counts(&top.keys(10, at(22)).reads), [("new", 1)]);
     assert_eq!(counts(&top.keys(10, at(60)).reads), [], "nothing was asked since");
 }
 
 #[test]
-fn long_names_are_cut() {
-    let top = Top::new(1);
+fn long_names_are_truncated() {
+    let top = HotKeys::new(1);
     count(&top, 0, &get(&"k".repeat(60_000)), &REFUSED, 0);
     count(&top, 0, &get("short"), &REFUSED, 0);
     let mut reads = top.keys(10, at(0)).reads;
-    reads.sort_by_key(|key| key.is_cut);
-    assert_eq!((reads[0].is_cut, reads[1].is_cut), (false, true));
-    assert_eq!(reads[1].key.len(), NAME_BYTES);
+    reads.sort_by_key(|key| key.is_truncated);
+    assert_eq!((reads[0].is_truncated, reads[1].is_truncated), (false, true));
+    assert_eq!(reads[1].key.len(), MAX_NAME_BYTES);
     assert_eq!(reads[1].token, key(&"k".repeat(60_000)).token());
 }
 
 #[test]
-fn a_sample_of_a_periodic_load_finds_each_keys_share() {
-    let top = Top::new(1);
+fn sampling_is_unbiased_for_periodic_load() {
+    let top = HotKeys::new(1);
     let operations: Vec<Operation> = (0..16).map(|number| get(&number.to_string())).collect();
     for operation in operations.iter().cycle().take(160_000) {
         count(&top, 0, operation, &Err(RequestError::Overloaded), 0);

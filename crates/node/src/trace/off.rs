@@ -1,4 +1,4 @@
-//! Replaces spans in a build without them: of no size and no cost.
+//! No-op stubs for builds without the `otlp` feature.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use stator_core::identity::NodeId;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{Input, Ticket, Timer};
 use stator_core::protocol::message::ShardMessage;
-use stator_core::protocol::request::{ClientReply, ClientRequestId};
+use stator_core::protocol::request::{ClientRequestId, ClientResult};
 
 use crate::me::Me;
-use crate::slow::Finished;
+use crate::slow::FinishedRequest;
 use crate::span::{Traced, Traces};
 
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct ShardTracer;
 
 #[expect(clippy::unused_self, reason = "the same calls as in a build with spans")]
 impl Traces {
-    pub(crate) fn finished(&self, _: &Me, _: &Finished, _: Option<&ObjectKey>) {}
+    pub(crate) fn record_request(&self, _: &Me, _: &FinishedRequest, _: Option<&ObjectKey>) {}
 }
 
 #[expect(clippy::unused_self, reason = "the same calls as in a build with spans")]
@@ -26,15 +26,15 @@ impl ShardTracer {
         Self
     }
 
-    pub(crate) fn takes(&mut self, _: &Input) {}
+    pub(crate) fn on_input(&mut self, _: &Input) {}
 
-    pub(crate) fn sends(&mut self, _: NodeId, _: &ShardMessage) {}
+    pub(crate) fn on_send(&mut self, _: NodeId, _: &ShardMessage) {}
 
-    pub(crate) fn writes(&mut self, _: Ticket) {}
+    pub(crate) fn on_write(&mut self, _: Ticket) {}
 
-    pub(crate) fn sets(&mut self, _: Timer) {}
+    pub(crate) fn on_set_timer(&mut self, _: Timer) {}
 
-    pub(crate) fn replies(&mut self, _: ClientRequestId, _: &ClientReply) -> Option<Traced> {
+    pub(crate) fn on_reply(&mut self, _: ClientRequestId, _: &ClientResult) -> Option<Traced> {
         None
     }
 }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_the_feature_nothing_is_carried_along() {
+    fn stubs_are_zero_sized() {
         assert_eq!((size_of::<Traces>(), size_of::<ShardTracer>()), (0, 0));
     }
 }

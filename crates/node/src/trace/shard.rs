@@ -1,8 +1,8 @@
-//! Spans of one shard's work, derived from the inputs and outputs of its core: as a coordinator, as a
-//! replica for another node, and while a batch is on its way to the disk.
+//! Derives one shard's spans from the inputs and effects of its core: coordinating a request, serving as a
+//! replica, and waiting for a sync.
 //!
-//! Invariant: nothing is stored for requests that are not traced. What is stored for others is dropped
-//! when they are answered, or once nobody can be waiting for them.
+//! Invariant: no state is kept for unsampled requests. The state of sampled ones is dropped when they
+//! complete, or once they must have timed out.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -19,36 +19,36 @@ use crate::me::Me;
 use crate::span::{Span, SpanName};
 use crate::stats::OperationKind;
 
-/// Nobody waits longer than this for anything.
-const LONGEST: Duration = Deadline::MAX_TIMEOUT.saturating_mul(2);
+/// The age after which an unfinished request's state is dropped.
+const MAX_SPAN_AGE: Duration = Deadline::MAX_TIMEOUT.saturating_mul(2);
 
 pub(crate) struct ShardTracer {
     me: Arc<Me>,
-    step: Step,
+    step: StepScope,
     /// The batch emitted in this step. A put is minted before its request gets an id and a deadline.
-    unnamed: Option<Ticket>,
-    /// A request has several ids in turn if it is a delete that reads first, or is retried.
-    coordinated: HashMap<Origin, Vec<Coordinated>>,
+    unassigned_ticket: Option<Ticket>,
+    /// A request has several consecutive ids if it is retried, or is a delete that reads first.
+    coordinator_spans: HashMap<Origin, Vec<CoordinatorSpan>>,
     origins: HashMap<RequestId, Origin>,
-    served: HashMap<(NodeId, RequestId), Served>,
-    /// By ticket, ascending.
-    syncs: VecDeque<(Ticket, Sync)>,
+    replica_spans: HashMap<(NodeId, RequestId), ReplicaSpan>,
+    /// Sorted by ticket.
+    syncs: VecDeque<(Ticket, SyncSpan)>,
 }
 
-/// What the core's current step is about.
+/// The request that the core's current step belongs to.
 #[derive(Clone, Copy, Debug)]
-enum Step {
-    /// Nothing that belongs to a span.
+enum StepScope {
+    /// The step belongs to no span.
     Other,
     /// A request that this shard will coordinate.
-    Begins(Origin, &'static str),
+    NewRequest(Origin, &'static str),
     /// A traced request that this shard coordinates.
-    Concerns(Origin),
+    Coordinating(Origin),
     /// Another node's traced request.
-    Serves(SpanName),
+    Serving(SpanName),
 }
 
-/// On whose behalf this shard coordinates a request.
+/// The source of a request that this shard coordinates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Origin {
     Client(ClientRequestId),
@@ -56,68 +56,68 @@ enum Origin {
     Node(NodeId, RequestId),
 }
 
-struct Coordinated {
+struct CoordinatorSpan {
     request: RequestId,
     title: &'static str,
-    began: Instant,
+    started_at: Instant,
     /// Set once the request continues under another id.
-    ended: Option<Instant>,
+    ended_at: Option<Instant>,
 }
 
-struct Served {
+struct ReplicaSpan {
     title: &'static str,
     name: SpanName,
-    began: Instant,
+    started_at: Instant,
     key: Option<ObjectKey>,
     owner: Option<NodeId>,
 }
 
-struct Sync {
+struct SyncSpan {
     parent: SpanName,
-    began: Instant,
+    started_at: Instant,
 }
 
 impl ShardTracer {
     pub(crate) fn new(me: &Arc<Me>) -> Self {
         Self {
             me: Arc::clone(me),
-            step: Step::Other,
-            unnamed: None,
-            coordinated: HashMap::new(),
+            step: StepScope::Other,
+            unassigned_ticket: None,
+            coordinator_spans: HashMap::new(),
             origins: HashMap::new(),
-            served: HashMap::new(),
+            replica_spans: HashMap::new(),
             syncs: VecDeque::new(),
         }
     }
 
-    /// Notes the core's next input.
-    pub(crate) fn takes(&mut self, input: &Input) {
-        if !self.me.traces.are_on() {
+    /// Called before the core handles an input.
+    pub(crate) fn on_input(&mut self, input: &Input) {
+        if !self.me.traces.is_enabled() {
             return;
         }
-        self.unnamed = None;
+        self.unassigned_ticket = None;
         self.step = match input {
             Input::Client(request) => {
-                let title = coordinating(OperationKind::of(&request.operation));
-                Step::Begins(Origin::Client(request.id), title)
+                let title = coordinator_title(OperationKind::from_operation(&request.operation));
+                StepScope::NewRequest(Origin::Client(request.id), title)
             }
-            Input::Peer { from, message } => self.takes_message(*from, message),
+            Input::Peer { from, message } => self.on_message(*from, message),
             Input::Synced(ticket, _) => {
-                self.synced(*ticket);
-                Step::Other
+                self.end_sync_spans(*ticket);
+                StepScope::Other
             }
             Input::Timer(Timer::Deadline(request) | Timer::Retry(request)) => {
-                self.concerned(*request)
+                self.scope_for(*request)
             }
             Input::Timer(Timer::Tick) => {
-                self.forget(self.me.clock.instant());
-                Step::Other
+                self.expire(self.me.clock.instant());
+                StepScope::Other
             }
-            _ => Step::Other,
+            _ => StepScope::Other,
         };
     }
 
-    fn takes_message(&mut self, from: NodeId, message: &ShardMessage) -> Step {
+    fn on_message(&mut self, from: NodeId, message: &ShardMessage) -> StepScope {
         let (request, title, key, owner) = match message {
             ShardMessage::Replicate { request, key, purpose: Purpose::Write, .. } => {
                 (*request, "replicate", Some(key), None)
@@ -127,217 +127,230 @@ impl ShardTracer {
             }
             ShardMessage::Read { request, key, .. } => (*request, "read", Some(key), None),
             ShardMessage::List { request, .. } => (*request, "list keys", None, None),
-            ShardMessage::ForwardPut { request, body: asked, .. } => {
-                self.serves(from, *request, "forwarded put", (Some(&asked.key), None));
+            ShardMessage::ForwardPut { request, body, .. } => {
+                self.start_replica_span(from, *request, "forwarded put", (Some(&body.key), None));
                 // The coordination here has its own id and trace.
-                return Step::Begins(
+                return StepScope::NewRequest(
                     Origin::Node(from, *request),
-                    coordinating(OperationKind::Put),
+                    coordinator_title(OperationKind::Put),
                 );
             }
             ShardMessage::Replicated { request, .. }
             | ShardMessage::ReadResponse { request, .. }
             | ShardMessage::PutResponse { request, .. }
-            | ShardMessage::ListResponse { request, .. } => return self.concerned(*request),
+            | ShardMessage::ListResponse { request, .. } => return self.scope_for(*request),
             // Background work, which no client waits for.
-            _ => return Step::Other,
+            _ => return StepScope::Other,
         };
-        self.serves(from, request, title, (key, owner)).map_or(Step::Other, Step::Serves)
+        self.start_replica_span(from, request, title, (key, owner))
+            .map_or(StepScope::Other, StepScope::Serving)
     }
 
-    /// Starts to serve another node's request; returns its span if it is traced.
-    fn serves(
+    /// Starts the span for another node's request, and returns its id if the request is sampled.
+    fn start_replica_span(
         &mut self,
         from: NodeId,
         request: RequestId,
         title: &'static str,
         (key, owner): (Option<&ObjectKey>, Option<NodeId>),
     ) -> Option<SpanName> {
-        if !self.me.traces.traces(from, request) {
+        if !self.me.traces.is_sampled(from, request) {
             return None;
         }
-        let name = SpanName::coordinator(from, request).beside();
-        let began = self.me.clock.instant();
-        let served = Served { title, name, began, key: key.cloned(), owner };
-        // A request that is repeated, or sent for a second owner, ends with the first answer.
-        Some(self.served.entry((from, request)).or_insert(served).name)
+        let name = SpanName::coordinator(from, request).new_span();
+        let started_at = self.me.clock.instant();
+        let pending = ReplicaSpan { title, name, started_at, key: key.cloned(), owner };
+        // If a request is repeated, or sent for a second owner, its span ends with the first response.
+        Some(self.replica_spans.entry((from, request)).or_insert(pending).name)
     }
 
-    fn concerned(&self, request: RequestId) -> Step {
-        self.origins.get(&request).map_or(Step::Other, |&origin| Step::Concerns(origin))
+    fn scope_for(&self, request: RequestId) -> StepScope {
+        self.origins
+            .get(&request)
+            .map_or(StepScope::Other, |&origin| StepScope::Coordinating(origin))
     }
 
-    /// Notes that the core sets a timer. Each coordinated request has one for its deadline or its hedge. It is set in
-    /// the step that gives the request its id, and again if a put that was to be forwarded is minted
-    /// here instead.
-    pub(crate) fn sets(&mut self, timer: Timer) {
+    /// Called when the core sets a timer, which reveals a request's id. Each coordinated request sets a
+    /// deadline or hedge timer in the step that assigns its id, and again if a put is minted here instead of
+    /// being forwarded.
+    pub(crate) fn on_set_timer(&mut self, timer: Timer) {
         let (Timer::Deadline(request) | Timer::Hedge(request)) = timer else { return };
         let (origin, title) = match self.step {
-            Step::Begins(origin, title) => (origin, Some(title)),
-            Step::Concerns(origin) => (origin, None),
-            Step::Other | Step::Serves(_) => return,
+            StepScope::NewRequest(origin, title) => (origin, Some(title)),
+            StepScope::Coordinating(origin) => (origin, None),
+            StepScope::Other | StepScope::Serving(_) => return,
         };
-        if !self.me.traces.traces(self.me.node, request) {
+        if !self.me.traces.is_sampled(self.me.node, request) {
             return;
         }
         if !self.origins.contains_key(&request) {
-            self.begins(origin, title, request);
+            self.start_coordinator_span(origin, title, request);
         }
-        if let Some(ticket) = self.unnamed.take() {
-            self.awaits_sync(ticket, SpanName::coordinator(self.me.node, request));
+        if let Some(ticket) = self.unassigned_ticket.take() {
+            self.start_sync_span(ticket, SpanName::coordinator(self.me.node, request));
         }
     }
 
-    /// Records a traced request's first id, or a further one.
-    fn begins(&mut self, origin: Origin, title: Option<&'static str>, request: RequestId) {
-        let began = self.me.clock.instant();
-        let names = self.coordinated.entry(origin).or_default();
-        let title = title.or_else(|| Some(names.last()?.title)).unwrap_or("coordinate");
-        if let Some(before) = names.last_mut() {
-            before.ended.get_or_insert(began);
+    /// Starts a span for a sampled request's first or next id.
+    fn start_coordinator_span(
+        &mut self,
+        origin: Origin,
+        title: Option<&'static str>,
+        request: RequestId,
+    ) {
+        let started_at = self.me.clock.instant();
+        let attempts = self.coordinator_spans.entry(origin).or_default();
+        let title = title.or_else(|| Some(attempts.last()?.title)).unwrap_or("coordinate");
+        if let Some(previous) = attempts.last_mut() {
+            previous.ended_at.get_or_insert(started_at);
         }
-        names.push(Coordinated { request, title, began, ended: None });
+        attempts.push(CoordinatorSpan { request, title, started_at, ended_at: None });
         self.origins.insert(request, origin);
     }
 
-    /// Notes that the core writes a batch.
-    pub(crate) fn writes(&mut self, ticket: Ticket) {
+    /// Called when the core writes a batch.
+    pub(crate) fn on_write(&mut self, ticket: Ticket) {
         match self.step {
-            Step::Begins(..) | Step::Concerns(_) => self.unnamed = Some(ticket),
-            Step::Serves(name) => self.awaits_sync(ticket, name),
-            Step::Other => {}
+            StepScope::NewRequest(..) | StepScope::Coordinating(_) => {
+                self.unassigned_ticket = Some(ticket)
+            }
+            StepScope::Serving(name) => self.start_sync_span(ticket, name),
+            StepScope::Other => {}
         }
     }
 
-    fn awaits_sync(&mut self, ticket: Ticket, parent: SpanName) {
-        let began = self.me.clock.instant();
-        self.syncs.push_back((ticket, Sync { parent, began }));
+    fn start_sync_span(&mut self, ticket: Ticket, parent: SpanName) {
+        let started_at = self.me.clock.instant();
+        self.syncs.push_back((ticket, SyncSpan { parent, started_at }));
     }
 
     /// Ends the spans of writes up to this ticket, which are on disk.
-    fn synced(&mut self, ticket: Ticket) {
+    fn end_sync_spans(&mut self, ticket: Ticket) {
         while let Some((_, sync)) = self.syncs.pop_front_if(|(oldest, _)| *oldest <= ticket) {
-            let name = sync.parent.beside();
-            let span = self.span(name, "sync", sync.began).below(sync.parent);
-            self.me.traces.ended(span);
+            let name = sync.parent.new_span();
+            let span = self.span(name, "sync", sync.started_at).with_parent(sync.parent);
+            self.me.traces.export(span);
         }
     }
 
-    /// Notes that the core sends a message. An answer ends the span of the request that it answers.
-    pub(crate) fn sends(&mut self, to: NodeId, message: &ShardMessage) {
-        if self.served.is_empty() && self.coordinated.is_empty() {
+    /// Called when the core sends a message. A response ends the span of its request.
+    pub(crate) fn on_send(&mut self, to: NodeId, message: &ShardMessage) {
+        if self.replica_spans.is_empty() && self.coordinator_spans.is_empty() {
             return;
         }
         match message {
             ShardMessage::Replicated { stage: Ok(AckStage::Received), .. } => {}
             ShardMessage::Replicated { request, stage, .. } => {
                 let refusal = stage.err().map(|refusal| format!("{refusal:?}"));
-                self.has_served(to, *request, refusal);
+                self.end_replica_span(to, *request, refusal);
             }
-            ShardMessage::ReadResponse { request, response: answer, .. } => {
-                let can_tell = matches!(answer, ReadResponse::State(_) | ReadResponse::Digest(_));
-                let refusal = (!can_tell).then(|| "it can't tell what it has".to_owned());
-                self.has_served(to, *request, refusal);
+            ShardMessage::ReadResponse { request, response, .. } => {
+                let is_readable =
+                    matches!(response, ReadResponse::State(_) | ReadResponse::Digest(_));
+                let refusal = (!is_readable).then(|| "it can't tell what it has".to_owned());
+                self.end_replica_span(to, *request, refusal);
             }
             ShardMessage::ListResponse { request, page } => {
                 let refusal = page.is_none().then(|| "it can't tell what it has".to_owned());
-                self.has_served(to, *request, refusal);
+                self.end_replica_span(to, *request, refusal);
             }
             ShardMessage::PutResponse { request, result } => {
-                let acked = result.as_ref().map(|reply| Some(reply.replicas.total()));
-                self.has_coordinated(Origin::Node(to, *request), acked);
+                let acked = result.as_ref().map(|response| Some(response.replicas.total()));
+                self.end_coordinator_spans(Origin::Node(to, *request), acked);
                 let refusal = result.as_ref().err().map(ToString::to_string);
-                self.has_served(to, *request, refusal);
+                self.end_replica_span(to, *request, refusal);
             }
             _ => {}
         }
     }
 
-    fn has_served(&mut self, from: NodeId, request: RequestId, refusal: Option<String>) {
-        let Some(served) = self.served.remove(&(from, request)) else { return };
+    fn end_replica_span(&mut self, from: NodeId, request: RequestId, refusal: Option<String>) {
+        let Some(pending) = self.replica_spans.remove(&(from, request)) else { return };
         let mut span = self
-            .span(served.name, served.title, served.began)
-            .below(SpanName::coordinator(from, request))
-            .served()
-            .text("stator.coordinator", from.to_string());
-        if let Some(key) = &served.key {
-            span = span.key(key);
+            .span(pending.name, pending.title, pending.started_at)
+            .with_parent(SpanName::coordinator(from, request))
+            .with_server_kind()
+            .with_text("stator.coordinator", from.to_string());
+        if let Some(key) = &pending.key {
+            span = span.with_key(key);
         }
-        if let Some(owner) = served.owner {
-            span = span.text("stator.hint_for", owner.to_string());
+        if let Some(owner) = pending.owner {
+            span = span.with_text("stator.hint_for", owner.to_string());
         }
         if let Some(refusal) = refusal {
-            span = span.failed(refusal);
+            span = span.with_error(refusal);
         }
-        self.me.traces.ended(span);
+        self.me.traces.export(span);
     }
 
-    /// Notes that the core replies to a client. Returns the root of the request's trace, if it is
-    /// traced.
-    pub(crate) fn replies(
+    /// Called when the core replies to a client. Returns the request's root span if it is sampled.
+    pub(crate) fn on_reply(
         &mut self,
         client: ClientRequestId,
-        reply: &ClientResult,
+        result: &ClientResult,
     ) -> Option<SpanName> {
-        if self.coordinated.is_empty() {
+        if self.coordinator_spans.is_empty() {
             return None;
         }
-        let acked = reply.as_ref().map(|done| match done {
-            Response::Get(got) => Some(got.replicas.total()),
+        let acked = result.as_ref().map(|response| match response {
+            Response::Get(get) => Some(get.replicas.total()),
             Response::Put(put) => Some(put.replicas.total()),
-            Response::Strong(done) => Some(done.replicas.total()),
+            Response::Strong(strong) => Some(strong.replicas.total()),
             Response::List(_) | Response::Keys(_) | Response::Changes(_) => None,
         });
-        let first = self.has_coordinated(Origin::Client(client), acked)?;
-        Some(SpanName::root(self.me.node, first))
+        let first_id = self.end_coordinator_spans(Origin::Client(client), acked)?;
+        Some(SpanName::root(self.me.node, first_id))
     }
 
-    /// Ends the spans of a request that was coordinated here, with the number of replicas that answered
-    /// if it succeeded. Returns the request's first id.
-    fn has_coordinated(
+    /// Ends the spans of a request coordinated here. On success, `outcome` has the number of replicas that
+    /// responded. Returns the request's first id.
+    fn end_coordinator_spans(
         &mut self,
         origin: Origin,
-        answered: Result<Option<u8>, &RequestError>,
+        outcome: Result<Option<u8>, &RequestError>,
     ) -> Option<RequestId> {
-        let names = self.coordinated.remove(&origin)?;
-        let first = names.first()?.request;
+        let attempts = self.coordinator_spans.remove(&origin)?;
+        let first_id = attempts.first()?.request;
         let me = self.me.node;
-        for one in &names {
-            self.origins.remove(&one.request);
-            let name = SpanName::coordinator(me, one.request);
-            let mut span = self.span(name, one.title, one.began);
-            if let Some(ended) = one.ended {
-                span.ended = self.me.clock.wall_of(ended);
+        for attempt in &attempts {
+            self.origins.remove(&attempt.request);
+            let name = SpanName::coordinator(me, attempt.request);
+            let mut span = self.span(name, attempt.title, attempt.started_at);
+            if let Some(ended_at) = attempt.ended_at {
+                span.ended_at = self.me.clock.to_system_time(ended_at);
             }
             span = match origin {
                 // Only the first id's span has a root. Those of later ids link to the first.
-                Origin::Client(_) if one.request == first => span.below(SpanName::root(me, first)),
-                Origin::Client(_) => span.linked(Some(SpanName::coordinator(me, first))),
-                Origin::Node(from, theirs) => {
-                    let there = SpanName::coordinator(from, theirs);
-                    span.linked(Some(there)).text("stator.coordinator", from.to_string())
+                Origin::Client(_) if attempt.request == first_id => {
+                    span.with_parent(SpanName::root(me, first_id))
+                }
+                Origin::Client(_) => span.with_link(Some(SpanName::coordinator(me, first_id))),
+                Origin::Node(from, remote_id) => {
+                    let remote_span = SpanName::coordinator(from, remote_id);
+                    span.with_link(Some(remote_span))
+                        .with_text("stator.coordinator", from.to_string())
                 }
             };
-            span = match answered {
-                Ok(Some(replicas)) => span.number("stator.replicas", replicas),
+            span = match outcome {
+                Ok(Some(replicas)) => span.with_number("stator.replicas", replicas),
                 Ok(None) => span,
-                Err(error) => span.failed(error),
+                Err(error) => span.with_error(error),
             };
-            self.me.traces.ended(span);
+            self.me.traces.export(span);
         }
-        Some(first)
+        Some(first_id)
     }
 
-    /// Drops everything that nobody can be waiting for any more.
-    fn forget(&mut self, now: Instant) {
-        let old = |began: Instant| now.since(began) > LONGEST;
-        self.served.retain(|_, served| !old(served.began));
+    /// Drops the state of requests that must have timed out.
+    fn expire(&mut self, now: Instant) {
+        let is_expired = |started_at: Instant| now.since(started_at) > MAX_SPAN_AGE;
+        self.replica_spans.retain(|_, pending| !is_expired(pending.started_at));
         let origins = &mut self.origins;
-        self.coordinated.retain(|_, names| {
-            let keep = names.last().is_some_and(|last| !old(last.began));
+        self.coordinator_spans.retain(|_, attempts| {
+            let keep = attempts.last().is_some_and(|last| !is_expired(last.started_at));
             if !keep {
-                for one in names {
-                    origins.remove(&one.request);
+                for attempt in attempts {
+                    origins.remove(&attempt.request);
                 }
             }
             keep
@@ -345,15 +358,15 @@ impl ShardTracer {
     }
 
     /// A span that ends now.
-    fn span(&self, name: SpanName, title: &'static str, began: Instant) -> Span {
+    fn span(&self, name: SpanName, title: &'static str, started_at: Instant) -> Span {
         let clock = &self.me.clock;
-        let span = Span::of(name, title, (began, clock.instant()), clock);
-        span.text("stator.node", self.me.node.to_string())
+        let span = Span::new(name, title, (started_at, clock.instant()), clock);
+        span.with_text("stator.node", self.me.node.to_string())
     }
 }
 
-const fn coordinating(asked: OperationKind) -> &'static str {
-    match asked {
+const fn coordinator_title(kind: OperationKind) -> &'static str {
+    match kind {
         OperationKind::Get => "coordinate get",
         OperationKind::Put => "coordinate put",
         OperationKind::Delete => "coordinate delete",

@@ -1,4 +1,4 @@
-//! One node: founding, serving, stopping, starting again.
+//! The lifecycle of a single node: founding a cluster, serving, stopping and restarting.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use stator_core::time::WallTime;
 use stator_node::{NodeConfig, NodeHandle, Readiness};
 
 use crate::rig::{
-    TIMEOUT, config, directory, get, key, on_disk, put, put_with, serving, start, values, w,
+    TIMEOUT, config, disk_config, get, key, put, put_with, start, start_ready, temp_dir, values, w,
 };
 
 async fn actors(node: &NodeHandle, name: &str) -> BTreeSet<ActorId> {
@@ -23,9 +23,9 @@ async fn actors(node: &NodeHandle, name: &str) -> BTreeSet<ActorId> {
 }
 
 #[tokio::test]
-async fn a_node_alone_founds_a_cluster_and_keeps_what_it_acknowledged() {
-    let dir = directory();
-    let node = serving(on_disk("n1", dir.path())).await;
+async fn single_node_keeps_acknowledged_writes_across_restart() {
+    let dir = temp_dir();
+    let node = start_ready(disk_config("n1", dir.path())).await;
     let handle = node.handle();
     let (me, cluster) = (handle.me(), handle.view().ring.as_ref().expect("a ring").cluster);
     for number in 0..50 {
@@ -39,7 +39,7 @@ async fn a_node_alone_founds_a_cluster_and_keeps_what_it_acknowledged() {
     node.stop().await;
     assert!(put(&handle, "late", b"bread").await.is_err(), "a stopped node takes nothing");
 
-    let node = serving(on_disk("n1", dir.path())).await;
+    let node = start_ready(disk_config("n1", dir.path())).await;
     let handle = node.handle();
     assert_eq!(handle.me(), me);
     assert_eq!(handle.view().ring.as_ref().expect("a ring").cluster, cluster);
@@ -50,15 +50,15 @@ async fn a_node_alone_founds_a_cluster_and_keeps_what_it_acknowledged() {
     put_with(&handle, "cart0", b"bread", context, w(1)).await.expect("its context still opens");
     assert_eq!(values(&handle, "cart0").await, [b"bread".to_vec()]);
     let after = actors(&handle, "cart0").await;
-    let fresh: Vec<_> = after.difference(&before).collect();
-    assert_eq!(fresh.len(), 1, "a start mints under fresh ids: {before:?} {after:?}");
+    let new_actors: Vec<_> = after.difference(&before).collect();
+    assert_eq!(new_actors.len(), 1, "a start mints under fresh ids: {before:?} {after:?}");
     node.stop().await;
 }
 
 #[tokio::test]
-async fn requests_under_way_finish_before_a_stop() {
-    let dir = directory();
-    let node = serving(on_disk("n1", dir.path())).await;
+async fn in_flight_requests_finish_before_stop() {
+    let dir = temp_dir();
+    let node = start_ready(disk_config("n1", dir.path())).await;
     let handle = node.handle();
     let puts: Vec<_> = (0..200)
         .map(|number| {
@@ -78,7 +78,7 @@ async fn requests_under_way_finish_before_a_stop() {
             acknowledged.push(number);
         }
     }
-    let node = serving(on_disk("n1", dir.path())).await;
+    let node = start_ready(disk_config("n1", dir.path())).await;
     for number in acknowledged {
         assert_eq!(values(&node.handle(), &format!("cart{number}")).await, [b"milk".to_vec()]);
     }
@@ -86,10 +86,10 @@ async fn requests_under_way_finish_before_a_stop() {
 }
 
 #[tokio::test]
-async fn a_full_shard_says_so_at_once() {
-    let dir = directory();
-    let config = NodeConfig { max_requests: 1, shards: 1, ..on_disk("n1", dir.path()) };
-    let node = serving(config).await;
+async fn full_shard_refuses_with_overloaded() {
+    let dir = temp_dir();
+    let config = NodeConfig { max_requests: 1, shards: 1, ..disk_config("n1", dir.path()) };
+    let node = start_ready(config).await;
     let handle = node.handle();
     let puts: Vec<_> = (0..50)
         .map(|number| {
@@ -111,17 +111,17 @@ async fn a_full_shard_says_so_at_once() {
 }
 
 #[tokio::test]
-async fn no_write_counts_as_refused_because_its_shard_hangs() {
-    let dir = directory();
-    let node = serving(NodeConfig { shards: 1, ..config("n1", dir.path()) }).await;
+async fn write_to_hung_shard_is_indeterminate() {
+    let dir = temp_dir();
+    let node = start_ready(NodeConfig { shards: 1, ..config("n1", dir.path()) }).await;
     let handle = node.handle();
-    let (began, has_begun) = tokio::sync::oneshot::channel();
-    let (go_on, held) = std::sync::mpsc::channel::<()>();
+    let (started_tx, started_rx) = tokio::sync::oneshot::channel();
+    let (resume_tx, resume_rx) = std::sync::mpsc::channel::<()>();
     handle.shard_runtime().expect("a shard").spawn(async move {
-        began.send(()).expect("the test waits");
-        held.recv().expect_err("nothing is sent");
+        started_tx.send(()).expect("the test waits");
+        resume_rx.recv().expect_err("nothing is sent");
     });
-    has_begun.await.expect("the shard runs the task");
+    started_rx.await.expect("the shard runs the task");
     let write = Write {
         id: WriteId::default(),
         has_client_id: false,
@@ -145,41 +145,41 @@ async fn no_write_counts_as_refused_because_its_shard_hangs() {
         let outcome = reply.expect_err("the shard hangs").outcome();
         assert_eq!(outcome, Outcome::Indeterminate, "{operation:?}");
     }
-    drop(go_on);
+    drop(resume_tx);
 }
 
 #[tokio::test]
-async fn a_node_without_a_ring_refuses_and_says_so() {
-    let dir = directory();
+async fn node_without_ring_refuses_requests() {
+    let dir = temp_dir();
     let seed = vec!["127.0.0.1:1".to_owned()];
     let config = NodeConfig { join: seed, ..config("n1", dir.path()) };
     let node = start(config).await;
     let handle = node.handle();
-    let refused = put(&handle, "cart", b"milk").await;
-    assert_eq!(refused, Err(RequestError::NotMember));
-    assert!(matches!(handle.readiness(), Readiness::NotReady(why) if why.contains("join")));
+    let result = put(&handle, "cart", b"milk").await;
+    assert_eq!(result, Err(RequestError::NotMember));
+    assert!(matches!(handle.readiness(), Readiness::NotReady(reason) if reason.contains("join")));
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_that_can_not_keep_its_promises_says_so_and_takes_nothing_more() {
-    let dir = directory();
-    let node = serving(config("n1", dir.path())).await;
+async fn node_fails_when_identity_is_unwritable() {
+    let dir = temp_dir();
+    let node = start_ready(config("n1", dir.path())).await;
     let handle = node.handle();
-    // In one step: what is being written there meanwhile would keep a directory from being removed.
+    // Rename the directory, since a concurrent write to it could make a removal fail.
     std::fs::rename(dir.path().join("identity"), dir.path().join("gone")).expect("renamed");
     let bucket = key("cart").bucket().clone();
-    let set = AdminRequest::SetBucket {
+    let request = AdminRequest::SetBucket {
         bucket,
         n: None,
         conflicts: None,
         mutable: MutableProperties::default(),
         groups: Vec::new(),
     };
-    let _ = handle.admin(set, std::time::Duration::from_millis(100)).await;
+    let _ = handle.admin(request, std::time::Duration::from_millis(100)).await;
     let reason = tokio::time::timeout(TIMEOUT, node.failed()).await.expect("the node fails");
     assert!(reason.contains("can't be written"), "{reason}");
     assert!(put(&handle, "cart", b"milk").await.is_err());
-    assert!(matches!(handle.readiness(), Readiness::NotReady(why) if why.contains("failed")));
+    assert!(matches!(handle.readiness(), Readiness::NotReady(reason) if reason.contains("failed")));
     node.stop().await;
 }

@@ -1,18 +1,18 @@
-//! What the nodes of this process log, all of them together, for tests of what operators are told.
+//! Captures the combined logs of all nodes in this process, so that tests can check log messages.
 
 use std::io;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use tracing_subscriber::EnvFilter;
 
-static LOGGED: Mutex<Vec<u8>> = Mutex::new(Vec::new());
-static STARTED: OnceLock<()> = OnceLock::new();
+static LOG_BUFFER: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+static INIT: OnceLock<()> = OnceLock::new();
 
-struct Log;
+struct LogWriter;
 
-impl io::Write for Log {
+impl io::Write for LogWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        LOGGED.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
+        LOG_BUFFER.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -21,19 +21,19 @@ impl io::Write for Log {
     }
 }
 
-/// From now on all nodes' logs are kept.
-pub(crate) fn keep() {
-    STARTED.get_or_init(|| {
+/// Starts capturing the logs of all nodes.
+pub(crate) fn capture() {
+    INIT.get_or_init(|| {
         let filter = EnvFilter::new("stator_node=debug");
-        let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
-        // Fails if there is a subscriber already, and then the tests that look will say so.
-        let _ = log.with_writer(|| Log).try_init();
+        let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
+        // Fails if a subscriber is already installed, in which case the tests that check the log fail too.
+        let _ = subscriber.with_writer(|| LogWriter).try_init();
     });
 }
 
-/// How many lines there are with all of these words.
-pub(crate) fn lines_with(words: &[&str]) -> usize {
-    let logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
-    let text = String::from_utf8_lossy(&logged);
+/// Counts the log lines that contain all of `words`.
+pub(crate) fn count_lines(words: &[&str]) -> usize {
+    let buffer = LOG_BUFFER.lock().unwrap_or_else(PoisonError::into_inner);
+    let text = String::from_utf8_lossy(&buffer);
     text.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
 }

@@ -15,24 +15,25 @@ use stator_node::{Node, NodeConfig, NodeHandle, StartError, accept_loss};
 use stator_store::{DiskSettings, open_on_disk};
 
 use crate::rig::{
-    TIMEOUT, commit, directory, get, joining, key, on_disk, put, put_with, serving, start, until,
-    until_writes_reach, values, w,
+    TIMEOUT, commit, disk_config, get, join_config, key, put, put_with, start, start_ready,
+    temp_dir, values, w, wait_for_replicas, wait_until,
 };
 
-/// A value that stays in the log, and is found there by its text. Its segment is so full that it is not cleaned.
-fn large(text: &str) -> Vec<u8> {
+/// Returns a value that is large enough to stay in the log, where it can be found by `text`. It also keeps
+/// its segment too full to be cleaned.
+fn large_value(text: &str) -> Vec<u8> {
     format!("<{text}>{:16000}", "").into_bytes()
 }
 
-/// Writes so much that what comes next is in a later segment.
+/// Fills the current segment, so that the next write goes to a later one.
 async fn fill_segment(node: &NodeHandle, name: &str) {
     put(node, name, &vec![1; 2 << 20]).await.expect("acknowledged");
 }
 
-/// Removes the segments that have this value.
-fn remove_segments_with(data: &Path, text: &str) {
+/// Removes the segments that contain the value built from `text`.
+fn remove_segments_with(data_dir: &Path, text: &str) {
     let (value, mut removed) = (format!("<{text}>"), 0);
-    for entry in fs::read_dir(data.join("store/data")).expect("readable") {
+    for entry in fs::read_dir(data_dir.join("store/data")).expect("readable") {
         let path = entry.expect("readable").path();
         if String::from_utf8_lossy(&fs::read(&path).expect("readable")).contains(&value) {
             fs::remove_file(path).expect("removed");
@@ -42,13 +43,16 @@ fn remove_segments_with(data: &Path, text: &str) {
     assert!(removed > 0, "no segment has {text}");
 }
 
-/// Waits until a stopped node's tables know all keys in its log.
-async fn index(data: &Path) {
-    let store = open_on_disk(&data.join("store"), &DiskSettings::default()).expect("opens").store;
+/// Waits until all keys in a stopped node's log are indexed in tables.
+async fn flush_index(data_dir: &Path) {
+    let store =
+        open_on_disk(&data_dir.join("store"), &DiskSettings::default()).expect("opens").store;
     store.reclaim();
-    // The state that names the first table replaces the first state.
-    until("a table is written", async || (!data.join("store/data/1.state").exists()).then_some(()))
-        .await;
+    // Writing the first table replaces the initial state file.
+    wait_until("a table is written", async || {
+        (!data_dir.join("store/data/1.state").exists()).then_some(())
+    })
+    .await;
 }
 
 /// Writes the strong key, and returns its new version.
@@ -57,7 +61,7 @@ async fn write_strong(
     condition: Condition,
     text: &str,
 ) -> Result<u64, RequestError> {
-    let value = Value { bytes: Bytes::from(large(text)), metadata: Metadata::default() };
+    let value = Value { bytes: Bytes::from(large_value(text)), metadata: Metadata::default() };
     let write = Write {
         id: WriteId::default(),
         has_client_id: false,
@@ -70,7 +74,7 @@ async fn write_strong(
     let key = ObjectKey::from_names("strong.locks", "job").expect("short names");
     let request = StrongRequest { key, work: Work::Write(write), context: None };
     match node.request(Operation::Strong(Box::new(request)), TIMEOUT).await? {
-        Response::Strong(done) => match done.outcome {
+        Response::Strong(response) => match response.outcome {
             StrongOutcome::State(state) => Ok(state.version),
             other => panic!("the write was answered with {other:?}"),
         },
@@ -84,15 +88,15 @@ fn assert_lost<T: std::fmt::Debug>(outcome: Result<T, RequestError>) {
 }
 
 #[tokio::test]
-async fn a_single_node_without_the_end_of_its_log_starts_only_once_the_loss_is_accepted() {
-    let dir = directory();
-    let config = || on_disk("n1", dir.path());
-    let node = serving(config()).await;
+async fn single_node_with_lost_log_tail_requires_accept_loss() {
+    let dir = temp_dir();
+    let config = || disk_config("n1", dir.path());
+    let node = start_ready(config()).await;
     put(&node.handle(), "early", b"milk").await.expect("acknowledged");
     fill_segment(&node.handle(), "filler").await;
     node.stop().await;
     // The record of this start is lost too.
-    let node = serving(config()).await;
+    let node = start_ready(config()).await;
     let version = write_strong(&node.handle(), Condition::None, "late").await.expect("agreed");
     node.stop().await;
     remove_segments_with(dir.path(), "late");
@@ -101,37 +105,43 @@ async fn a_single_node_without_the_end_of_its_log_starts_only_once_the_loss_is_a
         let error = Node::start(config()).await.expect_err("any key may be lost");
         assert!(matches!(error, StartError::DataLost { .. }), "{error}");
     }
-    assert!(accept_loss(dir.path()).expect("accepted").aside.is_some_and(|aside| aside.is_dir()));
-    let node = serving(config()).await;
+    assert!(
+        accept_loss(dir.path())
+            .expect("accepted")
+            .quarantine_path
+            .is_some_and(|quarantine_dir| quarantine_dir.is_dir())
+    );
+    let node = start_ready(config()).await;
     assert_eq!(values(&node.handle(), "early").await, [b"milk"]);
-    let next = write_strong(&node.handle(), Condition::absent(), "again").await.expect("agreed");
-    assert!(next > version, "version {next} after {version}");
+    let next_version =
+        write_strong(&node.handle(), Condition::absent(), "again").await.expect("agreed");
+    assert!(next_version > version, "version {next_version} after {version}");
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_single_node_without_an_old_segment_fails_only_for_the_values_in_it() {
-    let dir = directory();
-    let config = || on_disk("n1", dir.path());
-    let node = serving(config()).await;
+async fn lost_old_segment_affects_only_its_values() {
+    let dir = temp_dir();
+    let config = || disk_config("n1", dir.path());
+    let node = start_ready(config()).await;
     let handle = node.handle();
     for name in ["replaced", "deleted", "dropped"] {
-        put(&handle, name, &large("old")).await.expect("acknowledged");
+        put(&handle, name, &large_value("old")).await.expect("acknowledged");
     }
     let version = write_strong(&handle, Condition::None, "old").await.expect("agreed");
     fill_segment(&handle, "filler").await;
-    let kept: Vec<String> = (0..50).map(|number| format!("kept{number}")).collect();
-    for name in &kept {
-        put(&handle, name, &large(name)).await.expect("acknowledged");
+    let intact_keys: Vec<String> = (0..50).map(|number| format!("kept{number}")).collect();
+    for name in &intact_keys {
+        put(&handle, name, &large_value(name)).await.expect("acknowledged");
     }
     node.stop().await;
-    index(dir.path()).await;
+    flush_index(dir.path()).await;
     remove_segments_with(dir.path(), "old");
 
-    let node = serving(config()).await;
+    let node = start_ready(config()).await;
     let handle = node.handle();
-    for name in &kept {
-        assert_eq!(values(&handle, name).await, [large(name)]);
+    for name in &intact_keys {
+        assert_eq!(values(&handle, name).await, [large_value(name)]);
     }
     for name in ["replaced", "deleted", "dropped"] {
         assert_lost(get(&handle, name).await);
@@ -142,28 +152,28 @@ async fn a_single_node_without_an_old_segment_fails_only_for_the_values_in_it() 
     handle.request(delete, TIMEOUT).await.expect("acknowledged");
     assert!(values(&handle, "deleted").await.is_empty());
     assert_lost(write_strong(&handle, Condition::absent(), "second holder").await);
-    let next = write_strong(&handle, Condition::None, "new").await.expect("agreed");
-    assert!(next > version, "version {next} after {version}");
+    let next_version = write_strong(&handle, Condition::None, "new").await.expect("agreed");
+    assert!(next_version > version, "version {next_version} after {version}");
     node.stop().await;
 
     assert_eq!(accept_loss(dir.path()).expect("accepted").dropped, [key("dropped").to_string()]);
-    let node = serving(config()).await;
+    let node = start_ready(config()).await;
     assert!(values(&node.handle(), "dropped").await.is_empty());
     assert_eq!(values(&node.handle(), "replaced").await, [b"new"]);
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_replica_without_the_end_of_its_log_starts_by_itself_and_is_refilled() {
-    let dirs = [directory(), directory()];
-    let n1 = serving(on_disk("n1", dirs[0].path())).await;
-    let engine = on_disk("n2", dirs[1].path()).engine;
-    let config = NodeConfig { engine, ..joining("n2", dirs[1].path(), &n1) };
+async fn replica_with_lost_log_tail_starts_and_is_refilled() {
+    let dirs = [temp_dir(), temp_dir()];
+    let n1 = start_ready(disk_config("n1", dirs[0].path())).await;
+    let engine = disk_config("n2", dirs[1].path()).engine;
+    let config = NodeConfig { engine, ..join_config("n2", dirs[1].path(), &n1) };
     let nodes = [n1, start(config.clone()).await];
     commit(&nodes, 1).await;
     let [n1, n2] = nodes;
-    until_writes_reach(&n1.handle(), 2).await;
-    put_with(&n1.handle(), "cart", &large("late"), None, w(2)).await.expect("acknowledged");
+    wait_for_replicas(&n1.handle(), 2).await;
+    put_with(&n1.handle(), "cart", &large_value("late"), None, w(2)).await.expect("acknowledged");
     let peer_listen = n2.peer_address();
     n2.stop().await;
     remove_segments_with(dirs[1].path(), "late");
@@ -171,8 +181,8 @@ async fn a_replica_without_the_end_of_its_log_starts_by_itself_and_is_refilled()
 
     let n2 = start(NodeConfig { peer_listen, ..config }).await;
     assert!(dirs[1].path().join("store.aside-1-0").is_dir());
-    until("both replicas answer", async || get(&n2.handle(), "cart").await.ok()).await;
-    assert_eq!(values(&n2.handle(), "cart").await, [large("late")]);
+    wait_until("both replicas answer", async || get(&n2.handle(), "cart").await.ok()).await;
+    assert_eq!(values(&n2.handle(), "cart").await, [large_value("late")]);
     n2.stop().await;
     n1.stop().await;
 }

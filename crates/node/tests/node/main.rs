@@ -1,5 +1,4 @@
-//! Whole nodes in one process: real threads, sockets on loopback, and files in temporary
-//! directories.
+//! Runs complete nodes in one process, with real threads, loopback sockets and temporary directories.
 
 mod clients;
 mod cluster;
@@ -7,9 +6,9 @@ mod damage;
 mod lifecycle;
 mod log;
 mod lost_log;
+mod offline;
 mod peer_port;
-mod refusals;
 mod relay;
-mod remains;
 mod rig;
+mod start_errors;
 mod upgrade;

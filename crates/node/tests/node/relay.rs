@@ -1,9 +1,8 @@
-//! A relay between two nodes that makes each appear to the other as a build of another version: one
-//! that adds a field to every message, says things nobody has heard of in between, and speaks
-//! another range of protocols.
+//! A relay that makes two nodes see each other as a different version. It adds fields to every message,
+//! injects messages of an unknown kind, and advertises a different protocol range.
 //!
-//! It has the cluster's secret and is the peer of either side: what it takes from one connection it
-//! opens, changes and seals anew for another.
+//! The relay knows the cluster secret and acts as the peer of both sides: it decrypts each message, modifies
+//! it and encrypts it again.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,18 +22,18 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 /// Field numbers far above any in use.
-const ADDED_TEXT: u32 = 1000;
-const ADDED_NUMBER: u32 = 1001;
+const EXTRA_TEXT_FIELD: u32 = 1000;
+const EXTRA_NUMBER_FIELD: u32 = 1001;
 const UNKNOWN_KIND: u32 = 1002;
 
-/// Which fields of a message are messages themselves, by their numbers.
+/// The field numbers and shapes of a message's nested messages.
 struct Shape(&'static [(u32, Self)]);
 
 const PLAIN: Shape = Shape(&[]);
 const DIGEST: Shape = Shape(&[(2, PLAIN)]);
 const FACTS: Shape = Shape(&[(1, RING), (2, PLAIN), (3, PLAIN), (4, PLAIN), (5, RING)]);
 const RING: Shape = Shape(&[(5, PLAIN)]);
-/// `crates/wire/src/proto/membership.rs`
+/// Mirrors `crates/wire/src/proto/membership.rs`.
 const MEMBERSHIP: Shape = Shape(&[
     (1, PLAIN),
     (2, DIGEST),
@@ -45,7 +44,7 @@ const MEMBERSHIP: Shape = Shape(&[
     (8, PLAIN),
     (9, PLAIN),
 ]);
-/// `crates/wire/src/proto/shard.rs`
+/// Mirrors `crates/wire/src/proto/shard.rs`.
 const SHARD: Shape = Shape(&[
     (1, PLAIN),
     (2, PLAIN),
@@ -61,13 +60,13 @@ const SHARD: Shape = Shape(&[
     (12, PLAIN),
 ]);
 
-/// A message with fields added, in itself and in those within it.
-fn with_more_fields(mut message: Bytes, shape: &Shape) -> BytesMut {
+/// Adds unknown fields to `message` and to its nested messages.
+fn add_unknown_fields(mut message: Bytes, shape: &Shape) -> BytesMut {
     let mut out = BytesMut::new();
     while message.has_remaining() {
-        let (field, wire) = decode_key(&mut message).expect("nodes send protobuf");
-        encode_key(field, wire, &mut out);
-        match wire {
+        let (field, wire_type) = decode_key(&mut message).expect("nodes send protobuf");
+        encode_key(field, wire_type, &mut out);
+        match wire_type {
             WireType::Varint => {
                 encode_varint(decode_varint(&mut message).expect("a number"), &mut out);
             }
@@ -78,7 +77,7 @@ fn with_more_fields(mut message: Bytes, shape: &Shape) -> BytesMut {
                 let body = message.split_to(len);
                 let child = shape.0.iter().find(|(number, _)| *number == field);
                 let body = match child {
-                    Some((_, shape)) => with_more_fields(body, shape).freeze(),
+                    Some((_, shape)) => add_unknown_fields(body, shape).freeze(),
                     None => body,
                 };
                 encode_varint(body.len() as u64, &mut out);
@@ -88,15 +87,15 @@ fn with_more_fields(mut message: Bytes, shape: &Shape) -> BytesMut {
         }
     }
     let text = b"of a later version";
-    encode_key(ADDED_TEXT, WireType::LengthDelimited, &mut out);
+    encode_key(EXTRA_TEXT_FIELD, WireType::LengthDelimited, &mut out);
     encode_varint(text.len() as u64, &mut out);
     out.put(&text[..]);
-    encode_key(ADDED_NUMBER, WireType::Varint, &mut out);
+    encode_key(EXTRA_NUMBER_FIELD, WireType::Varint, &mut out);
     encode_varint(u64::MAX, &mut out);
     out
 }
 
-fn as_protobuf(frame: Bytes) -> Vec<Bytes> {
+fn to_protobuf(frame: Bytes) -> Vec<Bytes> {
     let mut frames = Vec::new();
     let encode = |message| {
         let mut out = BytesMut::new();
@@ -107,34 +106,34 @@ fn as_protobuf(frame: Bytes) -> Vec<Bytes> {
     frames
 }
 
-/// A message of a kind that nobody knows.
-fn unknown_kind(out: &mut BytesMut) {
+/// Encodes a message of a kind that no version defines.
+fn encode_unknown_kind(out: &mut BytesMut) {
     encode_key(UNKNOWN_KIND, WireType::LengthDelimited, out);
     encode_varint(3, out);
     out.put(&b"new"[..]);
 }
 
-/// What went through.
+/// A relay's traffic statistics.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
-    /// Connections of nodes that were made whole.
+    /// Connections that completed the handshake.
     pub(crate) connections: AtomicUsize,
-    /// Those that have ended.
-    pub(crate) ended: AtomicUsize,
-    /// Messages to membership that were passed on, each with a message of an unknown kind.
-    pub(crate) membership: AtomicUsize,
-    /// The same to shards.
-    pub(crate) shard: AtomicUsize,
-    /// What version each side of each connection agreed on.
-    pub(crate) agreed: Mutex<Vec<u32>>,
+    /// Connections that have since closed.
+    pub(crate) closed_connections: AtomicUsize,
+    /// Membership messages forwarded. Each is preceded by a message of an unknown kind.
+    pub(crate) membership_messages: AtomicUsize,
+    /// Shard messages forwarded. Each is preceded by a message of an unknown kind.
+    pub(crate) shard_messages: AtomicUsize,
+    /// The protocol version negotiated on each side of each connection.
+    pub(crate) negotiated_versions: Mutex<Vec<u32>>,
 }
 
-/// Stands in front of one node.
+/// A proxy in front of one node.
 #[derive(Debug)]
 pub(crate) struct Relay {
     address: SocketAddr,
     target: Arc<OnceLock<SocketAddr>>,
-    pub(crate) seen: Arc<Seen>,
+    pub(crate) stats: Arc<Seen>,
     task: JoinHandle<()>,
 }
 
@@ -145,130 +144,135 @@ impl Drop for Relay {
 }
 
 impl Relay {
-    /// A relay by which each side believes that the other speaks these protocols.
+    /// Starts a relay that advertises `protocols` to both sides.
     pub(crate) async fn new(keyring: Keyring, protocols: ProtocolRange) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound");
         let target = Arc::new(OnceLock::new());
-        let seen = Arc::new(Seen::default());
-        let carrier =
-            Carrier { keyring, protocols, target: Arc::clone(&target), seen: Arc::clone(&seen) };
+        let stats = Arc::new(Seen::default());
+        let forwarder = Forwarder {
+            keyring,
+            protocols,
+            target: Arc::clone(&target),
+            stats: Arc::clone(&stats),
+        };
         let task = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.expect("it listens");
-                let carrier = carrier.clone();
-                // A connection that breaks is dialled again by its node.
-                tokio::spawn(async move { carrier.carry(stream).await });
+                let forwarder = forwarder.clone();
+                // Errors are ignored, since the node redials a broken connection.
+                tokio::spawn(async move { forwarder.forward(stream).await });
             }
         });
-        Self { address, target, seen, task }
+        Self { address, target, stats, task }
     }
 
     pub(crate) const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The node that it stands in front of.
-    pub(crate) fn point_to(&self, target: SocketAddr) {
+    /// Sets the address of the node behind the relay.
+    pub(crate) fn set_target(&self, target: SocketAddr) {
         self.target.set(target).expect("one target");
     }
 }
 
 #[derive(Clone)]
-struct Carrier {
+struct Forwarder {
     keyring: Keyring,
     protocols: ProtocolRange,
     target: Arc<OnceLock<SocketAddr>>,
-    seen: Arc<Seen>,
+    stats: Arc<Seen>,
 }
 
-impl Carrier {
-    fn disguised(&self, hello: &Hello) -> Hello {
+impl Forwarder {
+    fn rewrite_hello(&self, hello: &Hello) -> Hello {
         Hello { protocols: self.protocols, ..hello.clone() }
     }
 
-    async fn carry(&self, mut from: TcpStream) -> io::Result<()> {
+    async fn forward(&self, mut inbound: TcpStream) -> io::Result<()> {
         let Some(target) = self.target.get() else { return Ok(()) };
-        let (mut raw, mut raw_back) = (BytesMut::new(), BytesMut::new());
-        let first = read_message(&mut from, &mut raw).await?;
-        let responder = Responder::accept(&self.keyring, &first).expect("it has the secret");
+        let (mut inbound_buf, mut outbound_buf) = (BytesMut::new(), BytesMut::new());
+        let request = read_message(&mut inbound, &mut inbound_buf).await?;
+        let responder = Responder::accept(&self.keyring, &request).expect("it has the secret");
         let lane = responder.hello().lane;
-        let mut to = TcpStream::connect(target).await?;
+        let mut outbound = TcpStream::connect(target).await?;
         let (initiator, message) =
-            Initiator::new(&self.keyring, self.disguised(responder.hello())).expect("random");
-        to.write_all(&message).await?;
-        let answer = read_message(&mut to, &mut raw_back).await?;
-        let there = match initiator.finish(&answer) {
-            Ok(there) => there,
+            Initiator::new(&self.keyring, self.rewrite_hello(responder.hello())).expect("random");
+        outbound.write_all(&message).await?;
+        let response = read_message(&mut outbound, &mut outbound_buf).await?;
+        let outbound_session = match initiator.finish(&response) {
+            Ok(outbound_session) => outbound_session,
             Err(HandshakeError::Refused { code, text }) => {
                 let refusal = responder.refuse(&Refusal { code, text }).expect("it fits");
-                return from.write_all(&refusal).await;
+                return inbound.write_all(&refusal).await;
             }
             Err(error) => panic!("the node does not answer as it should: {error}"),
         };
-        let reply = responder.reply(&self.disguised(&there.hello)).expect("it fits");
-        from.write_all(&reply.message).await?;
-        let here = reply.outcome.expect("they share a version");
-        self.seen
-            .agreed
+        let reply = responder.reply(&self.rewrite_hello(&outbound_session.hello)).expect("it fits");
+        inbound.write_all(&reply.message).await?;
+        let inbound_session = reply.outcome.expect("they share a version");
+        self.stats
+            .negotiated_versions
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .extend([there.protocol, here.protocol]);
-        self.seen.connections.fetch_add(1, Ordering::SeqCst);
-        let halves = (here.transport.opener, there.transport.sealer);
-        let ended = self.pump((from, raw), to, halves, lane).await;
-        self.seen.ended.fetch_add(1, Ordering::SeqCst);
-        ended
+            .extend([outbound_session.protocol, inbound_session.protocol]);
+        self.stats.connections.fetch_add(1, Ordering::SeqCst);
+        let halves = (inbound_session.transport.opener, outbound_session.transport.sealer);
+        let result = self.pump((inbound, inbound_buf), outbound, halves, lane).await;
+        self.stats.closed_connections.fetch_add(1, Ordering::SeqCst);
+        result
     }
 
     async fn pump(
         &self,
-        (mut from, mut raw): (TcpStream, BytesMut),
-        mut to: TcpStream,
+        (mut inbound, mut inbound_buf): (TcpStream, BytesMut),
+        mut outbound: TcpStream,
         (mut opener, mut sealer): (Opener, Sealer),
         lane: Lane,
     ) -> io::Result<()> {
         let (shape, count) = match lane {
-            Lane::Membership => (MEMBERSHIP, &self.seen.membership),
-            Lane::Shard(_) => (SHARD, &self.seen.shard),
+            Lane::Membership => (MEMBERSHIP, &self.stats.membership_messages),
+            Lane::Shard(_) => (SHARD, &self.stats.shard_messages),
             Lane::Bulk => panic!("nobody dials this lane yet"),
         };
         let mut frames = FrameReader::new().with_chunking(supports_chunking(self.protocols.max));
         loop {
-            let mut back = [0];
+            let mut byte = [0];
             tokio::select! {
-                read = from.read_buf(&mut raw) => if read? == 0 { return Ok(()) },
-                // Nothing comes this way but the end.
-                _ = to.read(&mut back) => return Ok(()),
+                read = inbound.read_buf(&mut inbound_buf) => if read? == 0 { return Ok(()) },
+                // Links are one-way, so this read returns only when the connection closes.
+                _ = outbound.read(&mut byte) => return Ok(()),
             }
-            opener.feed(&mut raw, frames.input()).expect("nodes seal what they send");
+            opener.feed(&mut inbound_buf, frames.input()).expect("nodes seal what they send");
             if !opener.has_opened() {
                 continue;
             }
-            let mut plain = BytesMut::new();
+            let mut plaintext = BytesMut::new();
             while let Some(frame) = frames.next_frame().expect("nodes send frames") {
-                // Older versions must get protobuf. Later ones send it whenever they add fields.
+                // Older versions understand only protobuf, and newer ones use it whenever they add fields.
                 let may_be_compact = lane != Lane::Membership && self.protocols.max >= 4;
-                for frame in if may_be_compact { as_protobuf(frame) } else { vec![frame] } {
-                    let changed = with_more_fields(frame, &shape);
-                    append_frame(&mut plain, unknown_kind).expect("it is short");
-                    append_frame(&mut plain, |out| out.put(changed)).expect("a little longer");
+                for frame in if may_be_compact { to_protobuf(frame) } else { vec![frame] } {
+                    let extended_frame = add_unknown_fields(frame, &shape);
+                    append_frame(&mut plaintext, encode_unknown_kind).expect("it is short");
+                    append_frame(&mut plaintext, |out| out.put(extended_frame))
+                        .expect("a little longer");
                     count.fetch_add(1, Ordering::SeqCst);
                 }
             }
             let mut sealed = BytesMut::new();
-            sealer.seal(&plain, &mut sealed).expect("there are numbers left");
-            to.write_all(&sealed).await?;
+            sealer.seal(&plaintext, &mut sealed).expect("there are numbers left");
+            outbound.write_all(&sealed).await?;
         }
     }
 }
 
-pub(crate) async fn read_message(stream: &mut TcpStream, raw: &mut BytesMut) -> io::Result<Bytes> {
+pub(crate) async fn read_message(stream: &mut TcpStream, buf: &mut BytesMut) -> io::Result<Bytes> {
     loop {
-        if let Some(message) = take_message(raw).expect("nodes shake hands") {
+        if let Some(message) = take_message(buf).expect("nodes shake hands") {
             return Ok(message);
         }
-        if stream.read_buf(raw).await? == 0 {
+        if stream.read_buf(buf).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }

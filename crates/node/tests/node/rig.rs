@@ -1,4 +1,4 @@
-//! What the tests share: a node's settings, a small client, and waiting for a condition.
+//! Shared test helpers: node configs, a small client, and polling for a condition.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -17,30 +17,30 @@ use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::ring::{Plan, Weight};
 use stator_core::token::PartitionCount;
 use stator_node::{
-    BytesPerSecond, DiskReserve, Engine, Founding, HintLimits, Node, NodeConfig, NodeHandle,
+    BytesPerSecond, DiskReserve, Engine, FoundingMode, HintLimits, Node, NodeConfig, NodeHandle,
     Readiness,
 };
 use stator_store::DiskSettings;
 use stator_wire::secret::{Keyring, Secret};
 use tempfile::TempDir;
 
-/// No condition is waited for any longer.
-const PATIENCE: Duration = Duration::from_mins(1);
-const PAUSE: Duration = Duration::from_millis(10);
+/// The maximum time to wait for a condition.
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a request may take.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) fn directory() -> TempDir {
+pub(crate) fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-/// A node that founds a cluster on an empty directory, in memory.
-pub(crate) fn config(name: &str, data: &Path) -> NodeConfig {
+/// Configures an in-memory node that founds a cluster if its directory is empty.
+pub(crate) fn config(name: &str, data_dir: &Path) -> NodeConfig {
     let host = |port: &str| format!("127.0.0.1:{port}");
     NodeConfig {
         name: name.to_owned(),
-        data_dir: data.to_owned(),
-        found: Founding::IfEmpty,
+        data_dir: data_dir.to_owned(),
+        founding: FoundingMode::IfEmpty,
         join: Vec::new(),
         peer_listen: "127.0.0.1:0".parse().expect("an address"),
         advertise: Addresses { peer: host("0"), http: host("7411"), resp: String::new() },
@@ -58,21 +58,21 @@ pub(crate) fn config(name: &str, data: &Path) -> NodeConfig {
         cache_bytes: 32 << 20,
         scrub_interval: Duration::from_hours(1),
         change_retention: Duration::from_hours(1),
-        background: BytesPerSecond::DEFAULT_CEILING,
+        background_rate: BytesPerSecond::DEFAULT_CEILING,
         disk_reserve: DiskReserve::Bytes(0),
-        slow_after: None,
+        slow_threshold: None,
         traces: stator_node::Traces::default(),
     }
 }
 
-/// The same on disk.
-pub(crate) fn on_disk(name: &str, data: &Path) -> NodeConfig {
-    NodeConfig { engine: Engine::Disk(DiskSettings::default()), ..config(name, data) }
+/// Like [`config`], but with a disk engine.
+pub(crate) fn disk_config(name: &str, data_dir: &Path) -> NodeConfig {
+    NodeConfig { engine: Engine::Disk(DiskSettings::default()), ..config(name, data_dir) }
 }
 
-pub(crate) fn joining(name: &str, data: &Path, seed: &Node) -> NodeConfig {
+pub(crate) fn join_config(name: &str, data_dir: &Path, seed: &Node) -> NodeConfig {
     let join = vec![seed.peer_address().to_string()];
-    NodeConfig { found: Founding::No, join, ..config(name, data) }
+    NodeConfig { founding: FoundingMode::Never, join, ..config(name, data_dir) }
 }
 
 pub(crate) fn keyring(secret: &[u8]) -> Keyring {
@@ -83,68 +83,77 @@ pub(crate) async fn start(config: NodeConfig) -> Node {
     Node::start(config).await.expect("the node starts")
 }
 
-/// Starts a node and waits until it serves.
-pub(crate) async fn serving(config: NodeConfig) -> Node {
+/// Starts a node and waits until it is ready.
+pub(crate) async fn start_ready(config: NodeConfig) -> Node {
     let node = start(config).await;
-    until_ready(&node.handle()).await;
+    wait_until_ready(&node.handle()).await;
     node
 }
 
-pub(crate) async fn until_ready(handle: &NodeHandle) {
-    until("the node is ready", async || (handle.readiness() == Readiness::Ready).then_some(()))
-        .await;
+pub(crate) async fn wait_until_ready(handle: &NodeHandle) {
+    wait_until("the node is ready", async || {
+        (handle.readiness() == Readiness::Ready).then_some(())
+    })
+    .await;
 }
 
 /// Waits until this many changes are staged.
-pub(crate) async fn planned(on: &NodeHandle, changes: usize) -> Plan {
-    until("the changes are staged", async || match on.admin(AdminRequest::Plan, TIMEOUT).await {
-        Ok(AdminResponse::Plan(plan)) if plan.changes.len() == changes => Some(plan),
-        Ok(AdminResponse::Plan(_)) => None,
-        other => panic!("{other:?}"),
+pub(crate) async fn wait_for_plan(node: &NodeHandle, changes: usize) -> Plan {
+    wait_until("the changes are staged", async || {
+        match node.admin(AdminRequest::Plan, TIMEOUT).await {
+            Ok(AdminResponse::Plan(plan)) if plan.changes.len() == changes => Some(plan),
+            Ok(AdminResponse::Plan(_)) => None,
+            other => panic!("{other:?}"),
+        }
     })
     .await
 }
 
-/// Commits what is staged once it is `changes` changes, and waits until all nodes serve with the new ring.
+/// Waits for `changes` staged changes, commits them, and waits until all nodes are ready with the new ring.
 pub(crate) async fn commit(nodes: &[Node], changes: usize) {
-    let on = nodes[0].handle();
-    let version = planned(&on, changes).await.version();
-    let done = on.admin(AdminRequest::Commit { version, give_up: BTreeSet::new() }, TIMEOUT).await;
+    let first_node = nodes[0].handle();
+    let version = wait_for_plan(&first_node, changes).await.version();
+    let result =
+        first_node.admin(AdminRequest::Commit { version, give_up: BTreeSet::new() }, TIMEOUT).await;
     assert!(
-        matches!(done, Ok(AdminResponse::Committed(ref ring)) if ring.version == version),
-        "{done:?}"
+        matches!(result, Ok(AdminResponse::Committed(ref ring)) if ring.version == version),
+        "{result:?}"
     );
     for handle in nodes.iter().map(Node::handle) {
-        until("the ring is known", async || {
+        wait_until("the ring is known", async || {
             let view = handle.view();
-            let is_settled = view.transition.as_ref().is_none_or(|moves| moves.is_marked_settled());
+            let is_settled =
+                view.transition.as_ref().is_none_or(|transition| transition.is_marked_settled());
             (view.ring.as_ref()?.version == version && is_settled).then_some(())
         })
         .await;
-        until_ready(&handle).await;
+        wait_until_ready(&handle).await;
     }
 }
 
-/// Waits until a write through this node reaches so many nodes, to which it may have to connect first.
-pub(crate) async fn until_writes_reach(handle: &NodeHandle, nodes: u8) {
-    until("writes reach all nodes", async || {
+/// Waits until a write through `handle` reaches `nodes` replicas. The node may have to connect to them first.
+pub(crate) async fn wait_for_replicas(handle: &NodeHandle, nodes: u8) {
+    wait_until("writes reach all nodes", async || {
         put_with(handle, "probe", b"x", None, w(nodes)).await.ok()
     })
     .await;
 }
 
-/// Asks again and again until there is an answer.
-pub(crate) async fn until<T, F: Future<Output = Option<T>>>(
-    what: &str,
-    mut ask: impl FnMut() -> F,
+/// Calls `poll` until it returns `Some`. Panics on timeout.
+pub(crate) async fn wait_until<T, F: Future<Output = Option<T>>>(
+    description: &str,
+    mut poll: impl FnMut() -> F,
 ) -> T {
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(answer) = ask().await {
-            return answer;
+        if let Some(value) = poll().await {
+            return value;
         }
-        assert!(tokio::time::Instant::now() < end, "not within {PATIENCE:?}: {what}");
-        tokio::time::sleep(PAUSE).await;
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "not within {WAIT_TIMEOUT:?}: {description}"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -153,7 +162,7 @@ pub(crate) fn key(name: &str) -> ObjectKey {
     ObjectKey::new(bucket, Key::new(Bytes::copy_from_slice(name.as_bytes())).expect("a name"))
 }
 
-/// A request's `w`.
+/// Returns quorum options with `w` set to `count`.
 pub(crate) fn w(count: u8) -> QuorumOptions {
     QuorumOptions { w: Some(Level::Count(count)), ..QuorumOptions::default() }
 }
@@ -197,7 +206,7 @@ pub(crate) async fn get(node: &NodeHandle, name: &str) -> Result<GetResponse, Re
     }
 }
 
-/// The values of an object, siblings and all.
+/// Returns the sorted values of all siblings of an object.
 pub(crate) async fn values(node: &NodeHandle, name: &str) -> Vec<Vec<u8>> {
     let reply = get(node, name).await.expect("the get is answered");
     let mut values: Vec<Vec<u8>> = reply

@@ -1,8 +1,7 @@
-//! A rolling upgrade: nodes of this version and of others in one cluster, over real sockets.
+//! Rolling upgrades: mixed-version clusters over real sockets.
 //!
-//! The other version is a relay's doing ([`crate::relay`]): behind it each of two nodes sees the
-//! other as a build whose messages have fields that this one does not know, at every level, and
-//! which says things of a kind that this one does not know.
+//! A relay ([`crate::relay`]) simulates the other version. Each node sees a peer that sends unknown message
+//! kinds, and unknown fields at every nesting level.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
@@ -22,14 +21,14 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::log;
 use crate::relay::{Relay, read_message};
 use crate::rig::{
-    commit, config, directory, keyring, put, put_with, serving, start, until, until_writes_reach,
-    values, w,
+    commit, config, keyring, put, put_with, start, start_ready, temp_dir, values, w,
+    wait_for_replicas, wait_until,
 };
 
-/// What only a later version speaks.
-const LATER: ProtocolRange = ProtocolRange { min: PROTOCOL + 1, max: PROTOCOL + 2 };
+/// A range of protocol versions that are all newer than this build's.
+const FUTURE_PROTOCOLS: ProtocolRange = ProtocolRange { min: PROTOCOL + 1, max: PROTOCOL + 2 };
 
-/// Two nodes of one cluster, each of which the other knows by the address of a relay alone.
+/// A two-node cluster whose nodes reach each other only through relays.
 struct Pair {
     nodes: [Node; 2],
     relays: [Relay; 2],
@@ -37,30 +36,30 @@ struct Pair {
 }
 
 impl Pair {
-    async fn of(protocols: ProtocolRange) -> Self {
-        let dirs = [directory(), directory()];
+    async fn start(protocols: ProtocolRange) -> Self {
+        let dirs = [temp_dir(), temp_dir()];
         let relays = [
             Relay::new(keyring(b"secret"), protocols).await,
             Relay::new(keyring(b"secret"), protocols).await,
         ];
-        let behind = |config: NodeConfig, relay: &Relay| {
+        let with_relay = |config: NodeConfig, relay: &Relay| {
             let advertise =
                 Addresses { peer: relay.address().to_string(), ..config.advertise.clone() };
             NodeConfig { advertise, ..config }
         };
-        let n1 = serving(behind(config("n1", dirs[0].path()), &relays[0])).await;
-        relays[0].point_to(n1.peer_address());
-        let joins = NodeConfig {
-            found: stator_node::Founding::No,
+        let n1 = start_ready(with_relay(config("n1", dirs[0].path()), &relays[0])).await;
+        relays[0].set_target(n1.peer_address());
+        let joiner_config = NodeConfig {
+            founding: stator_node::FoundingMode::Never,
             join: vec![relays[0].address().to_string()],
             ..config("n2", dirs[1].path())
         };
-        let n2 = start(behind(joins, &relays[1])).await;
-        relays[1].point_to(n2.peer_address());
+        let n2 = start(with_relay(joiner_config, &relays[1])).await;
+        relays[1].set_target(n2.peer_address());
         let nodes = [n1, n2];
         commit(&nodes, 1).await;
         for node in &nodes {
-            until_writes_reach(&node.handle(), 2).await;
+            wait_for_replicas(&node.handle(), 2).await;
         }
         Self { nodes, relays, _dirs: dirs }
     }
@@ -70,11 +69,11 @@ impl Pair {
     }
 
     fn connections(&self) -> [usize; 2] {
-        [0, 1].map(|index: usize| self.relays[index].seen.connections.load(Ordering::SeqCst))
+        [0, 1].map(|index: usize| self.relays[index].stats.connections.load(Ordering::SeqCst))
     }
 
-    fn ended(&self) -> usize {
-        self.relays.iter().map(|relay| relay.seen.ended.load(Ordering::SeqCst)).sum()
+    fn closed_connections(&self) -> usize {
+        self.relays.iter().map(|relay| relay.stats.closed_connections.load(Ordering::SeqCst)).sum()
     }
 
     async fn stop(self) {
@@ -85,17 +84,18 @@ impl Pair {
 }
 
 #[tokio::test]
-async fn a_node_works_with_one_that_says_more_than_it_knows() {
-    log::keep();
-    // A later one that still speaks this version, and the first one, which knows no pieces.
+async fn node_ignores_unknown_fields_and_message_kinds() {
+    log::capture();
+    // Covers a newer peer that still supports this version, and version 1, which can't split frames into
+    // chunks.
     let ranges = [
         (ProtocolRange { min: PROTOCOL, max: PROTOCOL + 1 }, PROTOCOL),
         (ProtocolRange { min: PROTOCOL - 1, max: PROTOCOL }, PROTOCOL),
         (ProtocolRange { min: 1, max: 1 }, 1),
     ];
     for (protocols, expected) in ranges {
-        let pair = Pair::of(protocols).await;
-        let (ended, connections) = (pair.ended(), pair.connections());
+        let pair = Pair::start(protocols).await;
+        let (closed_before, connections_before) = (pair.closed_connections(), pair.connections());
         for number in 0..50 {
             let name = format!("cart{number}");
             // One in five is a large message.
@@ -108,21 +108,25 @@ async fn a_node_works_with_one_that_says_more_than_it_knows() {
             }
         }
         for relay in &pair.relays {
-            let seen = &relay.seen;
-            let agreed = seen.agreed.lock().unwrap_or_else(PoisonError::into_inner);
-            assert!(!agreed.is_empty() && agreed.iter().all(|version| *version == expected));
-            assert!(seen.membership.load(Ordering::SeqCst) > 2, "{seen:?}");
-            assert!(seen.shard.load(Ordering::SeqCst) > 50, "{seen:?}");
+            let stats = &relay.stats;
+            let versions = stats.negotiated_versions.lock().unwrap_or_else(PoisonError::into_inner);
+            assert!(!versions.is_empty() && versions.iter().all(|version| *version == expected));
+            assert!(stats.membership_messages.load(Ordering::SeqCst) > 2, "{stats:?}");
+            assert!(stats.shard_messages.load(Ordering::SeqCst) > 50, "{stats:?}");
         }
-        assert_eq!(pair.ended(), ended, "no connection ends for what is not known");
-        assert_eq!(pair.connections(), connections, "so none is made anew");
+        assert_eq!(
+            pair.closed_connections(),
+            closed_before,
+            "no connection ends for what is not known"
+        );
+        assert_eq!(pair.connections(), connections_before, "so none is made anew");
         pair.stop().await;
     }
-    for (kind, least) in [("shard_message.kind", 100), ("membership_message.kind", 3)] {
-        let ignored = log::lines_with(&["DEBUG", "ignoring a message", kind, "does not know"]);
-        assert!(ignored >= least, "{ignored} messages of unknown {kind}");
+    for (kind, min_count) in [("shard_message.kind", 100), ("membership_message.kind", 3)] {
+        let ignored = log::count_lines(&["DEBUG", "ignoring a message", kind, "does not know"]);
+        assert!(ignored >= min_count, "{ignored} messages of unknown {kind}");
     }
-    assert_eq!(log::lines_with(&["invalid message"]), 0, "fields that were added are skipped");
+    assert_eq!(log::count_lines(&["invalid message"]), 0, "fields that were added are skipped");
 }
 
 fn hello(protocols: ProtocolRange) -> Hello {
@@ -140,29 +144,31 @@ fn hello(protocols: ProtocolRange) -> Hello {
     }
 }
 
-/// Both versions, each from its own side.
-fn names_both(text: &str, (ours, theirs): (ProtocolRange, ProtocolRange)) -> bool {
+/// Whether `text` reports both the local and the peer's protocol range.
+fn mentions_both_ranges(text: &str, (ours, theirs): (ProtocolRange, ProtocolRange)) -> bool {
     text.contains(&format!("speaks peer protocol {ours} and the peer speaks {theirs}:"))
 }
 
 #[tokio::test]
-async fn a_peer_without_a_common_version_is_refused_and_both_are_told_which_they_speak() {
-    log::keep();
-    let dir = directory();
-    let node = serving(config("n1", dir.path())).await;
+async fn incompatible_peer_is_refused_with_both_versions() {
+    log::capture();
+    let dir = temp_dir();
+    let node = start_ready(config("n1", dir.path())).await;
     let mut stream = TcpStream::connect(node.peer_address()).await.expect("connected");
     let (initiator, message) =
-        Initiator::new(&keyring(b"secret"), hello(LATER)).expect("random numbers");
+        Initiator::new(&keyring(b"secret"), hello(FUTURE_PROTOCOLS)).expect("random numbers");
     stream.write_all(&message).await.expect("written");
-    let answer = read_message(&mut stream, &mut BytesMut::new()).await.expect("an answer");
-    let refused = initiator.finish(&answer).expect_err("refused");
-    let HandshakeError::Refused { code, text } = refused else { panic!("{refused}") };
+    let response = read_message(&mut stream, &mut BytesMut::new()).await.expect("an answer");
+    let error = initiator.finish(&response).expect_err("refused");
+    let HandshakeError::Refused { code, text } = error else { panic!("{error}") };
     assert_eq!(code, RefusalCode::Protocol);
-    assert!(names_both(&text, (LATER, ProtocolRange::SUPPORTED)), "{text}");
-    let logged =
-        format!("speaks peer protocol {} and the peer speaks {LATER}:", ProtocolRange::SUPPORTED);
-    until("the node logs it", async || {
-        (log::lines_with(&["WARN", "the peer port", &logged]) > 0).then_some(())
+    assert!(mentions_both_ranges(&text, (FUTURE_PROTOCOLS, ProtocolRange::SUPPORTED)), "{text}");
+    let expected_message = format!(
+        "speaks peer protocol {} and the peer speaks {FUTURE_PROTOCOLS}:",
+        ProtocolRange::SUPPORTED
+    );
+    wait_until("the node logs it", async || {
+        (log::count_lines(&["WARN", "the peer port", &expected_message]) > 0).then_some(())
     })
     .await;
     put(&node.handle(), "cart", b"milk").await.expect("the node goes on");
@@ -170,33 +176,35 @@ async fn a_peer_without_a_common_version_is_refused_and_both_are_told_which_they
 }
 
 #[tokio::test]
-async fn a_node_that_joins_a_later_cluster_logs_which_versions_are_spoken() {
-    log::keep();
+async fn joining_newer_cluster_logs_both_versions() {
+    log::capture();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
-    let later = tokio::spawn(async move {
+    let newer_peer = tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.expect("a connection");
-            let first = read_message(&mut stream, &mut BytesMut::new()).await.expect("a hello");
-            let responder = Responder::accept(&keyring(b"secret"), &first).expect("the secret");
-            let reply = responder.reply(&hello(LATER)).expect("it fits");
+            let request = read_message(&mut stream, &mut BytesMut::new()).await.expect("a hello");
+            let responder = Responder::accept(&keyring(b"secret"), &request).expect("the secret");
+            let reply = responder.reply(&hello(FUTURE_PROTOCOLS)).expect("it fits");
             assert!(matches!(reply.outcome, Err(HandshakeError::Protocol(_))));
             stream.write_all(&reply.message).await.expect("written");
         }
     });
-    let dir = directory();
-    let joins = NodeConfig {
-        found: stator_node::Founding::No,
+    let dir = temp_dir();
+    let joiner_config = NodeConfig {
+        founding: stator_node::FoundingMode::Never,
         join: vec![address.clone()],
         ..config("n1", dir.path())
     };
-    let node = start(joins).await;
-    let logged =
-        format!("speaks peer protocol {} and the peer speaks {LATER}:", ProtocolRange::SUPPORTED);
-    until("the node logs it", async || {
-        (log::lines_with(&["WARN", "--join", &address, &logged]) > 0).then_some(())
+    let node = start(joiner_config).await;
+    let expected_message = format!(
+        "speaks peer protocol {} and the peer speaks {FUTURE_PROTOCOLS}:",
+        ProtocolRange::SUPPORTED
+    );
+    wait_until("the node logs it", async || {
+        (log::count_lines(&["WARN", "--join", &address, &expected_message]) > 0).then_some(())
     })
     .await;
     node.stop().await;
-    later.abort();
+    newer_peer.abort();
 }

@@ -41,10 +41,10 @@ impl Requests {
     pub(super) fn tag(&self, headers: &HeaderMap) -> RequestTag {
         let chosen = headers.get(CHOSEN).map(HeaderValue::as_bytes).and_then(RequestTag::parse);
         let traced = || headers.get(TRACE).and_then(|value| trace_id(value.as_bytes()));
-        let numbered = || RequestTag::numbered(self.next.fetch_add(1, Ordering::Relaxed));
+        let numbered = || RequestTag::from_u64(self.next.fetch_add(1, Ordering::Relaxed));
         let tag = chosen.or_else(traced).unwrap_or_else(numbered);
         #[cfg(feature = "otlp")]
-        let tag = tag.below(
+        let tag = tag.with_parent(
             headers.get(TRACE).and_then(|value| stator_node::TraceParent::parse(value.as_bytes())),
         );
         tag
@@ -78,7 +78,7 @@ impl Requests {
     }
 
     fn log(&self, tag: RequestTag, method: &Method, detail: &str) {
-        let Some(left_out) = self.lines.may_write(Instant::now()) else { return };
+        let Some(left_out) = self.lines.try_acquire(Instant::now()) else { return };
         tracing::warn!(request_id = tag.as_str(), %method, detail, left_out, "not carried out");
     }
 }

@@ -70,7 +70,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     let document = Document {
         node: front.backend.name().to_owned(),
         scope: "node",
-        span_seconds: found.span.as_secs(),
+        span_seconds: found.period.as_secs(),
         reads: told(found.reads),
         writes: told(found.writes),
         bytes: told(found.bytes),
@@ -84,7 +84,7 @@ impl Busy {
         Self {
             bucket: path::shown_bucket(&key.bucket),
             key: path::shown(&key.key),
-            is_cut: key.is_cut,
+            is_cut: key.is_truncated,
             token: key.token.to_string(),
             count: key.count,
             error: key.error,

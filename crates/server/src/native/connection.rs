@@ -66,7 +66,7 @@ pub fn serve_within(
             let (front, closing) = (Arc::clone(&front), closing.clone());
             let runtime = front.backend.runtime();
             let served = async move {
-                let (name, from) = (client.name.clone(), client.from);
+                let (name, from) = (client.name.clone(), client.remote_addr);
                 let served = if is_full {
                     send_away(client, &front).await
                 } else {
@@ -125,10 +125,15 @@ async fn converse(
     let bounds = (front.limits.head, &front.memory);
     let writing = Writing::new(write, client.transport.sealer, bounds);
     let mut writer = tokio::spawn(writing.run(receiver));
-    let reading =
-        Reading::new(read, client.transport.opener, (client.raw, client.heard), &front, closing);
+    let reading = Reading::new(
+        read,
+        client.transport.opener,
+        (client.raw, client.plaintext),
+        &front,
+        closing,
+    );
     let access = front.config.access.clone();
-    let client_is = (access.of_native_connection(), Some(client.from.ip().to_canonical()));
+    let client_is = (access.of_native_connection(), Some(client.remote_addr.ip().to_canonical()));
     let node = Guarded::new(Arc::clone(&front.backend), access, client_is);
     let conversation = Conversation {
         front,

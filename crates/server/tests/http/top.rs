@@ -18,12 +18,12 @@ async fn the_busiest_keys_are_told_as_urls_have_them() {
         token: Token::new(0xab),
         bucket: Bytes::from_static(b"a b"),
         key: Bytes::from_static(b"x/\xff"),
-        is_cut: true,
+        is_truncated: true,
         count: 7,
         error: 2,
     };
     let span = Duration::from_millis(61_500);
-    fake.set_top(TopKeys { span, bytes: vec![key], ..TopKeys::default() });
+    fake.set_top(TopKeys { period: span, bytes: vec![key], ..TopKeys::default() });
     let api = Api::open(fake.clone()).await;
     let answer = api.get("/v1/cluster/top").await;
     let busy = json!({

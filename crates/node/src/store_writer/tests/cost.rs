@@ -1,4 +1,4 @@
-//! Measures what a round of the writer costs.
+//! Measures the cost of one group commit.
 
 use super::*;
 
@@ -9,11 +9,11 @@ const JOBS: u64 = 100;
 /// notified once, of its last ticket. A sync is by far the most expensive part of a put, and each
 /// notification wakes a thread, so their number must not grow with the number of jobs.
 #[test]
-fn a_round_is_one_write_one_sync_and_one_word_to_each_shard() {
-    let (store, go) = ScriptedStore::new();
+fn group_commit_syncs_once_and_notifies_each_shard_once() {
+    let (store, allow_sync) = ScriptedStore::new();
     let queue = WriteQueue::default();
     queue.push(job(0, 0));
-    let (thread, synced) = writer(&queue, &store, Failure::none());
+    let (thread, synced_rx) = spawn_writer(&queue, &store, Failure::new());
     while store.events().is_empty() {
         std::thread::yield_now();
     }
@@ -22,14 +22,14 @@ fn a_round_is_one_write_one_sync_and_one_word_to_each_shard() {
             queue.push(job(shard, ticket));
         }
     }
-    // From here on, no sync waits.
-    drop(go);
+    // Unblock all further syncs.
+    drop(allow_sync);
     queue.close();
     thread.join().expect("ended");
     let batches = u64::from(SHARDS) * JOBS;
-    let round = format!("write {batches}");
-    assert_eq!(store.events(), ["write 1", "sync", round.as_str(), "sync"]);
-    let mut told: Vec<(u8, u64)> = synced.iter().collect();
-    told.sort_unstable();
-    assert_eq!(told, [(0, 0), (0, JOBS), (1, JOBS), (2, JOBS), (3, JOBS)]);
+    let group_write = format!("write {batches}");
+    assert_eq!(store.events(), ["write 1", "sync", group_write.as_str(), "sync"]);
+    let mut notifications: Vec<(u8, u64)> = synced_rx.iter().collect();
+    notifications.sort_unstable();
+    assert_eq!(notifications, [(0, 0), (0, JOBS), (1, JOBS), (2, JOBS), (3, JOBS)]);
 }

@@ -18,29 +18,29 @@ const ME: NodeId = NodeId::new(1);
 const PEER: NodeId = NodeId::new(2);
 
 #[derive(Clone, Default)]
-struct Spans(Arc<Mutex<Vec<Span>>>);
+struct RecordingSink(Arc<Mutex<Vec<Span>>>);
 
-impl SpanSink for Spans {
+impl SpanSink for RecordingSink {
     fn ended(&self, span: Span) {
         self.0.lock().expect("nobody panics with it").push(span);
     }
 }
 
-impl Spans {
+impl RecordingSink {
     fn take(&self) -> Vec<Span> {
         std::mem::take(&mut self.0.lock().expect("nobody panics with it"))
     }
 }
 
-fn tracer(ratio: f64) -> (ShardTracer, Spans) {
-    let spans = Spans::default();
+fn tracer(ratio: f64) -> (ShardTracer, RecordingSink) {
+    let spans = RecordingSink::default();
     let me = Me { traces: Traces::new(spans.clone(), ratio), ..me(ME, b"") };
     (ShardTracer::new(&Arc::new(me)), spans)
 }
 
 fn is_empty(tracer: &ShardTracer) -> bool {
-    tracer.served.is_empty()
-        && tracer.coordinated.is_empty()
+    tracer.replica_spans.is_empty()
+        && tracer.coordinator_spans.is_empty()
         && tracer.origins.is_empty()
         && tracer.syncs.is_empty()
 }
@@ -58,7 +58,7 @@ fn replicate(request: RequestId, purpose: Purpose) -> Input {
     Input::Peer { from: PEER, message }
 }
 
-fn replicated(request: RequestId, stage: AckStage) -> ShardMessage {
+fn ack(request: RequestId, stage: AckStage) -> ShardMessage {
     ShardMessage::Replicated {
         mark: Mark::default(),
         request,
@@ -77,67 +77,70 @@ fn get(client: u64) -> Input {
 }
 
 #[test]
-fn a_replicas_work_ends_when_the_state_is_on_disk_and_acknowledged() {
+fn replica_span_ends_with_durable_ack() {
     let (mut tracer, spans) = tracer(1.0);
     let request = RequestId::new(0, 7);
-    tracer.takes(&replicate(request, Purpose::Write));
-    tracer.writes(Ticket(3));
-    tracer.sends(PEER, &replicated(request, AckStage::Received));
-    tracer.takes(&Input::Synced(Ticket(2), Mark::default()));
+    tracer.on_input(&replicate(request, Purpose::Write));
+    tracer.on_write(Ticket(3));
+    tracer.on_send(PEER, &ack(request, AckStage::Received));
+    tracer.on_input(&Input::Synced(Ticket(2), Mark::default()));
     assert_eq!(spans.take(), []);
 
-    tracer.takes(&Input::Synced(Ticket(3), Mark::default()));
-    tracer.sends(PEER, &replicated(request, AckStage::Durable));
-    let [sync, work] = &spans.take()[..] else { panic!("two spans") };
-    assert_eq!((sync.title, work.title), ("sync", "replicate"));
-    assert_eq!(sync.parent, Some(work.name));
-    assert_eq!(work.parent, Some(SpanName::coordinator(PEER, request)));
+    tracer.on_input(&Input::Synced(Ticket(3), Mark::default()));
+    tracer.on_send(PEER, &ack(request, AckStage::Durable));
+    let [sync_span, replica_span] = &spans.take()[..] else { panic!("two spans") };
+    assert_eq!((sync_span.title, replica_span.title), ("sync", "replicate"));
+    assert_eq!(sync_span.parent, Some(replica_span.name));
+    assert_eq!(replica_span.parent, Some(SpanName::coordinator(PEER, request)));
     assert!(is_empty(&tracer));
 }
 
 #[test]
-fn nothing_is_kept_of_what_is_not_traced_nor_of_background_work() {
+fn keeps_no_state_for_unsampled_or_background_work() {
     let request = RequestId::new(0, 7);
-    let (mut off, spans) = tracer(0.0);
-    off.takes(&get(1));
-    off.sets(Timer::Deadline(request));
-    off.takes(&replicate(request, Purpose::Write));
-    off.writes(Ticket(1));
-    assert!(is_empty(&off));
-    assert_eq!(off.replies(ClientRequestId(1), &Err(RequestError::Expired)), None);
+    let (mut unsampled_tracer, spans) = tracer(0.0);
+    unsampled_tracer.on_input(&get(1));
+    unsampled_tracer.on_set_timer(Timer::Deadline(request));
+    unsampled_tracer.on_input(&replicate(request, Purpose::Write));
+    unsampled_tracer.on_write(Ticket(1));
+    assert!(is_empty(&unsampled_tracer));
+    assert_eq!(unsampled_tracer.on_reply(ClientRequestId(1), &Err(RequestError::Expired)), None);
 
-    let (mut on, spans_of_all) = tracer(1.0);
-    on.takes(&replicate(request, Purpose::Repair));
-    on.writes(Ticket(1));
-    on.sets(Timer::Deadline(RequestId::new(0, 8)));
-    assert!(is_empty(&on));
-    assert_eq!((spans.take(), spans_of_all.take()), (vec![], vec![]));
+    let (mut full_tracer, full_spans) = tracer(1.0);
+    full_tracer.on_input(&replicate(request, Purpose::Repair));
+    full_tracer.on_write(Ticket(1));
+    full_tracer.on_set_timer(Timer::Deadline(RequestId::new(0, 8)));
+    assert!(is_empty(&full_tracer));
+    assert_eq!((spans.take(), full_spans.take()), (vec![], vec![]));
 }
 
 #[test]
-fn what_was_never_answered_is_forgotten_once_nobody_can_wait_for_it() {
+fn unfinished_spans_expire() {
     let (mut tracer, _) = tracer(1.0);
-    tracer.takes(&get(1));
-    tracer.sets(Timer::Deadline(RequestId::new(0, 8)));
-    tracer.takes(&replicate(RequestId::new(0, 7), Purpose::Hint { owner: ME }));
+    tracer.on_input(&get(1));
+    tracer.on_set_timer(Timer::Deadline(RequestId::new(0, 8)));
+    tracer.on_input(&replicate(RequestId::new(0, 7), Purpose::Hint { owner: ME }));
     let now = tracer.me.clock.instant();
-    tracer.forget(now.after(Deadline::MAX_TIMEOUT));
-    assert_eq!((tracer.served.len(), tracer.coordinated.len(), tracer.origins.len()), (1, 1, 1));
-    tracer.forget(now.after(3 * Deadline::MAX_TIMEOUT));
+    tracer.expire(now.after(Deadline::MAX_TIMEOUT));
+    assert_eq!(
+        (tracer.replica_spans.len(), tracer.coordinator_spans.len(), tracer.origins.len()),
+        (1, 1, 1)
+    );
+    tracer.expire(now.after(3 * Deadline::MAX_TIMEOUT));
     assert!(is_empty(&tracer));
 }
 
 #[test]
-fn a_request_that_fails_says_why() {
+fn failed_request_span_records_error() {
     let (mut tracer, spans) = tracer(1.0);
     let request = RequestId::new(1, 9);
-    tracer.takes(&get(4));
-    tracer.sets(Timer::Deadline(request));
-    let late = RequestError::ReadTimeout { needed: 2, received: 1 };
-    let root = tracer.replies(ClientRequestId(4), &Err(late.clone()));
+    tracer.on_input(&get(4));
+    tracer.on_set_timer(Timer::Deadline(request));
+    let error = RequestError::ReadTimeout { needed: 2, received: 1 };
+    let root = tracer.on_reply(ClientRequestId(4), &Err(error.clone()));
     assert_eq!(root, Some(SpanName::root(ME, request)));
     let [span] = &spans.take()[..] else { panic!("one span") };
     assert_eq!((span.title, span.parent), ("coordinate get", root));
-    assert_eq!(span.failure, Some(late.to_string()));
+    assert_eq!(span.failure, Some(error.to_string()));
     assert!(is_empty(&tracer));
 }

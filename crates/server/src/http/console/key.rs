@@ -115,7 +115,7 @@ fn nothing_asked(front: &Front) -> Markup {
                 @for busy in top.writes.iter().chain(&top.reads).take(12) {
                     @let ((_, bucket), (_, text)) = (form::written(&busy.bucket), form::written(&busy.key));
                     li {
-                        @if busy.is_cut { (bucket) " / " (text) "…" }
+                        @if busy.is_truncated { (bucket) " / " (text) "…" }
                         @else {
                             a href=(form::key_address(&busy.bucket, &busy.key)) { (bucket) " / " (text) }
                         }

@@ -90,7 +90,7 @@ fn peers(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.counter(
         "stator_messages_not_sent",
         "Messages that could not be queued for a peer, because it was not connected or too slow.",
-        stats.not_sent,
+        stats.send_failures,
     )
 }
 

@@ -26,12 +26,12 @@ pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 }
 
 fn labels(api: &ApiStats, kind: &RequestStats) -> Labels {
-    vec![("door", api.api.name().to_owned()), ("operation", kind.asked.name().to_owned())]
+    vec![("door", api.api.name().to_owned()), ("operation", kind.kind.name().to_owned())]
 }
 
 /// Whether an operation can have this result: only gets find nothing, or several versions.
 fn can_be(kind: &RequestStats, outcome: RequestOutcome) -> bool {
-    kind.asked == stator_node::OperationKind::Get
+    kind.kind == stator_node::OperationKind::Get
         || !matches!(outcome, RequestOutcome::NotFound | RequestOutcome::Conflict)
 }
 
@@ -42,7 +42,7 @@ fn asked(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "stator_requests",
         "Operations that clients requested from this node, by API and outcome.",
         kinds().flat_map(|(api, kind)| {
-            kind.outcome.iter().filter(|(outcome, _)| can_be(kind, *outcome)).map(
+            kind.outcomes.iter().filter(|(outcome, _)| can_be(kind, *outcome)).map(
                 move |&(outcome, count)| {
                     let mut labels = labels(api, kind);
                     labels.push(("outcome", outcome.name().to_owned()));
@@ -77,7 +77,7 @@ fn asked(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 
 fn buckets(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     let stats = &reading.stats.buckets;
-    let named = stats.named.iter();
+    let named = stats.by_name.iter();
     let named =
         named.map(|(name, load)| (percent_encode(name.as_bytes(), ESCAPED).to_string(), load));
     let samples =
@@ -150,9 +150,9 @@ fn shortfalls(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
          acknowledged.",
         [
             of("get", "unreachable", short.gets_unreachable),
-            of("get", "late", short.gets_late),
+            of("get", "late", short.gets_timed_out),
             of("put", "unreachable", short.puts_unreachable),
-            of("put", "late", short.puts_late),
+            of("put", "late", short.puts_timed_out),
             of("put", "fallbacks", short.puts_on_fallbacks),
             of("put", "small_ring", short.puts_on_fewer_nodes),
         ],

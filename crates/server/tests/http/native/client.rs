@@ -65,10 +65,10 @@ impl Api {
             stream: served.into_std().expect("a socket"),
             transport: theirs,
             raw: BytesMut::new(),
-            heard: BytesMut::new(),
+            plaintext: BytesMut::new(),
             name: "a test".to_owned(),
             protocol: CLIENT_PROTOCOLS.max,
-            from,
+            remote_addr: from,
             welcomed_at: std::time::Instant::now(),
         };
         self.clients.send(connection).await.expect("the API is open");

@@ -7,7 +7,7 @@ use stator_core::membership::facts::Addresses;
 use stator_core::ring::Weight;
 use stator_core::token::PartitionCount;
 use stator_node::{
-    BytesPerSecond, DiskReserve, Engine, Founding, HintLimits, Node, NodeConfig, Readiness,
+    BytesPerSecond, DiskReserve, Engine, FoundingMode, HintLimits, Node, NodeConfig, Readiness,
 };
 use stator_wire::secret::{Keyring, Secret};
 use tempfile::TempDir;
@@ -42,7 +42,7 @@ fn config(data: &TempDir) -> NodeConfig {
     NodeConfig {
         name: "alone".to_owned(),
         data_dir: data.path().to_owned(),
-        found: Founding::IfEmpty,
+        founding: FoundingMode::IfEmpty,
         join: Vec::new(),
         peer_listen: "127.0.0.1:0".parse().expect("an address"),
         advertise: Addresses {
@@ -64,9 +64,9 @@ fn config(data: &TempDir) -> NodeConfig {
         cache_bytes: 32 << 20,
         scrub_interval: Duration::from_hours(1),
         change_retention: Duration::from_hours(1),
-        background: BytesPerSecond::DEFAULT_CEILING,
+        background_rate: BytesPerSecond::DEFAULT_CEILING,
         disk_reserve: DiskReserve::Bytes(0),
-        slow_after: None,
+        slow_threshold: None,
         traces: stator_node::Traces::default(),
     }
 }

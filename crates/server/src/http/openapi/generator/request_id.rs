@@ -9,7 +9,7 @@ use super::parts;
 
 /// An id as a node gives it, for examples.
 pub(super) fn example() -> RequestTag {
-    RequestTag::numbered(0x9d3f_0a6b_5c2e_4718)
+    RequestTag::from_u64(0x9d3f_0a6b_5c2e_4718)
 }
 
 /// Adds the id to the parameters and answers of all operations of a path.

@@ -18,13 +18,13 @@ use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore, open_on_disk};
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
 
-/// How many objects are read at a time.
-const AT_ONCE: usize = 64;
+/// The number of rows per scan.
+const SCAN_BATCH_SIZE: usize = 64;
 
 /// A stopped node's objects, and the hints that it stored for other nodes.
-pub struct Remains {
+pub struct OfflineStore {
     pub name: String,
-    /// How many objects and hints were left out so far because not even their names can be read.
+    /// The number of objects and hints skipped so far because even their keys are unreadable.
     pub unreadable: u64,
     /// A gap in the store's log: the writes in it are neither read nor counted.
     pub gap: Option<Gap>,
@@ -32,50 +32,51 @@ pub struct Remains {
     store: Arc<dyn Store>,
     rounds: Rounds,
     partitions: PartitionCount,
-    /// The scans that are left, the current one last.
+    /// A stack of the remaining scans, with the current one on top.
     scans: Vec<Scan>,
-    _data: DataDir,
+    _data_dir: DataDir,
 }
 
-/// One pass over objects or hints. Members have passes of their own, since their heads must come first.
+/// One pass over objects or hints. Members get separate passes, since their heads must come first.
 struct Scan {
     keyspace: Keyspace,
     range: KeyRange,
-    of_members: bool,
+    is_member_pass: bool,
 }
 
 /// An object of a stopped node, or a member of a set or a map.
 #[derive(Debug)]
-pub struct Remnant {
+pub struct OfflineObject {
     pub key: ObjectKey,
     /// The object's state, or why it can't be read.
     pub state: Result<ObjectState, String>,
     /// The collection round that the object's partition had reached. If the cluster has no record of the
     /// object and is at a later round, the object may have been deleted.
     pub round: u64,
-    /// For a member, the head of its object, unless the node has none that can be read.
+    /// For a member, its object's head, if the node has a readable one.
     pub head: Option<Head>,
 }
 
-impl Remains {
+impl OfflineStore {
     /// Opens the data directory of a stopped node.
     pub fn open(path: &Path) -> Result<Self, StartError> {
-        let data = DataDir::hold_existing(path)?;
-        let identity = Identity::look(&data.identity())?;
+        let data_dir = DataDir::lock_existing(path)?;
+        let identity = Identity::peek(&data_dir.identity())?;
         let ring = identity.cluster.as_ref().and_then(|(_, facts)| facts.ring.clone());
-        let Some(ring) = ring.filter(|_| data.has_store()) else {
-            let text = format!("the node of {} has never stored anything", path.display());
-            return Err(StartError::Config(text));
+        let Some(ring) = ring.filter(|_| data_dir.has_store()) else {
+            let message = format!("the node of {} has never stored anything", path.display());
+            return Err(StartError::Config(message));
         };
-        // A store of the old engine is not moved to the new one.
+        // Prevents a store of the old engine from being migrated to the new one.
         let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
-        let OpenedStore { store, gap, .. } = open_on_disk(&data.store(), &settings)?;
+        let OpenedStore { store, gap, .. } = open_on_disk(&data_dir.store(), &settings)?;
         let mut rounds = Rounds::default();
-        let failed = |source| StartError::Store { path: data.store(), source };
-        rounds.load(|_| true, &*store).map_err(failed)?;
-        let name = identity.usual_name(false);
-        let scans = [true, false].into_iter().flat_map(|of_members| {
-            let scan = |keyspace| Scan { keyspace, range: everything(Bytes::new()), of_members };
+        let store_error = |source| StartError::Store { path: data_dir.store(), source };
+        rounds.load(|_| true, &*store).map_err(store_error)?;
+        let name = identity.default_name(false);
+        let scans = [true, false].into_iter().flat_map(|is_member_pass| {
+            let scan =
+                |keyspace| Scan { keyspace, range: range_from(Bytes::new()), is_member_pass };
             [Keyspace::Hints, Keyspace::Objects].map(scan)
         });
         Ok(Self {
@@ -87,7 +88,7 @@ impl Remains {
             rounds,
             partitions: ring.partitions,
             scans: scans.collect(),
-            _data: data,
+            _data_dir: data_dir,
         })
     }
 
@@ -96,33 +97,33 @@ impl Remains {
         self.node.to_string()
     }
 
-    /// The next objects; none once all have been read. Members follow in later batches than their heads. Rows
-    /// without a readable name are only counted.
-    pub fn next_batch(&mut self) -> Result<Vec<Remnant>, StoreError> {
-        while let Some(Scan { keyspace, range, of_members }) = self.scans.pop() {
-            let rows = self.store.scan(keyspace, &range, AT_ONCE)?;
+    /// Returns the next objects, or an empty batch at the end. Members come in later batches than their
+    /// heads. Rows without a readable key are only counted.
+    pub fn next_batch(&mut self) -> Result<Vec<OfflineObject>, StoreError> {
+        while let Some(Scan { keyspace, range, is_member_pass }) = self.scans.pop() {
+            let rows = self.store.scan(keyspace, &range, SCAN_BATCH_SIZE)?;
             let Some(last) = rows.last() else { continue };
-            let range = everything([&last.key[..], &[0]].concat().into());
-            self.scans.push(Scan { keyspace, range, of_members });
-            let mut found = Vec::new();
+            let range = range_from([&last.key[..], &[0]].concat().into());
+            self.scans.push(Scan { keyspace, range, is_member_pass });
+            let mut objects = Vec::new();
             for row in rows {
-                match self.remnant(keyspace, row) {
-                    Some((remnant, _)) if remnant.key.is_member() != of_members => {}
-                    Some((remnant, owner)) => {
-                        let head = of_members.then(|| self.head(&remnant.key, owner)).flatten();
-                        found.push(Remnant { head, ..remnant });
+                match self.decode_row(keyspace, row) {
+                    Some((object, _)) if object.key.is_member() != is_member_pass => {}
+                    Some((object, owner)) => {
+                        let head = is_member_pass.then(|| self.head(&object.key, owner)).flatten();
+                        objects.push(OfflineObject { head, ..object });
                     }
-                    None => self.unreadable += u64::from(!of_members),
+                    None => self.unreadable += u64::from(!is_member_pass),
                 }
             }
-            if !found.is_empty() {
-                return Ok(found);
+            if !objects.is_empty() {
+                return Ok(objects);
             }
         }
         Ok(Vec::new())
     }
 
-    /// The head of a member's object: among the hints for this owner, or else among the node's own objects.
+    /// Looks up a member's head among the hints for `owner`, or without one among the node's own objects.
     fn head(&self, member: &ObjectKey, owner: Option<NodeId>) -> Option<Head> {
         let (keyspace, key) = match owner {
             Some(owner) => {
@@ -131,40 +132,44 @@ impl Remains {
             None => (Keyspace::Objects, StoreKey::for_object(&member.head()).as_bytes().clone()),
         };
         let value = Ok(self.store.get(keyspace, &key).ok()??);
-        let (head, _) = self.remnant(keyspace, ScanItem { key, value })?;
+        let (head, _) = self.decode_row(keyspace, ScanItem { key, value })?;
         Some(Head::from_state(&head.state.ok()?))
     }
 
     /// Decodes one row, with its owner if it is a hint; none if not even the object's name can be read.
-    fn remnant(&self, keyspace: Keyspace, row: ScanItem) -> Option<(Remnant, Option<NodeId>)> {
+    fn decode_row(
+        &self,
+        keyspace: Keyspace,
+        row: ScanItem,
+    ) -> Option<(OfflineObject, Option<NodeId>)> {
         let mut owner = None;
-        let read = row.value.map_err(|error| error.to_string());
-        let (key, state) = match (keyspace, read) {
+        let value = row.value.map_err(|error| error.to_string());
+        let (key, state) = match (keyspace, value) {
             (Keyspace::Hints, Ok(value)) => {
                 let hint = Hint::decode(&HintKey::from_bytes(row.key), &value).ok()?;
                 owner = Some(hint.owner);
-                (hint.key, decoded(&hint.state))
+                (hint.key, decode_state(&hint.state))
             }
             (_, Ok(value)) => {
                 let (key, state) = decode_record(&StoreKey::from_bytes(row.key), &value).ok()?;
-                (key, decoded(&state))
+                (key, decode_state(&state))
             }
             (Keyspace::Hints, Err(_)) => return None,
-            (_, Err(why)) => {
+            (_, Err(reason)) => {
                 // The name is in the store's key, unless it is too long for that.
                 let (key, _) = decode_record(&StoreKey::from_bytes(row.key), &Bytes::new()).ok()?;
-                (key, Err(why))
+                (key, Err(reason))
             }
         };
         let round = self.rounds.get(self.partitions.partition_of(key.token())).0;
-        Some((Remnant { key, state, round, head: None }, owner))
+        Some((OfflineObject { key, state, round, head: None }, owner))
     }
 }
 
-fn decoded(state: &EncodedState) -> Result<ObjectState, String> {
+fn decode_state(state: &EncodedState) -> Result<ObjectState, String> {
     state.decode().map_err(|error| error.to_string())
 }
 
-fn everything(from: Bytes) -> KeyRange {
+fn range_from(from: Bytes) -> KeyRange {
     KeyRange { from, to: Bytes::from_static(&[0xff; 16]) }
 }

@@ -1,5 +1,5 @@
-//! Why a node takes no part in its cluster, worded for its operator: for the log, and for answers about
-//! its readiness.
+//! Tracks why a node is not participating in its cluster, worded for operators. Used in logs and readiness
+//! responses.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -10,36 +10,36 @@ use stator_core::membership::effect::MembershipObservation;
 use crate::lock::lock;
 
 #[derive(Debug, Default)]
-pub(crate) struct Apart {
-    why: Mutex<Option<String>>,
-    /// Why none of the nodes was met that the operator named, by address.
-    not_met: Mutex<BTreeMap<String, String>>,
+pub(crate) struct JoinStatus {
+    exclusion_reason: Mutex<Option<String>>,
+    /// The connection error of each `--join` address.
+    seed_errors: Mutex<BTreeMap<String, String>>,
 }
 
-impl Apart {
-    pub(crate) fn why(&self) -> Option<String> {
-        lock(&self.why).clone()
+impl JoinStatus {
+    pub(crate) fn exclusion_reason(&self) -> Option<String> {
+        lock(&self.exclusion_reason).clone()
     }
 
-    /// A node that the operator named can't be reached. If it has said more before, that stays.
-    pub(crate) fn not_reached(&self, address: String, why: String) {
-        lock(&self.not_met).entry(address).or_insert(why);
+    /// Records that a seed is unreachable. An earlier error is kept, since it may be more specific.
+    pub(crate) fn on_seed_unreachable(&self, address: String, reason: String) {
+        lock(&self.seed_errors).entry(address).or_insert(reason);
     }
 
-    /// A node that the operator named refuses this one.
-    pub(crate) fn refused(&self, address: String, why: String) {
-        lock(&self.not_met).insert(address, why);
+    /// Records that a seed has refused this node.
+    pub(crate) fn on_seed_refused(&self, address: String, reason: String) {
+        lock(&self.seed_errors).insert(address, reason);
     }
 
-    pub(crate) fn met(&self) {
-        lock(&self.not_met).clear();
+    pub(crate) fn on_seed_reached(&self) {
+        lock(&self.seed_errors).clear();
     }
 
-    /// Why this node can't ask to join.
-    pub(crate) fn why_not_met(&self) -> Option<String> {
-        let reasons = lock(&self.not_met);
+    /// Explains why no seed could be reached, if that is the case.
+    pub(crate) fn seed_error_message(&self) -> Option<String> {
+        let reasons = lock(&self.seed_errors);
         let reasons: Vec<String> =
-            reasons.iter().map(|(address, why)| format!("{address} ({why})")).collect();
+            reasons.iter().map(|(address, reason)| format!("{address} ({reason})")).collect();
         (!reasons.is_empty()).then(|| {
             format!(
                 "the node has reached none of the nodes named with --join: {}. It needs the peer \
@@ -49,9 +49,9 @@ impl Apart {
         })
     }
 
-    /// Updates the reason from what membership observed about the node `me`.
-    pub(crate) fn heed(&self, me: NodeId, observation: &MembershipObservation) {
-        let why = match observation {
+    /// Updates the exclusion reason from a membership observation. `me` is this node's id.
+    pub(crate) fn observe(&self, me: NodeId, observation: &MembershipObservation) {
+        let reason = match observation {
             MembershipObservation::NameTaken { name, member, address } => format!(
                 "another node called {name} is up ({member}, {address}), so this node does not \
                  join: start it with another --name. To replace the other node with this one: \
@@ -67,12 +67,12 @@ impl Apart {
                     .to_owned()
             }
             MembershipObservation::Member | MembershipObservation::JoinStaged(_) => {
-                *lock(&self.why) = None;
+                *lock(&self.exclusion_reason) = None;
                 return;
             }
             _ => return,
         };
-        tracing::warn!("{why}");
-        *lock(&self.why) = Some(why);
+        tracing::warn!("{reason}");
+        *lock(&self.exclusion_reason) = Some(reason);
     }
 }
