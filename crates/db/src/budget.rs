@@ -1,4 +1,5 @@
-//! What one request may use: memory, which it reserves before use, and the thread, which it gives up at intervals.
+//! Per-request resource accounting. A request reserves memory before using it, and periodically yields its
+//! thread.
 //!
 //! Work is counted in steps. A step is about one byte that is built or compared, so building a value counts as both memory
 //! and work.
@@ -12,21 +13,22 @@ use stator_core::protocol::request::RequestError;
 
 use crate::{Error, MAX_REQUEST_BYTES};
 
-/// A request pauses whenever it has taken this many steps.
-pub const STEPS_PER_PAUSE: usize = 256 << 10;
-/// The memory of a member beside its bytes, from its place in a document to that in a reply.
+/// A request yields after this many steps.
+pub const STEPS_PER_YIELD: usize = 256 << 10;
+/// The memory overhead per member, covering its entries in both the document and the reply.
 pub const MEMBER_BYTES: usize = 224;
-/// The memory of a set or a map within a map, beside that of its members.
+/// The memory overhead of a nested set or map, excluding its members.
 pub(crate) const NESTED_BYTES: usize = 4096;
-/// This much needs no reservation, so that small requests go on while large ones hold all memory.
+/// A request may use this much without a reservation, so that small requests proceed while large ones hold
+/// all the memory.
 pub const UNRESERVED_BYTES: usize = 4096;
 
-/// Grants memory and time to one request. It takes no memory back before the response is sent.
+/// Grants memory and CPU time to one request. Granted memory is held until the response is sent.
 pub trait Resources: Send + Sync {
     /// Lets the request use `total` bytes, if they are free now.
     fn try_grow(&self, total: usize) -> bool;
 
-    /// The same, but waits for them.
+    /// Like [`Self::try_grow`], but waits for the memory.
     fn grow(&self, total: usize) -> BoxFuture<'_, bool>;
 
     /// Lets other requests run.
@@ -47,29 +49,29 @@ impl<R: Resources + ?Sized> Resources for Arc<R> {
     }
 }
 
-/// Counts the memory and the work of a request, or of a part of it. Memory counts until the budget is dropped.
+/// Tracks the memory and work of a request, or of a part of it. The memory is released on drop.
 #[derive(Default)]
-pub struct Budget {
-    /// None if nothing is counted.
+pub struct RequestBudget {
+    /// `None` for an unmetered budget.
     meter: Option<Arc<Meter>>,
-    held: AtomicUsize,
+    held_bytes: AtomicUsize,
 }
 
 /// The totals of a request's budget and all its scopes.
 pub struct Meter<R: ?Sized = dyn Resources> {
-    used: AtomicUsize,
-    /// Since the last pause.
+    used_bytes: AtomicUsize,
+    /// Steps since the last yield.
     steps: AtomicUsize,
     resources: R,
 }
 
 impl<R: Resources + 'static> Meter<R> {
     pub fn new(resources: R) -> Arc<Self> {
-        Arc::new(Self { used: AtomicUsize::new(0), steps: AtomicUsize::new(0), resources })
+        Arc::new(Self { used_bytes: AtomicUsize::new(0), steps: AtomicUsize::new(0), resources })
     }
 
-    pub fn budget(self: &Arc<Self>) -> Budget {
-        Budget { meter: Some(Arc::<Self>::clone(self)), held: AtomicUsize::new(0) }
+    pub fn budget(self: &Arc<Self>) -> RequestBudget {
+        RequestBudget { meter: Some(Arc::<Self>::clone(self)), held_bytes: AtomicUsize::new(0) }
     }
 
     pub const fn resources(&self) -> &R {
@@ -77,10 +79,11 @@ impl<R: Resources + 'static> Meter<R> {
     }
 }
 
-/// For the node's own reads.
-pub(crate) static UNCOUNTED: Budget = Budget { meter: None, held: AtomicUsize::new(0) };
+/// An unlimited budget, for the node's internal reads.
+pub(crate) static UNMETERED: RequestBudget =
+    RequestBudget { meter: None, held_bytes: AtomicUsize::new(0) };
 
-impl Budget {
+impl RequestBudget {
     pub fn new(resources: impl Resources + 'static) -> Self {
         Meter::new(resources).budget()
     }
@@ -88,10 +91,10 @@ impl Budget {
     /// A budget for intermediate results, whose memory the request can use again once it is dropped.
     #[inline]
     pub fn scope(&self) -> Self {
-        Self { meter: self.meter.clone(), held: AtomicUsize::new(0) }
+        Self { meter: self.meter.clone(), held_bytes: AtomicUsize::new(0) }
     }
 
-    /// Waits for the memory and the time to build something.
+    /// Accounts for building `bytes` of data, waiting for memory and yielding as needed.
     pub async fn reserve(&self, bytes: usize) -> Result<(), Error> {
         if !self.try_hold(bytes) {
             Box::pin(self.hold(bytes)).await?;
@@ -100,76 +103,77 @@ impl Budget {
         Ok(())
     }
 
-    /// The same, if that takes no waiting. Returns whether it has succeeded.
+    /// Like [`Self::reserve`], but returns `false` instead of waiting.
     #[inline]
     pub fn try_reserve(&self, bytes: usize) -> bool {
         let Some(meter) = &self.meter else { return true };
         let steps = meter.steps.load(Relaxed).saturating_add(bytes);
-        let fits = steps < STEPS_PER_PAUSE && self.try_hold(bytes);
+        let fits = steps < STEPS_PER_YIELD && self.try_hold(bytes);
         if fits {
             meter.steps.store(steps, Relaxed);
         }
         fits
     }
 
-    /// Waits for the memory to keep something that takes no work, such as a stored value.
+    /// Reserves memory for data that takes no work to build, such as a stored value.
     pub async fn hold(&self, bytes: usize) -> Result<(), Error> {
         let Some(meter) = self.meter.as_ref().filter(|_| !self.try_hold(bytes)) else {
             return Ok(());
         };
-        if meter.used.load(Relaxed).saturating_add(bytes) > MAX_REQUEST_BYTES {
+        if meter.used_bytes.load(Relaxed).saturating_add(bytes) > MAX_REQUEST_BYTES {
             return Err(Error::OverBudget);
         }
-        // Counted first, so that concurrent parts of the request ask for the sum.
-        let waiting = self.scope();
-        let total = waiting.count(meter, bytes);
+        // Count the bytes while waiting, so that concurrent parts of the request wait for their combined
+        // total.
+        let pending = self.scope();
+        let total = pending.charge(meter, bytes);
         if !meter.resources.grow(total).await {
             return Err(RequestError::NoMemory.into());
         }
-        self.count(meter, bytes);
+        self.charge(meter, bytes);
         Ok(())
     }
 
-    /// The same without waiting. Returns whether there is memory.
+    /// Like [`Self::hold`], but returns `false` instead of waiting.
     #[inline]
     pub(crate) fn try_hold(&self, bytes: usize) -> bool {
         let Some(meter) = &self.meter else { return true };
-        let total = meter.used.load(Relaxed).saturating_add(bytes);
+        let total = meter.used_bytes.load(Relaxed).saturating_add(bytes);
         let fits = total <= UNRESERVED_BYTES
             || total <= MAX_REQUEST_BYTES && meter.resources.try_grow(total);
         if fits {
-            self.count(meter, bytes);
+            self.charge(meter, bytes);
         }
         fits
     }
 
-    /// Announces work. If the request has had its share of the thread, it pauses first.
+    /// Accounts for upcoming work, yielding first if the request has used up its time slice.
     pub async fn spend(&self, steps: usize) {
         let Some(meter) = &self.meter else { return };
         let steps = meter.steps.load(Relaxed).saturating_add(steps);
-        meter.steps.store(if steps < STEPS_PER_PAUSE { steps } else { 0 }, Relaxed);
-        if steps >= STEPS_PER_PAUSE {
+        meter.steps.store(if steps < STEPS_PER_YIELD { steps } else { 0 }, Relaxed);
+        if steps >= STEPS_PER_YIELD {
             meter.resources.pause().await;
         }
     }
 
-    fn count(&self, meter: &Meter, bytes: usize) -> usize {
-        self.held.fetch_add(bytes, Relaxed);
-        meter.used.fetch_add(bytes, Relaxed) + bytes
+    fn charge(&self, meter: &Meter, bytes: usize) -> usize {
+        self.held_bytes.fetch_add(bytes, Relaxed);
+        meter.used_bytes.fetch_add(bytes, Relaxed) + bytes
     }
 }
 
-impl Drop for Budget {
+impl Drop for RequestBudget {
     #[inline]
     fn drop(&mut self) {
         if let Some(meter) = &self.meter {
-            meter.used.fetch_sub(*self.held.get_mut(), Relaxed);
+            meter.used_bytes.fetch_sub(*self.held_bytes.get_mut(), Relaxed);
         }
     }
 }
 
-impl std::fmt::Debug for Budget {
+impl std::fmt::Debug for RequestBudget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Budget").field("held", &self.held).finish_non_exhaustive()
+        f.debug_struct("Budget").field("held", &self.held_bytes).finish_non_exhaustive()
     }
 }

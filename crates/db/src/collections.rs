@@ -10,19 +10,19 @@ use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, TypeError, Upd
 
 use crate::budget::NESTED_BYTES;
 use crate::typed::{self, TypedObject};
-use crate::{Db, Draft, Error, Expiry, MEMBER_BYTES, Updated, json, outline};
+use crate::{Db, Draft, Error, Expiry, MEMBER_BYTES, UpdateOutcome, json, outline};
 
-/// The most bytes of a set or a map that is read as a whole.
+/// The maximum size of a set or map that can be read in full.
 pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
-/// The low bits of a member's token that a cursor leaves out, so that it fits into a double.
+/// A cursor omits this many low bits of a member's token, so that it fits in a double.
 const CURSOR_SHIFT: u32 = 11;
 
-/// Some members of a set or a map.
+/// One page of the members of a set or map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberPage {
     pub members: Option<Document>,
     /// The cursor of the next page; 0 after the last one.
-    pub next: u64,
+    pub next_cursor: u64,
 }
 
 /// Whether a value is a set or a map.
@@ -30,23 +30,23 @@ pub fn has_members(value: &Value) -> bool {
     json::kind_of(value).is_some_and(|kind| kind.container().is_some())
 }
 
-/// A typed value as a string: its bytes or digits, and otherwise its JSON.
+/// Returns a register's bytes, or the JSON of any other typed value (digits for a number).
 pub fn as_string(value: &Document) -> Bytes {
     if let Document::Register(bytes) = value { bytes.clone() } else { json::write(value).into() }
 }
 
 impl Db<'_> {
-    /// Updates a typed value. `expiry` applies if that creates it.
+    /// Updates a typed value. `expiry` applies only if the update creates it.
     pub async fn update(
         &self,
         key: &ObjectKey,
         update: &Update,
         expiry: Expiry,
-    ) -> Result<Updated, Error> {
+    ) -> Result<UpdateOutcome, Error> {
         self.enable_types().await?;
         self.budget.reserve(update_bytes(update)).await?;
         update.check(self.now())?;
-        self.check_size(largest_part(update))?;
+        self.check_size(max_element_bytes(update))?;
         let expires_at = self.expires_at(key.bucket(), expiry);
         if !key.bucket().is_strong() {
             return typed::update(self, key, update, expires_at).await;
@@ -62,23 +62,28 @@ impl Db<'_> {
             let value = self.strong_value(document, expires_at).await?;
             self.check_size(value.bytes.len())?;
             self.write_if(key, Condition::None, Change::Put(value)).await?;
-            return Ok(Updated { after: Some(document.clone()), ..Updated::default() });
+            return Ok(UpdateOutcome { after: Some(document.clone()), ..UpdateOutcome::default() });
         }
         let edit =
             |draft: Draft| async move { draft.db().update_value(key, update, expires_at).await };
         self.modify(key, edit).await
     }
 
-    /// The whole value of a key, which must have this type or none.
+    /// Reads the full value of a key. Fails if the key exists with a type other than `kind`.
     pub async fn document(&self, key: &ObjectKey, kind: Kind) -> Result<Option<Document>, Error> {
         if key.bucket().is_strong() {
             let state = self.read_strong(key).await?;
             return self.strong_document(state.value(), kind).await;
         }
-        TypedObject::read(self, key).await?.of_kind(kind).await?.value(MAX_DOCUMENT_BYTES).await
+        TypedObject::read(self, key)
+            .await?
+            .require_kind(kind)
+            .await?
+            .value(MAX_DOCUMENT_BYTES)
+            .await
     }
 
-    /// A set or a map with at least those of these members that exist.
+    /// Reads the members in `names` from a set or map. The result may include other members too.
     pub async fn members(
         &self,
         key: &ObjectKey,
@@ -88,22 +93,25 @@ impl Db<'_> {
         let Some(container) = kind.container().filter(|_| !key.bucket().is_strong()) else {
             return self.document(key, kind).await;
         };
-        let (object, members) = TypedObject::read_with(self, key, container, names).await?;
-        object.of_kind(kind).await.map(|_| members)
+        let (object, members) = TypedObject::read_with_members(self, key, container, names).await?;
+        object.require_kind(kind).await.map(|_| members)
     }
 
-    /// One member of a set or a map of any type; that of a set is a flag. Also says which replicas have answered.
+    /// Reads one member of any kind of set or map, and reports which replicas responded. A set member is
+    /// returned as a flag.
     pub async fn member(
         &self,
         key: &ObjectKey,
         name: &Bytes,
     ) -> Result<(Option<Document>, ReplicaCounts), Error> {
         let (object, now) = (TypedObject::read(self, key).await?, self.now());
-        let shown = outline(object.reply.state, false);
-        let value = shown.siblings().iter().find_map(|sibling| sibling.live(now));
-        let whole = match (object.head.container(now), value) {
+        let visible_state = outline(object.reply.state, false);
+        let value = visible_state.siblings().iter().find_map(|sibling| sibling.live(now));
+        let document = match (object.head.container(now), value) {
             (Some(container), _) => {
-                TypedObject::read_with(self, key, container, std::slice::from_ref(name)).await?.1
+                TypedObject::read_with_members(self, key, container, std::slice::from_ref(name))
+                    .await?
+                    .1
             }
             (None, None) => None,
             (None, Some(value)) if has_members(value) => {
@@ -111,7 +119,7 @@ impl Db<'_> {
             }
             (None, Some(_)) => return Err(Error::NoMembers),
         };
-        let member = match whole {
+        let member = match document {
             Some(Document::Set(members)) => members.contains(name).then_some(Document::Flag(true)),
             Some(Document::Sorted(mut members)) => members.remove(name).map(Document::Register),
             Some(Document::Map(mut fields)) => fields.remove(name),
@@ -120,44 +128,46 @@ impl Db<'_> {
         Ok((member, object.reply.replicas))
     }
 
-    /// How many members a key has, which must have this type or none.
+    /// Counts a key's members. Fails if the key exists with a type other than `kind`.
     pub async fn count(&self, key: &ObjectKey, kind: Kind) -> Result<usize, Error> {
         if key.bucket().is_strong() {
             return Ok(self.document(key, kind).await?.map_or(0, |document| document.len()));
         }
-        TypedObject::read(self, key).await?.of_kind(kind).await?.count(usize::MAX).await
+        TypedObject::read(self, key).await?.require_kind(kind).await?.count(usize::MAX).await
     }
 
     /// The first `limit` members of a sorted set in a range of scores.
-    pub async fn ranked(
+    pub async fn range_by_score(
         &self,
         key: &ObjectKey,
         range: &ScoreRange,
         limit: usize,
     ) -> Result<Vec<Rank>, Error> {
-        let whole = if key.bucket().is_strong() {
+        let document = if key.bucket().is_strong() {
             self.document(key, Kind::Sorted).await?
         } else {
-            let object = TypedObject::read(self, key).await?.of_kind(Kind::Sorted).await?;
+            let object = TypedObject::read(self, key).await?.require_kind(Kind::Sorted).await?;
             if object.head.container(self.now()) != Some(Container::Sorted) {
                 return Ok(Vec::new());
             }
-            if let Some(indexed) =
-                Box::pin(object.indexed(Container::Sorted, Some((range, limit)))).await?
+            if let Some(index_result) =
+                Box::pin(object.query_index(Container::Sorted, Some((range, limit)))).await?
             {
-                let bytes = indexed.members.iter().map(|(_, name)| MEMBER_BYTES + name.len()).sum();
-                return self.budget.reserve(bytes).await.map(|()| indexed.members);
+                let bytes =
+                    index_result.members.iter().map(|(_, name)| MEMBER_BYTES + name.len()).sum();
+                return self.budget.reserve(bytes).await.map(|()| index_result.members);
             }
             object.value(MAX_DOCUMENT_BYTES).await?
         };
-        let Some(Document::Sorted(members)) = whole else { return Ok(Vec::new()) };
+        let Some(Document::Sorted(members)) = document else { return Ok(Vec::new()) };
         let rank = |(name, text): (Bytes, Bytes)| {
             (Score::new(parse_score(&text).unwrap_or_default()), name)
         };
         Ok(range.select(members.into_iter().map(rank).collect(), limit))
     }
 
-    /// About `limit` members from a cursor on, which is 0 at first. A strong key returns all members at once.
+    /// Returns about `limit` members starting at `cursor`, which is 0 for the first page. A strong key
+    /// returns all members at once.
     pub async fn scan_members(
         &self,
         key: &ObjectKey,
@@ -166,32 +176,39 @@ impl Db<'_> {
         limit: u32,
     ) -> Result<MemberPage, Error> {
         if key.bucket().is_strong() {
-            return Ok(MemberPage { members: self.document(key, kind).await?, next: 0 });
+            return Ok(MemberPage { members: self.document(key, kind).await?, next_cursor: 0 });
         }
-        let object = TypedObject::read(self, key).await?.of_kind(kind).await?;
-        let Some(container) =
-            object.head.container(self.now()).filter(|found| Some(*found) == kind.container())
+        let object = TypedObject::read(self, key).await?.require_kind(kind).await?;
+        let Some(container) = object
+            .head
+            .container(self.now())
+            .filter(|container| Some(*container) == kind.container())
         else {
             return Ok(MemberPage::default());
         };
         let from = key.token().member_range().0.get() | u128::from(cursor << CURSOR_SHIFT);
         let from = ListPosition(Bytes::copy_from_slice(&from.to_be_bytes()));
         let page = object.page(container, Some(from), limit).await?;
-        // A page of one large member still moves on.
-        let next = page.next.as_ref().map(|last| cursor_at(last).max(cursor.saturating_add(1)));
+        // Always advance the cursor, even if the page holds only one large member.
+        let next_cursor =
+            page.next.as_ref().map(|last| cursor_at(last).max(cursor.saturating_add(1)));
         let mut members = Document::empty(container);
         // Members with the same cursor are never split between two pages.
         for member in page.members {
-            if next.is_none_or(|next| cursor_at(&member.position) < next) {
+            if next_cursor.is_none_or(|next_cursor| cursor_at(&member.position) < next_cursor) {
                 members.insert(member.name, member.value);
             }
         }
-        Ok(MemberPage { members: Some(members), next: next.unwrap_or(0) })
+        Ok(MemberPage { members: Some(members), next_cursor: next_cursor.unwrap_or(0) })
     }
 
-    /// Whether a key is a set or a map that has lost its last member, which its head does not show.
-    pub async fn is_emptied(&self, key: &ObjectKey, head: GetResponse) -> Result<bool, Error> {
-        TypedObject::new(self, key, head).is_emptied().await
+    /// Whether a key is a set or map whose last member was removed. The head alone doesn't reveal this.
+    pub async fn is_empty_collection(
+        &self,
+        key: &ObjectKey,
+        head: GetResponse,
+    ) -> Result<bool, Error> {
+        TypedObject::new(self, key, head).is_empty_collection().await
     }
 
     /// Parses JSON with [`json::read`] or [`json::read_update`], once there is memory for the result.
@@ -205,7 +222,7 @@ impl Db<'_> {
         Ok(read(text)?)
     }
 
-    /// As [`json::to_value`], once there is memory for the result.
+    /// Like [`json::to_value`], but first reserves memory for the result.
     pub async fn to_value(
         &self,
         document: &Document,
@@ -216,7 +233,8 @@ impl Db<'_> {
         Ok(json::to_value(document, expires_at))
     }
 
-    /// A typed value as a strong key stores it. A counter is plain digits there, to which the owners can add.
+    /// Encodes a typed value for a strong key. A counter is stored as plain digits, so that the owners can
+    /// add to it.
     pub(crate) async fn strong_value(
         &self,
         document: &Document,
@@ -229,17 +247,19 @@ impl Db<'_> {
         Ok(value)
     }
 
-    /// The typed value of a strong key, for a request of this type.
+    /// Decodes a strong key's value, and checks that it has the requested type.
     async fn strong_document(
         &self,
         value: Option<&Value>,
-        asked: Kind,
+        requested: Kind,
     ) -> Result<Option<Document>, Error> {
         let Some(value) = value else { return Ok(None) };
         match json::kind_of(value) {
-            Some(found) if found == asked => self.parse(&value.bytes, json::read).await.map(Some),
-            None if asked == Kind::Counter => Ok(Some(Document::Register(value.bytes.clone()))),
-            found => Err(TypeError::WrongType { found, asked }.into()),
+            Some(actual) if actual == requested => {
+                self.parse(&value.bytes, json::read).await.map(Some)
+            }
+            None if requested == Kind::Counter => Ok(Some(Document::Register(value.bytes.clone()))),
+            found => Err(TypeError::WrongType { found, asked: requested }.into()),
         }
     }
 
@@ -249,18 +269,18 @@ impl Db<'_> {
         key: &ObjectKey,
         update: &Update,
         expires_at: Option<WallTime>,
-    ) -> Result<Updated, Error> {
+    ) -> Result<UpdateOutcome, Error> {
         let state = self.read_strong(key).await?;
-        let replaces = matches!(update, Update::Set(_));
-        let old = state.value().filter(|_| !replaces);
-        let whole = self.strong_document(old, update.kind()).await?;
-        let before = whole.as_ref().and_then(|whole| update.copy_named(whole));
-        let whole = update.apply(whole)?;
-        let after = whole.as_ref().and_then(|whole| update.copy_named(whole));
-        // As in Redis, a watcher notices a field that is set to its old value.
+        let is_replace = matches!(update, Update::Set(_));
+        let old = state.value().filter(|_| !is_replace);
+        let document = self.strong_document(old, update.kind()).await?;
+        let before = document.as_ref().and_then(|document| update.copy_named(document));
+        let document = update.apply(document)?;
+        let after = document.as_ref().and_then(|document| update.copy_named(document));
+        // As in Redis, setting a field to its current value still counts as a change for `WATCH`.
         let sets_field =
             matches!(update, Update::Fields(fields) if fields.values().any(Option::is_some));
-        let change = match &whole {
+        let change = match &document {
             None => Some(Change::Delete),
             Some(_) if after == before && !sets_field => None,
             Some(document) => {
@@ -276,7 +296,7 @@ impl Db<'_> {
         if let Some(change) = change {
             self.write_if(key, Condition::None, change).await?;
         }
-        Ok(Updated { before, after, written: None })
+        Ok(UpdateOutcome { before, after, ack: None })
     }
 }
 
@@ -286,22 +306,22 @@ fn cursor_at(position: &ListPosition) -> u64 {
 }
 
 /// The size of the largest name or text in an update.
-fn largest_part(update: &Update) -> usize {
+fn max_element_bytes(update: &Update) -> usize {
     let largest = match update {
         Update::Set(Document::Register(bytes)) => Some(bytes.len()),
         Update::Members(members) => members.keys().map(Bytes::len).max(),
         Update::Fields(fields) | Update::Scores(fields) => fields
             .iter()
-            .map(|(name, update)| name.len().max(update.as_ref().map_or(0, largest_part)))
+            .map(|(name, update)| name.len().max(update.as_ref().map_or(0, max_element_bytes)))
             .max(),
         _ => None,
     };
     largest.unwrap_or(0)
 }
 
-/// The memory that an update takes beside itself: copies of its members, and the values before and after it.
+/// The extra memory needed to apply an update: copies of its members, and the values before and after.
 fn update_bytes(update: &Update) -> usize {
-    let nested = |update: &Update| match update {
+    let nested_bytes = |update: &Update| match update {
         Update::Set(document) if document.kind().container().is_none() => 0,
         Update::Members(_) | Update::Fields(_) | Update::Set(_) => {
             NESTED_BYTES + 2 * update_bytes(update)
@@ -310,15 +330,16 @@ fn update_bytes(update: &Update) -> usize {
     };
     match update {
         Update::Members(members) => members.len() * MEMBER_BYTES,
-        Update::Fields(fields) | Update::Scores(fields) => {
-            fields.values().map(|field| 2 * MEMBER_BYTES + field.as_ref().map_or(0, nested)).sum()
-        }
+        Update::Fields(fields) | Update::Scores(fields) => fields
+            .values()
+            .map(|field| 2 * MEMBER_BYTES + field.as_ref().map_or(0, nested_bytes))
+            .sum(),
         Update::Set(Document::Map(fields)) => {
-            let field = |value: &Document| match value.len() {
+            let field_bytes = |value: &Document| match value.len() {
                 0 => 2 * MEMBER_BYTES,
                 members => NESTED_BYTES + 4 * members * MEMBER_BYTES,
             };
-            fields.values().map(field).sum()
+            fields.values().map(field_bytes).sum()
         }
         Update::Set(Document::Sorted(members)) => members.len() * 2 * MEMBER_BYTES,
         Update::Set(document) => document.len() * MEMBER_BYTES,

@@ -1,4 +1,4 @@
-//! The handle: its timeouts and limits, and the single operations that all calls are made of.
+//! The database handle: its timeouts and limits, and the primitive operations behind all calls.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -17,31 +17,32 @@ use stator_core::time::{Instant, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::types::TypeError;
 
-use crate::budget::UNCOUNTED;
-use crate::{Budget, Error, Node, SizeLimit};
+use crate::budget::UNMETERED;
+use crate::{Error, Node, RequestBudget, SizeLimit};
 
-/// The pause before the cluster is asked again to allow types.
-const TYPES_RETRY: Duration = Duration::from_millis(50);
+/// The delay before retrying a request to enable types.
+const ENABLE_TYPES_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The memory of a row beside its versions: its context, its vector and its place in a response.
+/// The memory overhead of a row, excluding its versions: its context, its version vector and its entry in a
+/// response.
 const ROW_BYTES: usize = 640;
 
-/// The database, for the requests of one client.
+/// A handle to the database, for one client's requests.
 #[derive(Clone)]
 pub struct Db<'a> {
     pub(crate) node: &'a dyn Node,
     pub(crate) timeout: Duration,
-    /// Set by the first operation, if all share one.
+    /// Present if all operations share one deadline. The first operation sets it.
     deadline: Option<OnceLock<Instant>>,
     pub(crate) max_value_bytes: usize,
     pub(crate) quorum: QuorumOptions,
-    pub(crate) budget: &'a Budget,
+    pub(crate) budget: &'a RequestBudget,
 }
 
 /// When a new value expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
-    /// By its bucket's `ttl`.
+    /// Use the bucket's `ttl`.
     #[default]
     Default,
     Never,
@@ -59,23 +60,23 @@ impl<'a> Db<'a> {
     #[inline]
     pub fn new(node: &'a dyn Node, timeout: Duration, max_value_bytes: usize) -> Self {
         let quorum = QuorumOptions::default();
-        Self { node, timeout, deadline: None, max_value_bytes, quorum, budget: &UNCOUNTED }
+        Self { node, timeout, deadline: None, max_value_bytes, quorum, budget: &UNMETERED }
     }
 
-    /// The same for a request whose memory and work are counted.
+    /// Returns a handle that charges memory and work to `budget`.
     #[must_use]
     #[inline]
-    pub fn with_budget(&self, budget: &'a Budget) -> Self {
+    pub fn with_budget(&self, budget: &'a RequestBudget) -> Self {
         Self { budget, ..self.clone() }
     }
 
-    pub const fn budget(&self) -> &'a Budget {
+    pub const fn budget(&self) -> &'a RequestBudget {
         self.budget
     }
 
-    /// The same with one timeout for all operations together.
+    /// Returns a handle whose operations all share one `timeout`.
     #[must_use]
-    pub fn within(self, timeout: Duration) -> Self {
+    pub fn with_total_timeout(self, timeout: Duration) -> Self {
         Self { timeout, deadline: Some(OnceLock::new()), ..self }
     }
 
@@ -94,25 +95,26 @@ impl<'a> Db<'a> {
         self.node.wall()
     }
 
-    /// The limit for one value. A single node exchanges nothing, so only its setting applies.
+    /// The size limit for one value. A single node sends nothing to peers, so only its own setting applies.
     pub fn size_limit(&self) -> SizeLimit {
-        let members = || self.node.view().ring.as_ref().map_or(0, |ring| ring.members.len());
-        if self.max_value_bytes > SizeLimit::EXCHANGED.bytes && members() > 1 {
-            return SizeLimit::EXCHANGED;
+        let member_count = || self.node.view().ring.as_ref().map_or(0, |ring| ring.members.len());
+        if self.max_value_bytes > SizeLimit::PEER_FRAME.bytes && member_count() > 1 {
+            return SizeLimit::PEER_FRAME;
         }
-        SizeLimit::of(self.max_value_bytes)
+        SizeLimit::new(self.max_value_bytes)
     }
 
-    /// Refuses a value of this size if it is too large. Writes check that too; this lets a caller fail before the first one.
+    /// Checks a value's size against the limit. Writes do this too, but calling it up front avoids a partial
+    /// write.
     pub fn check_size(&self, bytes: usize) -> Result<(), Error> {
         let limit = self.size_limit();
         if bytes > limit.bytes { Err(Error::TooLarge { bytes, limit }) } else { Ok(()) }
     }
 
-    /// The same for the limits of the client and the bucket.
+    /// Like [`Self::check_size`], but for the client's and the bucket's limits.
     pub fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Error> {
-        let checked = self.node.check_value(bucket, bytes);
-        checked.map_err(|denied| RequestError::from(Box::new(denied)).into())
+        let result = self.node.check_value(bucket, bytes);
+        result.map_err(|denied| RequestError::from(Box::new(denied)).into())
     }
 
     pub(crate) fn expires_at(&self, bucket: &BucketName, expiry: Expiry) -> Option<WallTime> {
@@ -125,7 +127,7 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// The time for the next operation.
+    /// The timeout for the next operation.
     #[inline]
     pub(crate) fn remaining(&self) -> Duration {
         self.deadline.as_ref().map_or(self.timeout, |deadline| {
@@ -134,16 +136,16 @@ impl<'a> Db<'a> {
         })
     }
 
-    /// The same for an attempt that must leave time for another one.
+    /// Returns a handle for a first attempt, which leaves half of any shared deadline for a retry.
     pub(crate) fn first_attempt(&self) -> Self {
         if self.deadline.is_some() {
-            self.clone().within(self.remaining() / 2)
+            self.clone().with_total_timeout(self.remaining() / 2)
         } else {
             self.clone()
         }
     }
 
-    /// Whether the client prefers an answer from fewer replicas to none.
+    /// Whether the client prefers a response from fewer replicas to an error.
     pub(crate) fn is_sloppy(&self, bucket: &BucketName) -> bool {
         let mode = self.quorum.mode.or_else(|| self.node.view().bucket(bucket).mutable.quorum.mode);
         mode.unwrap_or_default() == QuorumMode::Sloppy
@@ -155,17 +157,18 @@ impl<'a> Db<'a> {
         Ok(self.node.view().ring.as_ref().ok_or(RequestError::NotMember)?.partitions)
     }
 
-    /// Makes sure that all members support typed objects. Members that have just started get a moment to say so.
+    /// Ensures that all members support typed objects. Retries briefly, since members that just started may
+    /// not have reported yet.
     pub(crate) async fn enable_types(&self) -> Result<(), Error> {
         if self.node.view().uses_types {
             return Ok(());
         }
-        let until = self.node.instant().after(self.remaining());
+        let deadline = self.node.instant().after(self.remaining());
         loop {
             match self.node.enable_types(self.remaining()).await {
                 Ok(_) => return Ok(()),
-                Err(AdminError::VersionUnknown { .. }) if self.node.instant() < until => {
-                    self.node.sleep(TYPES_RETRY).await;
+                Err(AdminError::VersionUnknown { .. }) if self.node.instant() < deadline => {
+                    self.node.sleep(ENABLE_TYPES_RETRY_DELAY).await;
                 }
                 Err(AdminError::NotMember) => return Err(RequestError::NotMember.into()),
                 Err(AdminError::Denied(denied)) => return Err(RequestError::from(denied).into()),
@@ -174,44 +177,45 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Reads an object as it is stored. Of a set or a map, that is only the head.
+    /// Reads an object as stored. For a set or map, this returns only the head.
     pub async fn get_row(&self, key: ObjectKey) -> Result<GetResponse, Error> {
         match self
             .read(|| Operation::Get { key: key.clone(), quorum: self.quorum, with_context: true })
             .await?
         {
             Response::Get(reply) => Ok(*reply),
-            _ => Err(Error::Mismatched),
+            _ => Err(Error::UnexpectedResponse),
         }
     }
 
     pub(crate) async fn list(&self, request: ListRequest) -> Result<ListPage, Error> {
-        let done = self.read(|| Operation::List(Box::new(request.clone()))).await?;
-        self.budget.spend(response_bytes(&done)).await;
-        if let Response::List(page) = done { Ok(page) } else { Err(Error::Mismatched) }
+        let response = self.read(|| Operation::List(Box::new(request.clone()))).await?;
+        self.budget.spend(response_bytes(&response)).await;
+        if let Response::List(page) = response { Ok(page) } else { Err(Error::UnexpectedResponse) }
     }
 
-    /// Executes a read, and reserves memory for its response. The size is unknown until then. So if there is no memory, the
-    /// response is dropped and read again later: waiting with it would use memory without a reservation.
+    /// Executes a read and reserves memory for its response, whose size isn't known in advance. If no memory
+    /// is free, the response is dropped and the read is repeated later, since keeping it while waiting would
+    /// use unreserved memory.
     pub(crate) async fn read(&self, operation: impl Fn() -> Operation) -> Result<Response, Error> {
-        let mut held = 0;
+        let mut reserved_bytes = 0;
         loop {
-            let missing = {
-                let done = self.node.request(operation(), self.remaining()).await?;
-                let missing = response_bytes(&done).saturating_sub(held);
-                if missing == 0 || self.budget.try_hold(missing) {
-                    return Ok(done);
+            let shortfall = {
+                let response = self.node.request(operation(), self.remaining()).await?;
+                let shortfall = response_bytes(&response).saturating_sub(reserved_bytes);
+                if shortfall == 0 || self.budget.try_hold(shortfall) {
+                    return Ok(response);
                 }
-                missing
+                shortfall
             };
-            Box::pin(self.budget.hold(missing)).await?;
-            held += missing;
+            Box::pin(self.budget.hold(shortfall)).await?;
+            reserved_bytes += shortfall;
         }
     }
 
     // These return a future that holds no copy of the request, which keeps the futures of all callers small.
 
-    /// Writes a tombstone or a row as it is, without limits or a default expiry.
+    /// Writes a row or tombstone directly, without applying limits or a default expiry.
     pub fn put_row(
         &self,
         key: ObjectKey,
@@ -233,18 +237,18 @@ impl<'a> Db<'a> {
         &self,
         operation: Operation,
     ) -> impl Future<Output = Result<PutResponse, Error>> + 'a {
-        self.request(operation, |done| match done {
+        self.request(operation, |response| match response {
             Response::Put(reply) => Some(reply),
             _ => None,
         })
     }
 
-    pub(crate) fn strong(
+    pub(crate) fn request_strong(
         &self,
         request: StrongRequest,
     ) -> impl Future<Output = Result<StrongResponse, Error>> + 'a {
-        self.request(Operation::Strong(Box::new(request)), |done| match done {
-            Response::Strong(done) => Some(*done),
+        self.request(Operation::Strong(Box::new(request)), |response| match response {
+            Response::Strong(response) => Some(*response),
             _ => None,
         })
     }
@@ -252,38 +256,40 @@ impl<'a> Db<'a> {
     fn request<T: 'a>(
         &self,
         operation: Operation,
-        expected: impl FnOnce(Response) -> Option<T> + 'a,
+        extract: impl FnOnce(Response) -> Option<T> + 'a,
     ) -> impl Future<Output = Result<T, Error>> + 'a {
         let reply = self.node.request(operation, self.remaining());
-        reply.map(|reply| expected(reply?).ok_or(Error::Mismatched))
+        reply.map(|reply| extract(reply?).ok_or(Error::UnexpectedResponse))
     }
 }
 
-/// About how much memory the response to a read takes.
+/// Estimates the memory used by the response to a read.
 #[inline]
-pub fn response_bytes(done: &Response) -> usize {
-    match done {
+pub fn response_bytes(response: &Response) -> usize {
+    match response {
         Response::Get(reply) => state_bytes(&reply.state),
         Response::List(page) => page_bytes(page),
         Response::Keys(page) => rows_bytes(&page.entries),
-        Response::Strong(done) if let StrongOutcome::State(state) = &done.outcome => state.bytes(),
+        Response::Strong(response) if let StrongOutcome::State(state) = &response.outcome => {
+            state.bytes()
+        }
         _ => 0,
     }
 }
 
 #[inline(never)]
 fn page_bytes(page: &ListPage) -> usize {
-    let ranked = page.index_responses.iter().flat_map(|answer| match answer {
+    let ranks = page.index_responses.iter().flat_map(|response| match response {
         IndexResponse::Ready(page) => &page.members[..],
         IndexResponse::Building | IndexResponse::Unavailable => &[],
     });
-    rows_bytes(&page.entries) + ranked.map(|rank| size_of_val(rank) + rank.1.len()).sum::<usize>()
+    rows_bytes(&page.entries) + ranks.map(|rank| size_of_val(rank) + rank.1.len()).sum::<usize>()
 }
 
 #[inline(never)]
 fn rows_bytes(rows: &[ListEntry]) -> usize {
-    let name = |row: &ListEntry| row.position.0.len().max(row.key.key().as_bytes().len());
-    rows.iter().map(|row| 2 * name(row) + state_bytes(&row.outline)).sum()
+    let name_bytes = |row: &ListEntry| row.position.0.len().max(row.key.key().as_bytes().len());
+    rows.iter().map(|row| 2 * name_bytes(row) + state_bytes(&row.outline)).sum()
 }
 
 #[inline]

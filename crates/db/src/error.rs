@@ -1,12 +1,12 @@
-//! Why a call has failed.
+//! The errors of database calls.
 
 use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::types::TypeError;
 
-/// The most memory that one request may use at a time.
+/// The maximum memory that one request may use at a time.
 pub const MAX_REQUEST_BYTES: usize = 256 << 20;
 
-/// Why a change that builds on a value is refused for a legacy object with several.
+/// The error message for a read-modify-write of a legacy object that has siblings.
 pub const HAS_SIBLINGS: &str =
     "the key has siblings: read them, and replace them with a put or a delete";
 
@@ -14,21 +14,21 @@ pub const HAS_SIBLINGS: &str =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SizeLimit {
     pub bytes: usize,
-    /// Names the limit in errors.
+    /// The description of the limit in error messages.
     pub name: &'static str,
 }
 
 impl SizeLimit {
-    /// Nodes send each other an object in one frame of 64 MiB, with its key and its metadata.
-    pub const EXCHANGED: Self =
+    /// An object, including its key and metadata, must fit in one 64 MiB peer frame.
+    pub const PEER_FRAME: Self =
         Self { bytes: 63 << 20, name: "the most that the nodes of a cluster can exchange" };
 
-    pub const fn of(bytes: usize) -> Self {
+    pub const fn new(bytes: usize) -> Self {
         Self { bytes, name: "the limit" }
     }
 }
 
-/// Nothing was written, unless [`Self::outcome`] says otherwise.
+/// An error from a database call. Nothing was written, unless [`Self::outcome`] says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -45,7 +45,7 @@ pub enum Error {
     #[error("conditions require a strong key: use a bucket whose name begins with strong.")]
     NotStrong,
     #[error(r#"in a strong bucket, add takes a whole number such as 1 or -1: send a fraction as the update {{"add": 0.5}}"#)]
-    NotWhole,
+    NotInteger,
     #[error("there is no such object, or it has expired")]
     NotFound,
     #[error(
@@ -54,22 +54,22 @@ pub enum Error {
     NotRenewable,
     #[error("only sets and maps have members: leave out member=, limit= and after=")]
     NoMembers,
-    /// A write may have been executed.
+    /// The response had the wrong type. A write may still have been executed.
     #[error("the node answered a different request: this is a bug, please report it")]
-    Mismatched,
+    UnexpectedResponse,
 }
 
 impl Error {
-    /// What this error says about a write.
+    /// The outcome of a write that failed with this error.
     pub const fn outcome(&self) -> Outcome {
         match self {
             Self::Request(error) => error.outcome(),
-            Self::Mismatched => Outcome::Indeterminate,
+            Self::UnexpectedResponse => Outcome::Indeterminate,
             _ => Outcome::Refused,
         }
     }
 
-    /// Whether a read has failed because too few replicas answered.
+    /// Whether a read failed because too few replicas responded.
     pub const fn is_unavailable(&self) -> bool {
         matches!(
             self,
@@ -79,7 +79,7 @@ impl Error {
         )
     }
 
-    /// The same failure after other steps of the call have written something.
+    /// Turns a refusal into a partial failure, for a call whose earlier steps have already written something.
     #[must_use]
     pub fn after_write(self) -> Self {
         match self {
@@ -90,8 +90,8 @@ impl Error {
         }
     }
 
-    pub(crate) fn invalid(why: impl Into<String>) -> Self {
-        TypeError::Invalid(why.into()).into()
+    pub(crate) fn invalid(reason: impl Into<String>) -> Self {
+        TypeError::Invalid(reason.into()).into()
     }
 }
 

@@ -21,39 +21,39 @@ pub(crate) use self::size::{max_parsed_bytes, max_written_bytes};
 
 /// The media type of a typed value.
 pub const MEDIA_TYPE: &str = "application/vnd.stator+json";
-/// The name of the metadata that says which type a value has.
-const KIND: &[u8] = b"type";
-const ENCODED: &str = "base64:";
-/// The names that make a JSON object something other than a map.
+/// The metadata key that holds a value's type.
+const KIND_KEY: &[u8] = b"type";
+const BASE64_PREFIX: &str = "base64:";
+/// Field names that mark a JSON object as a type other than a map.
 const MARKERS: [&str; 5] = ["$min", "$max", "$distinct", "$sketch", "$scores"];
 const OPERATIONS: &str = "add, tally, insert, remove, fields, scores, set, min, max or observe";
 
-fn invalid<T>(why: impl Into<String>) -> Result<T, TypeError> {
-    Err(TypeError::Invalid(why.into()))
+fn invalid<T>(reason: impl Into<String>) -> Result<T, TypeError> {
+    Err(TypeError::Invalid(reason.into()))
 }
 
-/// Bytes as they are written in JSON.
+/// Encodes bytes as the contents of a JSON string.
 pub fn text(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.starts_with(ENCODED) => text.to_owned(),
-        _ => encoded(bytes),
+        Ok(text) if !text.starts_with(BASE64_PREFIX) => text.to_owned(),
+        _ => to_base64(bytes),
     }
 }
 
-fn encoded(bytes: &[u8]) -> String {
-    format!("{ENCODED}{}", STANDARD.encode(bytes))
+fn to_base64(bytes: &[u8]) -> String {
+    format!("{BASE64_PREFIX}{}", STANDARD.encode(bytes))
 }
 
-/// The bytes that a text in JSON stands for.
+/// Decodes the contents of a JSON string. The inverse of [`text`].
 pub fn bytes(text: &str) -> Result<Bytes, TypeError> {
-    match text.strip_prefix(ENCODED).map(|encoded| STANDARD.decode(encoded)) {
+    match text.strip_prefix(BASE64_PREFIX).map(|encoded| STANDARD.decode(encoded)) {
         None => Ok(Bytes::copy_from_slice(text.as_bytes())),
         Some(Ok(bytes)) => Ok(bytes.into()),
         Some(Err(_)) => invalid("what follows base64: is not base64"),
     }
 }
 
-fn quoted(bytes: &[u8]) -> String {
+fn quote(bytes: &[u8]) -> String {
     serde_json::Value::from(text(bytes)).to_string()
 }
 
@@ -72,20 +72,20 @@ fn write_list<T>(
 }
 
 fn write_names<'a>(out: &mut String, names: impl IntoIterator<Item = &'a Bytes>) {
-    write_list(out, ['[', ']'], names, |out, name| out.push_str(&quoted(name)));
+    write_list(out, ['[', ']'], names, |out, name| out.push_str(&quote(name)));
 }
 
 fn write_fields<T>(out: &mut String, fields: &BTreeMap<Bytes, T>, write: impl Fn(&mut String, &T)) {
     write_list(out, ['{', '}'], fields, |out, (name, value)| {
         let is_marker = MARKERS.iter().any(|marker| marker == name);
-        let name = if is_marker { format!(r#""{}""#, encoded(name)) } else { quoted(name) };
+        let name = if is_marker { format!(r#""{}""#, to_base64(name)) } else { quote(name) };
         out.push_str(&name);
         out.push(':');
         write(out, value);
     });
 }
 
-/// Writes a value.
+/// Serialises a typed value as JSON.
 pub fn write(document: &Document) -> String {
     let mut out = String::with_capacity(size::max_length(document));
     write_to(&mut out, document);
@@ -96,8 +96,8 @@ pub fn write(document: &Document) -> String {
 fn write_to(out: &mut String, document: &Document) {
     let text = match document {
         Document::Counter(amount) => amount.to_string(),
-        Document::Register(bytes) => quoted(bytes),
-        Document::Flag(is_on) => is_on.to_string(),
+        Document::Register(bytes) => quote(bytes),
+        Document::Flag(flag) => flag.to_string(),
         Document::Min(number) => format!(r#"{{"$min":{number}}}"#),
         Document::Max(number) => format!(r#"{{"$max":{number}}}"#),
         Document::Distinct(sketch) => {
@@ -118,10 +118,10 @@ fn write_to(out: &mut String, document: &Document) {
     out.push_str(&text);
 }
 
-/// A score is a number, unless JSON has none for it.
+/// Writes a score as a JSON number, or as a string if it has no such form (`-inf`, for example).
 fn write_score(text: &Bytes) -> String {
     let number = serde_json::from_slice::<serde_json::Number>(text);
-    number.map_or_else(|_| quoted(text), |_| String::from_utf8_lossy(text).into_owned())
+    number.map_or_else(|_| quote(text), |_| String::from_utf8_lossy(text).into_owned())
 }
 
 fn read_score(value: &Json<'_>) -> Result<Bytes, TypeError> {
@@ -134,7 +134,7 @@ fn read_score(value: &Json<'_>) -> Result<Bytes, TypeError> {
     }
 }
 
-/// Writes an update. [`Update::Add`] loses its `is_whole`.
+/// Serialises an update as JSON. The `is_whole` flag of [`Update::Add`] is not preserved.
 pub fn write_update(update: &Update) -> String {
     match update {
         Update::Add { amount, .. } => format!(r#"{{"add":{amount}}}"#),
@@ -148,12 +148,12 @@ pub fn write_update(update: &Update) -> String {
             format!(r#"{{"observe":{}}}"#, write(&Document::Distinct(sketch.clone())))
         }
         Update::Members(members) => {
-            let those = |is_inserted| {
+            let name_list = |is_inserted| {
                 let mut out = String::new();
                 write_names(&mut out, members.keys().filter(|name| members[*name] == is_inserted));
                 out
             };
-            format!(r#"{{"insert":{},"remove":{}}}"#, those(true), those(false))
+            format!(r#"{{"insert":{},"remove":{}}}"#, name_list(true), name_list(false))
         }
         Update::Fields(map) | Update::Scores(map) => {
             let mut fields = String::new();
@@ -172,62 +172,66 @@ fn parse(json: &[u8]) -> Result<Json<'_>, TypeError> {
     Json::parse(json).or_else(|error| invalid(format!("the body is not JSON: {error}")))
 }
 
-/// Reads a value.
+/// Parses a typed value from JSON.
 pub fn read(json: &[u8]) -> Result<Document, TypeError> {
-    document(&parse(json)?)
+    parse_document(&parse(json)?)
 }
 
-/// Reads an update.
+/// Parses an update from JSON.
 pub fn read_update(json: &[u8]) -> Result<Update, TypeError> {
     match parse(json)? {
-        Json::Object(operation) => update(&operation),
+        Json::Object(operation) => parse_update(&operation),
         _ => invalid(format!(
             r#"an update is a JSON object such as {{"add": 1}}, with {OPERATIONS}"#
         )),
     }
 }
 
-fn document(value: &Json<'_>) -> Result<Document, TypeError> {
+fn parse_document(value: &Json<'_>) -> Result<Document, TypeError> {
     Ok(match value {
         Json::Null => return invalid("null is no value: remove the field instead"),
-        Json::Bool(is_on) => Document::Flag(*is_on),
-        Json::Number(_) => Document::Counter(amount(value, "a counter")?),
+        Json::Bool(flag) => Document::Flag(*flag),
+        Json::Number(_) => Document::Counter(parse_amount(value, "a counter")?),
         Json::String(text) => Document::Register(bytes(text)?),
-        Json::Array(_) => Document::Set(names(value, "a set")?.into_iter().collect()),
-        Json::Object(map) => match (map.get("$min"), map.get("$max"), map.get("$sketch")) {
-            (Some(number), None, None) if map.len() == 1 => Document::Min(whole(number, "$min")?),
-            (None, Some(number), None) if map.len() == 1 => Document::Max(whole(number, "$max")?),
-            (None, None, Some(sketch)) => {
-                let sketch = sketch
-                    .as_str()
-                    .and_then(|text| Sketch::decode(STANDARD.decode(text).ok()?.into()));
-                Document::Distinct(
-                    sketch.map_or_else(
+        Json::Array(_) => Document::Set(parse_names(value, "a set")?.into_iter().collect()),
+        Json::Object(map) => {
+            match (map.get("$min"), map.get("$max"), map.get("$sketch")) {
+                (Some(number), None, None) if map.len() == 1 => {
+                    Document::Min(parse_integer(number, "$min")?)
+                }
+                (None, Some(number), None) if map.len() == 1 => {
+                    Document::Max(parse_integer(number, "$max")?)
+                }
+                (None, None, Some(sketch)) => {
+                    let sketch = sketch
+                        .as_str()
+                        .and_then(|text| Sketch::decode(STANDARD.decode(text).ok()?.into()));
+                    Document::Distinct(sketch.map_or_else(
                         || invalid("$sketch is damaged: send it back unchanged"),
                         Ok,
-                    )?,
-                )
-            }
-            _ => match map.get("$scores") {
-                Some(Json::Object(scores)) if map.len() == 1 => {
-                    Document::Sorted(by_name(scores, read_score)?)
+                    )?)
                 }
-                _ => Document::Map(by_name(map, document)?),
-            },
-        },
+                _ => match map.get("$scores") {
+                    Some(Json::Object(scores)) if map.len() == 1 => {
+                        Document::Sorted(parse_fields(scores, read_score)?)
+                    }
+                    _ => Document::Map(parse_fields(map, parse_document)?),
+                },
+            }
+        }
     })
 }
 
-fn update(operation: &Fields<'_>) -> Result<Update, TypeError> {
+fn parse_update(operation: &Fields<'_>) -> Result<Update, TypeError> {
     if !operation.is_empty() && operation.keys().all(|name| name == "insert" || name == "remove") {
         let mut members = BTreeMap::new();
         for (name, list) in operation {
             let is_inserted = name == "insert";
-            for member in names(list, name)? {
+            for member in parse_names(list, name)? {
                 if members.insert(member.clone(), is_inserted) == Some(!is_inserted) {
                     return invalid(format!(
                         "{} is both inserted and removed: choose one",
-                        quoted(&member)
+                        quote(&member)
                     ));
                 }
             }
@@ -238,23 +242,23 @@ fn update(operation: &Fields<'_>) -> Result<Update, TypeError> {
         return invalid(format!("an update has one operation: {OPERATIONS}"));
     };
     Ok(match (name.as_str(), value) {
-        ("add", _) => Update::add(amount(value, name)?),
-        ("tally", _) => Update::Tally(tally(value)?),
-        ("min", _) => Update::Min(whole(value, name)?),
-        ("max", _) => Update::Max(whole(value, name)?),
-        ("set", _) => Update::Set(document(value)?),
-        ("observe", _) => match document(value) {
+        ("add", _) => Update::add(parse_amount(value, name)?),
+        ("tally", _) => Update::Tally(parse_tally(value)?),
+        ("min", _) => Update::Min(parse_integer(value, name)?),
+        ("max", _) => Update::Max(parse_integer(value, name)?),
+        ("set", _) => Update::Set(parse_document(value)?),
+        ("observe", _) => match parse_document(value) {
             Ok(Document::Distinct(sketch)) => Update::Observe(sketch),
-            _ => Update::Observe(Sketch::of(names(value, name)?)),
+            _ => Update::Observe(Sketch::of(parse_names(value, name)?)),
         },
-        ("fields", Json::Object(map)) => Update::Fields(by_name(map, |value| match value {
+        ("fields", Json::Object(map)) => Update::Fields(parse_fields(map, |value| match value {
             Json::Null => Ok(None),
-            Json::Object(operation) => update(operation).map(Some),
-            value => Ok(Some(Update::Set(document(value)?))),
+            Json::Object(operation) => parse_update(operation).map(Some),
+            value => Ok(Some(Update::Set(parse_document(value)?))),
         })?),
-        ("scores", Json::Object(map)) => Update::Scores(by_name(map, |value| match value {
+        ("scores", Json::Object(map)) => Update::Scores(parse_fields(map, |value| match value {
             Json::Null => Ok(None),
-            Json::Object(operation) => update(operation).map(Some),
+            Json::Object(operation) => parse_update(operation).map(Some),
             value => Ok(Some(Update::Set(Document::Register(read_score(value)?)))),
         })?),
         ("scores", _) => {
@@ -269,7 +273,7 @@ fn update(operation: &Fields<'_>) -> Result<Update, TypeError> {
     })
 }
 
-fn tally(value: &Json<'_>) -> Result<Tally, TypeError> {
+fn parse_tally(value: &Json<'_>) -> Result<Tally, TypeError> {
     let number = |name| value.field(name).as_number()?.as_u64();
     let (writer, sequence, since) =
         (value.field("writer").as_str(), number("sequence"), number("since"));
@@ -278,12 +282,13 @@ fn tally(value: &Json<'_>) -> Result<Tally, TypeError> {
             "a tally has a writer (text), a sequence, a total, and since (milliseconds since 1970)",
         );
     };
-    let (total, since) = (amount(value.field("total"), "total")?, WallTime::from_millis(since));
+    let (total, since) =
+        (parse_amount(value.field("total"), "total")?, WallTime::from_millis(since));
     Ok(Tally { writer: xxh3_64(writer.as_bytes()), sequence, total, since })
 }
 
-/// Reads the values of an object. An error names its field.
-fn by_name<T>(
+/// Parses each value of an object with `read`, adding the field name to any error.
+fn parse_fields<T>(
     map: &Fields<'_>,
     read: impl Fn(&Json<'_>) -> Result<T, TypeError>,
 ) -> Result<BTreeMap<Bytes, T>, TypeError> {
@@ -295,36 +300,36 @@ fn by_name<T>(
     map.iter().map(field).collect()
 }
 
-fn names(value: &Json<'_>, what: &str) -> Result<Vec<Bytes>, TypeError> {
-    let texts: Option<Vec<&str>> = match value {
+fn parse_names(value: &Json<'_>, label: &str) -> Result<Vec<Bytes>, TypeError> {
+    let strings: Option<Vec<&str>> = match value {
         Json::Array(list) => list.iter().map(Json::as_str).collect(),
         _ => None,
     };
-    let Some(texts) = texts else {
-        return invalid(format!(r#"{what} takes a list of texts, such as ["apple", "7"]"#));
+    let Some(strings) = strings else {
+        return invalid(format!(r#"{label} takes a list of texts, such as ["apple", "7"]"#));
     };
-    texts.into_iter().map(bytes).collect()
+    strings.into_iter().map(bytes).collect()
 }
 
-fn amount(value: &Json<'_>, what: &str) -> Result<Amount, TypeError> {
+fn parse_amount(value: &Json<'_>, label: &str) -> Result<Amount, TypeError> {
     let amount = value.digits().and_then(|digits| Amount::parse(digits.as_bytes()));
     amount.map_or_else(
-        || invalid(format!("{what} takes a number of at most 64 bits, without quotes")),
+        || invalid(format!("{label} takes a number of at most 64 bits, without quotes")),
         Ok,
     )
 }
 
-fn whole(value: &Json<'_>, what: &str) -> Result<i64, TypeError> {
+fn parse_integer(value: &Json<'_>, label: &str) -> Result<i64, TypeError> {
     value
         .as_number()
         .and_then(|number| number.as_i64())
-        .map_or_else(|| invalid(format!("{what} takes a whole number of at most 64 bits")), Ok)
+        .map_or_else(|| invalid(format!("{label} takes a whole number of at most 64 bits")), Ok)
 }
 
-/// A typed value as clients of plain objects see it: JSON, with its type in the metadata.
+/// Converts a typed value to a plain one: JSON, with the type in the metadata.
 pub fn to_value(document: &Document, expires_at: Option<WallTime>) -> object::Value {
     let user =
-        vec![(Bytes::from_static(KIND), Bytes::from_static(document.kind().name().as_bytes()))];
+        vec![(Bytes::from_static(KIND_KEY), Bytes::from_static(document.kind().name().as_bytes()))];
     let metadata =
         Metadata { content_type: Bytes::from_static(MEDIA_TYPE.as_bytes()), user, expires_at };
     object::Value { bytes: write(document).into(), metadata }
@@ -337,9 +342,10 @@ pub fn is_typed(value: &object::Value) -> bool {
     media_type.trim_ascii().eq_ignore_ascii_case(MEDIA_TYPE.as_bytes())
 }
 
-/// The type of a value from [`to_value`], also without its bytes; none for a plain value.
+/// Returns the type of a value created by [`to_value`], or `None` for a plain value. Needs only the metadata.
 pub fn kind_of(value: &object::Value) -> Option<Kind> {
-    let (_, name) = value.metadata.user.iter().find(|(name, _)| name == KIND && is_typed(value))?;
+    let (_, name) =
+        value.metadata.user.iter().find(|(name, _)| name == KIND_KEY && is_typed(value))?;
     Kind::ALL.into_iter().find(|kind| kind.name() == name)
 }
 
@@ -348,11 +354,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_all_types_come_back_with_all_their_bytes() {
-        let odd =
+    fn all_types_round_trip() {
+        let edge_cases =
             [&b"\xff\0"[..], b"base64:", b"$max", b"", "é\"".as_bytes()].map(Bytes::from_static);
-        let mut map: BTreeMap<_, _> =
-            odd.iter().map(|it| (it.clone(), Document::Register(it.clone()))).collect();
+        let mut map: BTreeMap<_, _> = edge_cases
+            .iter()
+            .map(|bytes| (bytes.clone(), Document::Register(bytes.clone())))
+            .collect();
         let others = [
             Document::Counter(i64::MIN.into()),
             Document::Counter(Amount::parse(b"10.6").expect("a number")),
@@ -360,25 +368,28 @@ mod tests {
             Document::Flag(false),
             Document::Min(-3),
             Document::Max(4),
-            Document::Distinct(Sketch::of(&odd)),
-            Document::Set(odd.into()),
+            Document::Distinct(Sketch::of(&edge_cases)),
+            Document::Set(edge_cases.into()),
             Document::Map(map.clone()),
         ];
         map.extend(
-            others.into_iter().enumerate().map(|(place, it)| (place.to_string().into(), it)),
+            others
+                .into_iter()
+                .enumerate()
+                .map(|(index, document)| (index.to_string().into(), document)),
         );
         let scores =
             Document::Sorted([("a".into(), "0.5".into()), ("b".into(), "-inf".into())].into());
         assert_eq!(write(&scores), r#"{"$scores":{"a":0.5,"b":"-inf"}}"#);
         assert_eq!(read(write(&scores).as_bytes()), Ok(scores));
-        let all = Document::Map(map);
-        assert_eq!(read(write(&all).as_bytes()), Ok(all.clone()));
-        let update = Update::with_members_of(all);
+        let document = Document::Map(map);
+        assert_eq!(read(write(&document).as_bytes()), Ok(document.clone()));
+        let update = Update::with_members_of(document);
         assert_eq!(read_update(write_update(&update).as_bytes()), Ok(update));
     }
 
     #[test]
-    fn a_dollar_sign_is_escaped_only_in_the_name_of_a_marker() {
+    fn only_marker_field_names_are_escaped() {
         let text = |text: &'static str| Document::Register(text.into());
         let map = Document::Map([("$price".into(), text("$9.99"))].into());
         assert_eq!(write(&map), r#"{"$price":"$9.99"}"#);
@@ -390,8 +401,8 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_update_is_explained() {
-        for (wrong, why) in [
+    fn invalid_update_has_helpful_error() {
+        for (input, expected) in [
             ("", "not JSON"),
             ("[1]", "a JSON object"),
             (r#"{"add": "1"}"#, "without quotes"),
@@ -406,8 +417,8 @@ mod tests {
             (r#"{"add": 1e400}"#, "at most 64 bits"),
             (&format!("{}{}", "[".repeat(100_000), "]".repeat(100_000)), "more than 16 levels"),
         ] {
-            let error = read_update(wrong.as_bytes()).expect_err(wrong).to_string();
-            assert!(error.contains(why), "{wrong}: {error}");
+            let error = read_update(input.as_bytes()).expect_err(input).to_string();
+            assert!(error.contains(expected), "{input}: {error}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A scan of a bucket's keys in key order, with a prefix (rule 26, indexes).
 //!
-//! Each page asks all shards of all nodes at once for their share of the next keys. It is complete when every partition has
-//! a read quorum of answers, and ends where the shortest answer does.
+//! For each page, all shards of all nodes are queried concurrently for their next keys. The page is complete
+//! once every partition has a read quorum, and it ends where the shortest response ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,11 +22,11 @@ use stator_core::types::TypeError;
 use crate::scan::resolve;
 use crate::{Db, Error};
 
-/// The pause before a shard that builds its index is asked again, which leaves time for other requests.
-const BUILD_PAUSE: Duration = Duration::from_millis(2);
+/// The delay before polling a shard that is building its index, which leaves time for other requests.
+const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The pause before a page is tried again, since a ring or a connection may be about to arrive.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The delay before retrying a page. A new ring or connection may be about to arrive.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
 pub struct KeyScan {
@@ -34,64 +34,66 @@ pub struct KeyScan {
     prefix: Bytes,
     after: Option<Key>,
     is_done: bool,
-    /// How many shards each node has, as far as its answers have told.
-    shards: BTreeMap<NodeId, u8>,
+    /// Each node's shard count, as learned from its responses.
+    shard_counts: BTreeMap<NodeId, u8>,
 }
 
 impl KeyScan {
     pub fn new(bucket: BucketName, prefix: Bytes, after: Option<Key>) -> Self {
-        Self { bucket, prefix, after, is_done: false, shards: BTreeMap::new() }
+        Self { bucket, prefix, after, is_done: false, shard_counts: BTreeMap::new() }
     }
 
     pub const fn is_done(&self) -> bool {
         self.is_done
     }
 
-    /// The next keys, including deleted ones: about `limit` of them, but perhaps none before the end.
-    pub async fn page(&mut self, db: &Db<'_>, limit: u32) -> Result<Vec<ListEntry>, Error> {
-        // The caller drops each page before it asks for the next.
+    /// Returns about `limit` further keys, including deleted ones. A page may be empty even if the scan is
+    /// not done.
+    pub async fn next_page(&mut self, db: &Db<'_>, limit: u32) -> Result<Vec<ListEntry>, Error> {
+        // Use a scoped budget, since the caller drops each page before requesting the next.
         let scope = db.budget.scope();
         let db = &db.with_budget(&scope);
-        let until = db.node.instant().after(db.remaining());
+        let deadline = db.node.instant().after(db.remaining());
         let pages = loop {
-            match self.ask_quorum(db, limit, until).await {
+            match self.query_quorum(db, limit, deadline).await {
                 Err(error)
-                    if error.is_unavailable() && db.node.instant().after(RETRY_PAUSE) < until =>
+                    if error.is_unavailable()
+                        && db.node.instant().after(RETRY_DELAY) < deadline =>
                 {
-                    db.node.sleep(RETRY_PAUSE).await;
+                    db.node.sleep(RETRY_DELAY).await;
                 }
                 pages => break pages?,
             }
         };
-        let reached = pages.iter().filter_map(|page| page.end_key.clone()).min();
+        let end_key = pages.iter().filter_map(|page| page.end_key.clone()).min();
         let mut merge = PageMerge::new(db.partitions()?, |entry| entry.key.key().clone());
         for page in pages {
             merge.add(&page.partitions, page.entries, page.evidence.as_ref());
         }
         let (mut entries, mut disputed) = (Vec::new(), BTreeSet::new());
-        for MergedEntry { entry, is_disputed } in merge.finish(reached.clone()) {
+        for MergedEntry { entry, is_disputed } in merge.finish(end_key.clone()) {
             disputed.extend(is_disputed.then(|| entry.key.key().clone()));
             entries.push(entry);
         }
         resolve(db, &mut entries, &disputed).await?;
-        (self.is_done, self.after) = (reached.is_none(), reached);
+        (self.is_done, self.after) = (end_key.is_none(), end_key);
         Ok(entries)
     }
 
-    /// Pages that cover each partition as often as the read quorum requires.
-    async fn ask_quorum(
+    /// Collects pages until every partition has a read quorum.
+    async fn query_quorum(
         &mut self,
         db: &Db<'_>,
         limit: u32,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Vec<KeysPage>, Error> {
         let generation = db.node.view().lifecycles.generation(&self.bucket);
         let (requests, mut tallies) = self.plan(db, limit)?;
-        let ask = |node: NodeId, shard: u8, pause: Option<Duration>| {
+        let query_shard = |node: NodeId, shard: u8, delay: Option<Duration>| {
             let request = KeysRequest { shard, ..requests[&node].clone() };
             async move {
-                if let Some(pause) = pause {
-                    db.node.sleep(pause).await;
+                if let Some(delay) = delay {
+                    db.node.sleep(delay).await;
                 }
                 (node, shard, db.read(|| Operation::Keys(Box::new(request.clone()))).await)
             }
@@ -99,31 +101,33 @@ impl KeyScan {
         let mut in_flight = FuturesUnordered::new();
         for &node in requests.keys() {
             in_flight.extend(
-                (0..*self.shards.entry(node).or_insert(1)).map(|shard| ask(node, shard, None)),
+                (0..*self.shard_counts.entry(node).or_insert(1))
+                    .map(|shard| query_shard(node, shard, None)),
             );
         }
         let mut pages = Vec::new();
-        while let Some((node, shard, answer)) = in_flight.next().await {
-            let page = match answer {
+        while let Some((node, shard, response)) = in_flight.next().await {
+            let page = match response {
                 Ok(Response::Keys(page)) if page.generation != generation => continue,
                 Ok(Response::Keys(page)) => *page,
-                Ok(_) => return Err(Error::Mismatched),
-                // The page's other requests may have taken all places at this node.
-                Err(Error::Request(RequestError::Overloaded)) if db.node.instant() < until => {
-                    in_flight.push(ask(node, shard, Some(RETRY_PAUSE)));
+                Ok(_) => return Err(Error::UnexpectedResponse),
+                // This page's other requests may be using all of the node's request slots.
+                Err(Error::Request(RequestError::Overloaded)) if db.node.instant() < deadline => {
+                    in_flight.push(query_shard(node, shard, Some(RETRY_DELAY)));
                     continue;
                 }
                 Err(error) if error.is_unavailable() => continue,
                 Err(error) => return Err(error),
             };
-            let known = self.shards.insert(node, page.shards).unwrap_or(1);
-            if page.shards < known || page.shards > known && known > 1 {
-                // The node has restarted with other shards, so its answers may overlap.
+            let known_shards = self.shard_counts.insert(node, page.shards).unwrap_or(1);
+            if page.shards < known_shards || page.shards > known_shards && known_shards > 1 {
+                // The node restarted with a different shard count, so its responses may overlap.
                 break;
             }
-            in_flight.extend((known..page.shards).map(|shard| ask(node, shard, None)));
+            in_flight
+                .extend((known_shards..page.shards).map(|shard| query_shard(node, shard, None)));
             if page.is_building {
-                in_flight.push(ask(node, shard, Some(BUILD_PAUSE)));
+                in_flight.push(query_shard(node, shard, Some(BUILD_POLL_INTERVAL)));
                 continue;
             }
             for partition in &page.partitions {
@@ -137,18 +141,18 @@ impl KeyScan {
             }
         }
         if !db.node.view().outdated.is_empty() {
-            let why = "some members run a version that can't list by prefix or in key order: upgrade all nodes first";
-            return Err(TypeError::Unsupported(why.to_owned()).into());
+            let reason = "some members run a version that can't list by prefix or in key order: upgrade all nodes first";
+            return Err(TypeError::Unsupported(reason.to_owned()).into());
         }
-        let unmet = tallies.iter().filter(|tally| tally.verdict() != Verdict::Met);
-        let (reachable, needed) = unmet
+        let unmet_tallies = tallies.iter().filter(|tally| tally.verdict() != Verdict::Met);
+        let (reachable, needed) = unmet_tallies
             .map(|tally| (tally.response_count(), tally.thresholds().total))
             .min()
             .unwrap_or_default();
         Err(RequestError::NotEnoughReplicas { needed, reachable }.into())
     }
 
-    /// The request for each node, and a tally for each partition.
+    /// Builds a request for each node and a tally for each partition.
     fn plan(
         &self,
         db: &Db<'_>,

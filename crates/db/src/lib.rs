@@ -1,7 +1,8 @@
 //! The database behind all APIs. An API parses a request, makes one call of [`Db`], and encodes the result.
 //!
-//! Only this crate turns requests into operations for shards, knows how strong and other buckets differ, and applies size
-//! limits and default expiries. Its futures wait for nothing but their [`Node`], so the simulator runs the same code as the server.
+//! Only this crate turns requests into shard operations, distinguishes strong buckets from others, and
+//! applies size limits and default expiries. Its futures await only their [`Node`], so the simulator runs the
+//! same code as the server.
 //!
 //! ```text
 //! db           the handle: timeouts, limits, and single operations
@@ -11,10 +12,10 @@
 //! collections  sets, maps and other typed values, in any bucket
 //! strong       read-modify-write of a strong key, on a draft
 //! typed        the rows of a typed object in a bucket that is not strong
-//! session      reads that include what a client has seen
+//! session      read-your-writes and monotonic reads
 //! rescue       merges typed rows that only a removed node has
 //! scan         a bucket's keys in token order, page by page
-//! keys         the same in key order, with a prefix
+//! keys         a bucket's keys in key order, with a prefix
 //! context      contexts as text
 //! json         the JSON form of typed values, which strong keys also store
 //! ```
@@ -35,15 +36,17 @@ mod strong;
 mod typed;
 mod values;
 
-pub use budget::{Budget, MEMBER_BYTES, Meter, Resources, STEPS_PER_PAUSE, UNRESERVED_BYTES};
+pub use budget::{
+    MEMBER_BYTES, Meter, RequestBudget, Resources, STEPS_PER_YIELD, UNRESERVED_BYTES,
+};
 pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
 pub use db::{Db, Expiry, response_bytes};
 pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
 pub use keys::KeyScan;
 pub use node::{KeyLock, Node};
-pub use objects::{Guard, Idempotency, Mutation, Put, Written};
-pub use rescue::{IfDoubtful, Rescued};
+pub use objects::{Idempotency, Mutation, MutationOutcome, Preconditions, Put};
+pub use rescue::{DoubtfulPolicy, RescueOutcome};
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};
-pub use typed::{Updated, outline};
-pub use values::Found;
+pub use typed::{UpdateOutcome, outline};
+pub use values::Lookup;

@@ -1,4 +1,4 @@
-//! Everything that [`Db`](crate::Db) needs from outside.
+//! The interface between [`Db`](crate::Db) and its node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use stator_core::protocol::request::{ClientResult, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 
-/// Releases a key when it is dropped.
+/// A guard that unlocks its key on drop.
 pub type KeyLock = Box<dyn Send + Sync>;
 
-/// A node as one client may use it: a real one, a simulated one, or a [`Draft`](crate::Draft).
+/// One client's access to a node, which may be real, simulated, or a [`Draft`](crate::Draft).
 pub trait Node: Sync {
-    /// Sends an operation to the shard of its key, which answers within `timeout`.
+    /// Sends an operation to its key's shard, which responds within `timeout`.
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult>;
 
-    /// The same node without the client's permissions and limits; none if it applies none. A listing reads its disputed keys
-    /// there, since a client may list keys that it may not read.
+    /// Returns this node without the client's permissions and limits, or `None` if there are none. Listings
+    /// use it to read disputed keys, since a client may be allowed to list keys that it can't read.
     fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
         None
     }
@@ -33,7 +33,8 @@ pub trait Node: Sync {
     /// Asks the cluster to allow typed objects, which requires that all members support them.
     fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult>;
 
-    /// Waits until no other client of this node modifies the key; none after `timeout`. The lock only saves retries.
+    /// Locks the key against other clients of this node, or returns `None` after `timeout`. The lock is only
+    /// an optimisation that avoids retries.
     fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>>;
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;

@@ -11,13 +11,13 @@ use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Tally, Update};
 
 use crate::typed::{self, TypedObject};
-use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, Updated, json};
+use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, UpdateOutcome, json};
 
 /// A value to store. `expiry` replaces the one in its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
     pub key: ObjectKey,
-    /// From the writer's last read. A put without one replaces nothing.
+    /// The context from the writer's last read. Without one, the put replaces no version.
     pub context: Option<SealedContext>,
     pub value: Value,
     pub expiry: Expiry,
@@ -47,30 +47,30 @@ pub enum Mutation {
     Update(Update, Expiry),
 }
 
-/// Limits when a write applies. A condition and a fence require a strong key.
+/// Preconditions for a write. `condition` and `fence` require a strong key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Guard {
+pub struct Preconditions {
     pub context: Option<SealedContext>,
     pub condition: Condition,
     pub fence: Option<u64>,
     pub idempotency: Option<Idempotency>,
 }
 
-/// Lets a client repeat a write, which then applies once.
+/// Lets a client retry a write without applying it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Idempotency {
     /// Chosen by the client.
     pub key: u128,
-    /// Combines the key with the request, so that a strong key notices a reused one.
+    /// Derived from the key and the request, so that a strong write can detect a reused idempotency key.
     pub id: WriteId,
     /// When the write was first sent.
-    pub sent: WallTime,
+    pub sent_at: WallTime,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum MutationOutcome {
     Object(PutResponse),
-    Typed(Updated),
+    Typed(UpdateOutcome),
     /// The owners' decision, which may be a refusal.
     Strong(StrongResponse),
 }
@@ -82,11 +82,11 @@ impl Db<'_> {
         if reply.state.entries().is_empty() {
             return Ok(reply);
         }
-        Box::pin(self.complete(key, reply)).await
+        Box::pin(self.load_full_value(key, reply)).await
     }
 
-    /// Replaces the head of a typed object in a reply by its whole value.
-    pub async fn complete(
+    /// If `reply` holds the head of a typed object, replaces it with the full value.
+    pub async fn load_full_value(
         &self,
         key: &ObjectKey,
         reply: GetResponse,
@@ -98,7 +98,7 @@ impl Db<'_> {
         let content = match object.value(MAX_DOCUMENT_BYTES).await? {
             Some(document) => {
                 let value = self.to_value(&document, object.head.expires_at).await?;
-                // The digest is that of an encoded copy.
+                // Computing the digest requires an encoded copy.
                 self.budget.reserve(value.bytes.len()).await?;
                 Content::Value(value)
             }
@@ -119,7 +119,8 @@ impl Db<'_> {
         self.put_row(key, context, NewValue::Value(value), precedence).await
     }
 
-    /// Deletes the versions that the context covers; without one, those that the coordinator reads first.
+    /// Deletes the versions that `context` covers. Without a context, the coordinator reads the current
+    /// versions and deletes those.
     pub async fn delete(
         &self,
         key: ObjectKey,
@@ -136,75 +137,86 @@ impl Db<'_> {
         &self,
         key: ObjectKey,
         mutation: Mutation,
-        guard: Guard,
-    ) -> Result<Written, Error> {
+        preconditions: Preconditions,
+    ) -> Result<MutationOutcome, Error> {
         if key.bucket().is_strong() && !matches!(mutation, Mutation::Update(..)) {
-            return Box::pin(self.decide(&key, mutation, guard)).await.map(Written::Strong);
+            return Box::pin(self.mutate_strong(&key, mutation, preconditions))
+                .await
+                .map(MutationOutcome::Strong);
         }
-        let Guard { context, condition: Condition::None, fence: None, idempotency } = guard else {
+        let Preconditions { context, condition: Condition::None, fence: None, idempotency } =
+            preconditions
+        else {
             return Err(Error::NotStrong);
         };
         let (update, expiry) = match mutation {
             Mutation::Put(value, expiry) => {
-                return self.put(Put::new(key, context, value, expiry)).await.map(Written::Object);
+                return self
+                    .put(Put::new(key, context, value, expiry))
+                    .await
+                    .map(MutationOutcome::Object);
             }
-            Mutation::Delete => return self.delete(key, context).await.map(Written::Object),
-            Mutation::Renew(at) => {
-                return Box::pin(self.renew(&key, at)).await.map(Written::Object);
+            Mutation::Delete => {
+                return self.delete(key, context).await.map(MutationOutcome::Object);
+            }
+            Mutation::Renew(expires_at) => {
+                return Box::pin(self.renew(&key, expires_at)).await.map(MutationOutcome::Object);
             }
             Mutation::Add(amount, expiry) => (Update::add(amount), expiry),
             Mutation::Update(update, expiry) => (update, expiry),
         };
-        let update = counted_once(update, idempotency)?;
-        let mut updated = Box::pin(self.update(&key, &update, expiry)).await?;
-        // The counter of a repeated increment may have been deleted meanwhile.
+        let update = make_idempotent(update, idempotency)?;
+        let mut outcome = Box::pin(self.update(&key, &update, expiry)).await?;
+        // If this increment is a retry, the counter may have been deleted since.
         if update.kind() == Kind::Counter {
-            updated.after.get_or_insert(Document::Counter(Amount::default()));
+            outcome.after.get_or_insert(Document::Counter(Amount::default()));
         }
-        Ok(Written::Typed(updated))
+        Ok(MutationOutcome::Typed(outcome))
     }
 
-    /// Lets the owners of a strong key apply a mutation by themselves.
-    async fn decide(
+    /// Sends a mutation to a strong key's owners, which apply it without a prior read.
+    async fn mutate_strong(
         &self,
         key: &ObjectKey,
         mutation: Mutation,
-        guard: Guard,
+        preconditions: Preconditions,
     ) -> Result<StrongResponse, Error> {
         let change = match mutation {
             Mutation::Put(mut value, expiry) => {
                 self.check_size(value.bytes.len())?;
                 value.metadata.expires_at = self.expires_at(key.bucket(), expiry);
                 Change::Put(if json::is_typed(&value) {
-                    self.stored_form(&value).await?
+                    self.normalize_typed(&value).await?
                 } else {
                     value
                 })
             }
             Mutation::Delete => Change::Delete,
             Mutation::Add(amount, expiry) => Change::Add {
-                delta: amount.whole().ok_or(Error::NotWhole)?,
+                delta: amount.whole().ok_or(Error::NotInteger)?,
                 expires_at: self.expires_at(key.bucket(), expiry),
             },
-            Mutation::Renew(at) => Change::Expire(at),
-            Mutation::Update(..) => return Err(Error::Mismatched),
+            Mutation::Renew(expires_at) => Change::Expire(expires_at),
+            Mutation::Update(..) => return Err(Error::UnexpectedResponse),
         };
-        let mut write =
-            Write { fence: guard.fence, ..Write::new(self.now(), guard.condition, change) };
-        if let Some(Idempotency { id, sent, .. }) = guard.idempotency {
-            // Nobody knows whether the client has sent this before.
+        let mut write = Write {
+            fence: preconditions.fence,
+            ..Write::new(self.now(), preconditions.condition, change)
+        };
+        if let Some(Idempotency { id, sent_at, .. }) = preconditions.idempotency {
+            // This may be a retry of a write that was already applied.
             write = Write {
                 id,
-                requested_at: sent,
+                requested_at: sent_at,
                 has_client_id: true,
                 may_be_applied: true,
                 ..write
             };
         }
-        self.write_strong(key, write, guard.context).await
+        self.write_strong(key, write, preconditions.context).await
     }
 
-    /// Replaces an object by the typed value in a put.
+    /// Replaces an object with a typed value.
     async fn put_typed(
         &self,
         key: ObjectKey,
@@ -212,46 +224,50 @@ impl Db<'_> {
         value: Value,
     ) -> Result<PutResponse, Error> {
         if key.bucket().is_strong() {
-            let value = NewValue::Value(self.stored_form(&value).await?);
+            let value = NewValue::Value(self.normalize_typed(&value).await?);
             return self.put_row(key, context, value, Precedence::Newest).await;
         }
         let (document, expiry) =
-            (self.document_in(&value).await?, value.metadata.expires_at.into());
+            (self.parse_document(&value).await?, value.metadata.expires_at.into());
         if context.is_none() || document.kind().container().is_none() {
-            let updated = self.update(&key, &Update::Set(document), expiry).await?;
-            return updated.written.ok_or(Error::Mismatched);
+            let outcome = self.update(&key, &Update::Set(document), expiry).await?;
+            return outcome.ack.ok_or(Error::UnexpectedResponse);
         }
-        // Members that the context has not seen stay.
+        // Keep the members that the context doesn't cover.
         let update = Update::with_members_of(document);
         update.check(self.now())?;
         self.enable_types().await?;
-        let deleted = self.delete(key.clone(), context).await?;
-        let updated = self.update(&key, &update, expiry).await.map_err(Error::after_write)?;
-        Ok(updated.written.unwrap_or(deleted))
+        let delete_reply = self.delete(key.clone(), context).await?;
+        let outcome = self.update(&key, &update, expiry).await.map_err(Error::after_write)?;
+        Ok(outcome.ack.unwrap_or(delete_reply))
     }
 
-    /// A typed value that a client puts, as a strong key stores it.
-    async fn stored_form(&self, value: &Value) -> Result<Value, Error> {
-        let document = self.document_in(value).await?;
+    /// Validates a client's typed value and encodes it for a strong key.
+    async fn normalize_typed(&self, value: &Value) -> Result<Value, Error> {
+        let document = self.parse_document(value).await?;
         if document.is_empty() {
-            let why = "a set or map without members doesn't exist: delete the key instead";
-            return Err(Error::invalid(why));
+            let reason = "a set or map without members doesn't exist: delete the key instead";
+            return Err(Error::invalid(reason));
         }
         self.enable_types().await?;
         let stored = self.strong_value(&document, value.metadata.expires_at).await?;
         self.check_size(stored.bytes.len()).map(|()| stored)
     }
 
-    async fn document_in(&self, value: &Value) -> Result<Document, Error> {
+    async fn parse_document(&self, value: &Value) -> Result<Document, Error> {
         if value.metadata.user.len() > usize::from(json::kind_of(value).is_some()) {
             return Err(Error::invalid("a typed object has no metadata: put it into a field"));
         }
         self.parse(&value.bytes, json::read).await
     }
 
-    async fn renew(&self, key: &ObjectKey, at: Option<WallTime>) -> Result<PutResponse, Error> {
+    async fn renew(
+        &self,
+        key: &ObjectKey,
+        expires_at: Option<WallTime>,
+    ) -> Result<PutResponse, Error> {
         let (object, now) = (TypedObject::read(self, key).await?, self.now());
-        if object.is_emptied().await? {
+        if object.is_empty_collection().await? {
             return Err(Error::NotFound);
         }
         if object.head.live(now).is_none() {
@@ -261,29 +277,32 @@ impl Db<'_> {
                 Error::NotFound
             });
         }
-        typed::expire(self, key, at).await
+        typed::expire(self, key, expires_at).await
     }
 }
 
-/// Turns each increment of a repeatable update into the only one of a writer.
-fn counted_once(mut update: Update, idempotency: Option<Idempotency>) -> Result<Update, Error> {
-    fn tally(update: &mut Update, writer: u64, since: WallTime) {
+/// Makes increments idempotent by turning each into a tally from a single-use writer.
+fn make_idempotent(mut update: Update, idempotency: Option<Idempotency>) -> Result<Update, Error> {
+    fn convert_to_tally(update: &mut Update, writer: u64, since: WallTime) {
         match update {
             Update::Add { amount, .. } => {
                 *update = Update::Tally(Tally { writer, sequence: 1, total: *amount, since });
             }
             Update::Fields(fields) => {
-                fields.values_mut().flatten().for_each(|field| tally(field, writer, since));
+                fields
+                    .values_mut()
+                    .flatten()
+                    .for_each(|field| convert_to_tally(field, writer, since));
             }
             _ => {}
         }
     }
-    let Some(Idempotency { key, sent, .. }) = idempotency else { return Ok(update) };
+    let Some(Idempotency { key, sent_at, .. }) = idempotency else { return Ok(update) };
     if matches!(update, Update::Scores(_)) {
         return Err(Error::invalid("an update of scores can't have an Idempotency-Key"));
     }
-    // Another update with the same key is another request.
+    // A different update with the same idempotency key counts as a separate request.
     let WriteId(writer) = WriteId::for_request(key, &[json::write_update(&update).as_bytes()]);
-    tally(&mut update, writer as u64 ^ (writer >> 64) as u64, sent);
+    convert_to_tally(&mut update, writer as u64 ^ (writer >> 64) as u64, sent_at);
     Ok(update)
 }

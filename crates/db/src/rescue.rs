@@ -12,21 +12,21 @@ use stator_core::types::{Change, Head, Seen, member_value};
 use crate::typed::{put, retry};
 use crate::{Db, Error};
 
-/// What became of a rescued row.
+/// The outcome of rescuing a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rescued {
-    /// The cluster has every update in it, or has replaced or deleted them.
+pub enum RescueOutcome {
+    /// The cluster already has all of the row's updates, or has superseded them.
     Known,
-    /// The cluster may have deleted it and forgotten that since.
+    /// The cluster may have deleted the row and since collected the tombstone.
     Doubtful,
-    /// A counter may already include its increments, in a sum of runs that have ended.
+    /// The counter may already include the row's increments in its folded total of finished runs.
     MayBeCounted,
     Merged,
 }
 
 /// What to do with a row that the cluster may have deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IfDoubtful {
+pub enum DoubtfulPolicy {
     Skip,
     Merge,
 }
@@ -37,55 +37,55 @@ impl Db<'_> {
         &self,
         key: &ObjectKey,
         row: &Seen,
-        if_doubtful: IfDoubtful,
-    ) -> Result<Rescued, Error> {
+        policy: DoubtfulPolicy,
+    ) -> Result<RescueOutcome, Error> {
         self.enable_types().await?;
-        retry(|| self.try_rescue(key, row, if_doubtful)).await
+        retry(|| self.try_rescue(key, row, policy)).await
     }
 
     async fn try_rescue(
         &self,
         key: &ObjectKey,
         row: &Seen,
-        if_doubtful: IfDoubtful,
-    ) -> Result<Rescued, Error> {
+        policy: DoubtfulPolicy,
+    ) -> Result<RescueOutcome, Error> {
         let GetResponse { state: current, round, generation, .. } =
             self.get_row(key.clone()).await?;
-        // Its bucket was dropped.
+        // The row's bucket was dropped.
         if generation.is_some_and(|current| current != key.generation()) {
-            return Ok(Rescued::Known);
+            return Ok(RescueOutcome::Known);
         }
         let merged = current.clone().merge(row.state.clone());
         if !has_unseen_write(&merged, &current) {
-            return Ok(Rescued::Known);
+            return Ok(RescueOutcome::Known);
         }
-        let mut within = None;
+        let mut head_stamps = None;
         if let Some((container, _)) = key.member() {
             let head = Head::from_state(&self.get_row(key.head()).await?.state);
             let is_member = head.container(self.now()) == Some(container)
                 && member_value(&merged, head.floor).is_some();
             if !is_member {
-                return Ok(Rescued::Known);
+                return Ok(RescueOutcome::Known);
             }
-            within = Some((head.floor, Stamp::default()));
+            head_stamps = Some((head.floor, Stamp::default()));
         }
         if round.0 > row.round {
             if has_folded_runs(&current) {
-                return Ok(Rescued::MayBeCounted);
+                return Ok(RescueOutcome::MayBeCounted);
             }
-            if if_doubtful == IfDoubtful::Skip {
-                return Ok(Rescued::Doubtful);
+            if policy == DoubtfulPolicy::Skip {
+                return Ok(RescueOutcome::Doubtful);
             }
         }
-        // A replica at a later round than this refuses the put, and the row is judged again.
+        // A replica at a later round refuses this put, and the checks above are then repeated.
         let seen =
             Some(Seen { round: round.0.max(row.round), generation, state: row.state.clone() });
-        put(self, key.clone(), Change { seen, head_stamps: within, ..Change::default() }).await?;
-        Ok(Rescued::Merged)
+        put(self, key.clone(), Change { seen, head_stamps, ..Change::default() }).await?;
+        Ok(RescueOutcome::Merged)
     }
 }
 
-/// Whether a merge has added a write to the current state, apart from the markers of deletes.
+/// Whether `merged` contains a write that `current` hasn't seen, ignoring delete markers.
 fn has_unseen_write(merged: &ObjectState, current: &ObjectState) -> bool {
     let entries = merged.entries().iter().filter(|entry| !entry.cell.is_marker());
     let siblings = merged.siblings().iter().map(|sibling| sibling.dot);

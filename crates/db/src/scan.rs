@@ -1,5 +1,5 @@
-//! A scan of a bucket's keys: all partitions in token order, one page at a time. Where partitions have few keys, a page
-//! asks several of them at once, so that a small bucket takes a few round trips.
+//! Scans a bucket's keys in token order, one page at a time. If partitions have few keys, a page queries
+//! several of them concurrently, so that a small bucket takes only a few round trips.
 
 mod resolve;
 
@@ -16,9 +16,9 @@ use stator_core::token::{Partition, PartitionCount, Token};
 pub(crate) use self::resolve::resolve;
 use crate::{Db, Error};
 
-/// The most partitions that one page asks, and by how much that grows from one page to the next.
-const MAX_WIDTH: u32 = 32;
-const GROWTH: u32 = 4;
+/// The maximum number of partitions queried for one page, and the maximum growth factor from page to page.
+const MAX_FANOUT: u32 = 32;
+const FANOUT_GROWTH: u32 = 4;
 
 #[derive(Clone, Debug)]
 pub struct Scan {
@@ -26,8 +26,8 @@ pub struct Scan {
     partition: u32,
     after: Option<ListPosition>,
     partitions: PartitionCount,
-    /// How many partitions the next page asks.
-    width: u32,
+    /// The number of partitions to query for the next page.
+    fanout: u32,
 }
 
 impl Scan {
@@ -35,7 +35,7 @@ impl Scan {
     pub fn new(ring: &Ring, bucket: BucketName, from: Option<(Token, ListPosition)>) -> Self {
         let partition = from.as_ref().map_or(0, |(token, _)| ring.partition_of(*token).get());
         let after = from.map(|(_, position)| position);
-        Self { bucket, partition, after, partitions: ring.partitions, width: 1 }
+        Self { bucket, partition, after, partitions: ring.partitions, fanout: 1 }
     }
 
     pub fn is_done(&self) -> bool {
@@ -46,39 +46,39 @@ impl Scan {
         Partition::new(self.partition)
     }
 
-    /// Whether it has read nothing of its present partition.
+    /// Whether the scan is at the start of a partition.
     pub const fn is_between_partitions(&self) -> bool {
         self.after.is_none()
     }
 
-    /// How far it has come around the ring, of [`u64::MAX`]. Keys are spread evenly, so that is also how much of the
-    /// bucket it has read.
-    pub fn reached(&self) -> u64 {
+    /// The scan's progress around the ring, as a fraction of [`u64::MAX`]. Keys are spread evenly, so this is
+    /// also the fraction of the bucket that was read.
+    pub fn progress(&self) -> u64 {
         let position = self.position();
         let token = position.as_ref().and_then(|position| position.0.first_chunk::<8>());
         token.map_or(u64::MAX, |token| u64::from_be_bytes(*token))
     }
 
-    /// The position from which another scan could continue; none at the end.
+    /// The position from which a new scan could resume, or `None` at the end.
     pub fn position(&self) -> Option<ListPosition> {
         if self.is_done() {
             return None;
         }
-        let first = || {
-            let (first, _) = self.partitions.range_of(self.partition());
-            ListPosition(Bytes::copy_from_slice(&first.to_be_bytes()))
+        let partition_start = || {
+            let (first_token, _) = self.partitions.range_of(self.partition());
+            ListPosition(Bytes::copy_from_slice(&first_token.to_be_bytes()))
         };
-        Some(self.after.clone().unwrap_or_else(first))
+        Some(self.after.clone().unwrap_or_else(partition_start))
     }
 
-    /// Requests the next page, of at most `limit` keys, and moves past it unless it fails.
-    pub async fn page(&mut self, db: &Db<'_>, limit: u32) -> Result<ListPage, Error> {
-        // The caller drops each page before it asks for the next.
+    /// Fetches the next page of at most `limit` keys. The scan advances only on success.
+    pub async fn next_page(&mut self, db: &Db<'_>, limit: u32) -> Result<ListPage, Error> {
+        // Use a scoped budget, since the caller drops each page before requesting the next.
         let scope = db.budget.scope();
-        let (db, mut advanced) = (db.with_budget(&scope), self.clone());
-        let (mut page, disputed) = advanced.merged_page(&db, limit).await?;
+        let (db, mut next_scan) = (db.with_budget(&scope), self.clone());
+        let (mut page, disputed) = next_scan.merged_page(&db, limit).await?;
         resolve(&db, &mut page.entries, &disputed).await?;
-        *self = advanced;
+        *self = next_scan;
         Ok(page)
     }
 
@@ -89,7 +89,7 @@ impl Scan {
         limit: u32,
     ) -> Result<(ListPage, BTreeSet<Key>), Error> {
         let first = self.partition;
-        let ask = |partition| {
+        let list_partition = |partition| {
             db.list(ListRequest {
                 bucket: self.bucket.clone(),
                 partition: Partition::new(partition),
@@ -99,59 +99,59 @@ impl Scan {
                 members: None,
             })
         };
-        let end = (first + self.width).min(self.partitions.get()).max(first + 1);
+        let end = (first + self.fanout).min(self.partitions.get()).max(first + 1);
         let (mut page, mut disputed) = (ListPage::default(), BTreeSet::new());
-        for part in join_all((first..end).map(ask)).await {
-            let mut part = match part {
+        for result in join_all((first..end).map(list_partition)).await {
+            let mut partition_page = match result {
                 Err(error) if self.partition == first => return Err(error),
-                Ok(part)
+                Ok(partition_page)
                     if self.partition == first
-                        || page.entries.len() + part.entries.len() <= limit as usize =>
+                        || page.entries.len() + partition_page.entries.len() <= limit as usize =>
                 {
-                    part
+                    partition_page
                 }
-                // The next page asks this partition again.
+                // The next page queries this partition again.
                 _ => break,
             };
-            disputed.extend(part.take_disputed());
-            page.entries.extend(part.entries);
-            page.next = part.next;
+            disputed.extend(partition_page.take_disputed());
+            page.entries.extend(partition_page.entries);
+            page.next = partition_page.next;
             self.after.clone_from(&page.next);
             if page.next.is_some() {
                 break;
             }
             self.partition += 1;
         }
-        let fitting = (self.partition - first).saturating_mul(limit)
+        let target_fanout = (self.partition - first).saturating_mul(limit)
             / (page.entries.len() as u32 * 4 / 3).max(1);
-        self.width = fitting.clamp(1, (GROWTH * self.width).min(MAX_WIDTH));
+        self.fanout = target_fanout.clamp(1, (FANOUT_GROWTH * self.fanout).min(MAX_FANOUT));
         Ok((page, disputed))
     }
 }
 
-/// Lets a scan work at most half of the time, so that requests for single keys hardly notice it.
+/// Limits a scan to a 50% duty cycle, so that it barely affects single-key requests.
 #[derive(Clone, Debug, Default)]
 pub struct Throttle {
-    /// How long it has waited for pages since its last rest.
-    worked: Duration,
+    /// The time spent waiting for pages since the last sleep.
+    busy_time: Duration,
 }
 
 impl Throttle {
     /// Keys requested from a partition at a time. A replica does nothing else while it reads them.
-    pub const PAGE: u32 = 256;
-    /// It rests for this long after it has worked for this long. It never rests longer: if a page took more time, its
-    /// own work was not the reason.
-    const REST: Duration = Duration::from_millis(5);
+    pub const PAGE_SIZE: u32 = 256;
+    /// The scan sleeps this long after working this long. It never sleeps longer, since a page that takes
+    /// more time was delayed by something other than the scan.
+    const TIME_SLICE: Duration = Duration::from_millis(5);
 
-    /// Waits for a page, perhaps after a rest.
+    /// Awaits `page`, sleeping first if the time slice is used up.
     pub async fn run<T>(&mut self, db: &Db<'_>, page: impl Future<Output = T>) -> T {
-        if self.worked >= Self::REST {
-            db.node.sleep(Self::REST).await;
-            self.worked = Duration::ZERO;
+        if self.busy_time >= Self::TIME_SLICE {
+            db.node.sleep(Self::TIME_SLICE).await;
+            self.busy_time = Duration::ZERO;
         }
-        let began = db.node.instant();
+        let start = db.node.instant();
         let page = page.await;
-        self.worked += db.node.instant().since(began);
+        self.busy_time += db.node.instant().since(start);
         page
     }
 }
@@ -164,13 +164,13 @@ pub struct ThrottledScan {
 }
 
 impl ThrottledScan {
-    pub const PAGE: u32 = Throttle::PAGE;
+    pub const PAGE_SIZE: u32 = Throttle::PAGE_SIZE;
 
     pub fn new(scan: Scan) -> Self {
         Self { scan, throttle: Throttle::default() }
     }
 
-    pub async fn page(&mut self, db: &Db<'_>, limit: u32) -> Result<ListPage, Error> {
-        self.throttle.run(db, self.scan.page(db, limit)).await
+    pub async fn next_page(&mut self, db: &Db<'_>, limit: u32) -> Result<ListPage, Error> {
+        self.throttle.run(db, self.scan.next_page(db, limit)).await
     }
 }

@@ -1,15 +1,13 @@
-//! Reads for sessions: a session reads its own writes, and never an older state than before (the
-//! paper, 5).
+//! Session guarantees: read-your-writes and monotonic reads (the paper, section 5).
 //!
 //! A context is a version vector that only nodes can open. The reader sends its last context of the
 //! object, and the result must include everything that this context covers. If it does not, all
 //! replicas are read. If that is not enough either, the call fails instead of returning a stale
 //! answer.
 //!
-//! Once all primaries have answered, their answer is final, whatever the context covers. What they no
-//! longer know was collected (rule 13, collection), which removes tombstones and entries of version
-//! vectors. This leaves one gap: a write that only fallbacks have accepted may be missed until they
-//! have delivered it.
+//! Once all primaries have responded, the result is final regardless of the context. Anything they are
+//! missing was garbage-collected (rule 13, collection), which removes tombstones and version vector entries.
+//! One gap remains: a write accepted only by fallbacks may be missed until they hand it off.
 
 use stator_core::object::ObjectKey;
 use stator_core::object::context::ContextError;
@@ -19,24 +17,27 @@ use stator_core::quorum::{Level, QuorumOptions};
 use crate::{Db, Error};
 
 impl Db<'_> {
-    /// Reads an object in a state that `includes` all that the session has seen; none if the replicas that answer are behind.
+    /// Reads a state for which `covers_session` holds. Returns `None` if the reachable replicas are behind
+    /// the session.
     pub async fn get_for_session(
         &self,
         key: &ObjectKey,
-        includes: impl Fn(&GetResponse) -> Result<bool, ContextError>,
+        covers_session: impl Fn(&GetResponse) -> Result<bool, ContextError>,
     ) -> Result<Option<GetResponse>, Error> {
-        let includes = |reply: &GetResponse| includes(reply).map_err(RequestError::from);
+        let covers_session =
+            |reply: &GetResponse| covers_session(reply).map_err(RequestError::from);
         let reply = self.get(key).await?;
-        // A majority has everything that any other majority was shown.
-        if key.bucket().is_strong() || includes(&reply)? {
+        // Majorities overlap, so a strong read is always up to date.
+        if key.bucket().is_strong() || covers_session(&reply)? {
             return Ok(Some(reply));
         }
-        let all = self.clone().with_quorum(QuorumOptions { r: Some(Level::All), ..self.quorum });
-        let reply = match all.get(key).await {
+        let all_replicas_db =
+            self.clone().with_quorum(QuorumOptions { r: Some(Level::All), ..self.quorum });
+        let reply = match all_replicas_db.get(key).await {
             Err(error) if error.is_unavailable() => return Ok(None),
             reply => reply?,
         };
         let is_final = reply.replicas.primaries >= reply.replicas.existing;
-        Ok((is_final || includes(&reply)?).then_some(reply))
+        Ok((is_final || covers_session(&reply)?).then_some(reply))
     }
 }

@@ -22,12 +22,12 @@ use stator_core::strong::{Change, Condition, RETRY_WINDOW, Revision, Work, Write
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::TypeError;
 
-use crate::{Budget, Db, Error, HAS_SIBLINGS, KeyLock, Node, json};
+use crate::{Db, Error, HAS_SIBLINGS, KeyLock, Node, RequestBudget, json};
 
-/// The pause after another node has written first.
+/// The delay before retrying after a conflict with another node's write.
 const BACKOFF: Duration = Duration::from_millis(1);
 
-/// A key as it was when a client began to watch it.
+/// A key's revision at the time a client started watching it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Watch {
     revision: Revision,
@@ -35,8 +35,9 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// A key that was never written looks like one whose tombstone was collected. That takes longer than [`RETRY_WINDOW`].
-    fn holds(self, revision: Revision, now: Instant) -> bool {
+    /// A key that was never written is indistinguishable from one whose tombstone was collected. Collection
+    /// takes longer than [`RETRY_WINDOW`], so a watch on an absent key is valid only that long.
+    fn is_valid(self, revision: Revision, now: Instant) -> bool {
         self.revision == revision && (revision.version > 0 || now.since(self.since) < RETRY_WINDOW)
     }
 }
@@ -49,10 +50,10 @@ impl Db<'_> {
         E: From<Error>,
     {
         let output = self.modify_watched(key, None, edit).await?;
-        output.ok_or_else(|| Error::Mismatched.into())
+        output.ok_or_else(|| Error::UnexpectedResponse.into())
     }
 
-    /// The same, but returns none without writing if the key has changed since `watch`.
+    /// Like [`Self::modify`], but returns `None` without writing if the key has changed since `watch`.
     pub async fn modify_watched<T, E, F>(
         &self,
         key: &ObjectKey,
@@ -63,13 +64,13 @@ impl Db<'_> {
         F: Future<Output = Result<T, E>>,
         E: From<Error>,
     {
-        let until = self.node.instant().after(self.remaining());
+        let deadline = self.node.instant().after(self.remaining());
         let _lock = self.node.lock(key, self.remaining()).await.ok_or(Error::Contended)?;
         loop {
             let scope = self.budget.scope();
             let state = self.with_budget(&scope).read_strong(key).await?;
             let revision = Revision::from_state(&state);
-            if watch.is_some_and(|watch| !watch.holds(revision, self.node.instant())) {
+            if watch.is_some_and(|watch| !watch.is_valid(revision, self.node.instant())) {
                 return Ok(None);
             }
             let draft = Draft::new(self, Some(key.clone()), state.content.clone());
@@ -81,27 +82,27 @@ impl Db<'_> {
             if self.write_if(key, Condition::Unchanged(revision), change).await? {
                 return Ok(Some(output));
             }
-            if self.node.instant().after(BACKOFF) >= until {
+            if self.node.instant().after(BACKOFF) >= deadline {
                 return Err(Error::Contended.into());
             }
             self.node.sleep(BACKOFF).await;
         }
     }
 
-    /// Begins to watch a strong key.
+    /// Starts watching a strong key.
     pub async fn watch(&self, key: &ObjectKey) -> Result<Watch, Error> {
         let since = self.node.instant();
         Ok(Watch { revision: Revision::from_state(&self.read_strong(key).await?), since })
     }
 
     pub(crate) async fn read_strong(&self, key: &ObjectKey) -> Result<StrongState, Error> {
-        self.check_majority(key)?;
-        if let Response::Strong(done) = self.read(|| read_operation(key)).await?
-            && let StrongOutcome::State(state) = done.outcome
+        self.check_strong(key)?;
+        if let Response::Strong(response) = self.read(|| read_operation(key)).await?
+            && let StrongOutcome::State(state) = response.outcome
         {
             return Ok(state);
         }
-        Err(Error::Mismatched)
+        Err(Error::UnexpectedResponse)
     }
 
     /// Changes a strong key if a condition holds, and returns whether it did.
@@ -111,8 +112,9 @@ impl Db<'_> {
         condition: Condition,
         change: Change,
     ) -> Result<bool, Error> {
-        let done = self.write_strong(key, Write::new(self.now(), condition, change), None).await?;
-        Ok(!matches!(done.outcome, StrongOutcome::Refused(..)))
+        let response =
+            self.write_strong(key, Write::new(self.now(), condition, change), None).await?;
+        Ok(!matches!(response.outcome, StrongOutcome::Refused(..)))
     }
 
     pub(crate) async fn write_strong(
@@ -121,21 +123,23 @@ impl Db<'_> {
         write: Write,
         context: Option<SealedContext>,
     ) -> Result<StrongResponse, Error> {
-        self.check_majority(key)?;
+        self.check_strong(key)?;
         if matches!(&write.change, Change::Put(value) if json::is_typed(value)) {
             Box::pin(self.enable_types()).await?;
         }
-        self.strong(StrongRequest { key: key.clone(), work: Work::Write(write), context }).await
+        self.request_strong(StrongRequest { key: key.clone(), work: Work::Write(write), context })
+            .await
     }
 
-    fn check_majority(&self, key: &ObjectKey) -> Result<(), Error> {
+    fn check_strong(&self, key: &ObjectKey) -> Result<(), Error> {
         if !key.bucket().is_strong() {
             return Err(Error::NotStrong);
         }
         self.check_quorum(key)
     }
 
-    /// Refuses a quorum for a strong key. Every call checks that; this lets an API fail before it reads a body.
+    /// Rejects custom quorum options for a strong key. Every call checks this, but an API can use it to fail
+    /// before reading the request body.
     #[inline]
     pub fn check_quorum(&self, key: &ObjectKey) -> Result<(), Error> {
         if key.bucket().is_strong() && self.quorum != QuorumOptions::default() {
@@ -149,55 +153,57 @@ pub(crate) fn read_operation(key: &ObjectKey) -> Operation {
     Operation::Strong(Box::new(StrongRequest { key: key.clone(), work: Work::Read, context: None }))
 }
 
-/// A private copy of one strong key. Its calls never wait, and its time stands still. Clones share the copy.
+/// A private copy of one strong key, shared between clones. Calls on it never block, and its clock is frozen.
 #[derive(Clone)]
 pub struct Draft(Arc<Shared>);
 
 struct Shared {
-    /// None for a script without a key.
+    /// `None` for a script without a key.
     key: Option<ObjectKey>,
     view: Arc<View>,
-    wall: WallTime,
+    wall_time: WallTime,
     max_value_bytes: usize,
-    budget: Budget,
-    edited: Mutex<Edited>,
+    budget: RequestBudget,
+    working_copy: Mutex<WorkingCopy>,
 }
 
 #[derive(Clone)]
-struct Edited {
+struct WorkingCopy {
     content: Content,
-    changed: Changed,
+    change_kind: ChangeKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Changed {
+enum ChangeKind {
     Nothing,
-    /// The version stays, since it is the fencing token.
+    /// Only the expiry changed. This keeps the version, which is the fencing token.
     Expiry,
     Value,
 }
 
 impl Draft {
     fn new(db: &Db<'_>, key: Option<ObjectKey>, content: Content) -> Self {
-        // The proposer has found the value alive. If this node's clock is ahead, keeping its expiry must not delete it.
+        // The proposer saw the value as live. Clamp the time, so that a fast local clock can't turn a write
+        // that keeps the expiry into a delete.
         let expiry = content.clone().into_value().and_then(|value| value.metadata.expires_at);
-        let wall = expiry.map_or(db.now(), |at| db.now().min(at.before(Duration::from_millis(1))));
+        let wall_time =
+            expiry.map_or(db.now(), |at| db.now().min(at.before(Duration::from_millis(1))));
         Self(Arc::new(Shared {
             key,
             view: db.node.view(),
-            wall,
+            wall_time,
             max_value_bytes: db.max_value_bytes,
             budget: db.budget.scope(),
-            edited: Mutex::new(Edited { content, changed: Changed::Nothing }),
+            working_copy: Mutex::new(WorkingCopy { content, change_kind: ChangeKind::Nothing }),
         }))
     }
 
-    /// A draft on which no key can be used.
+    /// Creates a draft that allows access to no key.
     pub fn without_key(db: &Db<'_>) -> Self {
         Self::new(db, None, Content::Tombstone)
     }
 
-    /// The database in which this is the only key.
+    /// Returns a database that contains only the draft's key.
     pub fn db(&self) -> Db<'_> {
         Db::new(self, Duration::ZERO, self.0.max_value_bytes).with_budget(&self.0.budget)
     }
@@ -207,45 +213,45 @@ impl Draft {
         &self,
         step: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let before = self.edited().clone();
-        step.await.inspect_err(|_| *self.edited() = before)
+        let snapshot = self.working_copy().clone();
+        step.await.inspect_err(|_| *self.working_copy() = snapshot)
     }
 
-    fn edited(&self) -> MutexGuard<'_, Edited> {
-        self.0.edited.lock().unwrap_or_else(PoisonError::into_inner)
+    fn working_copy(&self) -> MutexGuard<'_, WorkingCopy> {
+        self.0.working_copy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn change(&self) -> Option<Change> {
-        let Edited { content, changed } = self.edited().clone();
-        match (changed, content) {
-            (Changed::Nothing, _) => None,
-            (Changed::Expiry, Content::Value(value)) => {
+        let WorkingCopy { content, change_kind } = self.working_copy().clone();
+        match (change_kind, content) {
+            (ChangeKind::Nothing, _) => None,
+            (ChangeKind::Expiry, Content::Value(value)) => {
                 Some(Change::Expire(value.metadata.expires_at))
             }
-            (Changed::Value, Content::Value(value)) => Some(Change::Put(value)),
+            (ChangeKind::Value, Content::Value(value)) => Some(Change::Put(value)),
             (_, Content::Tombstone) => Some(Change::Delete),
         }
     }
 
     fn execute(&self, work: &Work) -> StrongOutcome {
-        let mut edited = self.edited();
+        let mut working_copy = self.working_copy();
         let state = |content: &Content| StrongState {
             version: 1,
             content: content.clone(),
             ..StrongState::default()
         };
-        let before = state(&edited.content);
+        let before = state(&working_copy.content);
         let Work::Write(write) = work else { return StrongOutcome::State(before) };
-        match write.preview(&before, self.0.wall) {
+        match write.preview(&before, self.0.wall_time) {
             Err(refusal) => StrongOutcome::Refused(refusal, before),
             Ok(content) => {
-                edited.changed = edited.changed.max(match write.change {
-                    Change::Delete if before.value().is_none() => Changed::Nothing,
-                    Change::Expire(_) => Changed::Expiry,
-                    _ => Changed::Value,
+                working_copy.change_kind = working_copy.change_kind.max(match write.change {
+                    Change::Delete if before.value().is_none() => ChangeKind::Nothing,
+                    Change::Expire(_) => ChangeKind::Expiry,
+                    _ => ChangeKind::Value,
                 });
-                edited.content = content;
-                StrongOutcome::State(state(&edited.content))
+                working_copy.content = content;
+                StrongOutcome::State(state(&working_copy.content))
             }
         }
     }
@@ -266,7 +272,7 @@ impl Node for Draft {
         ready(reply).boxed()
     }
 
-    /// The write of the finished draft asks the cluster.
+    /// Does nothing. Types are enabled when the finished draft is written.
     fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminResult> {
         ready(Ok(AdminResponse::TypesEnabled)).boxed()
     }
@@ -284,7 +290,7 @@ impl Node for Draft {
     }
 
     fn wall(&self) -> WallTime {
-        self.0.wall
+        self.0.wall_time
     }
 
     fn instant(&self) -> Instant {

@@ -1,9 +1,9 @@
-//! Reads a typed object in a bucket that is not strong, by gets and listings of its rows ([`stator_core::types`]).
+//! Reads typed objects in non-strong buckets by getting and listing their rows ([`stator_core::types`]).
 //!
 //! ```text
 //! a counter:       get the head
 //! some members:    get the head and those members
-//! a set or a map:  get the head -> list its members, or ask their index
+//! a set or a map:  get the head -> list its members, or query their index
 //! ```
 
 mod index;
@@ -20,19 +20,19 @@ use stator_core::protocol::request::{
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::types::{Document, Head, Kind, TypeError, member_value};
 
-pub use self::update::Updated;
+pub use self::update::UpdateOutcome;
 pub(crate) use self::update::{expire, put, retry, update};
 use crate::budget::NESTED_BYTES;
 use crate::{Db, Error, MEMBER_BYTES, json};
 
-/// How many rows are read or written at a time.
-const BATCH: usize = 64;
-/// The work of reading or writing a row.
+/// The number of rows read or written concurrently.
+const BATCH_SIZE: usize = 64;
+/// The budget cost of reading or writing a row.
 const ROW_STEPS: usize = 2048;
-/// How many rows a page of members has: the first one when only their existence matters, and all others.
-const FIRST_PAGE: u32 = 4;
-const PAGE: u32 = 1024;
-/// How often a request is made if collection rounds keep passing it.
+/// Rows per page of members. An emptiness check starts with the smaller size.
+const PROBE_PAGE_SIZE: u32 = 4;
+const PAGE_SIZE: u32 = 1024;
+/// The maximum number of attempts for a request that keeps racing with collection rounds.
 const MAX_ATTEMPTS: usize = 4;
 
 /// A typed object whose head was read.
@@ -43,7 +43,7 @@ pub(crate) struct TypedObject<'a> {
     pub(crate) head: Head,
 }
 
-/// Members in the order of their positions.
+/// A page of members, ordered by position.
 pub(crate) struct Page {
     pub(crate) members: Vec<Member>,
     pub(crate) next: Option<ListPosition>,
@@ -65,7 +65,7 @@ impl<'a> TypedObject<'a> {
     }
 
     /// Reads the head together with some members, and returns those that exist.
-    pub(crate) async fn read_with(
+    pub(crate) async fn read_with_members(
         db: &'a Db<'a>,
         key: &'a ObjectKey,
         container: Container,
@@ -73,29 +73,30 @@ impl<'a> TypedObject<'a> {
     ) -> Result<(Self, Option<Document>), Error> {
         let (head, rows) = read_rows(db, key, container, names).await?;
         let object = Self::new(db, key, head);
-        let members = object.members_among(container, names, &rows);
+        let members = object.collect_members(container, names, &rows);
         if let Some(Document::Map(fields)) = &members {
-            db.budget.reserve(fields.values().map(shown_bytes).sum()).await?;
+            db.budget.reserve(fields.values().map(rendered_bytes).sum()).await?;
         }
         Ok((object, members))
     }
 
-    /// Refuses a request for another type. An emptied set or map has none.
-    pub(crate) async fn of_kind(self, asked: Kind) -> Result<Self, Error> {
-        let found = match self.head.live(self.db.now()).map(Document::kind) {
-            Some(found) if found == asked => return Ok(self),
-            Some(found) if !self.is_emptied().await? => Some(found),
+    /// Fails unless the object is absent or has the requested type. An empty set or map counts as absent.
+    pub(crate) async fn require_kind(self, requested: Kind) -> Result<Self, Error> {
+        let actual = match self.head.live(self.db.now()).map(Document::kind) {
+            Some(actual) if actual == requested => return Ok(self),
+            Some(actual) if !self.is_empty_collection().await? => Some(actual),
             _ if self.has_plain_value() => None,
             _ => return Ok(self),
         };
-        Err(TypeError::WrongType { found, asked }.into())
+        Err(TypeError::WrongType { found: actual, asked: requested }.into())
     }
 
     pub(crate) fn has_plain_value(&self) -> bool {
         self.head.has_plain_value(&self.reply.state, self.db.now())
     }
 
-    /// The whole value; none if the object has no typed value. Fails above `max_bytes` of members.
+    /// Reads the full value, or `None` if the object has no typed value. Fails if the members exceed
+    /// `max_bytes`.
     pub(crate) async fn value(&self, max_bytes: usize) -> Result<Option<Document>, Error> {
         let now = self.db.now();
         let Some(container) = self.head.container(now) else {
@@ -103,7 +104,7 @@ impl<'a> TypedObject<'a> {
         };
         let (mut value, mut after, mut bytes) = (Document::empty(container), None, 0);
         loop {
-            let page = self.page(container, after, PAGE).await?;
+            let page = self.page(container, after, PAGE_SIZE).await?;
             for member in page.members {
                 bytes += member.name.len() + member.value.bytes();
                 value.insert(member.name, member.value);
@@ -120,35 +121,36 @@ impl<'a> TypedObject<'a> {
         }
     }
 
-    /// Counts the members, until there are `enough`.
-    pub(crate) async fn count(&self, enough: usize) -> Result<usize, Error> {
+    /// Counts the members, stopping early once there are at least `threshold`.
+    pub(crate) async fn count(&self, threshold: usize) -> Result<usize, Error> {
         let Some(container) = self.head.container(self.db.now()) else { return Ok(0) };
         let (mut count, mut after, mut may_use_index) = (0, None, true);
         loop {
-            // The first few rows usually show that there is a member.
-            if (enough > 1 || after.is_some())
+            // An emptiness check tries the first few rows before the index, since they usually contain a
+            // member.
+            if (threshold > 1 || after.is_some())
                 && std::mem::take(&mut may_use_index)
-                && let Some(indexed) = Box::pin(self.indexed(container, None)).await?
+                && let Some(result) = Box::pin(self.query_index(container, None)).await?
             {
-                return Ok(indexed.count);
+                return Ok(result.count);
             }
-            let limit = if after.is_none() && enough == 1 { FIRST_PAGE } else { PAGE };
+            let limit = if after.is_none() && threshold == 1 { PROBE_PAGE_SIZE } else { PAGE_SIZE };
             let scope = self.db.budget.scope();
-            let page = self.rows(&self.db.with_budget(&scope), after, limit).await?;
-            let members = page.entries.iter().filter_map(|row| self.member_in(row, container));
+            let page = self.list_rows(&self.db.with_budget(&scope), after, limit).await?;
+            let members = page.entries.iter().filter_map(|row| self.decode_member(row, container));
             (count, after) = (count + members.count(), page.next);
-            if count >= enough || after.is_none() {
+            if count >= threshold || after.is_none() {
                 return Ok(count);
             }
         }
     }
 
     /// Whether the object is a set or a map without members.
-    pub(crate) async fn is_emptied(&self) -> Result<bool, Error> {
+    pub(crate) async fn is_empty_collection(&self) -> Result<bool, Error> {
         Ok(self.head.container(self.db.now()).is_some() && self.count(1).await? == 0)
     }
 
-    /// The members among the next `limit` rows.
+    /// Returns the live members in the next `limit` rows.
     pub(crate) async fn page(
         &self,
         container: Container,
@@ -156,14 +158,14 @@ impl<'a> TypedObject<'a> {
         limit: u32,
     ) -> Result<Page, Error> {
         let scope = self.db.budget.scope();
-        let page = self.rows(&self.db.with_budget(&scope), after, limit).await?;
+        let page = self.list_rows(&self.db.with_budget(&scope), after, limit).await?;
         let mut members = Vec::with_capacity(page.entries.len());
         for row in page.entries {
-            let Some((name, value)) = self.member_in(&row, container) else { continue };
+            let Some((name, value)) = self.decode_member(&row, container) else { continue };
             let value_bytes = match &value {
                 Document::Register(bytes) => bytes.len(),
                 _ if container == Container::Set => 0,
-                other => row.bytes as usize + shown_bytes(other),
+                other => row.bytes as usize + rendered_bytes(other),
             };
             self.db.budget.reserve(MEMBER_BYTES + name.len() + value_bytes).await?;
             // A slice would keep its whole row in memory.
@@ -180,22 +182,23 @@ impl<'a> TypedObject<'a> {
         Ok(Page { members, next: page.next })
     }
 
-    fn member_in(&self, row: &ListEntry, container: Container) -> Option<(Bytes, Document)> {
-        let (_, name) = row.key.member().filter(|(of, _)| *of == container)?;
+    fn decode_member(&self, row: &ListEntry, container: Container) -> Option<(Bytes, Document)> {
+        let (_, name) =
+            row.key.member().filter(|(row_container, _)| *row_container == container)?;
         Some((name, member_value(&row.outline, self.head.floor)?))
     }
 
-    async fn rows(
+    async fn list_rows(
         &self,
         db: &Db<'_>,
         after: Option<ListPosition>,
         limit: u32,
     ) -> Result<ListPage, Error> {
-        self.ask(db, (after, limit), None).await
+        self.list_or_query(db, (after, limit), None).await
     }
 
-    /// Lists rows, or asks their index.
-    async fn ask(
+    /// Lists rows, or queries their index if `query` is set.
+    async fn list_or_query(
         &self,
         db: &Db<'_>,
         (after, limit): (Option<ListPosition>, u32),
@@ -216,23 +219,24 @@ impl<'a> TypedObject<'a> {
                 }),
             };
             match self.list(db, request).await {
-                Err(Error::Request(RequestError::LaterRound(later)))
+                Err(Error::Request(RequestError::LaterRound(later_round)))
                     if retries.next().is_some() =>
                 {
-                    round = later;
+                    round = later_round;
                 }
                 page => return page,
             }
         }
     }
 
-    /// Fallbacks can't list. So where a sloppy get is answered by one primary and a fallback, that primary alone lists.
+    /// Fallbacks can't serve listings. In sloppy mode, if only one primary is reachable, the listing
+    /// therefore uses that primary alone.
     async fn list(&self, db: &Db<'_>, request: ListRequest) -> Result<ListPage, Error> {
         if !db.is_sloppy(self.key.bucket()) {
             return db.list(request).await;
         }
-        let answered = self.reply.replicas;
-        if answered.fallbacks == 0 || answered.primaries > 1 {
+        let responders = self.reply.replicas;
+        if responders.fallbacks == 0 || responders.primaries > 1 {
             match db.first_attempt().list(request.clone()).await {
                 Err(error) if error.is_unavailable() => {}
                 page => return page,
@@ -242,8 +246,8 @@ impl<'a> TypedObject<'a> {
         db.list(ListRequest { quorum, ..request }).await
     }
 
-    /// Those of some rows that are members; none if there are none.
-    fn members_among(
+    /// Collects the live members from `rows`, or returns `None` if there are none.
+    fn collect_members(
         &self,
         container: Container,
         names: &[Bytes],
@@ -252,17 +256,17 @@ impl<'a> TypedObject<'a> {
         if self.head.container(self.db.now()) != Some(container) {
             return None;
         }
-        let mut found = Document::empty(container);
+        let mut members = Document::empty(container);
         for (name, row) in names.iter().zip(rows) {
             if let Some(value) = member_value(&row.state, self.head.floor) {
-                found.insert(name.clone(), value);
+                members.insert(name.clone(), value);
             }
         }
-        Some(found).filter(|found| !found.is_empty())
+        Some(members).filter(|members| !members.is_empty())
     }
 }
 
-/// Reads the head and the rows of some members.
+/// Reads the head and the rows of the members in `names`.
 async fn read_rows(
     db: &Db<'_>,
     key: &ObjectKey,
@@ -270,22 +274,22 @@ async fn read_rows(
     names: &[Bytes],
 ) -> Result<(GetResponse, Vec<GetResponse>), Error> {
     // The head is last, so that it is at least as new as the members of earlier batches.
-    let key_at = |at: usize| {
-        names.get(at).map_or_else(|| key.clone(), |name| key.member_key(container, name))
+    let key_at = |index: usize| {
+        names.get(index).map_or_else(|| key.clone(), |name| key.member_key(container, name))
     };
     let mut rows = Vec::new();
     while rows.len() <= names.len() {
-        let batch = rows.len()..(rows.len() + BATCH).min(names.len() + 1);
+        let batch = rows.len()..(rows.len() + BATCH_SIZE).min(names.len() + 1);
         db.budget.spend(batch.len() * (ROW_STEPS + key.key().as_bytes().len())).await;
-        for reply in join_all(batch.map(|at| db.get_row(key_at(at)))).await {
+        for reply in join_all(batch.map(|index| db.get_row(key_at(index)))).await {
             rows.push(reply?);
         }
     }
-    Ok((rows.pop().ok_or(Error::Mismatched)?, rows))
+    Ok((rows.pop().ok_or(Error::UnexpectedResponse)?, rows))
 }
 
-/// The memory of a field's value as a document and as a string, beside the bytes of its row.
-fn shown_bytes(value: &Document) -> usize {
+/// The memory needed to hold a field's value as a document and as a string, excluding its row.
+fn rendered_bytes(value: &Document) -> usize {
     match value {
         Document::Register(_) => 0,
         _ if value.kind().container().is_none() => json::max_written_bytes(value),
@@ -293,19 +297,22 @@ fn shown_bytes(value: &Document) -> usize {
     }
 }
 
-/// A state without the members of a set or a map, as clients of plain objects see it.
-pub fn outline(state: ObjectState, is_emptied: bool) -> ObjectState {
+/// Converts a typed state to the form that clients of plain objects see, omitting the members of a set or
+/// map.
+pub fn outline(state: ObjectState, is_empty_collection: bool) -> ObjectState {
     if state.entries().is_empty() {
         return state;
     }
     let head = Head::from_state(&state);
-    let content =
-        head.value.as_ref().filter(|_| !is_emptied).map_or(Content::Tombstone, |document| {
+    let content = head.value.as_ref().filter(|_| !is_empty_collection).map_or(
+        Content::Tombstone,
+        |document| {
             let mut value = json::to_value(document, head.expires_at);
             if document.is_empty() {
                 value.bytes.clear();
             }
             Content::Value(value)
-        });
+        },
+    );
     head.to_plain_state(&state, content)
 }

@@ -11,15 +11,18 @@ use stator_core::time::WallTime;
 use stator_core::types::{Head, Kind, TypeError, Update};
 
 use crate::typed::{self, TypedObject};
-use crate::{Budget, Db, Error, Expiry, MAX_DOCUMENT_BYTES, as_string, has_members, json, strong};
+use crate::{
+    Db, Error, Expiry, MAX_DOCUMENT_BYTES, RequestBudget, as_string, has_members, json, strong,
+};
 
-/// The result of [`Db::find`]. A write that builds on it does not replace a later value.
+/// The result of [`Db::find`]. A write based on it does not overwrite a later value.
 #[derive(Debug)]
-pub struct Found {
-    /// None if the key was never written, was deleted or has expired. A set or a map may lack its members.
+pub struct Lookup {
+    /// `None` if the key was never written, was deleted or has expired. The members of a set or map may be
+    /// omitted.
     pub value: Option<Value>,
     seen: Seen,
-    _memory: Option<Budget>,
+    _reservation: Option<RequestBudget>,
 }
 
 #[derive(Clone, Debug)]
@@ -29,23 +32,23 @@ enum Seen {
     Strong(Revision),
 }
 
-impl Found {
-    /// The result for a key that no object can have.
-    pub const MISSING: Self = Self { value: None, seen: Seen::Plain(None), _memory: None };
+impl Lookup {
+    /// The result for an invalid key, which can't exist.
+    pub const MISSING: Self = Self { value: None, seen: Seen::Plain(None), _reservation: None };
 
     pub fn expires_at(&self) -> Option<WallTime> {
         self.value.as_ref()?.metadata.expires_at
     }
 
     /// Whether this is a typed object that merges concurrent updates.
-    pub const fn merges(&self) -> bool {
+    pub const fn is_mergeable(&self) -> bool {
         matches!(self.seen, Seen::Typed(_))
     }
 }
 
 impl Db<'_> {
     /// Reads a key's value.
-    pub async fn find(&self, key: &ObjectKey) -> Result<Found, Error> {
+    pub async fn find(&self, key: &ObjectKey) -> Result<Lookup, Error> {
         self.check_quorum(key)?;
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
@@ -56,19 +59,20 @@ impl Db<'_> {
             Response::Get(mut reply) => {
                 (take_newest(&mut reply.state, || self.now()), Seen::Plain(reply.context))
             }
-            Response::Strong(done) => {
-                let StrongOutcome::State(state) = done.outcome else {
-                    return Err(Error::Mismatched);
+            Response::Strong(response) => {
+                let StrongOutcome::State(state) = response.outcome else {
+                    return Err(Error::UnexpectedResponse);
                 };
                 let seen = Seen::Strong(Revision::from_state(&state));
                 (state.content.into_value(), seen)
             }
-            _ => return Err(Error::Mismatched),
+            _ => return Err(Error::UnexpectedResponse),
         };
-        Ok(Found { value, seen, _memory: Some(scope) })
+        Ok(Lookup { value, seen, _reservation: Some(scope) })
     }
 
-    /// Reads a key's value for a caller that will not write it back. Its memory counts until the budget is dropped.
+    /// Reads a key's value without the context needed to write it back. Its memory stays reserved until the
+    /// budget is dropped.
     pub async fn value(&self, key: &ObjectKey) -> Result<Option<Value>, Error> {
         self.check_quorum(key)?;
         match self.read(|| self.read_operation(key, false)).await? {
@@ -76,15 +80,15 @@ impl Db<'_> {
                 Ok(Box::pin(self.find_typed(key, *reply)).await?.0)
             }
             Response::Get(mut reply) => Ok(take_newest(&mut reply.state, || self.now())),
-            Response::Strong(done) => match done.outcome {
+            Response::Strong(response) => match response.outcome {
                 StrongOutcome::State(state) => Ok(state.content.into_value()),
-                _ => Err(Error::Mismatched),
+                _ => Err(Error::UnexpectedResponse),
             },
-            _ => Err(Error::Mismatched),
+            _ => Err(Error::UnexpectedResponse),
         }
     }
 
-    /// Whether a listed key has a typed value that merges. Like the listing, this needs no permission to read.
+    /// Whether a listed key has a mergeable typed value. Like listing, this needs no read permission.
     pub async fn has_typed_value(&self, key: &ObjectKey) -> Result<bool, Error> {
         let (unrestricted, scope) = (self.node.unrestricted(), self.budget.scope());
         let mut db = self.with_budget(&scope);
@@ -121,16 +125,16 @@ impl Db<'_> {
         self.write_if(key, condition, self.content(key, bytes, expiry)?.into()).await
     }
 
-    /// Stores a value in place of the one that was found.
+    /// Replaces the value that was read as `current`.
     pub async fn replace(
         &self,
         key: ObjectKey,
-        found: Found,
+        current: Lookup,
         bytes: Bytes,
         expiry: Expiry,
     ) -> Result<(), Error> {
         let content = self.content(&key, bytes, expiry)?;
-        match found.seen {
+        match current.seen {
             Seen::Strong(revision) => {
                 self.write_unless_changed(&key, revision, content.into()).await
             }
@@ -146,19 +150,20 @@ impl Db<'_> {
             return self.write_if(&key, Condition::Exists, Change::Delete).await;
         }
         match self.find(&key).await? {
-            Found { value: None, .. } => Ok(false),
+            Lookup { value: None, .. } => Ok(false),
             // This also deletes a newer value that the read has missed.
-            Found { seen: Seen::Plain(context), .. } => {
+            Lookup { seen: Seen::Plain(context), .. } => {
                 self.delete(key, context).await.map(|_| true)
             }
-            found => self.remove_found(key, found).await.map(|()| true),
+            current => self.remove_observed(key, current).await.map(|()| true),
         }
     }
 
-    /// Deletes the value that was found. A later value stays, unless it replaces or updates a typed object that merges.
-    pub async fn remove_found(&self, key: ObjectKey, found: Found) -> Result<(), Error> {
-        match found.seen {
-            _ if found.value.is_none() => Ok(()),
+    /// Deletes the value that was read as `current`. A later write survives, unless `current` is a mergeable
+    /// typed object.
+    pub async fn remove_observed(&self, key: ObjectKey, current: Lookup) -> Result<(), Error> {
+        match current.seen {
+            _ if current.value.is_none() => Ok(()),
             Seen::Strong(revision) => {
                 self.write_unless_changed(&key, revision, Change::Delete).await
             }
@@ -171,47 +176,48 @@ impl Db<'_> {
         }
     }
 
-    /// Sets when the value that was found expires. A time in the past deletes it. Returns false if there is no value, for
-    /// example because it has expired since the read.
+    /// Sets the expiry of the value that was read as `current`. A time in the past deletes it. Returns
+    /// `false` if there is no value, for example because it expired after the read.
     pub async fn expire(
         &self,
         key: ObjectKey,
-        found: Found,
-        at: Option<WallTime>,
+        current: Lookup,
+        expires_at: Option<WallTime>,
     ) -> Result<bool, Error> {
-        if found.value.is_some()
-            && let Some(at) = at
-            && self.has_passed(at)?
+        if current.value.is_some()
+            && let Some(expires_at) = expires_at
+            && self.has_passed(expires_at)?
         {
-            return self.remove_found(key, found).await.map(|()| true);
+            return self.remove_observed(key, current).await.map(|()| true);
         }
-        let Some(mut value) = found.value else { return Ok(false) };
-        match found.seen {
+        let Some(mut value) = current.value else { return Ok(false) };
+        match current.seen {
             Seen::Strong(revision) => {
-                self.write_if(&key, Condition::Unchanged(revision), Change::Expire(at)).await
+                self.write_if(&key, Condition::Unchanged(revision), Change::Expire(expires_at))
+                    .await
             }
-            Seen::Typed(_) => match Box::pin(typed::expire(self, &key, at)).await {
+            Seen::Typed(_) => match Box::pin(typed::expire(self, &key, expires_at)).await {
                 Err(Error::NotFound) => Ok(false),
                 result => result.map(|_| true),
             },
             Seen::Plain(context) => {
-                value.metadata.expires_at = at;
+                value.metadata.expires_at = expires_at;
                 let value = NewValue::Value(value);
                 self.put_row(key, context, value, Precedence::AboveSeen).await.map(|_| true)
             }
         }
     }
 
-    /// Adds to a whole number, and returns the sum. Unless the key is strong, that is the total that one replica knows.
-    pub async fn increment(&self, key: &ObjectKey, number: i64) -> Result<i64, Error> {
+    /// Increments an integer and returns the new value. Unless the key is strong, that is the total known to
+    /// one replica.
+    pub async fn increment(&self, key: &ObjectKey, delta: i64) -> Result<i64, Error> {
         if !key.bucket().is_strong() {
-            let update = Update::Add { amount: number.into(), is_whole: true };
+            let update = Update::Add { amount: delta.into(), is_whole: true };
             let sum = Box::pin(self.update(key, &update, Expiry::Default)).await?.sum();
-            return sum.whole().ok_or(Error::Mismatched);
+            return sum.whole().ok_or(Error::UnexpectedResponse);
         }
         let expires_at = self.expires_at(key.bucket(), Expiry::Default);
-        let write =
-            Write::new(self.now(), Condition::None, Change::Add { delta: number, expires_at });
+        let write = Write::new(self.now(), Condition::None, Change::Add { delta, expires_at });
         let sum = match self.write_strong(key, write, None).await?.outcome {
             StrongOutcome::State(state) => {
                 state.value().and_then(|value| std::str::from_utf8(&value.bytes).ok()?.parse().ok())
@@ -219,25 +225,26 @@ impl Db<'_> {
             StrongOutcome::Duplicate { sum, .. } => sum,
             StrongOutcome::Refused(Refusal::TooLarge, _) => return Err(TypeError::Overflow.into()),
             StrongOutcome::Refused(_, state) => {
-                let found =
+                let actual =
                     state.value().filter(|value| has_members(value)).and_then(json::kind_of);
                 let wrong_type =
-                    found.map(|_| TypeError::WrongType { found, asked: Kind::Counter });
+                    actual.map(|_| TypeError::WrongType { found: actual, asked: Kind::Counter });
                 return Err(wrong_type.unwrap_or(TypeError::NotANumber).into());
             }
         };
-        sum.ok_or(Error::Mismatched)
+        sum.ok_or(Error::UnexpectedResponse)
     }
 
-    /// Gives `to` the value and the expiry that were found under `from`, in the same bucket. Returns whether there was a value.
+    /// Copies the value and expiry in `source`, read from `from`, to `to` in the same bucket. Returns whether
+    /// there was a value.
     pub async fn copy(
         &self,
         from: &ObjectKey,
-        found: &Found,
+        source: &Lookup,
         to: ObjectKey,
     ) -> Result<bool, Error> {
-        let Some(value) = found.value.clone() else { return Ok(false) };
-        match found.seen {
+        let Some(value) = source.value.clone() else { return Ok(false) };
+        match source.seen {
             Seen::Strong(_) => drop(self.write_if(&to, Condition::None, Change::Put(value)).await?),
             Seen::Plain(_) => {
                 self.put_row(to, None, NewValue::Value(value), Precedence::Newest).await?;
@@ -260,7 +267,7 @@ impl Db<'_> {
     ) -> Result<(Option<Value>, Seen), Error> {
         let object = TypedObject::new(self, key, reply);
         let value = match object.head.live(self.now()) {
-            Some(document) if !object.is_emptied().await? => {
+            Some(document) if !object.is_empty_collection().await? => {
                 let value = self.to_value(document, object.head.expires_at).await?;
                 Some(Value { bytes: as_string(document), ..value })
             }
@@ -269,7 +276,7 @@ impl Db<'_> {
         Ok((value, Seen::Typed(object.reply.context)))
     }
 
-    /// If the key has changed, the later write stays.
+    /// Does nothing if the key has changed since `revision`, so that the later write wins.
     async fn write_unless_changed(
         &self,
         key: &ObjectKey,
@@ -279,7 +286,8 @@ impl Db<'_> {
         self.write_if(key, Condition::Unchanged(revision), change).await.map(drop)
     }
 
-    /// Whether an expiry turns its write into a delete. One fast clock must not decide that.
+    /// Whether `expiry` has passed, which turns a write into a delete. Fails if other nodes' clocks disagree,
+    /// so that one fast clock can't delete data.
     fn has_passed(&self, expiry: WallTime) -> Result<bool, Error> {
         let now = self.now();
         if expiry <= now && self.node.view().is_disputed(expiry, now) {
@@ -288,7 +296,7 @@ impl Db<'_> {
         Ok(expiry <= now)
     }
 
-    /// A new value, or a tombstone if its time has passed.
+    /// Builds a new value, or a tombstone if it has already expired.
     fn content(&self, key: &ObjectKey, bytes: Bytes, expiry: Expiry) -> Result<Content, Error> {
         self.check_size(bytes.len())?;
         Ok(match self.expires_at(key.bucket(), expiry) {

@@ -1,4 +1,4 @@
-//! One command in flight: how it is executed, and what its function can use.
+//! Command execution, and the context passed to command handlers.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -6,34 +6,34 @@ use stator_core::access::{Denied, Permission};
 use stator_core::object::{BucketName, Key, NameError, ObjectKey};
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{Db, Draft, Expiry, Found, Updated, has_members};
+use stator_db::{Db, Draft, Expiry, Lookup, UpdateOutcome, has_members};
 
-use crate::{Answer, Command, Failure, Handler, Script, ScriptCommands, database};
+use crate::{Command, CommandResult, Failure, Handler, Script, ScriptCommands, database};
 
-/// How many keys of one command are handled at a time.
+/// The number of keys that one command processes concurrently.
 pub(crate) const CONCURRENT_KEYS: usize = 32;
-/// The most bytes of values in one reply.
+/// The maximum total size of the values in one reply.
 pub(crate) const MAX_REPLY_BYTES: usize = 64 << 20;
-/// The memory of an argument once a command has made a key or a member of it.
+/// The memory overhead of an argument once it is converted to a key or member.
 const ARGUMENT_BYTES: usize = 192;
 
-/// What commands need beside the database.
+/// Services that commands need besides the database.
 pub trait Host: Sync {
     fn max_key_bytes(&self) -> usize;
 
     /// Random bits, for commands such as `SPOP`.
     fn random(&self) -> u64;
 
-    /// Whether the client has a right on a key.
-    fn check(&self, right: Permission, key: &ObjectKey) -> Result<(), Denied>;
+    /// Checks that the client has `permission` on `key`.
+    fn check(&self, permission: Permission, key: &ObjectKey) -> Result<(), Denied>;
 
-    /// Keeps a script for `EVALSHA`.
+    /// Caches a script for `EVALSHA`.
     fn keep_script(&self, source: &Bytes) -> Result<(), Failure>;
 
     fn find_script(&self, digest: &[u8]) -> Option<Bytes>;
 
     /// Runs a script, whose commands go to `commands`.
-    fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, Answer>;
+    fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, CommandResult>;
 }
 
 /// A client of one database.
@@ -41,13 +41,13 @@ pub trait Host: Sync {
 pub struct Client<'a> {
     pub db: &'a Db<'a>,
     pub host: &'a dyn Host,
-    /// 0 to 31.
+    /// The database number, 0 to 31.
     pub database: u8,
 }
 
 impl Client<'_> {
-    /// Executes a command from [`Command::of`], unless it is about the session.
-    pub async fn execute(self, command: &'static Command, arguments: &[Bytes]) -> Answer {
+    /// Executes a command from [`Command::lookup`]. Session commands must be handled by the server instead.
+    pub async fn execute(self, command: &'static Command, arguments: &[Bytes]) -> CommandResult {
         let call = Call::new(self, command, arguments);
         if call.is_strong() && (command.needs_draft)(arguments) && !call.arg(1).is_empty() {
             return Box::pin(call.run_atomically()).await;
@@ -56,30 +56,30 @@ impl Client<'_> {
     }
 
     /// Executes a command on a draft. After an error, the draft is unchanged.
-    pub(crate) async fn execute_on(
+    pub(crate) async fn execute_on_draft(
         self,
         draft: &Draft,
         command: &'static Command,
         arguments: &[Bytes],
-    ) -> Answer {
+    ) -> CommandResult {
         let scope = self.db.budget().scope();
         let db = draft.db().with_budget(&scope);
         draft.undo_on_error(Call::new(Client { db: &db, ..self }, command, arguments).run()).await
     }
 
-    /// The name of an object in the client's database.
+    /// Builds the object key for `name` in the client's database.
     pub fn key(&self, name: &Bytes) -> Result<ObjectKey, Failure> {
         object_key(database::bucket(self.database), name, self.host.max_key_bytes())
     }
 }
 
-/// The argument of every command's function.
+/// The context passed to every command handler.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) db: &'a Db<'a>,
     pub(crate) client: Client<'a>,
     pub(crate) command: &'static Command,
-    /// The command's name and its arguments, as many as its arity allows.
+    /// The command name and its arguments. The arity has already been checked.
     pub(crate) arguments: &'a [Bytes],
 }
 
@@ -88,7 +88,7 @@ impl<'a> Call<'a> {
         Self { db: client.db, client, command, arguments }
     }
 
-    async fn run(self) -> Answer {
+    async fn run(self) -> CommandResult {
         self.command.check_supported(self.client.database)?;
         let bytes = self.arguments.len() * ARGUMENT_BYTES;
         if !self.db.budget().try_reserve(bytes) {
@@ -100,14 +100,14 @@ impl<'a> Call<'a> {
         }
     }
 
-    async fn run_atomically(self) -> Answer {
+    async fn run_atomically(self) -> CommandResult {
         let edit = |draft: Draft| async move {
-            self.client.execute_on(&draft, self.command, self.arguments).await
+            self.client.execute_on_draft(&draft, self.command, self.arguments).await
         };
         self.db.modify(&self.key()?, edit).await
     }
 
-    /// Whether the command may depend on the value that it reads.
+    /// Whether the database is strong, so that a write may depend on the value that was read.
     pub(crate) const fn is_strong(&self) -> bool {
         database::is_strong(self.client.database)
     }
@@ -122,13 +122,13 @@ impl<'a> Call<'a> {
         self.arguments.get(index).unwrap_or(&EMPTY)
     }
 
-    /// The arguments from an index on.
-    pub(crate) fn rest(&self, index: usize) -> &'a [Bytes] {
+    /// The arguments starting at `index`.
+    pub(crate) fn args_from(&self, index: usize) -> &'a [Bytes] {
         self.arguments.get(index..).unwrap_or_default()
     }
 
     pub(crate) fn integer(&self, index: usize) -> Result<i64, Failure> {
-        integer(self.arg(index)).ok_or(Failure::NotAnInteger)
+        parse_integer(self.arg(index)).ok_or(Failure::NotAnInteger)
     }
 
     /// The key in the first argument, for a write.
@@ -136,27 +136,27 @@ impl<'a> Call<'a> {
         self.client.key(self.arg(1))
     }
 
-    /// A key to read; none if its name is empty. Redis allows that name, but no object can have it.
+    /// Builds a key for a read. Returns `None` for the empty name, which Redis allows but no object can have.
     pub(crate) fn key_to_read(&self, name: &Bytes) -> Result<Option<ObjectKey>, Failure> {
         if name.is_empty() { Ok(None) } else { self.client.key(name).map(Some) }
     }
 
-    pub(crate) async fn find(&self, name: &Bytes) -> Result<Found, Failure> {
-        let Some(key) = self.key_to_read(name)? else { return Ok(Found::MISSING) };
+    pub(crate) async fn find(&self, name: &Bytes) -> Result<Lookup, Failure> {
+        let Some(key) = self.key_to_read(name)? else { return Ok(Lookup::MISSING) };
         Ok(self.db.find(&key).await?)
     }
 
     /// Reads the key in the first argument, which must be a string or missing.
-    pub(crate) async fn find_string(&self) -> Result<Found, Failure> {
-        let found = self.find(self.arg(1)).await?;
-        if found.value.as_ref().is_some_and(has_members) {
+    pub(crate) async fn find_string(&self) -> Result<Lookup, Failure> {
+        let current = self.find(self.arg(1)).await?;
+        if current.value.as_ref().is_some_and(has_members) {
             Err(Failure::WrongType)
         } else {
-            Ok(found)
+            Ok(current)
         }
     }
 
-    /// The whole value of a key, which must have this type or none.
+    /// Reads the full value of a key. Fails if the key exists with a type other than `kind`.
     pub(crate) async fn document(
         &self,
         name: &Bytes,
@@ -166,7 +166,7 @@ impl<'a> Call<'a> {
         Ok(self.db.document(&key, kind).await?)
     }
 
-    /// The same, but perhaps with only these members.
+    /// Like [`Self::document`], but may return only `members`.
     pub(crate) async fn members(
         &self,
         name: &Bytes,
@@ -177,16 +177,21 @@ impl<'a> Call<'a> {
         Ok(self.db.members(&key, kind, members).await?)
     }
 
-    pub(crate) async fn update(&self, name: &Bytes, update: &Update) -> Result<Updated, Failure> {
+    pub(crate) async fn update(
+        &self,
+        name: &Bytes,
+        update: &Update,
+    ) -> Result<UpdateOutcome, Failure> {
         Ok(self.db.update(&self.client.key(name)?, update, Expiry::Default).await?)
     }
 
-    /// Waits for the memory and the time to build something.
+    /// Reserves `bytes` on the request's budget, waiting if necessary.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<(), Failure> {
         Ok(self.db.budget().reserve(bytes).await?)
     }
 
-    /// The same call with the database of a [`Budget::scope`](stator_db::Budget::scope).
+    /// Returns this call with a different `db`, typically one with a
+    /// [`RequestBudget::scope`](stator_db::RequestBudget::scope).
     pub(crate) const fn with_db(self, db: &'a Db<'a>) -> Self {
         Self { db, client: Client { db, ..self.client }, ..self }
     }
@@ -205,20 +210,20 @@ pub fn object_key(
 }
 
 /// Parses a decimal integer as Redis does: no sign but a minus, no leading zeros, no spaces.
-pub fn integer(text: &[u8]) -> Option<i64> {
+pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let plain = matches!(digits, [b'0'] | [b'1'..=b'9', ..]) && text != b"-0";
-    if !plain {
+    let is_canonical = matches!(digits, [b'0'] | [b'1'..=b'9', ..]) && text != b"-0";
+    if !is_canonical {
         return None;
     }
-    // Summed below zero, where there is room for `i64::MIN`.
+    // Accumulate as a negative number, so that `i64::MIN` doesn't overflow.
     let negated = digits.iter().try_fold(0_i64, |number, digit| {
         number.checked_mul(10)?.checked_sub(char::from(*digit).to_digit(10)?.into())
     })?;
     if digits.len() < text.len() { Some(negated) } else { negated.checked_neg() }
 }
 
-/// Whether an argument is this option, in upper or lower case.
-pub(crate) fn is(argument: &Bytes, option: &str) -> bool {
+/// Whether `argument` equals `option`, ignoring case.
+pub(crate) fn is_option(argument: &Bytes, option: &str) -> bool {
     argument.eq_ignore_ascii_case(option.as_bytes())
 }

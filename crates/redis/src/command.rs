@@ -1,24 +1,24 @@
-//! A row of the table: everything about a command except its behaviour.
+//! An entry in the command table, which describes a command.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use stator_core::access::Permission;
 
 use crate::call::Call;
-use crate::{Answer, Failure, database, integer};
+use crate::{CommandResult, Failure, database, parse_integer};
 
-/// Why a command that depends on the current value is refused in databases 0 to 15.
-pub(crate) const CONDITIONAL: &str = "depends on the current value: only databases 16 to 31 support that, which have keys of their own (SELECT 16). While this database is empty, `stator bucket make-strong redis.N` makes it one of them";
+/// The error message for a command that depends on the current value, in databases 0 to 15.
+pub(crate) const REQUIRES_STRONG: &str = "depends on the current value: only databases 16 to 31 support that, which have keys of their own (SELECT 16). While this database is empty, `stator bucket make-strong redis.N` makes it one of them";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
-    /// In capitals.
+    /// The name in upper case.
     pub name: &'static str,
     pub arity: Arity,
     pub summary: &'static str,
-    pub keys: Keys,
+    pub keys: KeySpec,
     pub access: Access,
-    pub rights: Rights,
+    pub permissions: RequiredPermissions,
     pub handler: Handler,
     is_strong_only: bool,
     /// Whether these arguments need a draft in a strong database, since the command reads before it writes.
@@ -34,7 +34,7 @@ pub enum Arity {
 
 /// Which arguments are keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keys {
+pub enum KeySpec {
     None,
     First,
     /// The first two arguments.
@@ -44,17 +44,17 @@ pub enum Keys {
     Pairs,
     /// The argument at this index counts the keys that follow it.
     Counted(usize),
-    /// A destination, a count, and so many sources.
-    Stored,
+    /// A destination, a count, and that many sources.
+    DestinationAndCounted,
     /// The first argument is a bucket, the second is a key in it.
-    OfBucket,
+    BucketAndKey,
 }
 
-/// A key, and where it is.
+/// A key together with its database or bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum QualifiedKey<'a> {
     Database(u8, &'a [u8]),
-    /// In a bucket that is no database.
+    /// A key in a bucket that is not a Redis database.
     Bucket(&'a [u8], &'a [u8]),
 }
 
@@ -62,46 +62,46 @@ pub enum QualifiedKey<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     None,
-    /// Reads the keys that it names.
+    /// Reads the keys in its arguments.
     Reads,
-    /// Writes the keys that it names.
+    /// Writes the keys in its arguments.
     Writes,
-    /// Reads any key.
+    /// May read any key.
     Scans,
-    /// Deletes any key.
+    /// May delete any key.
     Clears,
 }
 
 /// The permissions that a command requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rights {
-    Nothing,
-    /// The client is signed in.
-    User,
-    /// On each key that it names. If it names none, on some key of the database.
+pub enum RequiredPermissions {
+    None,
+    /// The client must be authenticated.
+    Authenticated,
+    /// Required on each key argument or, if there are none, on at least one key in the database.
     Keys(&'static [Permission]),
-    /// On some key of the database.
-    Some(&'static [Permission]),
-    /// On the whole database.
+    /// Required on at least one key in the database.
+    AnyKey(&'static [Permission]),
+    /// Required on the whole database.
     Database(&'static [Permission]),
     AllDatabases(&'static [Permission]),
 }
 
-pub(crate) type Function = for<'a> fn(Call<'a>) -> BoxFuture<'a, Answer>;
+pub(crate) type HandlerFn = for<'a> fn(Call<'a>) -> BoxFuture<'a, CommandResult>;
 
 #[derive(Clone, Copy, Debug)]
 #[expect(private_interfaces, reason = "only this crate calls a function")]
 pub enum Handler {
-    Function(Function),
-    /// The server answers, once all earlier commands are answered.
-    Session(Session),
-    /// The text says why.
+    Function(HandlerFn),
+    /// Handled by the server, after all earlier commands have completed.
+    Session(SessionCommand),
+    /// Always fails, with this reason.
     Unsupported(&'static str),
 }
 
-/// The commands that are about a connection or its node.
+/// Commands that operate on the connection or its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Session {
+pub enum SessionCommand {
     Acl,
     Auth,
     Client,
@@ -133,15 +133,15 @@ impl Command {
         name: &'static str,
         arity: Arity,
         summary: &'static str,
-        function: Function,
+        function: HandlerFn,
     ) -> Self {
         Self {
             name,
             arity,
             summary,
-            keys: Keys::First,
+            keys: KeySpec::First,
             access: Access::Reads,
-            rights: Rights::Keys(&[Permission::Read]),
+            permissions: RequiredPermissions::Keys(&[Permission::Read]),
             handler: Handler::Function(function),
             is_strong_only: false,
             needs_draft: |_| false,
@@ -153,11 +153,11 @@ impl Command {
         name: &'static str,
         arity: Arity,
         summary: &'static str,
-        function: Function,
+        function: HandlerFn,
     ) -> Self {
         Self {
             access: Access::Writes,
-            rights: Rights::Keys(&[Permission::Read, Permission::Write]),
+            permissions: RequiredPermissions::Keys(&[Permission::Read, Permission::Write]),
             needs_draft: |_| true,
             ..Self::read(name, arity, summary, function)
         }
@@ -173,34 +173,36 @@ impl Command {
             name,
             arity,
             summary,
-            keys: Keys::None,
+            keys: KeySpec::None,
             access: Access::None,
-            rights: Rights::User,
+            permissions: RequiredPermissions::Authenticated,
             handler,
             is_strong_only: false,
             needs_draft: |_| false,
         }
     }
 
-    /// Such a command runs without a draft: it handles one key after the other.
-    pub(crate) const fn keys(self, keys: Keys) -> Self {
-        Self { keys, ..self.direct() }
+    /// Sets the key positions. Also disables the draft, since such a command processes its keys one at a
+    /// time.
+    pub(crate) const fn keys(self, keys: KeySpec) -> Self {
+        Self { keys, ..self.without_draft() }
     }
 
     pub(crate) const fn access(self, access: Access) -> Self {
         Self { access, ..self }
     }
 
-    pub(crate) const fn rights(self, rights: Rights) -> Self {
-        Self { rights, ..self }
+    pub(crate) const fn permissions(self, permissions: RequiredPermissions) -> Self {
+        Self { permissions, ..self }
     }
 
     pub(crate) const fn strong_only(self) -> Self {
         Self { is_strong_only: true, ..self }
     }
 
-    /// The command makes one call that the owners of a strong key decide by themselves, which saves the read.
-    pub(crate) const fn direct(self) -> Self {
+    /// Disables the draft, which saves a read. For commands that a strong key's owners can apply in a single
+    /// call.
+    pub(crate) const fn without_draft(self) -> Self {
         self.draft_if(|_| false)
     }
 
@@ -208,43 +210,44 @@ impl Command {
         Self { needs_draft, ..self }
     }
 
-    pub const fn session(&self) -> Option<Session> {
+    pub const fn session(&self) -> Option<SessionCommand> {
         if let Handler::Session(session) = self.handler { Some(session) } else { None }
     }
 
     /// Refuses the command if a database doesn't support it.
     #[inline]
     pub fn check_supported(&self, database: u8) -> Result<(), Failure> {
-        let why = match self.handler {
-            Handler::Unsupported(why) => why,
-            _ if self.is_strong_only && !database::is_strong(database) => CONDITIONAL,
+        let reason = match self.handler {
+            Handler::Unsupported(reason) => reason,
+            _ if self.is_strong_only && !database::is_strong(database) => REQUIRES_STRONG,
             _ => return Ok(()),
         };
-        Err(self.unsupported(why))
+        Err(self.unsupported(reason))
     }
 
     #[cold]
-    fn unsupported(&self, why: &str) -> Failure {
-        Failure::err(format!("{} {why}", self.name))
+    fn unsupported(&self, reason: &str) -> Failure {
+        Failure::err(format!("{} {reason}", self.name))
     }
 
-    /// Whether the command uses only keys that it names in its database, so that it can run on a draft of such a key.
-    pub(crate) fn fits_draft(&self) -> bool {
+    /// Whether the command accesses only its key arguments in the current database, so that it can run on a
+    /// draft.
+    pub(crate) fn can_run_on_draft(&self) -> bool {
         matches!(self.handler, Handler::Function(_))
             && matches!(self.access, Access::None | Access::Reads | Access::Writes)
-            && self.keys != Keys::OfBucket
+            && self.keys != KeySpec::BucketAndKey
     }
 }
 
 impl Arity {
-    pub(crate) const fn fits(self, count: usize) -> bool {
+    pub(crate) const fn accepts(self, count: usize) -> bool {
         match self {
-            Self::Exactly(exactly) => count == exactly,
-            Self::AtLeast(least) => count >= least,
+            Self::Exactly(expected) => count == expected,
+            Self::AtLeast(min) => count >= min,
         }
     }
 
-    /// The number in the answer to `COMMAND`.
+    /// The arity as reported by `COMMAND`.
     pub fn number(self) -> i64 {
         match self {
             Self::Exactly(count) => i64::try_from(count).unwrap_or(i64::MAX),
@@ -253,52 +256,58 @@ impl Arity {
     }
 }
 
-impl Keys {
-    /// First, last and step, as in the answer to `COMMAND`.
-    pub const fn places(self) -> (i64, i64, i64) {
+impl KeySpec {
+    /// The first key, last key and step, as reported by `COMMAND`.
+    pub const fn positions(self) -> (i64, i64, i64) {
         match self {
             // Clients can't tell where counted keys end.
             Self::None | Self::Counted(_) => (0, 0, 0),
-            Self::First | Self::Stored => (1, 1, 1),
+            Self::First | Self::DestinationAndCounted => (1, 1, 1),
             Self::Two => (1, 2, 1),
             Self::All => (1, -1, 1),
             Self::Pairs => (1, -1, 2),
-            Self::OfBucket => (2, 2, 1),
+            Self::BucketAndKey => (2, 2, 1),
         }
     }
 
-    /// The keys of the connection's database among the arguments.
-    pub fn among(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let counted = |at: usize| {
-            let count = arguments.get(at).and_then(|count| usize::try_from(integer(count)?).ok());
-            (at + 1, count.unwrap_or_default(), 1)
+    /// Returns the arguments that are keys in the connection's database.
+    pub fn extract(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+        let counted_keys = |index: usize| {
+            let count =
+                arguments.get(index).and_then(|count| usize::try_from(parse_integer(count)?).ok());
+            (index + 1, count.unwrap_or_default(), 1)
         };
         let (first, count, step) = match self {
-            Self::None | Self::OfBucket => (0, 0, 1),
+            Self::None | Self::BucketAndKey => (0, 0, 1),
             Self::First => (1, 1, 1),
             Self::Two => (1, 2, 1),
             Self::All => (1, usize::MAX, 1),
             Self::Pairs => (1, usize::MAX, 2),
-            Self::Counted(at) => counted(at),
-            Self::Stored => counted(2),
+            Self::Counted(index) => counted_keys(index),
+            Self::DestinationAndCounted => counted_keys(2),
         };
-        let destination = arguments.get(1).filter(|_| self == Self::Stored);
+        let destination = arguments.get(1).filter(|_| self == Self::DestinationAndCounted);
         destination.into_iter().chain(arguments.iter().skip(first).take(count).step_by(step))
     }
 
-    /// The same with their databases. A key has the same name here whether a command names its database or its bucket.
+    /// Like [`Self::extract`], but qualifies each key. The result is the same whether a command addresses the
+    /// key by database or by bucket.
     pub fn qualified(
         self,
         database: u8,
         arguments: &[Bytes],
     ) -> impl Iterator<Item = QualifiedKey<'_>> {
-        let of_bucket = match (self, arguments) {
-            (Self::OfBucket, [_, bucket, key, ..]) => Some(match database::of_bucket(bucket) {
-                Some(database) => QualifiedKey::Database(database, key),
-                None => QualifiedKey::Bucket(bucket, key),
-            }),
+        let bucket_key = match (self, arguments) {
+            (Self::BucketAndKey, [_, bucket, key, ..]) => {
+                Some(match database::from_bucket(bucket) {
+                    Some(database) => QualifiedKey::Database(database, key),
+                    None => QualifiedKey::Bucket(bucket, key),
+                })
+            }
             _ => None,
         };
-        self.among(arguments).map(move |key| QualifiedKey::Database(database, key)).chain(of_bucket)
+        self.extract(arguments)
+            .map(move |key| QualifiedKey::Database(database, key))
+            .chain(bucket_key)
     }
 }

@@ -1,4 +1,4 @@
-//! The commands, by topic. Each file begins with its rows of the table.
+//! The commands, grouped by topic. Each file starts with its entries in the command table.
 
 pub(crate) mod connection;
 pub(crate) mod counter;
@@ -9,12 +9,12 @@ pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod keys;
 mod members;
+mod multi_key;
 pub(crate) mod objects;
 mod options;
 pub(crate) mod scan;
 pub(crate) mod script;
 pub(crate) mod set;
-mod several;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;
 pub(crate) mod string;

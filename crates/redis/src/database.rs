@@ -5,9 +5,9 @@ use stator_core::object::BucketName;
 
 /// The first of the databases whose keys are strong.
 pub const FIRST_STRONG: u8 = 16;
-pub const DATABASES: u8 = 2 * FIRST_STRONG;
+pub const DATABASE_COUNT: u8 = 2 * FIRST_STRONG;
 
-const STRONG: &str = "strong.";
+const STRONG_PREFIX: &str = "strong.";
 /// Static, so that no command allocates a name.
 const STRONG_BUCKETS: [&str; FIRST_STRONG as usize] = [
     "strong.redis.0",
@@ -32,16 +32,16 @@ pub const fn is_strong(database: u8) -> bool {
     database >= FIRST_STRONG
 }
 
-fn name(database: u8) -> &'static str {
-    let strong = STRONG_BUCKETS[usize::from(database % FIRST_STRONG)];
-    if is_strong(database) { strong } else { &strong[STRONG.len()..] }
+fn bucket_name(database: u8) -> &'static str {
+    let strong_name = STRONG_BUCKETS[usize::from(database % FIRST_STRONG)];
+    if is_strong(database) { strong_name } else { &strong_name[STRONG_PREFIX.len()..] }
 }
 
 pub fn bucket(database: u8) -> BucketName {
-    BucketName::new(Bytes::from_static(name(database).as_bytes())).expect("a short name")
+    BucketName::new(Bytes::from_static(bucket_name(database).as_bytes())).expect("a short name")
 }
 
 /// The database that a bucket belongs to, if any.
-pub fn of_bucket(bucket: &[u8]) -> Option<u8> {
-    (0..DATABASES).find(|&database| name(database).as_bytes() == bucket)
+pub fn from_bucket(bucket: &[u8]) -> Option<u8> {
+    (0..DATABASE_COUNT).find(|&database| bucket_name(database).as_bytes() == bucket)
 }

@@ -1,8 +1,12 @@
-//! All errors of commands, as error replies. The first word tells the client what to do. After `ERR`:
-//! send a different command. `REFUSED`: nothing was written, and a retry is safe. `INDETERMINATE`:
-//! the write may appear later (rule 9, three outcomes). `CONTEXT`: read again and use the new
-//! context. `CHANGED`: nothing was written, since somebody else has changed a strong key; the same applies.
-//! `NOAUTH` and `NOPERM`: the user may not do this. `TRYAGAIN`: it has sent too many commands in this second.
+//! Command errors and their replies. The prefix tells the client what to do:
+//!
+//! - `ERR`: fix the command.
+//! - `REFUSED`: nothing was written, and a retry is safe.
+//! - `INDETERMINATE`: the write may appear later (rule 9, three outcomes).
+//! - `CONTEXT`: read again and use the new context.
+//! - `CHANGED`: another client changed a strong key, so nothing was written. Read again.
+//! - `NOAUTH`, `NOPERM`: the user is not allowed to do this.
+//! - `TRYAGAIN`: the user has exceeded the per-second rate limit.
 
 use std::fmt::Display;
 
@@ -13,9 +17,9 @@ use stator_core::types::TypeError;
 
 use crate::Reply;
 
-pub type Answer = Result<Reply, Failure>;
+pub type CommandResult = Result<Reply, Failure>;
 
-/// Why a command has failed. It displays as its error reply without the first word.
+/// A command error. Displays as its error reply without the prefix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     #[error("syntax error")]
@@ -39,10 +43,10 @@ pub enum Failure {
     /// Something was written, or may still be.
     #[error("{0}")]
     Indeterminate(String),
-    /// An error with another first word.
+    /// An error with a custom prefix.
     #[error("{detail}")]
     Other { code: &'static str, detail: String },
-    /// The whole error that a script has raised.
+    /// An error raised by a script, including its prefix.
     #[error("{0}")]
     Raised(String),
 }
@@ -60,7 +64,7 @@ impl Failure {
         Self::Other { code, detail: detail.to_string() }
     }
 
-    pub fn wrong_number(command: &str) -> Self {
+    pub fn wrong_arity(command: &str) -> Self {
         let name = command.to_ascii_lowercase();
         Self::err(format!("wrong number of arguments for '{name}' command"))
     }
@@ -110,9 +114,9 @@ impl From<Denied> for Failure {
             }
             Denied::SignedOut(_) => Self::other("NOAUTH", denied),
             Denied::NoPermission { .. } => Self::other("NOPERM", denied),
-            // Clients of Redis clusters send such a command again after a while.
+            // Redis Cluster clients retry this error after a delay.
             Denied::RateLimited { .. } => Self::other("TRYAGAIN", denied),
-            // As a Redis whose memory is used up.
+            // Matches Redis's reply when it is out of memory.
             Denied::Full { .. } => Self::other("OOM", denied),
             Denied::TooLarge { .. }
             | Denied::TooManyBuckets { .. }

@@ -1,8 +1,8 @@
 //! Patterns of `SCAN MATCH` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a literal
 //! character.
 //!
-//! Patterns come from clients. However many stars a pattern has, matching takes at most its length
-//! times that of the text, and no recursion.
+//! Patterns come from clients, so matching uses no recursion and takes at most pattern length times text
+//! length steps, regardless of the number of stars.
 
 use crate::Failure;
 
@@ -28,24 +28,24 @@ pub fn max_steps(pattern: &[u8], text_bytes: usize) -> usize {
 /// Whether the pattern matches all of `text`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut pattern, mut text) = (pattern, text);
-    // After the last star: the rest of the pattern, and the text where it was last tried.
-    let mut retry: Option<(&[u8], &[u8])> = None;
+    // The backtracking point: the pattern after the last star, and the text at which it was last tried.
+    let mut backtrack: Option<(&[u8], &[u8])> = None;
     loop {
-        if let [b'*', after @ ..] = pattern {
-            pattern = after;
-            retry = Some((pattern, text));
+        if let [b'*', tail @ ..] = pattern {
+            pattern = tail;
+            backtrack = Some((pattern, text));
             continue;
         }
         if text.is_empty() && pattern.is_empty() {
             return true;
         }
-        if let Some((after, rest)) = one(pattern, text) {
-            (pattern, text) = (after, rest);
+        if let Some((tail, rest)) = match_one(pattern, text) {
+            (pattern, text) = (tail, rest);
             continue;
         }
-        match retry {
+        match backtrack {
             Some((after_star, [_, rest @ ..])) => {
-                retry = Some((after_star, rest));
+                backtrack = Some((after_star, rest));
                 (pattern, text) = (after_star, rest);
             }
             _ => return false,
@@ -54,44 +54,44 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Matches one byte against the first element of the pattern. Returns the rest of both.
-fn one<'p, 't>(pattern: &'p [u8], text: &'t [u8]) -> Option<(&'p [u8], &'t [u8])> {
+fn match_one<'p, 't>(pattern: &'p [u8], text: &'t [u8]) -> Option<(&'p [u8], &'t [u8])> {
     let (&byte, rest) = text.split_first()?;
     match pattern {
-        [b'?', after @ ..] => Some((after, rest)),
+        [b'?', tail @ ..] => Some((tail, rest)),
         [b'[', set @ ..] => {
-            let (is_in, after) = in_set(set, byte);
-            is_in.then_some((after, rest))
+            let (is_match, tail) = match_class(set, byte);
+            is_match.then_some((tail, rest))
         }
-        [b'\\', escaped, after @ ..] => (*escaped == byte).then_some((after, rest)),
-        [plain, after @ ..] => (*plain == byte).then_some((after, rest)),
+        [b'\\', escaped, tail @ ..] => (*escaped == byte).then_some((tail, rest)),
+        [literal, tail @ ..] => (*literal == byte).then_some((tail, rest)),
         [] => None,
     }
 }
 
-/// Whether a byte is in the set that begins here, and the pattern after the set. An unclosed set
-/// extends to the end of the pattern, as in Redis.
-fn in_set(set: &[u8], byte: u8) -> (bool, &[u8]) {
+/// Returns whether `byte` is in the character class at the start of `set`, and the rest of the pattern. As in
+/// Redis, an unclosed class extends to the end of the pattern.
+fn match_class(set: &[u8], byte: u8) -> (bool, &[u8]) {
     let (is_negated, mut set) = match set {
         [b'^', rest @ ..] => (true, rest),
         rest => (false, rest),
     };
-    let mut found = false;
+    let mut is_match = false;
     loop {
         set = match set {
-            [] => return (found != is_negated, set),
-            [b']', after @ ..] => return (found != is_negated, after),
-            [b'\\', escaped, after @ ..] => {
-                found |= *escaped == byte;
-                after
+            [] => return (is_match != is_negated, set),
+            [b']', tail @ ..] => return (is_match != is_negated, tail),
+            [b'\\', escaped, tail @ ..] => {
+                is_match |= *escaped == byte;
+                tail
             }
-            [first, b'-', last, after @ ..] => {
+            [first, b'-', last, tail @ ..] => {
                 let (low, high) = (first.min(last), first.max(last));
-                found |= (*low..=*high).contains(&byte);
-                after
+                is_match |= (*low..=*high).contains(&byte);
+                tail
             }
-            [plain, after @ ..] => {
-                found |= *plain == byte;
-                after
+            [literal, tail @ ..] => {
+                is_match |= *literal == byte;
+                tail
             }
         };
     }

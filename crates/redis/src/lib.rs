@@ -1,11 +1,12 @@
 //! The Redis commands, on top of [`stator_db`].
 //!
-//! A command is one function and one row, side by side in a file of `commands`. The same function serves both kinds of database,
-//! transactions and scripts: for an atomic step it gets the database of a [`Draft`](stator_db::Draft).
+//! Each command consists of a handler and a table entry, defined together in a file under `commands`. The
+//! same handler serves both kinds of database, as well as transactions and scripts: in an atomic step, it
+//! runs against a [`Draft`](stator_db::Draft).
 //!
 //! ```text
-//! command      what a row says: arity, keys, rights, and where the command may run
-//! table        all rows, and the lookup by name
+//! command      a table entry: arity, keys, permissions, and where the command may run
+//! table        all entries, and the lookup by name
 //! call         one command in flight, and what it needs from its host
 //! transaction  the commands between MULTI and EXEC
 //! commands     the commands, by Redis's groups
@@ -24,10 +25,12 @@ mod table;
 mod time;
 mod transaction;
 
-pub use call::{Client, Host, integer, object_key};
-pub use command::{Access, Arity, Command, Handler, Keys, QualifiedKey, Rights, Session};
+pub use call::{Client, Host, object_key, parse_integer};
+pub use command::{
+    Access, Arity, Command, Handler, KeySpec, QualifiedKey, RequiredPermissions, SessionCommand,
+};
 pub use commands::script::{Script, ScriptCommands, ScriptMemory, script_body};
-pub use failure::{Answer, Failure};
+pub use failure::{CommandResult, Failure};
 pub use reply::{Elements, Protocol, Reply};
 pub use table::{commands, find};
-pub use transaction::{AtomicStep, MixedPlan, Plan, Queued, Transaction};
+pub use transaction::{AtomicStep, ExecPlan, MixedPlan, QueuedCommand, Transaction};

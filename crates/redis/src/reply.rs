@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 /// The version of the protocol that a client uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// The version of every new connection.
+    /// The default for new connections.
     #[default]
     Resp2,
     /// Requested with `HELLO 3`.
@@ -26,35 +26,35 @@ impl Protocol {
 pub enum Reply {
     /// A status, such as `OK`.
     Simple(&'static str),
-    /// The same, as a script has written it.
+    /// A status returned by a script.
     Status(String),
     /// An error, beginning with its prefix.
     Error(String),
     Integer(i64),
-    /// A bulk string in RESP2.
+    /// A double in RESP3, and a bulk string in RESP2.
     Score(f64),
     Bulk(Bytes),
     Null,
-    /// Of a transaction that was not carried out.
+    /// The reply to an aborted transaction.
     NullArray,
-    /// Nothing yet: an operation at the node follows, and its reply is that of the command.
-    Later,
+    /// A placeholder for a reply that a later operation will provide.
+    Deferred,
     Array(Vec<Reply>),
-    /// What a subscriber gets; an array in RESP2.
+    /// A message pushed to a subscriber; an array in RESP2.
     Push(Vec<Reply>),
-    /// Any number of replies, one after the other.
-    Several(Vec<Reply>),
-    /// The beginning of an array. The next replies are its elements.
-    ArrayOf(usize),
+    /// Consecutive top-level replies.
+    Sequence(Vec<Reply>),
+    /// An array header. The following replies are its elements.
+    ArrayHeader(usize),
     /// Pairs; in RESP2 an array in which keys and values alternate.
     Map(Vec<(Reply, Reply)>),
-    /// Pairs whose keys may repeat; in RESP2 as a map.
+    /// Pairs whose keys may repeat. Encoded like [`Self::Map`] in RESP2.
     Pairs(Vec<(Reply, Reply)>),
-    /// An array in RESP2.
+    /// A set in RESP3, and an array in RESP2.
     Set(Vec<Reply>),
 }
 
-/// The replies that follow the head of an array or a map.
+/// The replies that follow the header of an array or map.
 pub type Elements = Box<dyn Iterator<Item = Reply> + Send>;
 
 impl Reply {
@@ -65,7 +65,7 @@ impl Reply {
         bytes.map_or(Self::Null, Self::Bulk)
     }
 
-    /// 1 or 0.
+    /// A boolean as the integer 1 or 0.
     pub fn flag(is_true: bool) -> Self {
         Self::Integer(is_true.into())
     }
@@ -75,8 +75,8 @@ impl Reply {
         Self::Bulk(Bytes::copy_from_slice(text.as_ref().as_bytes()))
     }
 
-    /// The shortest text that reads as this score.
-    pub fn score_text(score: f64) -> String {
+    /// Formats a score as the shortest text that parses back to it.
+    pub fn format_score(score: f64) -> String {
         match score.abs() {
             0.0 | 1e-6..1e17 => score.to_string(),
             ..1.0 => format!("{score:e}"),
@@ -84,12 +84,12 @@ impl Reply {
         }
     }
 
-    /// A number of things.
+    /// A count as an integer reply.
     pub fn count(count: usize) -> Self {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// About how much memory the reply takes, if no two of its values share their bytes.
+    /// Estimates the reply's memory usage, assuming that its values share no buffers.
     pub fn bytes(&self) -> usize {
         let content = match self {
             Self::Status(text) | Self::Error(text) => text.len(),
@@ -97,7 +97,7 @@ impl Reply {
             Self::Array(replies)
             | Self::Push(replies)
             | Self::Set(replies)
-            | Self::Several(replies) => replies.iter().map(Self::bytes).sum(),
+            | Self::Sequence(replies) => replies.iter().map(Self::bytes).sum(),
             Self::Map(pairs) | Self::Pairs(pairs) => {
                 pairs.iter().map(|(key, value)| key.bytes() + value.bytes()).sum()
             }
@@ -106,37 +106,37 @@ impl Reply {
         size_of::<Self>() + content
     }
 
-    /// Writes what precedes the bytes of a bulk string, so that a large one need not be copied.
-    pub fn write_bulk_head(length: usize, out: &mut BytesMut) {
-        number_line(out, '$', length);
+    /// Writes the header of a bulk string, so that a large body can be sent without copying.
+    pub fn write_bulk_header(length: usize, out: &mut BytesMut) {
+        write_number(out, '$', length);
     }
 
-    /// Writes what follows them.
+    /// Writes the terminator of a bulk string.
     pub fn write_bulk_end(out: &mut BytesMut) {
         out.extend_from_slice(b"\r\n");
     }
 
     pub fn write(self, protocol: Protocol, out: &mut BytesMut) {
-        for element in self.write_head(protocol, out).into_iter().flatten() {
+        for element in self.write_header(protocol, out).into_iter().flatten() {
             element.write(protocol, out);
         }
     }
 
-    /// Writes a reply without its elements, and returns those. So a large reply can be sent in pieces.
-    pub fn write_head(self, protocol: Protocol, out: &mut BytesMut) -> Option<Elements> {
+    /// Writes a reply without its elements and returns them, so that a large reply can be sent in chunks.
+    pub fn write_header(self, protocol: Protocol, out: &mut BytesMut) -> Option<Elements> {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {
-            Self::Simple(word) => line(out, '+', word),
-            Self::Status(text) => line(out, '+', &text.replace(['\r', '\n'], " ")),
-            Self::Error(text) => line(out, '-', &text.replace(['\r', '\n'], " ")),
-            Self::Integer(number) => number_line(out, ':', number),
+            Self::Simple(status) => write_line(out, '+', status),
+            Self::Status(text) => write_line(out, '+', &text.replace(['\r', '\n'], " ")),
+            Self::Error(text) => write_line(out, '-', &text.replace(['\r', '\n'], " ")),
+            Self::Integer(number) => write_number(out, ':', number),
             Self::Bulk(bytes) => {
-                Self::write_bulk_head(bytes.len(), out);
+                Self::write_bulk_header(bytes.len(), out);
                 out.extend_from_slice(&bytes);
                 Self::write_bulk_end(out);
             }
-            Self::Score(score) if is_resp3 => line(out, ',', &Self::score_text(score)),
-            Self::Score(score) => Self::text(Self::score_text(score)).write(protocol, out),
+            Self::Score(score) if is_resp3 => write_line(out, ',', &Self::format_score(score)),
+            Self::Score(score) => Self::text(Self::format_score(score)).write(protocol, out),
             Self::Null => out.extend_from_slice(match protocol {
                 Protocol::Resp2 => b"$-1\r\n",
                 Protocol::Resp3 => b"_\r\n",
@@ -145,23 +145,23 @@ impl Reply {
                 Protocol::Resp2 => b"*-1\r\n",
                 Protocol::Resp3 => b"_\r\n",
             }),
-            Self::Later => {}
-            Self::ArrayOf(count) => number_line(out, '*', count),
-            Self::Several(replies) => return Some(Box::new(replies.into_iter())),
-            Self::Push(replies) if is_resp3 => return Some(list(out, '>', replies)),
-            Self::Set(replies) if is_resp3 => return Some(list(out, '~', replies)),
+            Self::Deferred => {}
+            Self::ArrayHeader(count) => write_number(out, '*', count),
+            Self::Sequence(replies) => return Some(Box::new(replies.into_iter())),
+            Self::Push(replies) if is_resp3 => return Some(write_list_header(out, '>', replies)),
+            Self::Set(replies) if is_resp3 => return Some(write_list_header(out, '~', replies)),
             Self::Array(replies) | Self::Push(replies) | Self::Set(replies) => {
-                return Some(list(out, '*', replies));
+                return Some(write_list_header(out, '*', replies));
             }
             Self::Pairs(pairs) if is_resp3 => {
-                number_line(out, '*', pairs.len());
-                let nested = |(key, value)| [Self::ArrayOf(2), key, value];
+                write_number(out, '*', pairs.len());
+                let nested = |(key, value)| [Self::ArrayHeader(2), key, value];
                 return Some(Box::new(pairs.into_iter().flat_map(nested)));
             }
             Self::Map(pairs) | Self::Pairs(pairs) => {
                 let (kind, count) =
                     if is_resp3 { ('%', pairs.len()) } else { ('*', 2 * pairs.len()) };
-                number_line(out, kind, count);
+                write_number(out, kind, count);
                 return Some(Box::new(pairs.into_iter().flat_map(<[_; 2]>::from)));
             }
         }
@@ -169,17 +169,17 @@ impl Reply {
     }
 }
 
-fn list(out: &mut BytesMut, kind: char, replies: Vec<Reply>) -> Elements {
-    number_line(out, kind, replies.len());
+fn write_list_header(out: &mut BytesMut, kind: char, replies: Vec<Reply>) -> Elements {
+    write_number(out, kind, replies.len());
     Box::new(replies.into_iter())
 }
 
-fn number_line(out: &mut BytesMut, kind: char, number: impl itoa::Integer) {
-    line(out, kind, itoa::Buffer::new().format(number));
+fn write_number(out: &mut BytesMut, kind: char, number: impl itoa::Integer) {
+    write_line(out, kind, itoa::Buffer::new().format(number));
 }
 
 #[inline]
-fn line(out: &mut BytesMut, kind: char, text: &str) {
+fn write_line(out: &mut BytesMut, kind: char, text: &str) {
     out.extend_from_slice(&[kind as u8]);
     out.extend_from_slice(text.as_bytes());
     out.extend_from_slice(b"\r\n");

@@ -1,4 +1,4 @@
-//! All commands. `COMMAND` reports this table to clients, and `docs/redis.md` describes it for people.
+//! The command table. `COMMAND` reports it to clients, and `docs/redis.md` documents it.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::commands::{
 };
 use crate::{Command, Failure};
 
-/// The rows by their group in `COMMAND DOCS`. A lookup goes through them in order, so the most frequent ones are first.
+/// The commands, grouped as in `COMMAND DOCS`. Lookup is linear, so the most frequent commands come first.
 static GROUPS: &[(&str, &[Command])] = &[
     ("string", string::COMMANDS),
     ("string", counter::COMMANDS),
@@ -36,41 +36,42 @@ pub fn commands() -> impl Iterator<Item = (&'static str, &'static Command)> {
 
 /// Finds a command by its name, in upper or lower case.
 pub fn find(name: &[u8]) -> Option<&'static Command> {
-    let is_named = |command: &&Command| command.name.as_bytes().eq_ignore_ascii_case(name);
-    GROUPS.iter().find_map(|(_, commands)| commands.iter().find(is_named))
+    let matches_name = |command: &&Command| command.name.as_bytes().eq_ignore_ascii_case(name);
+    GROUPS.iter().find_map(|(_, commands)| commands.iter().find(matches_name))
 }
 
 impl Command {
-    /// The command of a request, if it exists and accepts this number of arguments.
-    pub fn of(arguments: &[Bytes]) -> Result<&'static Self, Failure> {
+    /// Looks up a request's command and checks its arity.
+    pub fn lookup(arguments: &[Bytes]) -> Result<&'static Self, Failure> {
         let name = arguments.first().map(|name| &name[..]).unwrap_or_default();
-        let command = find(name).ok_or_else(|| unknown(arguments))?;
-        if !command.arity.fits(arguments.len()) {
-            return Err(Failure::wrong_number(command.name));
+        let command = find(name).ok_or_else(|| unknown_command(arguments))?;
+        if !command.arity.accepts(arguments.len()) {
+            return Err(Failure::wrong_arity(command.name));
         }
         Ok(command)
     }
 }
 
-/// How much of a name or of all arguments an error repeats.
-const SHOWN: usize = 128;
+/// How much of the command name, and of all arguments together, an error message echoes.
+const MAX_ECHO_BYTES: usize = 128;
 
-/// The error text of Redis 7.
-fn unknown(arguments: &[Bytes]) -> Failure {
-    let shown = |bytes: &[u8], max: usize| {
+/// Builds the "unknown command" error as Redis 7 words it.
+fn unknown_command(arguments: &[Bytes]) -> Failure {
+    let truncate = |bytes: &[u8], max: usize| {
         String::from_utf8_lossy(&bytes[..bytes.len().min(max)]).into_owned()
     };
-    let name = shown(arguments.first().map(|name| &name[..]).unwrap_or_default(), SHOWN);
+    let name =
+        truncate(arguments.first().map(|name| &name[..]).unwrap_or_default(), MAX_ECHO_BYTES);
     let mut text = format!("unknown command '{name}', with args beginning with: ");
-    let mut left = SHOWN;
+    let mut remaining = MAX_ECHO_BYTES;
     for argument in arguments.iter().skip(1) {
-        if left == 0 {
+        if remaining == 0 {
             break;
         }
         text.push('\'');
-        text.push_str(&shown(argument, left));
+        text.push_str(&truncate(argument, remaining));
         text.push_str("' ");
-        left = left.saturating_sub(argument.len() + 3);
+        remaining = remaining.saturating_sub(argument.len() + 3);
     }
     Failure::err(text)
 }

@@ -1,34 +1,34 @@
-//! When a value expires, as commands express it: in seconds or milliseconds, from now or absolute.
+//! Expiry times in commands: in seconds or milliseconds, relative or absolute.
 
 use bytes::Bytes;
 use stator_core::time::WallTime;
 
-use crate::{Failure, integer};
+use crate::{Failure, parse_integer};
 
-/// How a number expresses a time.
+/// The unit and origin of a time argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum TimeFormat {
     SecondsFromNow,
     MillisFromNow,
     SecondsAbsolute,
     MillisAbsolute,
 }
 
-impl Form {
-    /// The form that belongs to an option of a command.
-    pub(crate) fn of_option(option: &[u8]) -> Option<Self> {
-        let named: [(&[u8], Self); 4] = [
+impl TimeFormat {
+    /// The format selected by an option such as `EX`.
+    pub(crate) fn from_option(option: &[u8]) -> Option<Self> {
+        let options: [(&[u8], Self); 4] = [
             (b"EX", Self::SecondsFromNow),
             (b"PX", Self::MillisFromNow),
             (b"EXAT", Self::SecondsAbsolute),
             (b"PXAT", Self::MillisAbsolute),
         ];
-        let mut named = named.into_iter();
-        named.find(|(name, _)| option.eq_ignore_ascii_case(name)).map(|(_, form)| form)
+        let mut options = options.into_iter();
+        options.find(|(name, _)| option.eq_ignore_ascii_case(name)).map(|(_, format)| format)
     }
 
-    /// A time in this form. Seconds are rounded, and a time that has passed is 0 from now.
-    pub(crate) fn number(self, at: WallTime, now: WallTime) -> i64 {
+    /// Expresses `at` in this format. Seconds are rounded, and a relative time in the past is 0.
+    pub(crate) fn encode(self, at: WallTime, now: WallTime) -> i64 {
         let from_now = at.as_millis().saturating_sub(now.as_millis());
         let seconds = |millis: u64| millis.saturating_add(500) / 1000;
         let number = match self {
@@ -40,8 +40,8 @@ impl Form {
         i64::try_from(number).unwrap_or(i64::MAX)
     }
 
-    /// The time in milliseconds since the epoch, if Redis could express it.
-    fn millis(self, number: i64, now: WallTime) -> Option<i64> {
+    /// Converts `number` to Unix milliseconds. Returns `None` if that would overflow in Redis.
+    fn to_unix_millis(self, number: i64, now: WallTime) -> Option<i64> {
         let now = i64::try_from(now.as_millis()).ok()?;
         match self {
             Self::SecondsFromNow => number.checked_mul(1000)?.checked_add(now),
@@ -52,28 +52,28 @@ impl Form {
     }
 }
 
-/// The time in an option of `command`, whose number must be above 0.
-pub(crate) fn positive(
-    form: Form,
+/// Like [`parse`], but the number must be positive.
+pub(crate) fn parse_positive(
+    format: TimeFormat,
     text: &Bytes,
     command: &str,
     now: WallTime,
 ) -> Result<WallTime, Failure> {
-    if integer(text).is_some_and(|number| number <= 0) {
+    if parse_integer(text).is_some_and(|number| number <= 0) {
         return Err(invalid(command));
     }
-    any(form, text, command, now)
+    parse(format, text, command, now)
 }
 
-/// The time in an argument of `command`. One before 1970 counts as 1970.
-pub(crate) fn any(
-    form: Form,
+/// Parses a time argument of `command`. Times before 1970 are clamped to 1970.
+pub(crate) fn parse(
+    format: TimeFormat,
     text: &Bytes,
     command: &str,
     now: WallTime,
 ) -> Result<WallTime, Failure> {
-    let number = integer(text).ok_or(Failure::NotAnInteger)?;
-    let millis = form.millis(number, now).ok_or_else(|| invalid(command))?;
+    let number = parse_integer(text).ok_or(Failure::NotAnInteger)?;
+    let millis = format.to_unix_millis(number, now).ok_or_else(|| invalid(command))?;
     Ok(WallTime::from_millis(u64::try_from(millis).unwrap_or(0)))
 }
 

@@ -1,9 +1,9 @@
 //! The commands between `MULTI` and `EXEC`.
 //!
-//! If all are about the same strong key, they are one atomic step, which runs only if the key has not changed since a `WATCH`.
-//! Commands without keys don't change that: those with an effect, such as `PUBLISH`, run after the commit.
-//! Other transactions run in order, but not isolated.
-//! If a command or a `WATCH` was refused, none runs: the client may not have noticed.
+//! If all commands use the same strong key, they run as one atomic step, provided that the key has not
+//! changed since any `WATCH`. Keyless commands may be mixed in; those with side effects, such as `PUBLISH`,
+//! run after the commit. Other transactions run in order, but without isolation. If a command or a `WATCH`
+//! was refused, nothing runs, since the client may not have noticed the error.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,24 +11,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_db::{Draft, Watch};
 
-use crate::{Access, Answer, Client, Command, Failure, Keys, Reply, Session, database, integer};
+use crate::{
+    Access, Client, Command, CommandResult, Failure, KeySpec, Reply, SessionCommand, database,
+    parse_integer,
+};
 
-/// The memory that a command takes, and each of its arguments, beside their bytes.
+/// The memory overhead of each queued command and of each argument.
 const OVERHEAD: usize = 64;
 
-/// How long an atomic transaction may work on its key, which others wait for.
+/// The time limit for an atomic transaction, since it blocks other clients of its key.
 const MAX_DURATION: Duration = Duration::from_secs(10);
 
-const TOO_LONG: &str = "Transaction discarded because it took more than 10 s: send fewer commands";
-const REFUSED: &str = "Transaction discarded because of previous errors.";
-const NOT_WATCHED: &str = "Transaction discarded because WATCH was refused: others may \
+const ABORT_TIMEOUT: &str =
+    "Transaction discarded because it took more than 10 s: send fewer commands";
+const ABORT_PREVIOUS_ERRORS: &str = "Transaction discarded because of previous errors.";
+const ABORT_WATCH_REFUSED: &str = "Transaction discarded because WATCH was refused: others may \
      have changed the keys. To accept that, send UNWATCH before MULTI";
-const OTHER_KEYS: &str =
+const ABORT_UNWATCHED_KEY: &str =
     "Transaction discarded: after WATCH, all its commands must be about the watched key";
 
 /// A command that waits for `EXEC`.
 #[derive(Clone, Debug)]
-pub struct Queued {
+pub struct QueuedCommand {
     pub command: &'static Command,
     pub arguments: Vec<Bytes>,
 }
@@ -37,46 +41,46 @@ pub struct Queued {
 #[derive(Debug, Default)]
 pub struct Transaction {
     is_open: bool,
-    queued: Vec<Queued>,
-    /// The memory that they take.
+    commands: Vec<QueuedCommand>,
+    /// The memory used by the queued commands.
     bytes: usize,
     /// The database that a queued `SELECT` has chosen.
     database: Option<u8>,
-    /// Why `EXEC` must not run them.
-    refusal: Option<&'static str>,
-    watched: Option<Watched>,
+    /// The reason that `EXEC` must abort, if any.
+    abort_reason: Option<&'static str>,
+    watched_key: Option<WatchedKey>,
 }
 
 #[derive(Clone, Debug)]
-struct Watched {
+struct WatchedKey {
     database: u8,
     name: Bytes,
-    /// Empty until the key was read.
+    /// Set once the key has been read.
     watch: Arc<OnceLock<Watch>>,
 }
 
-/// How `EXEC` continues.
+/// How to execute a transaction.
 #[derive(Debug)]
-pub enum Plan {
+pub enum ExecPlan {
     Atomic(AtomicStep),
     Mixed(Box<MixedPlan>),
     /// The connection executes these one after the other.
-    InOrder(Vec<Queued>),
+    Sequential(Vec<QueuedCommand>),
 }
 
-/// An atomic step with keyless commands that can't run on a draft. The connection executes the fields in order, and stops
-/// unless the step commits.
+/// An atomic step, plus keyless commands that can't run on a draft. The connection executes the fields in
+/// order, and stops if the step doesn't commit.
 #[derive(Debug)]
 pub struct MixedPlan {
-    /// Up to the last flush, `AUTH`, `HELLO` or `SCRIPT` that precedes the step.
-    pub before: Vec<Queued>,
-    /// If it commits, it replies with an array.
+    /// The commands up to the last flush, `AUTH`, `HELLO` or `SCRIPT` before the step.
+    pub before: Vec<QueuedCommand>,
+    /// The atomic step, which replies with an array if it commits.
     pub step: AtomicStep,
-    /// One for each [`Reply::Later`] in that array.
-    pub deferred: Vec<Queued>,
-    /// From the first scan or flush that follows the step.
-    pub after: Vec<Queued>,
-    /// The number of all commands.
+    /// One command for each [`Reply::Deferred`] in the step's reply.
+    pub deferred: Vec<QueuedCommand>,
+    /// The remaining commands, starting at the first scan or flush after the step.
+    pub after: Vec<QueuedCommand>,
+    /// The total number of commands.
     pub len: usize,
 }
 
@@ -85,15 +89,15 @@ pub struct MixedPlan {
 pub struct AtomicStep {
     database: u8,
     name: Bytes,
-    work: Work,
+    kind: StepKind,
 }
 
 #[derive(Debug)]
-enum Work {
+enum StepKind {
     Watch(Arc<OnceLock<Watch>>),
-    /// Each command has its database.
+    /// Each command is paired with its database.
     Execute {
-        queued: Vec<(u8, Queued)>,
+        commands: Vec<(u8, QueuedCommand)>,
         watch: Option<Watch>,
     },
 }
@@ -103,8 +107,8 @@ impl Transaction {
         self.is_open
     }
 
-    pub fn queued(&self) -> &[Queued] {
-        &self.queued
+    pub fn commands(&self) -> &[QueuedCommand] {
+        &self.commands
     }
 
     /// The memory that the queued commands take.
@@ -118,7 +122,7 @@ impl Transaction {
     }
 
     /// `MULTI`.
-    pub fn begin(&mut self) -> Answer {
+    pub fn begin(&mut self) -> CommandResult {
         if self.is_open {
             return Err(Failure::err("MULTI calls can not be nested"));
         }
@@ -126,15 +130,15 @@ impl Transaction {
         Ok(Reply::OK)
     }
 
-    /// Whether a command waits for `EXEC`. The others are answered at once.
-    pub fn queues(&self, command: &Command) -> bool {
-        use Session::{Discard, Exec, Multi, Quit, Reset, Watch};
+    /// Whether `command` must be queued for `EXEC` rather than run immediately.
+    pub fn should_queue(&self, command: &Command) -> bool {
+        use SessionCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
         self.is_open
             && !matches!(command.session(), Some(Multi | Exec | Discard | Watch | Quit | Reset))
     }
 
-    /// Adds a command. All of them may take `max_bytes` of memory.
-    pub fn add(&mut self, queued: Queued, max_bytes: usize) -> Answer {
+    /// Queues a command. Aborts the transaction if the queue would exceed `max_bytes`.
+    pub fn enqueue(&mut self, queued: QueuedCommand, max_bytes: usize) -> CommandResult {
         let arguments = queued.arguments.iter().map(|argument| argument.len() + OVERHEAD);
         let bytes = self.bytes + OVERHEAD + arguments.sum::<usize>();
         if bytes > max_bytes {
@@ -143,10 +147,10 @@ impl Transaction {
                 format!("the commands since MULTI take more than {max_bytes} bytes: send fewer");
             return Err(Failure::err(text));
         }
-        self.database = queued.selected().or(self.database);
-        if self.refusal.is_none() {
+        self.database = queued.selected_database().or(self.database);
+        if self.abort_reason.is_none() {
             self.bytes = bytes;
-            self.queued.push(queued);
+            self.commands.push(queued);
         }
         Ok(Reply::Simple("QUEUED"))
     }
@@ -154,67 +158,74 @@ impl Transaction {
     /// Records that a command was refused.
     pub fn refuse(&mut self) {
         if self.is_open {
-            self.abort(REFUSED);
+            self.abort(ABORT_PREVIOUS_ERRORS);
         }
     }
 
-    /// `WATCH key …`. In databases 0 to 15, and for a second key, it is refused, and so is the transaction that it should guard.
+    /// `WATCH key …`. Fails in databases 0 to 15 and for a second key, which also aborts the following
+    /// transaction.
     pub fn watch(&mut self, database: u8, names: &[Bytes]) -> Result<AtomicStep, Failure> {
         if self.is_open {
             return Err(Failure::err("WATCH inside MULTI is not allowed"));
         }
         let name = names.first().cloned().unwrap_or_default();
-        let is_same = |watched: &Watched| watched.name == name && watched.database == database;
-        let why = if !database::is_strong(database) {
+        let is_same =
+            |watched_key: &WatchedKey| watched_key.name == name && watched_key.database == database;
+        let reason = if !database::is_strong(database) {
             "WATCH is not supported in databases 0 to 15: use SELECT 16, or STATOR.PUT with a context"
         } else if names.iter().any(|other| *other != name)
-            || !self.watched.as_ref().is_none_or(is_same)
+            || !self.watched_key.as_ref().is_none_or(is_same)
         {
             "WATCH supports one key at a time: a transaction can't depend on more"
         } else {
-            let new = || Watched { database, name: name.clone(), watch: Arc::default() };
-            let work = Work::Watch(Arc::clone(&self.watched.get_or_insert_with(new).watch));
-            return Ok(AtomicStep { database, name, work });
+            let new_watch = || WatchedKey { database, name: name.clone(), watch: Arc::default() };
+            let kind =
+                StepKind::Watch(Arc::clone(&self.watched_key.get_or_insert_with(new_watch).watch));
+            return Ok(AtomicStep { database, name, kind });
         };
-        self.abort(NOT_WATCHED);
-        Err(Failure::err(why))
+        self.abort(ABORT_WATCH_REFUSED);
+        Err(Failure::err(reason))
     }
 
     /// `DISCARD`.
-    pub fn discard(&mut self) -> Answer {
+    pub fn discard(&mut self) -> CommandResult {
         self.end("DISCARD").map(|_| Reply::OK)
     }
 
-    /// `EXEC`. `resolve` maps a selected number to its database, which differs if that was made strong.
+    /// `EXEC`. `resolve` maps a selected database number to the actual one, which differs if that database
+    /// was made strong.
     pub fn execute(
         &mut self,
         mut selected: u8,
         resolve: impl Fn(u8) -> u8,
-    ) -> Result<Plan, Failure> {
-        let Self { queued, refusal, watched, .. } = self.end("EXEC")?;
-        if let Some(why) = refusal {
-            return Err(aborted(why));
+    ) -> Result<ExecPlan, Failure> {
+        let Self { commands, abort_reason, watched_key, .. } = self.end("EXEC")?;
+        if let Some(reason) = abort_reason {
+            return Err(abort_error(reason));
         }
-        let with_database = |queued: Queued| {
-            selected = queued.selected().unwrap_or(selected);
+        let with_database = |queued: QueuedCommand| {
+            selected = queued.selected_database().unwrap_or(selected);
             (resolve(selected), queued)
         };
-        let queued: Vec<_> = queued.into_iter().map(with_database).collect();
-        let publishes = queued.iter().any(|(_, queued)| queued.is_publish());
-        match (only_strong_key(&queued, watched.as_ref()), watched) {
-            (Some(key), Some(watched)) => {
-                let watch = *watched.watch.get().ok_or_else(|| aborted(NOT_WATCHED))?;
-                plan_step(key, queued, Some(watch))
+        let commands: Vec<_> = commands.into_iter().map(with_database).collect();
+        let has_publish = commands.iter().any(|(_, queued)| queued.is_publish());
+        match (single_strong_key(&commands, watched_key.as_ref()), watched_key) {
+            (Some(key), Some(watched_key)) => {
+                let watch =
+                    *watched_key.watch.get().ok_or_else(|| abort_error(ABORT_WATCH_REFUSED))?;
+                plan_step(key, commands, Some(watch))
             }
-            (None, Some(_)) => Err(aborted(OTHER_KEYS)),
-            (Some(key), None) if publishes || needs_draft(&queued) => plan_step(key, queued, None),
-            (_, None) => Ok(Plan::InOrder(without_databases(queued))),
+            (None, Some(_)) => Err(abort_error(ABORT_UNWATCHED_KEY)),
+            (Some(key), None) if has_publish || needs_draft(&commands) => {
+                plan_step(key, commands, None)
+            }
+            (_, None) => Ok(ExecPlan::Sequential(without_databases(commands))),
         }
     }
 
-    fn abort(&mut self, why: &'static str) {
-        self.refusal = self.refusal.or(Some(why));
-        (self.queued, self.bytes) = (Vec::new(), 0);
+    fn abort(&mut self, reason: &'static str) {
+        self.abort_reason = self.abort_reason.or(Some(reason));
+        (self.commands, self.bytes) = (Vec::new(), 0);
     }
 
     fn end(&mut self, command: &str) -> Result<Self, Failure> {
@@ -225,146 +236,158 @@ impl Transaction {
     }
 }
 
-impl Queued {
+impl QueuedCommand {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.command.keys.among(&self.arguments)
+        self.command.keys.extract(&self.arguments)
     }
 
     /// The database number that a valid `SELECT` chooses.
-    pub fn selected(&self) -> Option<u8> {
-        let text =
-            self.arguments.get(1).filter(|_| self.command.session() == Some(Session::Select))?;
-        u8::try_from(integer(text)?).ok().filter(|&number| number < database::DATABASES)
+    pub fn selected_database(&self) -> Option<u8> {
+        let text = self
+            .arguments
+            .get(1)
+            .filter(|_| self.command.session() == Some(SessionCommand::Select))?;
+        u8::try_from(parse_integer(text)?).ok().filter(|&number| number < database::DATABASE_COUNT)
     }
 
     fn uses_key(&self) -> bool {
         self.command.session().is_none()
-            && (self.command.keys == Keys::OfBucket || self.keys().next().is_some())
+            && (self.command.keys == KeySpec::BucketAndKey || self.keys().next().is_some())
     }
 
     fn is_publish(&self) -> bool {
-        self.command.session() == Some(Session::Publish)
+        self.command.session() == Some(SessionCommand::Publish)
     }
 
     fn affects_later_commands(&self) -> bool {
         self.command.access == Access::Clears
             || matches!(
                 self.command.session(),
-                Some(Session::Auth | Session::Hello | Session::Script)
+                Some(SessionCommand::Auth | SessionCommand::Hello | SessionCommand::Script)
             )
     }
 
-    /// Whether it must wait for the commit, since a step may run several times or fail.
+    /// Whether the command must run after the commit, since a step may be retried or fail.
     fn is_deferred(&self) -> bool {
-        self.command.session().is_some_and(|session| session != Session::Unwatch)
+        self.command.session().is_some_and(|session| session != SessionCommand::Unwatch)
     }
 
     /// Executes the command as a part of an atomic step.
-    async fn run(&self, client: Client<'_>, draft: Option<&Draft>) -> Answer {
+    async fn run(&self, client: Client<'_>, draft: Option<&Draft>) -> CommandResult {
         // An `EVALSHA` in this step needs the script now. Any error is reported after the commit.
-        if let (Some(Session::Script), [_, verb, source]) =
+        if let (Some(SessionCommand::Script), [_, subcommand, source]) =
             (self.command.session(), &self.arguments[..])
-            && verb.eq_ignore_ascii_case(b"LOAD")
+            && subcommand.eq_ignore_ascii_case(b"LOAD")
         {
             let _ = client.host.keep_script(source);
         }
         match draft {
-            _ if self.is_deferred() => Ok(Reply::Later),
+            _ if self.is_deferred() => Ok(Reply::Deferred),
             // `EXEC` has already checked and ended the watch.
-            _ if self.command.session() == Some(Session::Unwatch) => Ok(Reply::OK),
-            Some(draft) if self.command.fits_draft() => {
-                client.execute_on(draft, self.command, &self.arguments).await
+            _ if self.command.session() == Some(SessionCommand::Unwatch) => Ok(Reply::OK),
+            Some(draft) if self.command.can_run_on_draft() => {
+                client.execute_on_draft(draft, self.command, &self.arguments).await
             }
             _ => client.execute(self.command, &self.arguments).await,
         }
     }
 }
 
-fn aborted(why: &str) -> Failure {
-    Failure::other("EXECABORT", why)
+fn abort_error(reason: &str) -> Failure {
+    Failure::other("EXECABORT", reason)
 }
 
-/// A single command on the key is atomic by itself, and may need neither a read nor the right to read.
-fn needs_draft(queued: &[(u8, Queued)]) -> bool {
-    queued.iter().filter(|(_, queued)| queued.uses_key()).count() > 1
+/// A single command on the key is already atomic, and may need neither a read nor read permission.
+fn needs_draft(commands: &[(u8, QueuedCommand)]) -> bool {
+    commands.iter().filter(|(_, queued)| queued.uses_key()).count() > 1
 }
 
-fn without_databases(queued: impl IntoIterator<Item = (u8, Queued)>) -> Vec<Queued> {
-    queued.into_iter().map(|(_, queued)| queued).collect()
+fn without_databases(
+    commands: impl IntoIterator<Item = (u8, QueuedCommand)>,
+) -> Vec<QueuedCommand> {
+    commands.into_iter().map(|(_, queued)| queued).collect()
 }
 
-/// The one strong key that a transaction and its `WATCH` are about, if a draft of it is enough for all commands with keys.
-fn only_strong_key(queued: &[(u8, Queued)], watched: Option<&Watched>) -> Option<(u8, Bytes)> {
-    let fit = queued.iter().all(|(_, queued)| !queued.uses_key() || queued.command.fits_draft());
-    let named =
-        queued.iter().flat_map(|(database, queued)| queued.keys().map(|name| (*database, name)));
-    let mut keys =
-        watched.map(|watched| (watched.database, &watched.name)).into_iter().chain(named);
+/// Returns the strong key that all commands and the `WATCH` use, if there is exactly one and all keyed
+/// commands can run on its draft.
+fn single_strong_key(
+    commands: &[(u8, QueuedCommand)],
+    watched_key: Option<&WatchedKey>,
+) -> Option<(u8, Bytes)> {
+    let can_use_draft =
+        commands.iter().all(|(_, queued)| !queued.uses_key() || queued.command.can_run_on_draft());
+    let command_keys =
+        commands.iter().flat_map(|(database, queued)| queued.keys().map(|name| (*database, name)));
+    let mut keys = watched_key
+        .map(|watched_key| (watched_key.database, &watched_key.name))
+        .into_iter()
+        .chain(command_keys);
     let (database, name) = keys.next()?;
-    (fit && database::is_strong(database) && keys.all(|other| other == (database, name)))
+    (can_use_draft && database::is_strong(database) && keys.all(|other| other == (database, name)))
         .then(|| (database, name.clone()))
 }
 
-/// Splits a transaction on one strong key into its atomic step and the commands around that.
+/// Splits a transaction on one strong key into its atomic step and the commands before and after it.
 fn plan_step(
     (database, name): (u8, Bytes),
-    mut queued: Vec<(u8, Queued)>,
+    mut commands: Vec<(u8, QueuedCommand)>,
     watch: Option<Watch>,
-) -> Result<Plan, Failure> {
-    let len = queued.len();
-    let last_use = queued.iter().rposition(|(_, queued)| queued.uses_key()).unwrap_or(0);
+) -> Result<ExecPlan, Failure> {
+    let len = commands.len();
+    let last_use = commands.iter().rposition(|(_, queued)| queued.uses_key()).unwrap_or(0);
     let end = (last_use..len)
-        .find(|&index| matches!(queued[index].1.command.access, Access::Scans | Access::Clears));
+        .find(|&index| matches!(commands[index].1.command.access, Access::Scans | Access::Clears));
     let end = end.unwrap_or(len);
-    let begins_step =
-        |(_, queued): &(u8, Queued)| watch.is_some() || queued.uses_key() || queued.is_publish();
-    let start = queued[..end].iter().position(begins_step).unwrap_or(end);
-    if queued[start..end].iter().any(|(_, queued)| queued.command.access == Access::Clears) {
+    let starts_step = |(_, queued): &(u8, QueuedCommand)| {
+        watch.is_some() || queued.uses_key() || queued.is_publish()
+    };
+    let start = commands[..end].iter().position(starts_step).unwrap_or(end);
+    if commands[start..end].iter().any(|(_, queued)| queued.command.access == Access::Clears) {
         // A flush within the step makes it a transaction on all keys.
         return match watch {
-            Some(_) => Err(aborted(OTHER_KEYS)),
-            None => Ok(Plan::InOrder(without_databases(queued))),
+            Some(_) => Err(abort_error(ABORT_UNWATCHED_KEY)),
+            None => Ok(ExecPlan::Sequential(without_databases(commands))),
         };
     }
-    let after = without_databases(queued.split_off(end));
-    let last = queued[..start].iter().rposition(|(_, queued)| queued.affects_later_commands());
-    let before = without_databases(queued.drain(..last.map_or(0, |index| index + 1)));
+    let after = without_databases(commands.split_off(end));
+    let last = commands[..start].iter().rposition(|(_, queued)| queued.affects_later_commands());
+    let before = without_databases(commands.drain(..last.map_or(0, |index| index + 1)));
     let deferred =
-        without_databases(queued.iter().filter(|(_, queued)| queued.is_deferred()).cloned());
-    let step = AtomicStep { database, name, work: Work::Execute { queued, watch } };
+        without_databases(commands.iter().filter(|(_, queued)| queued.is_deferred()).cloned());
+    let step = AtomicStep { database, name, kind: StepKind::Execute { commands, watch } };
     if before.is_empty() && deferred.is_empty() && after.is_empty() {
-        return Ok(Plan::Atomic(step));
+        return Ok(ExecPlan::Atomic(step));
     }
-    Ok(Plan::Mixed(Box::new(MixedPlan { before, step, deferred, after, len })))
+    Ok(ExecPlan::Mixed(Box::new(MixedPlan { before, step, deferred, after, len })))
 }
 
 impl AtomicStep {
-    pub async fn run(self, client: Client<'_>) -> Answer {
+    pub async fn run(self, client: Client<'_>) -> CommandResult {
         let key = Client { database: self.database, ..client }.key(&self.name)?;
-        match &self.work {
-            Work::Watch(watch) => {
+        match &self.kind {
+            StepKind::Watch(watch) => {
                 // A second WATCH of the same key changes nothing.
                 let _ = watch.set(client.db.watch(&key).await?);
                 Ok(Reply::OK)
             }
-            Work::Execute { queued, watch: None } if !needs_draft(queued) => {
-                run_direct(client, queued).await
+            StepKind::Execute { commands, watch: None } if !needs_draft(commands) => {
+                run_direct(client, commands).await
             }
-            Work::Execute { queued, watch } => {
-                let edit = |draft| run_on_draft(client, queued, draft);
+            StepKind::Execute { commands, watch } => {
+                let edit = |draft| run_on_draft(client, commands, draft);
                 Ok(client.db.modify_watched(&key, *watch, edit).await?.unwrap_or(Reply::NullArray))
             }
         }
     }
 }
 
-/// Runs a step whose only command on the key is also its commit.
-async fn run_direct(client: Client<'_>, queued: &[(u8, Queued)]) -> Answer {
+/// Runs a step with at most one command on the key, which commits directly without a draft.
+async fn run_direct(client: Client<'_>, commands: &[(u8, QueuedCommand)]) -> CommandResult {
     let mut replies = Vec::new();
-    for (database, queued) in queued {
+    for (database, queued) in commands {
         match queued.run(Client { database: *database, ..client }, None).await {
             Err(failure) if queued.uses_key() && is_failed_commit(&failure) => return Err(failure),
-            answer => replies.push(answer.unwrap_or_else(Failure::into_reply)),
+            result => replies.push(result.unwrap_or_else(Failure::into_reply)),
         }
     }
     Ok(Reply::Array(replies))
@@ -381,20 +404,24 @@ fn is_failed_commit(failure: &Failure) -> bool {
     )
 }
 
-async fn run_on_draft(client: Client<'_>, queued: &[(u8, Queued)], draft: Draft) -> Answer {
+async fn run_on_draft(
+    client: Client<'_>,
+    commands: &[(u8, QueuedCommand)],
+    draft: Draft,
+) -> CommandResult {
     let (mut replies, scope) = (Vec::new(), client.db.budget().scope());
-    let until = client.db.node().instant().after(MAX_DURATION);
-    for (database, queued) in queued {
-        let answer = queued.run(Client { database: *database, ..client }, Some(&draft)).await;
-        // All or nothing: a lack of memory is no error of this one command.
-        if let Err(failure @ (Failure::Refused(_) | Failure::OverBudget)) = answer {
+    let deadline = client.db.node().instant().after(MAX_DURATION);
+    for (database, queued) in commands {
+        let result = queued.run(Client { database: *database, ..client }, Some(&draft)).await;
+        // Running out of memory aborts the whole transaction, since it is not this command's fault.
+        if let Err(failure @ (Failure::Refused(_) | Failure::OverBudget)) = result {
             return Err(failure);
         }
-        let reply = answer.unwrap_or_else(Failure::into_reply);
+        let reply = result.unwrap_or_else(Failure::into_reply);
         scope.reserve(size_of::<Reply>() + reply.bytes()).await?;
         replies.push(reply);
-        if client.db.node().instant() > until {
-            return Err(aborted(TOO_LONG));
+        if client.db.node().instant() > deadline {
+            return Err(abort_error(ABORT_TIMEOUT));
         }
     }
     Ok(Reply::Array(replies))

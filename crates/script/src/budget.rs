@@ -1,7 +1,8 @@
-//! The time and the memory of one run, also for the work that the interpreter doesn't see.
+//! Time and memory limits for one script run, including work done outside the interpreter.
 //!
-//! A small table that holds one value many times can become a huge text or reply. So whatever is built outside the
-//! interpreter takes a [`Reservation`] first, which leaves the interpreter that much less of the total.
+//! A small table that references one value many times can expand into a huge string or reply. Anything built
+//! outside the interpreter therefore takes a [`Reservation`] first, which lowers the interpreter's share of
+//! the total.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,43 +12,44 @@ use mlua::{Error, HookTriggers, Lua, VmState};
 use crate::Limits;
 use crate::message::out_of_memory;
 
-/// The most instructions between two checks of the time.
-const MAX_INTERVAL: usize = 200;
+/// The maximum number of instructions between two deadline checks.
+const MAX_CHECK_INTERVAL: usize = 200;
 /// One instruction can read all of the interpreter's memory, as in comparing two strings. This bounds how much all
 /// instructions between two checks can read.
 const MAX_UNCHECKED_BYTES: usize = 128 << 20;
-/// What the allocator adds to each allocation, at a guess.
+/// The estimated allocator overhead per allocation.
 const ALLOCATION_OVERHEAD: usize = 16;
 
-pub(crate) struct Budget {
+pub(crate) struct ScriptBudget {
     limits: Limits,
     is_expired: Box<dyn Fn() -> bool>,
-    /// The bytes outside the interpreter.
-    reserved: Cell<usize>,
-    /// The instructions between two checks of the time. It only shrinks, since each change restarts the count.
-    interval: Cell<usize>,
-    /// The script has caught a lack of memory, and may not go on.
+    /// The memory reserved outside the interpreter.
+    reserved_bytes: Cell<usize>,
+    /// The number of instructions between deadline checks. It only ever shrinks, since each change resets the
+    /// instruction count.
+    check_interval: Cell<usize>,
+    /// Set when the script has caught an out-of-memory error that must abort the run.
     is_exhausted: Cell<bool>,
 }
 
-impl Budget {
+impl ScriptBudget {
     pub(crate) fn new(limits: Limits, is_expired: impl Fn() -> bool + 'static) -> Rc<Self> {
         Rc::new(Self {
             limits,
             is_expired: Box::new(is_expired),
-            reserved: Cell::new(0),
-            interval: Cell::new(usize::MAX),
+            reserved_bytes: Cell::new(0),
+            check_interval: Cell::new(usize::MAX),
             is_exhausted: Cell::new(false),
         })
     }
 
-    /// Puts a new interpreter under both limits.
+    /// Applies the time and memory limits to a new interpreter.
     pub(crate) fn enforce(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
         self.set_reserved(lua, 0)?;
         self.adjust_interval(lua)
     }
 
-    /// Fails once the run has to end.
+    /// Returns an error if the run must be aborted.
     pub(crate) fn check_time(&self) -> Result<(), Error> {
         if self.is_exhausted() {
             return Err(out_of_memory());
@@ -55,7 +57,7 @@ impl Budget {
         if (self.is_expired)() { Err(Error::runtime("out of time")) } else { Ok(()) }
     }
 
-    /// Fails if the script may not catch a lack of memory.
+    /// Fails if the script is not allowed to catch out-of-memory errors.
     pub(crate) fn catch_out_of_memory(&self) -> Result<(), Error> {
         self.is_exhausted.set(!self.limits.may_catch_out_of_memory);
         self.check_time()
@@ -67,11 +69,12 @@ impl Budget {
 
     /// Makes the interpreter check the time more often if its memory has grown.
     pub(crate) fn adjust_interval(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
-        let interval = (MAX_UNCHECKED_BYTES / lua.used_memory().max(1)).clamp(1, MAX_INTERVAL);
-        if interval >= self.interval.get() {
+        let interval =
+            (MAX_UNCHECKED_BYTES / lua.used_memory().max(1)).clamp(1, MAX_CHECK_INTERVAL);
+        if interval >= self.check_interval.get() {
             return Ok(());
         }
-        self.interval.set(interval);
+        self.check_interval.set(interval);
         let budget = Rc::clone(self);
         let triggers = HookTriggers::new().every_nth_instruction(interval as u32);
         lua.set_global_hook(triggers, move |lua, _| {
@@ -80,14 +83,14 @@ impl Budget {
         })
     }
 
-    /// What is left of the total.
-    pub(crate) fn unused(&self, lua: &Lua) -> usize {
-        self.limits.total_memory.saturating_sub(lua.used_memory() + self.reserved.get())
+    /// The unused part of the total memory limit.
+    pub(crate) fn unused_bytes(&self, lua: &Lua) -> usize {
+        self.limits.total_memory.saturating_sub(lua.used_memory() + self.reserved_bytes.get())
     }
 
     /// How many more bytes can be reserved.
-    fn available(&self, lua: &Lua) -> usize {
-        self.unused(lua).min(self.limits.memory.saturating_sub(self.reserved.get()))
+    fn available_bytes(&self, lua: &Lua) -> usize {
+        self.unused_bytes(lua).min(self.limits.memory.saturating_sub(self.reserved_bytes.get()))
     }
 
     /// An empty reservation.
@@ -97,26 +100,26 @@ impl Budget {
 
     /// Reserves memory until the run ends.
     pub(crate) fn charge(&self, lua: &Lua, bytes: usize) -> Result<(), Error> {
-        if bytes > self.available(lua) {
+        if bytes > self.available_bytes(lua) {
             lua.gc_collect()?;
-            if bytes > self.available(lua) {
+            if bytes > self.available_bytes(lua) {
                 return Err(out_of_memory());
             }
         }
-        self.set_reserved(lua, self.reserved.get() + bytes)
+        self.set_reserved(lua, self.reserved_bytes.get() + bytes)
     }
 
     fn set_reserved(&self, lua: &Lua, bytes: usize) -> Result<(), Error> {
-        self.reserved.set(bytes);
+        self.reserved_bytes.set(bytes);
         let limit = self.limits.total_memory.saturating_sub(bytes).min(self.limits.memory);
         // To the interpreter, 0 means no limit.
         lua.set_memory_limit(limit.max(1)).map(drop)
     }
 }
 
-/// Memory outside the interpreter, which is given back when this is dropped.
+/// Memory reserved outside the interpreter, released on drop.
 pub(crate) struct Reservation<'a> {
-    budget: &'a Budget,
+    budget: &'a ScriptBudget,
     lua: &'a Lua,
     bytes: usize,
 }
@@ -130,8 +133,8 @@ impl Reservation<'_> {
         Ok(())
     }
 
-    /// An empty vector with this capacity.
-    pub(crate) fn vector<T>(&mut self, capacity: usize) -> Result<Vec<T>, Error> {
+    /// Reserves and allocates an empty vector with `capacity`.
+    pub(crate) fn alloc_vec<T>(&mut self, capacity: usize) -> Result<Vec<T>, Error> {
         self.grow(capacity.saturating_mul(size_of::<T>()))?;
         Ok(Vec::with_capacity(capacity))
     }
@@ -139,8 +142,9 @@ impl Reservation<'_> {
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        // Only an interpreter without a limit of memory refuses, and that one has reserved nothing.
-        let _ = self.budget.set_reserved(self.lua, self.budget.reserved.get() - self.bytes);
+        // This fails only if the interpreter doesn't support a memory limit, in which case nothing was
+        // reserved.
+        let _ = self.budget.set_reserved(self.lua, self.budget.reserved_bytes.get() - self.bytes);
     }
 }
 

@@ -1,4 +1,4 @@
-//! `cjson`: JSON in scripts, with the results and the messages of Redis. Strings are bytes and need not be UTF-8.
+//! `cjson` for scripts, matching Redis's results and error messages. Strings are bytes and need not be UTF-8.
 
 mod decode;
 mod encode;
@@ -11,16 +11,16 @@ use std::rc::Rc;
 use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Table, Value};
 
 use self::settings::Settings;
-use crate::budget::Budget;
-use crate::error::located;
+use crate::budget::ScriptBudget;
+use crate::error::with_location;
 
-/// Both directions recurse, so no setting allows more.
+/// Encoding and decoding are recursive, so no setting may exceed this depth.
 const MAX_DEPTH: usize = 1000;
-/// What the functions and the settings of one module take outside the interpreter.
+/// The memory that one module's functions and settings use outside the interpreter.
 const MODULE_BYTES: usize = 1024;
 
-/// The table `cjson`, with settings of its own.
-pub(crate) fn module(lua: &Lua, budget: &Rc<Budget>) -> Result<Table, Error> {
+/// Creates a `cjson` table with its own settings.
+pub(crate) fn module(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table, Error> {
     budget.charge(lua, MODULE_BYTES)?;
     let module = lua.create_table()?;
     let settings = Rc::new(RefCell::new(Settings::default()));
@@ -28,10 +28,11 @@ pub(crate) fn module(lua: &Lua, budget: &Rc<Budget>) -> Result<Table, Error> {
         let (settings, budget) = (Rc::clone(&settings), Rc::clone(budget));
         let function = lua.create_function(move |lua, arguments| {
             let call = Call { lua, name, arguments };
-            // Scripts have no finalizers, so none of their code runs during a call and none is nested.
+            // The borrow can't conflict: scripts have no finalizers, so no Lua code runs during a call and
+            // calls never nest.
             let results = call.execute(&mut settings.borrow_mut(), &budget);
             budget.adjust_interval(lua)?;
-            results.map_err(|error| located(lua, error))
+            results.map_err(|error| with_location(lua, error))
         })?;
         module.raw_set(name, function)?;
     }
@@ -51,14 +52,14 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    fn execute(&self, settings: &mut Settings, budget: &Budget) -> Result<MultiValue, Error> {
+    fn execute(&self, settings: &mut Settings, budget: &ScriptBudget) -> Result<MultiValue, Error> {
         let lua = self.lua;
         match self.name {
             "encode" => {
-                encode::encode(lua, self.only_argument()?, settings, budget)?.into_lua_multi(lua)
+                encode::encode(lua, self.single_argument()?, settings, budget)?.into_lua_multi(lua)
             }
             "decode" => {
-                let argument = self.only_argument()?;
+                let argument = self.single_argument()?;
                 let text = lua.coerce_string(argument.clone())?;
                 let text = text.ok_or_else(|| self.wrong_type(0, "string", argument))?;
                 decode::decode(lua, &text.as_bytes(), settings, budget)?.into_lua_multi(lua)
@@ -67,13 +68,13 @@ impl Call<'_> {
         }
     }
 
-    fn only_argument(&self) -> Result<&Value, Error> {
-        let only = self.arguments.front().filter(|_| self.arguments.len() == 1);
-        only.ok_or_else(|| self.bad_argument(0, "expected 1 argument"))
+    fn single_argument(&self) -> Result<&Value, Error> {
+        let argument = self.arguments.front().filter(|_| self.arguments.len() == 1);
+        argument.ok_or_else(|| self.bad_argument(0, "expected 1 argument"))
     }
 
-    fn wrong_type(&self, index: usize, expected: &str, found: &Value) -> Error {
-        self.bad_argument(index, format!("{expected} expected, got {}", type_name(found)))
+    fn wrong_type(&self, index: usize, expected: &str, actual: &Value) -> Error {
+        self.bad_argument(index, format!("{expected} expected, got {}", type_name(actual)))
     }
 
     fn bad_argument(&self, index: usize, problem: impl Display) -> Error {
@@ -81,7 +82,7 @@ impl Call<'_> {
     }
 }
 
-/// What `type` says in a script.
+/// The type name that Lua's `type` would return.
 fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",

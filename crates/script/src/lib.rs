@@ -1,7 +1,7 @@
 //! Runs the scripts of Redis clients: Lua 5.1, with the functions that Redis adds.
 //!
-//! Scripts come from clients, so each one runs in an interpreter of its own, without access to files or processes, and
-//! within limits of time and memory. Its commands are executed by the caller.
+//! Scripts are untrusted, so each runs in its own interpreter, with time and memory limits and no access to
+//! files or processes. The caller executes the script's commands.
 
 mod budget;
 mod error;
@@ -20,41 +20,42 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, MultiValue, StdLib};
 use sha1::{Digest, Sha1};
-use stator_redis::{Answer, Failure, Protocol, Reply, Script, ScriptCommands};
+use stator_redis::{CommandResult, Failure, Protocol, Reply, Script, ScriptCommands};
 
-use self::budget::Budget;
-use self::error::stopped;
+use self::budget::ScriptBudget;
+use self::error::from_lua_error;
 use self::message::out_of_memory;
 
-/// The longest script, also for `loadstring`. Compiling can take quadratic time, and nothing interrupts it in a run.
+/// The maximum script size, which also applies to `loadstring`. Compiling can take quadratic time and can't
+/// be interrupted during a run.
 pub const MAX_SOURCE_BYTES: usize = 64 * 1024;
 
 const SCRIPT_NAME: &str = "@user_script";
-/// How much of a script [`check`] compiles between two checks of the time.
-const CHECKED_PIECE_BYTES: usize = 4096;
+/// How much of a script [`check`] compiles between two deadline checks.
+const COMPILE_CHUNK_BYTES: usize = 4096;
 
 /// The memory that one run may use.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
-    /// The bytes of the interpreter, and likewise of what is built outside it: the reply, arguments of commands, JSON
-    /// and patterns.
+    /// The limit in bytes for the interpreter. It also applies separately to data built outside it: the
+    /// reply, command arguments, JSON and patterns.
     memory: usize,
-    /// The bytes of both together, with those of a command.
+    /// The combined limit in bytes for both, plus the command in flight.
     total_memory: usize,
-    /// Whether a script may catch a lack of memory and go on.
+    /// Whether a script may catch an out-of-memory error and continue.
     may_catch_out_of_memory: bool,
 }
 
-/// Why a script has no reply.
+/// The reason that a script failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stopped {
-    /// It is not Lua, or raised an error. The text begins with the kind of error.
+pub enum ScriptError {
+    /// The script has a syntax error, or raised an error. The text starts with the error prefix.
     Raised(String),
-    OutOfTime,
+    Timeout,
     OutOfMemory,
 }
 
-/// The SHA-1 digest of a text in hexadecimal, by which clients name scripts.
+/// The hex SHA-1 digest by which clients refer to a script.
 pub fn digest(text: &[u8]) -> String {
     let mut digest = String::with_capacity(40);
     for byte in Sha1::digest(text) {
@@ -64,25 +65,25 @@ pub fn digest(text: &[u8]) -> String {
     digest
 }
 
-/// Says what is wrong with the syntax of a script, if anything is. A short script is checked whatever the timeout.
-pub fn check(script: &[u8], timeout: Duration) -> Result<(), Stopped> {
+/// Checks a script's syntax. `timeout` applies only to long scripts.
+pub fn check(script: &[u8], timeout: Duration) -> Result<(), ScriptError> {
     let deadline = Instant::now() + timeout;
-    let lua = Lua::new_with(StdLib::NONE, LuaOptions::default()).map_err(stopped)?;
-    // `load` would take bytecode too.
-    if script.len() <= CHECKED_PIECE_BYTES || script.starts_with(b"\x1b") {
+    let lua = Lua::new_with(StdLib::NONE, LuaOptions::default()).map_err(from_lua_error)?;
+    // Route bytecode to `compile`, which rejects it. `load` would accept it.
+    if script.len() <= COMPILE_CHUNK_BYTES || script.starts_with(b"\x1b") {
         return compile(&lua, script).map(drop);
     }
-    let (mut pieces, mut is_cut) = (script.chunks(CHECKED_PIECE_BYTES), false);
-    let loaded = lua.scope(|scope| {
+    let (mut chunks, mut timed_out) = (script.chunks(COMPILE_CHUNK_BYTES), false);
+    let result = lua.scope(|scope| {
         let read = scope.create_function_mut(|lua, ()| {
-            is_cut |= Instant::now() >= deadline;
-            pieces.next().filter(|_| !is_cut).map(|piece| lua.create_string(piece)).transpose()
+            timed_out |= Instant::now() >= deadline;
+            chunks.next().filter(|_| !timed_out).map(|chunk| lua.create_string(chunk)).transpose()
         })?;
         let load: Function = lua.globals().get("load")?;
         load.call::<(Option<Function>, Option<LuaString>)>((read, SCRIPT_NAME))
     });
-    match loaded.map_err(stopped)? {
-        _ if is_cut => Err(Stopped::OutOfTime),
+    match result.map_err(from_lua_error)? {
+        _ if timed_out => Err(ScriptError::Timeout),
         (_, Some(message)) => Err(syntax_error(&message.to_string_lossy())),
         _ => Ok(()),
     }
@@ -91,7 +92,7 @@ pub fn check(script: &[u8], timeout: Duration) -> Result<(), Stopped> {
 /// Executes a script on the calling thread.
 ///
 /// A script may return an error, as a [`Reply::Error`]. One that it raises and does not catch is [`Failure::Raised`].
-pub fn execute(script: &Script, mut commands: ScriptCommands, timeout: Duration) -> Answer {
+pub fn execute(script: &Script, mut commands: ScriptCommands, timeout: Duration) -> CommandResult {
     let memory = commands.memory();
     let limits = Limits {
         memory: memory.interpreter,
@@ -99,34 +100,35 @@ pub fn execute(script: &Script, mut commands: ScriptCommands, timeout: Duration)
         may_catch_out_of_memory: memory.is_reserved,
     };
     let deadline = Instant::now() + timeout;
-    let budget = Budget::new(limits, move || Instant::now() >= deadline);
+    let budget = ScriptBudget::new(limits, move || Instant::now() >= deadline);
     let command = |request: Vec<Bytes>, max_bytes| commands.call(&request, max_bytes);
-    run(script, &budget, command).map_err(|stopped| match stopped {
-        Stopped::Raised(text) => Failure::Raised(text),
-        Stopped::OutOfTime => Failure::refused(format!(
+    run(script, &budget, command).map_err(|error| match error {
+        ScriptError::Raised(text) => Failure::Raised(text),
+        ScriptError::Timeout => Failure::refused(format!(
             "the script ran for longer than {timeout:?}, so it was stopped and nothing was written"
         )),
-        Stopped::OutOfMemory => memory.exceeded(),
+        ScriptError::OutOfMemory => memory.limit_error(),
     })
 }
 
-/// Runs a script. `command` executes its calls, and returns none if a call exceeds the given memory limit.
+/// Runs a script. `command` executes its Redis calls, and returns `None` if one exceeds the given memory
+/// limit.
 fn run(
     script: &Script,
-    budget: &Rc<Budget>,
+    budget: &Rc<ScriptBudget>,
     command: impl FnMut(Vec<Bytes>, usize) -> Option<Reply>,
-) -> Result<Reply, Stopped> {
+) -> Result<Reply, ScriptError> {
     let protocol = Cell::new(Protocol::Resp2);
     let command = RefCell::new(command);
     let call = |lua: &Lua, arguments: MultiValue| {
-        let mut memory = budget.reservation(lua);
-        let reply = match reply::arguments(&arguments, &mut memory)? {
+        let mut reservation = budget.reservation(lua);
+        let reply = match reply::to_arguments(&arguments, &mut reservation)? {
             Some(arguments) if arguments.is_empty() => Reply::Error(
                 "ERR Please specify at least one argument for this redis lib call".into(),
             ),
             Some(arguments) => match command.try_borrow_mut() {
                 Ok(mut command) => {
-                    command(arguments, budget.unused(lua)).ok_or_else(out_of_memory)?
+                    command(arguments, budget.unused_bytes(lua)).ok_or_else(out_of_memory)?
                 }
                 Err(_) => Reply::Error("ERR a command can't call another".into()),
             },
@@ -134,7 +136,7 @@ fn run(
                 "ERR Lua redis lib command arguments must be strings or integers".into(),
             ),
         };
-        memory.grow(reply::element_bytes(&reply))?;
+        reservation.grow(reply::element_bytes(&reply))?;
         let value = reply::to_lua(lua, reply, protocol.get(), budget)?;
         budget.adjust_interval(lua).map(|()| value)
     };
@@ -160,35 +162,35 @@ fn run(
             let run = sandbox::prepare(&lua, budget, host)?;
             let body = match compile(&lua, &script.body) {
                 Ok(body) => body,
-                Err(stopped) => return Ok(Err(stopped)),
+                Err(error) => return Ok(Err(error)),
             };
-            let (has_returned, result) = run.call(body)?;
-            if has_returned {
+            let (is_ok, result) = run.call(body)?;
+            if is_ok {
                 reply::from_lua(&lua, &result, protocol.get(), budget).map(Ok)
             } else {
-                Ok(Err(error::uncaught(result)))
+                Ok(Err(error::from_uncaught(result)))
             }
         })
     };
     match run() {
-        _ if budget.is_exhausted() => Err(Stopped::OutOfMemory),
-        _ if budget.check_time().is_err() => Err(Stopped::OutOfTime),
+        _ if budget.is_exhausted() => Err(ScriptError::OutOfMemory),
+        _ if budget.check_time().is_err() => Err(ScriptError::Timeout),
         Ok(reply) => reply,
-        Err(error) => Err(stopped(error)),
+        Err(error) => Err(from_lua_error(error)),
     }
 }
 
 /// Bytecode could break the interpreter, so only text is accepted.
-fn compile(lua: &Lua, script: &[u8]) -> Result<Function, Stopped> {
+fn compile(lua: &Lua, script: &[u8]) -> Result<Function, ScriptError> {
     let script = lua.load(script).set_name(SCRIPT_NAME).set_mode(ChunkMode::Text);
     script.into_function().map_err(|error| match error {
         Error::SyntaxError { message, .. } => syntax_error(&message),
-        other => stopped(other),
+        other => from_lua_error(other),
     })
 }
 
-fn syntax_error(message: &str) -> Stopped {
-    Stopped::Raised(format!("ERR Error compiling script (new function): {message}"))
+fn syntax_error(message: &str) -> ScriptError {
+    ScriptError::Raised(format!("ERR Error compiling script (new function): {message}"))
 }
 
 #[cfg(test)]

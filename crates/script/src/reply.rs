@@ -1,21 +1,21 @@
-//! Replies of commands and of scripts, as Redis converts them to Lua and back.
+//! Converts replies to and from Lua values, following Redis's rules.
 
 use bytes::Bytes;
 use mlua::{Error, IntoLua, Lua, LuaString, MultiValue, Table, Value};
 use stator_redis::{Protocol, Reply};
 
-use crate::budget::{Budget, Reservation};
-use crate::message::line;
+use crate::budget::{Reservation, ScriptBudget};
+use crate::message::to_message;
 
-/// Tables may be nested this deeply.
+/// The maximum nesting depth of tables.
 const MAX_DEPTH: usize = 32;
 
-/// The reply of a command as a script sees it.
+/// Converts a command's reply to a Lua value.
 pub(crate) fn to_lua(
     lua: &Lua,
     reply: Reply,
     protocol: Protocol,
-    budget: &Budget,
+    budget: &ScriptBudget,
 ) -> Result<Value, Error> {
     // A reply can repeat a long string, which takes time but no memory.
     budget.check_time()?;
@@ -24,10 +24,10 @@ pub(crate) fn to_lua(
         (Reply::Simple(text), _) => tagged(lua, "ok", text),
         (Reply::Status(text), _) => tagged(lua, "ok", text),
         (Reply::Error(text), _) => tagged(lua, "err", text),
-        // Lua 5.1 has no other numbers.
+        // All numbers in Lua 5.1 are doubles.
         (Reply::Integer(number), _) => Ok(Value::Number(number as f64)),
         (Reply::Bulk(bytes), _) => lua.create_string(&bytes).map(Value::String),
-        (Reply::Score(score), Protocol::Resp2) => Reply::score_text(score).into_lua(lua),
+        (Reply::Score(score), Protocol::Resp2) => Reply::format_score(score).into_lua(lua),
         (Reply::Score(score), Protocol::Resp3) => tagged(lua, "double", score),
         (Reply::Array(replies), _) | (Reply::Set(replies), Protocol::Resp2) => {
             sequence(lua, replies.into_iter().map(convert))
@@ -59,7 +59,7 @@ pub(crate) fn to_lua(
     }
 }
 
-/// The memory of a reply's elements. Its strings are shared with the key's value.
+/// The memory used by a reply's elements, excluding strings, which are shared with the key's value.
 pub(crate) fn element_bytes(reply: &Reply) -> usize {
     let nested = match reply {
         Reply::Array(replies) | Reply::Set(replies) => replies.iter().map(element_bytes).sum(),
@@ -71,14 +71,15 @@ pub(crate) fn element_bytes(reply: &Reply) -> usize {
     size_of::<Reply>() + nested
 }
 
-/// A table with one field, whose name is the type of a reply.
+/// Creates a table such as `{ok = …}`, whose single field names the reply type.
 fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value, Error> {
     let table = lua.create_table()?;
     table.raw_set(tag, value)?;
     Ok(Value::Table(table))
 }
 
-/// Stores each value before it makes the next, since Rust can hold only a limited number of them.
+/// Builds a Lua array. Stores each value before creating the next, since Rust can hold only a limited number
+/// of Lua references.
 pub(crate) fn sequence(
     lua: &Lua,
     values: impl Iterator<Item = Result<impl IntoLua, Error>>,
@@ -90,33 +91,31 @@ pub(crate) fn sequence(
     Ok(Value::Table(table))
 }
 
-/// The result of a script as a reply.
+/// Converts a script's result to a reply.
 pub(crate) fn from_lua(
     lua: &Lua,
     value: &Value,
     protocol: Protocol,
-    budget: &Budget,
+    budget: &ScriptBudget,
 ) -> Result<Reply, Error> {
-    Conversion { protocol, budget, memory: budget.reservation(lua) }.value(value, 0)
+    Converter { protocol, budget, reservation: budget.reservation(lua) }.value(value, 0)
 }
 
-struct Conversion<'a> {
+struct Converter<'a> {
     protocol: Protocol,
-    budget: &'a Budget,
-    /// For the reply so far.
-    memory: Reservation<'a>,
+    budget: &'a ScriptBudget,
+    /// Covers the reply built so far.
+    reservation: Reservation<'a>,
 }
 
-impl Conversion<'_> {
+impl Converter<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<Reply, Error> {
         self.budget.check_time()?;
         Ok(match value {
-            Value::Boolean(truth) if *truth || self.protocol == Protocol::Resp3 => {
-                Reply::flag(*truth)
-            }
+            Value::Boolean(flag) if *flag || self.protocol == Protocol::Resp3 => Reply::flag(*flag),
             Value::Integer(number) => Reply::Integer(*number),
             Value::Number(number) => Reply::Integer(*number as i64),
-            Value::String(text) => Reply::Bulk(copy(&text.as_bytes(), &mut self.memory)?),
+            Value::String(text) => Reply::Bulk(copy(&text.as_bytes(), &mut self.reservation)?),
             Value::Table(table) => match self.scalar(table)? {
                 Some(reply) => reply,
                 None => self.collection(table, depth + 1)?,
@@ -127,10 +126,10 @@ impl Conversion<'_> {
 
     fn collection(&mut self, table: &Table, depth: usize) -> Result<Reply, Error> {
         if depth > MAX_DEPTH {
-            return self.line("ERR reached lua stack limit".into()).map(Reply::Error);
+            return self.reserve_message("ERR reached lua stack limit".into()).map(Reply::Error);
         }
         if let Value::Table(map) = table.raw_get("map")? {
-            let mut pairs = self.vector(map.pairs::<Value, Value>())?;
+            let mut pairs = self.alloc_vec(map.pairs::<Value, Value>())?;
             for pair in map.pairs::<Value, Value>() {
                 let (key, value) = pair?;
                 pairs.push((self.value(&key, depth)?, self.value(&value, depth)?));
@@ -138,42 +137,42 @@ impl Conversion<'_> {
             return Ok(Reply::Map(pairs));
         }
         if let Value::Table(set) = table.raw_get("set")? {
-            let mut members = self.vector(set.pairs::<Value, Value>())?;
+            let mut members = self.alloc_vec(set.pairs::<Value, Value>())?;
             for pair in set.pairs::<Value, Value>() {
                 members.push(self.value(&pair?.0, depth)?);
             }
             return Ok(Reply::Set(members));
         }
-        let mut values = self.vector(table.sequence_values::<Value>())?;
+        let mut values = self.alloc_vec(table.sequence_values::<Value>())?;
         for value in table.sequence_values::<Value>() {
             values.push(self.value(&value?, depth)?);
         }
         Ok(Reply::Array(values))
     }
 
-    /// An empty vector with room for just these elements.
-    fn vector<T, E>(
+    /// Allocates an empty vector with exactly enough capacity for `elements`.
+    fn alloc_vec<T, E>(
         &mut self,
         mut elements: impl Iterator<Item = Result<E, Error>>,
     ) -> Result<Vec<T>, Error> {
         let count = elements.try_fold(0, |count, element| {
             element.and_then(|_| self.budget.check_time()).map(|()| count + 1)
         })?;
-        self.memory.vector(count)
+        self.reservation.alloc_vec(count)
     }
 
-    /// Counts the text of an error or a status. Each is short, but there can be many.
-    fn line(&mut self, text: String) -> Result<String, Error> {
-        self.memory.grow(text.capacity()).map(|()| text)
+    /// Reserves memory for an error or status message. Each is short, but there can be many.
+    fn reserve_message(&mut self, text: String) -> Result<String, Error> {
+        self.reservation.grow(text.capacity()).map(|()| text)
     }
 
-    /// The reply that a table such as `{ok = …}` stands for.
+    /// Converts a tagged table such as `{ok = …}`. Returns `None` for other tables.
     fn scalar(&mut self, table: &Table) -> Result<Option<Reply>, Error> {
         if let Some(text) = error_text(table) {
-            return Ok(Some(Reply::Error(self.line(text)?)));
+            return Ok(Some(Reply::Error(self.reserve_message(text)?)));
         }
         if let Some(text) = string_field(table, "ok") {
-            return Ok(Some(Reply::Status(self.line(line(&text.as_bytes()))?)));
+            return Ok(Some(Reply::Status(self.reserve_message(to_message(&text.as_bytes()))?)));
         }
         match table.raw_get("double") {
             Ok(Value::Integer(number)) => return Ok(Some(Reply::Score(number as f64))),
@@ -191,14 +190,14 @@ impl Conversion<'_> {
             _ => None,
         };
         let text = string_field(table, "big_number").or_else(verbatim);
-        text.map(|text| copy(&text.as_bytes(), &mut self.memory).map(Reply::Bulk)).transpose()
+        text.map(|text| copy(&text.as_bytes(), &mut self.reservation).map(Reply::Bulk)).transpose()
     }
 }
 
 /// The text of `{err = …}`.
 pub(crate) fn error_text(table: &Table) -> Option<String> {
     let text = string_field(table, "err")?.as_bytes();
-    Some(line(text.strip_prefix(b"-").unwrap_or(&text)))
+    Some(to_message(text.strip_prefix(b"-").unwrap_or(&text)))
 }
 
 fn string_field(table: &Table, name: &str) -> Option<LuaString> {
@@ -208,41 +207,41 @@ fn string_field(table: &Table, name: &str) -> Option<LuaString> {
     }
 }
 
-/// The arguments of a command, if each can be one.
-pub(crate) fn arguments(
+/// Converts Lua values to command arguments. Returns `None` unless all are strings or numbers.
+pub(crate) fn to_arguments(
     values: &MultiValue,
-    memory: &mut Reservation<'_>,
+    reservation: &mut Reservation<'_>,
 ) -> Result<Option<Vec<Bytes>>, Error> {
-    memory.grow(values.len() * size_of::<Value>())?;
-    let mut arguments = memory.vector(values.len())?;
+    reservation.grow(values.len() * size_of::<Value>())?;
+    let mut arguments = reservation.alloc_vec(values.len())?;
     for value in values {
         arguments.push(match (value, numeral(value)) {
-            (Value::String(text), _) => copy(&text.as_bytes(), memory)?,
-            (_, Some(numeral)) => copy(numeral.as_bytes(), memory)?,
+            (Value::String(text), _) => copy(&text.as_bytes(), reservation)?,
+            (_, Some(numeral)) => copy(numeral.as_bytes(), reservation)?,
             _ => return Ok(None),
         });
     }
     Ok(Some(arguments))
 }
 
-fn copy(text: &[u8], memory: &mut Reservation<'_>) -> Result<Bytes, Error> {
-    memory.grow(text.len()).map(|()| Bytes::copy_from_slice(text))
+fn copy(text: &[u8], reservation: &mut Reservation<'_>) -> Result<Bytes, Error> {
+    reservation.grow(text.len()).map(|()| Bytes::copy_from_slice(text))
 }
 
-/// The text of a value that is a number.
+/// Formats `value` if it is a number.
 pub(crate) fn numeral(value: &Value) -> Option<String> {
     match value {
         Value::Integer(number) => Some(number.to_string()),
-        Value::Number(number) => Some(number_text(*number)),
+        Value::Number(number) => Some(format_number(*number)),
         _ => None,
     }
 }
 
-/// A number as commands get it: the shortest text that reads as the same number.
-fn number_text(number: f64) -> String {
+/// Formats a number as a command argument, using the shortest text that parses back to it.
+fn format_number(number: f64) -> String {
     if number.is_nan() {
         return "nan".into();
     }
-    // Commands don't take "-0" for an integer.
+    // Commands reject "-0" as an integer.
     if number == 0.0 { "0".into() } else { number.to_string() }
 }

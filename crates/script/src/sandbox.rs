@@ -1,4 +1,4 @@
-//! The globals of a script: the functions that need Rust, and the Lua that builds the rest on them.
+//! A script's global environment: host functions in Rust, and Lua code that builds the rest on top of them.
 
 use std::rc::Rc;
 use std::sync::OnceLock;
@@ -6,15 +6,15 @@ use std::sync::OnceLock;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaString, MultiValue, Table, Value};
 
-use crate::budget::Budget;
+use crate::budget::ScriptBudget;
 use crate::error::PRELUDE_NAME;
 use crate::{MAX_SOURCE_BYTES, digest, error, json, pattern};
 
-/// What Redis adds to Lua, and what it leaves out.
+/// Adds Redis's extensions to Lua, and removes the functions that Redis doesn't expose.
 static PRELUDE: Chunk = Chunk::new(include_str!("prelude.lua"));
 static LIBRARY: Chunk = Chunk::new(include_str!("library.lua"));
 
-/// Lua of our own. It is compiled once, since that takes longer than most scripts.
+/// Built-in Lua code. It is compiled only once, since compiling takes longer than most scripts run.
 struct Chunk {
     source: &'static str,
     bytecode: OnceLock<Vec<u8>>,
@@ -35,38 +35,46 @@ impl Chunk {
     }
 }
 
-/// Sets up the globals, and returns the function that runs a script among them. `host` brings what differs between
-/// runs: `command`, `set_protocol`, `keys` and `arguments`.
-pub(crate) fn prepare(lua: &Lua, budget: &Rc<Budget>, host: Table) -> Result<Function, Error> {
-    let shared = Rc::clone(budget);
-    host.set("check_time", lua.create_function(move |_, ()| shared.check_time())?)?;
-    let shared = Rc::clone(budget);
-    host.set("adjust_interval", lua.create_function(move |lua, ()| shared.adjust_interval(lua))?)?;
-    host.set("message", error::message(lua, Rc::clone(budget))?)?;
+/// Sets up the globals, and returns a function that runs a script with them. `host` supplies the per-run
+/// values: `command`, `set_protocol`, `keys` and `arguments`.
+pub(crate) fn prepare(
+    lua: &Lua,
+    budget: &Rc<ScriptBudget>,
+    host: Table,
+) -> Result<Function, Error> {
+    let shared_budget = Rc::clone(budget);
+    host.set("check_time", lua.create_function(move |_, ()| shared_budget.check_time())?)?;
+    let shared_budget = Rc::clone(budget);
+    host.set(
+        "adjust_interval",
+        lua.create_function(move |lua, ()| shared_budget.adjust_interval(lua))?,
+    )?;
+    host.set("message", error::message_function(lua, Rc::clone(budget))?)?;
     host.set("blame", lua.create_function(error::blame)?)?;
-    host.set("native", lua.create_function(native)?)?;
+    host.set("native", lua.create_function(wrap_native)?)?;
     host.set("search", pattern::search(lua, Rc::clone(budget))?)?;
     host.set("sha1hex", lua.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?)?;
     host.set("cjson", json::module(lua, budget)?)?;
     host.set("raw_pcall", lua.globals().get::<Function>("pcall")?)?;
     host.set("max_source_bytes", MAX_SOURCE_BYTES)?;
-    // A chunk gets its globals when it is loaded, and the prelude hides them.
+    // Load the library first: a chunk binds its globals when it is loaded, and the prelude hides the real
+    // ones.
     let library = LIBRARY.load(lua)?;
     let run = PRELUDE.load(lua)?.call(&host)?;
     library.call::<()>(host)?;
     Ok(run)
 }
 
-/// Wraps a function that answers as `pcall` does. A tail call of the wrapper leaves its caller on the stack, as one of
-/// a function in Lua would not.
-fn native(lua: &Lua, (name, body): (String, Function)) -> Result<Function, Error> {
+/// Wraps a Lua function with `pcall`-style results in a native one. A tail call to a native function keeps
+/// its caller on the stack, unlike one to a Lua function.
+fn wrap_native(lua: &Lua, (name, body): (String, Function)) -> Result<Function, Error> {
     lua.create_function(move |lua, arguments: (Value, Value)| {
         let mut results: MultiValue = body.call(arguments)?;
         if results.pop_front() == Some(Value::Boolean(true)) {
             return Ok(results);
         }
         let problem: String = lua.unpack_multi(results)?;
-        Err(error::located(lua, Error::runtime(problem.replace("'?'", &format!("'{name}'")))))
+        Err(error::with_location(lua, Error::runtime(problem.replace("'?'", &format!("'{name}'")))))
     })
 }
 

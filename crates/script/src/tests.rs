@@ -11,23 +11,23 @@ pub(crate) fn script(body: &str, arguments: &[Bytes]) -> Script {
     Script { body: body.to_owned().into(), keys: vec!["key".into()], arguments: arguments.to_vec() }
 }
 
-pub(crate) fn timed(limits: Limits, timeout: Duration) -> Rc<Budget> {
+pub(crate) fn timed_budget(limits: Limits, timeout: Duration) -> Rc<ScriptBudget> {
     let deadline = Instant::now() + timeout;
-    Budget::new(limits, move || Instant::now() >= deadline)
+    ScriptBudget::new(limits, move || Instant::now() >= deadline)
 }
 
-/// A budget whose time is over once it has been checked so often.
-pub(crate) fn counted(limits: Limits, max_checks: usize) -> Rc<Budget> {
+/// A budget that expires after `max_checks` deadline checks.
+pub(crate) fn counting_budget(limits: Limits, max_checks: usize) -> Rc<ScriptBudget> {
     let checks = Cell::new(0);
-    Budget::new(limits, move || checks.replace(checks.get() + 1) >= max_checks)
+    ScriptBudget::new(limits, move || checks.replace(checks.get() + 1) >= max_checks)
 }
 
-pub(crate) fn run_within(limits: Limits, body: &str) -> Result<Reply, Stopped> {
-    run_with(&timed(limits, TIMEOUT), body)
+pub(crate) fn run_with_limits(limits: Limits, body: &str) -> Result<Reply, ScriptError> {
+    run_with_budget(&timed_budget(limits, TIMEOUT), body)
 }
 
-/// Runs a script whose commands are answered with their last argument.
-pub(crate) fn run_with(budget: &Rc<Budget>, body: &str) -> Result<Reply, Stopped> {
+/// Runs a script against fake commands. By default, a command returns its last argument.
+pub(crate) fn run_with_budget(budget: &Rc<ScriptBudget>, body: &str) -> Result<Reply, ScriptError> {
     let command = |arguments: Vec<Bytes>| match &arguments[0][..] {
         b"FAIL" => Reply::Error("WRONGTYPE of no use".into()),
         b"NOTHING" => Reply::Null,
@@ -45,8 +45,8 @@ pub(crate) fn run_with(budget: &Rc<Budget>, body: &str) -> Result<Reply, Stopped
     })
 }
 
-pub(crate) fn outcome(script: &str) -> Reply {
-    run_within(LIMITS, script).unwrap_or_else(|stopped| panic!("{script}: {stopped:?}"))
+pub(crate) fn eval(script: &str) -> Reply {
+    run_with_limits(LIMITS, script).unwrap_or_else(|error| panic!("{script}: {error:?}"))
 }
 
 fn text(text: &'static str) -> Reply {
@@ -77,12 +77,12 @@ fn values_are_converted_as_in_redis() {
         ("return cjson.encode({a = {1, 2.5, true}})", text(r#"{"a":[1,2.5,true]}"#)),
         ("return cjson.decode('[1, {\"b\": \"c\"}]')[2].b", text("c")),
     ] {
-        assert_eq!(outcome(script), expected, "{script}");
+        assert_eq!(eval(script), expected, "{script}");
     }
 }
 
 #[test]
-fn tables_name_the_types_of_resp3() {
+fn tagged_tables_convert_to_resp3_types() {
     for (script, expected) in [
         ("return {map = {a = 1}}", Reply::Map(vec![(text("a"), Reply::Integer(1))])),
         ("return {set = {a = true}}", Reply::Set(vec![text("a")])),
@@ -95,12 +95,12 @@ fn tables_name_the_types_of_resp3() {
         ("redis.setresp(3) return false", Reply::Integer(0)),
         ("redis.setresp(3) redis.setresp(2) return false", Reply::Null),
     ] {
-        assert_eq!(outcome(script), expected, "{script}");
+        assert_eq!(eval(script), expected, "{script}");
     }
 }
 
 #[test]
-fn a_script_chooses_the_protocol_of_its_commands() {
+fn setresp_selects_reply_protocol() {
     for (command, resp2, resp3) in [
         ("NOTHING", "false", "null"),
         ("SCORE", r#""1.5""#, r#"{"double":1.5}"#),
@@ -110,27 +110,27 @@ fn a_script_chooses_the_protocol_of_its_commands() {
         ("GAP", r#"[false,"a"]"#, r#"[null,"a"]"#),
     ] {
         let script = format!("return cjson.encode(redis.call('{command}'))");
-        assert_eq!(outcome(&script), text(resp2), "{command}");
-        assert_eq!(outcome(&format!("redis.setresp(3) {script}")), text(resp3), "{command}");
+        assert_eq!(eval(&script), text(resp2), "{command}");
+        assert_eq!(eval(&format!("redis.setresp(3) {script}")), text(resp3), "{command}");
     }
 }
 
 #[test]
-fn long_replies_reach_a_script() {
-    assert_eq!(outcome("return #redis.call('MANY')"), Reply::Integer(20_000));
+fn long_replies_are_converted() {
+    assert_eq!(eval("return #redis.call('MANY')"), Reply::Integer(20_000));
 }
 
 #[test]
 fn nan_is_not_passed_as_zero() {
-    assert_eq!(outcome("return redis.call('SET', KEYS[1], 0/0)"), text("nan"));
-    assert_eq!(outcome("return redis.call('SET', KEYS[1], -1/0)"), text("-inf"));
+    assert_eq!(eval("return redis.call('SET', KEYS[1], 0/0)"), text("nan"));
+    assert_eq!(eval("return redis.call('SET', KEYS[1], -1/0)"), text("-inf"));
 }
 
 #[test]
-fn the_choice_of_replication_is_accepted() {
+fn set_repl_is_accepted() {
     let script =
         "redis.set_repl(redis.REPL_NONE) redis.set_repl(redis.REPL_ALL) return redis.REPL_REPLICA";
-    assert_eq!(outcome(script), Reply::Integer(2));
+    assert_eq!(eval(script), Reply::Integer(2));
 }
 
 #[test]
@@ -150,11 +150,11 @@ fn pcall_catches_strings() {
         ("function() string.gsub('a', '(a)', '%2') end", "user_script:1: invalid capture index"),
     ] {
         let script = format!("local ok, error = pcall({call}) return '' .. error");
-        assert_eq!(outcome(&script), text(expected), "{call}");
+        assert_eq!(eval(&script), text(expected), "{call}");
     }
-    assert_eq!(outcome("return select(2, xpcall(cjson.decode, type))"), text("string"));
-    assert_eq!(outcome("return select(2, xpcall(redis.call, type))"), text("table"));
-    assert_eq!(outcome("return select(2, pcall(error, {code = 5})).code"), Reply::Integer(5));
+    assert_eq!(eval("return select(2, xpcall(cjson.decode, type))"), text("string"));
+    assert_eq!(eval("return select(2, xpcall(redis.call, type))"), text("table"));
+    assert_eq!(eval("return select(2, pcall(error, {code = 5})).code"), Reply::Integer(5));
 }
 
 #[test]
@@ -167,14 +167,14 @@ fn pattern_functions_check_their_arguments() {
         ("string.find('a', 'a', {})", "#3 to 'find' (number expected, got table)"),
     ] {
         let expected = format!("ERR user_script:1: bad argument {expected}");
-        assert_eq!(run_within(LIMITS, script), Err(Stopped::Raised(expected)));
+        assert_eq!(run_with_limits(LIMITS, script), Err(ScriptError::Raised(expected)));
     }
-    assert_eq!(outcome("return string.gsub(111, 1, 2, '2.5')"), text("221"));
-    assert_eq!(outcome("return string.find('a)', ')', -1e30)"), Reply::Integer(2));
+    assert_eq!(eval("return string.gsub(111, 1, 2, '2.5')"), text("221"));
+    assert_eq!(eval("return string.find('a)', ')', -1e30)"), Reply::Integer(2));
 }
 
 #[test]
-fn errors_say_what_is_wrong_and_where() {
+fn errors_include_cause_and_line() {
     for (script, expected) in [
         ("x = 1", "ERR user_script:1: Script attempted to create global variable 'x'"),
         (
@@ -190,9 +190,13 @@ fn errors_say_what_is_wrong_and_where() {
         ("error({})", "ERR the script raised a table"),
         ("redis.call({})", "ERR Lua redis lib command arguments must be strings or integers"),
     ] {
-        assert_eq!(run_within(LIMITS, script), Err(Stopped::Raised(expected.into())), "{script}");
+        assert_eq!(
+            run_with_limits(LIMITS, script),
+            Err(ScriptError::Raised(expected.into())),
+            "{script}"
+        );
     }
-    let Err(Stopped::Raised(text)) = check(b"return (", Duration::ZERO) else {
+    let Err(ScriptError::Raised(text)) = check(b"return (", Duration::ZERO) else {
         panic!("that is not Lua")
     };
     assert!(
@@ -203,16 +207,16 @@ fn errors_say_what_is_wrong_and_where() {
 }
 
 #[test]
-fn the_check_of_a_long_script_has_a_timeout() {
-    let long = "local a = 1 ".to_owned() + &"a = a + 1\n".repeat(1000);
-    assert_eq!(check(long.as_bytes(), TIMEOUT), Ok(()));
-    assert_eq!(check(long.as_bytes(), Duration::ZERO), Err(Stopped::OutOfTime));
+fn syntax_check_of_long_script_times_out() {
+    let long_script = "local a = 1 ".to_owned() + &"a = a + 1\n".repeat(1000);
+    assert_eq!(check(long_script.as_bytes(), TIMEOUT), Ok(()));
+    assert_eq!(check(long_script.as_bytes(), Duration::ZERO), Err(ScriptError::Timeout));
     let expected = syntax_error("user_script:1001: unexpected symbol near ')'");
-    assert_eq!(check((long + ")").as_bytes(), TIMEOUT), Err(expected));
+    assert_eq!(check((long_script + ")").as_bytes(), TIMEOUT), Err(expected));
 }
 
 #[test]
-fn a_script_ends_when_its_time_is_over() {
+fn time_limit_stops_script() {
     for script in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -221,13 +225,13 @@ fn a_script_ends_when_its_time_is_over() {
         "while true do xpcall(error, function() while true do end end) end",
         "local all = {} for i = 1, 60 do all = {all, all} end cjson.encode(all)",
     ] {
-        let budget = timed(LIMITS, Duration::from_millis(50));
-        assert_eq!(run_with(&budget, script), Err(Stopped::OutOfTime), "{script}");
+        let budget = timed_budget(LIMITS, Duration::from_millis(50));
+        assert_eq!(run_with_budget(&budget, script), Err(ScriptError::Timeout), "{script}");
     }
 }
 
 #[test]
-fn a_script_has_a_limit_of_memory() {
+fn memory_limit_stops_script() {
     for script in [
         "return string.rep('a', 20000000)",
         "local all = {} while true do all[#all + 1] = string.rep('a', 1000) .. #all end",
@@ -235,26 +239,26 @@ fn a_script_has_a_limit_of_memory() {
         "local all = {string.rep('a', 1000)} for i = 1, 30 do all = {all, all} end cjson.encode(all)",
         "local all = {} for i = 1, 20 do all[i] = string.rep('a', 1000000) end redis.call(unpack(all))",
     ] {
-        assert_eq!(run_within(LIMITS, script), Err(Stopped::OutOfMemory), "{script}");
+        assert_eq!(run_with_limits(LIMITS, script), Err(ScriptError::OutOfMemory), "{script}");
     }
 }
 
 #[test]
-fn a_script_reaches_nothing_outside() {
+fn script_cannot_escape_sandbox() {
     for name in
         ["io", "os", "require", "package", "debug", "dofile", "loadfile", "load", "collectgarbage"]
     {
         let script = format!("return pcall(function() return {name} end)");
-        assert_eq!(outcome(&script), Reply::Null, "{name}");
+        assert_eq!(eval(&script), Reply::Null, "{name}");
     }
-    assert_eq!(outcome(r"return loadstring('\27Lua') == nil"), Reply::Integer(1));
-    assert_eq!(outcome("return loadstring('return 5')()"), Reply::Integer(5));
+    assert_eq!(eval(r"return loadstring('\27Lua') == nil"), Reply::Integer(1));
+    assert_eq!(eval("return loadstring('return 5')()"), Reply::Integer(5));
 }
 
-/// Strings in which patterns have something to match.
+/// Generates strings that the patterns below are likely to match.
 const TEXTS: &str = "[ab1( )]{0,8}";
 
-/// Our functions and those of the library, which are fast enough on short texts, answer the same.
+/// Compares our pattern functions with Lua's own, which are fast enough on short texts.
 #[test]
 fn patterns_match_as_in_lua() {
     let part = prop_oneof![
@@ -266,18 +270,18 @@ fn patterns_match_as_in_lua() {
         1 => Just("%f[%w]".to_owned()),
         1 => Just("()".to_owned()),
     ];
-    let many = (part, "[*+?-]?").prop_map(|(part, times)| {
-        let takes_times = !part.starts_with("%b") && !part.starts_with("%f") && part != "()";
-        if takes_times { part + &times } else { part }
+    let quantified_part = (part, "[*+?-]?").prop_map(|(part, quantifier)| {
+        let is_quantifiable = !part.starts_with("%b") && !part.starts_with("%f") && part != "()";
+        if is_quantifiable { part + &quantifier } else { part }
     });
-    let group = prop::collection::vec(many, 0..4).prop_map(|parts| parts.concat());
+    let group = prop::collection::vec(quantified_part, 0..4).prop_map(|parts| parts.concat());
     let pattern = (r"\^?", group.clone(), prop::option::of(group.clone()), group, "[$]?").prop_map(
         |(start, first, captured, last, end)| {
             let captured = captured.map_or_else(String::new, |inner| format!("({inner})%1"));
             [start, first, captured, last, end].concat()
         },
     );
-    let library = Lua::new();
+    let plain_lua = Lua::new();
     let calls = "
         local text, pattern, other = ...
         local function seen(...)
@@ -294,14 +298,14 @@ fn patterns_match_as_in_lua() {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
     let mut runner = TestRunner::new_with_rng(config, rng);
     let outcome = runner.run(&(TEXTS, pattern), |(text, pattern)| {
-        let theirs: mlua::Result<String> =
-            library.load(calls).call((text.clone(), pattern.clone()));
+        let expected: mlua::Result<String> =
+            plain_lua.load(calls).call((text.clone(), pattern.clone()));
         let body = format!("return (function(...) {calls} end)(ARGV[1], ARGV[2])");
         let arguments = [text.into(), pattern.into()];
-        let ours = run(&script(&body, &arguments), &timed(LIMITS, TIMEOUT), |_, _| None);
-        match theirs {
-            Ok(theirs) => prop_assert_eq!(ours, Ok(Reply::Bulk(theirs.into()))),
-            Err(_) => prop_assert!(matches!(ours, Err(Stopped::Raised(_))), "{:?}", ours),
+        let actual = run(&script(&body, &arguments), &timed_budget(LIMITS, TIMEOUT), |_, _| None);
+        match expected {
+            Ok(expected) => prop_assert_eq!(actual, Ok(Reply::Bulk(expected.into()))),
+            Err(_) => prop_assert!(matches!(actual, Err(ScriptError::Raised(_))), "{:?}", actual),
         }
         Ok(())
     });

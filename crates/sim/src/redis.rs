@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Permission};
 use stator_core::object::{Key, ObjectKey};
 use stator_redis::{
-    Answer, Client, Command, Failure, Host, Plan, Queued, Reply, Script, ScriptCommands,
-    Transaction,
+    Client, Command, CommandResult, ExecPlan, Failure, Host, QueuedCommand, Reply, Script,
+    ScriptCommands, Transaction,
 };
 
 pub use self::history::{CommandCall, CommandHistory, Completion};
@@ -21,7 +21,7 @@ pub use self::model::{Model, is_same};
 /// A host without limits or users. `scripts` is its interpreter.
 #[derive(Clone, Copy, Debug)]
 pub struct PlainHost {
-    pub scripts: fn(Script, ScriptCommands) -> Answer,
+    pub scripts: fn(Script, ScriptCommands) -> CommandResult,
 }
 
 impl Default for PlainHost {
@@ -51,7 +51,7 @@ impl Host for PlainHost {
         None
     }
 
-    fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, Answer> {
+    fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, CommandResult> {
         ready((self.scripts)(script, commands)).boxed()
     }
 }
@@ -61,8 +61,8 @@ pub fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
-pub async fn execute(client: Client<'_>, arguments: &[Bytes]) -> Answer {
-    client.execute(Command::of(arguments)?, arguments).await
+pub async fn execute(client: Client<'_>, arguments: &[Bytes]) -> CommandResult {
+    client.execute(Command::lookup(arguments)?, arguments).await
 }
 
 /// Sends `MULTI`, these commands and `EXEC`, as a connection would.
@@ -70,19 +70,22 @@ pub async fn transact(
     client: Client<'_>,
     transaction: &mut Transaction,
     lines: &[String],
-) -> Answer {
+) -> CommandResult {
     transaction.begin()?;
     for line in lines {
         let arguments = words(line);
-        transaction.add(Queued { command: Command::of(&arguments)?, arguments }, usize::MAX)?;
+        transaction.enqueue(
+            QueuedCommand { command: Command::lookup(&arguments)?, arguments },
+            usize::MAX,
+        )?;
     }
     let queued = match transaction.execute(client.database, |number| number)? {
-        Plan::Atomic(step) => return step.run(client).await,
-        Plan::Mixed(_) => return Err(Failure::err("this transaction needs a connection")),
-        Plan::InOrder(queued) => queued,
+        ExecPlan::Atomic(step) => return step.run(client).await,
+        ExecPlan::Mixed(_) => return Err(Failure::err("this transaction needs a connection")),
+        ExecPlan::Sequential(queued) => queued,
     };
     let mut replies = Vec::new();
-    for Queued { command, arguments } in queued {
+    for QueuedCommand { command, arguments } in queued {
         replies.push(client.execute(command, &arguments).await.unwrap_or_else(Failure::into_reply));
     }
     Ok(Reply::Array(replies))

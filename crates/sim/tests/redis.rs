@@ -27,7 +27,7 @@ use stator_core::ring::view::View;
 use stator_core::shard::{Shard, ShardConfig};
 use stator_core::time::{Deadline, Instant, Now, WallTime};
 use stator_db::{Db, KeyLock, Node};
-use stator_redis::{Answer, Client, Failure, Reply, Transaction};
+use stator_redis::{Client, CommandResult, Failure, Reply, Transaction};
 use stator_sim::disk::Disk;
 use stator_sim::draw::{Chance, Draw};
 use stator_sim::layout::Layout;
@@ -114,7 +114,7 @@ impl Single {
         self.state.lock().expect("no test has panicked with it")
     }
 
-    fn run(&self, database: u8, call: impl AsyncFnOnce(Client<'_>) -> Answer) -> Reply {
+    fn run(&self, database: u8, call: impl AsyncFnOnce(Client<'_>) -> CommandResult) -> Reply {
         let db = Db::new(self, Duration::from_secs(2), MAX_VALUE_BYTES);
         let answer = call(Client { db: &db, host: &HOST, database }).now_or_never();
         answer.expect("nothing waits").unwrap_or_else(Failure::into_reply)
@@ -266,7 +266,7 @@ fn draw_line(draw: &mut Draw, families: &[usize], database: u8, keys: &[&str]) -
 fn through_lua(reply: Reply) -> Reply {
     match reply {
         Reply::Simple(status) => Reply::Status(status.to_owned()),
-        Reply::Score(score) => Reply::text(Reply::score_text(score)),
+        Reply::Score(score) => Reply::text(Reply::format_score(score)),
         Reply::Array(replies) | Reply::Set(replies) => {
             Reply::Array(replies.into_iter().map(through_lua).collect())
         }
@@ -434,7 +434,7 @@ fn a_strong_hash_stays_within_the_size_limit() {
 
 #[test]
 fn scores_keep_their_digits() {
-    let texts = [0.0, 1e-6, -1e-300, 1e16, 1.5e17, f64::INFINITY].map(Reply::score_text);
+    let texts = [0.0, 1e-6, -1e-300, 1e16, 1.5e17, f64::INFINITY].map(Reply::format_score);
     assert_eq!(texts, ["0", "0.000001", "-1e-300", "10000000000000000", "1.5e+17", "inf"]);
     let node = Single::new();
     assert_eq!(node.ask(STRONG, "ZINCRBY k 1e-20 a"), Reply::Score(1e-20));

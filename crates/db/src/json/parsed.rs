@@ -6,8 +6,8 @@ use serde::de::Error as _;
 use serde_json::value::RawValue;
 use serde_json::{Error, from_str};
 
-/// Each level is scanned once more, and no typed value or update has so many.
-const DEEPEST: usize = 16;
+/// Limits nesting, since each level rescans its input. No valid typed value or update is this deep.
+const MAX_DEPTH: usize = 16;
 
 pub(super) type Fields<'a> = BTreeMap<String, Json<'a>>;
 
@@ -22,32 +22,32 @@ pub(super) enum Json<'a> {
 
 impl<'a> Json<'a> {
     pub(super) fn parse(json: &'a [u8]) -> Result<Self, Error> {
-        Self::of(serde_json::from_slice(json)?, 0)
+        Self::from_raw(serde_json::from_slice(json)?, 0)
     }
 
-    fn of(raw: &'a RawValue, depth: usize) -> Result<Self, Error> {
-        if depth > DEEPEST {
-            return Err(Error::custom(format!("it has more than {DEEPEST} levels")));
+    fn from_raw(raw: &'a RawValue, depth: usize) -> Result<Self, Error> {
+        if depth > MAX_DEPTH {
+            return Err(Error::custom(format!("it has more than {MAX_DEPTH} levels")));
         }
-        let (text, inner) = (raw.get(), |raw| Self::of(raw, depth + 1));
+        let (text, parse_child) = (raw.get(), |raw| Self::from_raw(raw, depth + 1));
         Ok(match text.as_bytes().first() {
             Some(b'n') => Self::Null,
             Some(b't' | b'f') => Self::Bool(text == "true"),
             Some(b'"') => Self::String(from_str(text)?),
             Some(b'[') => {
                 let items: Vec<&RawValue> = from_str(text)?;
-                Self::Array(items.into_iter().map(inner).collect::<Result<_, _>>()?)
+                Self::Array(items.into_iter().map(parse_child).collect::<Result<_, _>>()?)
             }
             Some(b'{') => {
                 let fields: BTreeMap<String, &RawValue> = from_str(text)?;
-                let field = |(name, raw)| Ok((name, inner(raw)?));
+                let field = |(name, raw)| Ok((name, parse_child(raw)?));
                 Self::Object(fields.into_iter().map(field).collect::<Result<_, Error>>()?)
             }
             _ => Self::Number(text),
         })
     }
 
-    /// A field of an object; null if there is none.
+    /// Returns a field of an object, or `Null` if it is absent.
     pub(super) fn field(&self, name: &str) -> &Self {
         let Self::Object(fields) = self else { return &Self::Null };
         fields.get(name).unwrap_or(&Self::Null)
@@ -61,7 +61,7 @@ impl<'a> Json<'a> {
         if let Self::Number(digits) = self { Some(digits) } else { None }
     }
 
-    /// A whole number, or the nearest double.
+    /// Returns the exact integer, or else the nearest double.
     pub(super) fn as_number(&self) -> Option<serde_json::Number> {
         from_str(self.digits()?).ok()
     }

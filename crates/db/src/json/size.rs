@@ -1,35 +1,35 @@
-//! Upper bounds for the memory that reading and writing JSON takes, which are computed without allocating.
+//! Upper bounds on the memory needed to parse and write JSON, computed without allocating.
 
 use bytes::Bytes;
 use stator_core::types::Document;
 
-/// The memory of a parsed list element, name or field value, beside its text.
+/// The memory overhead of a parsed list element, name or field value, excluding its text.
 const ITEM_BYTES: usize = 192;
-/// The memory of a parsed object or list without its items: a tree allocates room for eleven at once.
+/// The memory overhead of a parsed object or list. A B-tree node allocates space for eleven items at once.
 const CONTAINER_BYTES: usize = 2048;
-/// The longest number, with the marker of a minimum or a maximum.
-const NUMBER_LENGTH: usize = 48;
+/// The maximum length of a number, including a `$min` or `$max` marker.
+const MAX_NUMBER_LENGTH: usize = 48;
 /// Quotes, a separator, and the prefix and padding of base64.
 const TEXT_OVERHEAD: usize = 16;
 
 pub(crate) fn max_parsed_bytes(json: &[u8]) -> usize {
-    let (mut bytes, mut is_text, mut is_escaped) = (3 * json.len(), false, false);
+    let (mut bytes, mut in_string, mut is_escaped) = (3 * json.len(), false, false);
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
-            b'"' => is_text = !is_text,
+            b'"' => in_string = !in_string,
             b'\\' => is_escaped = true,
-            b',' | b':' if !is_text => bytes += ITEM_BYTES,
-            b'[' | b'{' if !is_text => bytes += CONTAINER_BYTES,
+            b',' | b':' if !in_string => bytes += ITEM_BYTES,
+            b'[' | b'{' if !in_string => bytes += CONTAINER_BYTES,
             _ => {}
         }
     }
     bytes
 }
 
-/// The JSON, and the copies of its longest text while that is escaped.
+/// Covers the JSON output, plus the temporary copies made while escaping its longest string.
 pub(crate) fn max_written_bytes(document: &Document) -> usize {
-    max_length(document) + 3 * longest_text(document)
+    max_length(document) + 3 * max_text_length(document)
 }
 
 pub(super) fn max_length(document: &Document) -> usize {
@@ -45,24 +45,24 @@ pub(super) fn max_length(document: &Document) -> usize {
         }
         _ => 0,
     };
-    NUMBER_LENGTH + content
+    MAX_NUMBER_LENGTH + content
 }
 
-fn longest_text(document: &Document) -> usize {
+fn max_text_length(document: &Document) -> usize {
     match document {
         Document::Register(bytes) => text_length(bytes),
-        Document::Map(fields) => fields.values().map(longest_text).max().unwrap_or(0),
+        Document::Map(fields) => fields.values().map(max_text_length).max().unwrap_or(0),
         _ => 0,
     }
 }
 
 fn text_length(bytes: &Bytes) -> usize {
     let is_escaped = |byte: &&u8| matches!(byte, ..b' ' | b'"' | b'\\');
-    let encoded = match std::str::from_utf8(bytes) {
-        Ok(text) if !text.starts_with(super::ENCODED) => {
+    let encoding_overhead = match std::str::from_utf8(bytes) {
+        Ok(text) if !text.starts_with(super::BASE64_PREFIX) => {
             5 * bytes.iter().filter(is_escaped).count()
         }
         _ => bytes.len() / 3,
     };
-    TEXT_OVERHEAD + bytes.len() + encoded
+    TEXT_OVERHEAD + bytes.len() + encoding_overhead
 }

@@ -1,5 +1,5 @@
-//! Turns a merged page into the one that clients see. Keys that the replicas' outlines don't decide are read with a strict
-//! get (rule 26).
+//! Finalises a merged page for the client. Keys that the replicas' outlines leave in dispute are resolved
+//! with a strict get (rule 26).
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::{Db, Error, outline};
 
 const MAX_IN_FLIGHT: usize = 32;
 
-/// About how many bytes of states are read at once.
+/// An approximate limit on the total size of the states read concurrently.
 const MAX_BYTES_IN_FLIGHT: u64 = 4 << 20;
 
 pub(crate) async fn resolve(
@@ -38,14 +38,15 @@ async fn read_all(db: &Db<'_>, mut entries: Vec<&mut ListEntry>) -> Result<(), E
     if let Some(node) = &unrestricted {
         db.node = &**node;
     }
-    let largest = entries.iter().map(|entry| entry.bytes).max().unwrap_or(0);
-    let width = ((MAX_BYTES_IN_FLIGHT / largest.max(1)) as usize).clamp(1, MAX_IN_FLIGHT);
-    for batch in entries.chunks_mut(width) {
+    let max_entry_bytes = entries.iter().map(|entry| entry.bytes).max().unwrap_or(0);
+    let concurrency =
+        ((MAX_BYTES_IN_FLIGHT / max_entry_bytes.max(1)) as usize).clamp(1, MAX_IN_FLIGHT);
+    for batch in entries.chunks_mut(concurrency) {
         let reads: Vec<_> = batch.iter_mut().map(|entry| read(&db, entry)).collect();
         let results = join_all(reads).await;
         for (entry, result) in batch.iter_mut().zip(results) {
             match result {
-                // The rest of the batch may have taken all places at this node.
+                // The rest of the batch may have used all of the node's request slots.
                 Err(Error::Request(RequestError::Overloaded)) => read(&db, entry).await?,
                 result => result?,
             }
@@ -63,8 +64,8 @@ async fn read(db: &Db<'_>, entry: &mut ListEntry) -> Result<(), Error> {
     let scope = db.budget.scope();
     let db = db.with_budget(&scope).with_quorum(quorum);
     let object = TypedObject::read(&db, &entry.key).await?;
-    entry.is_emptied = object.is_emptied().await?;
-    // A copy, since the outline's metadata would keep the whole value in memory.
+    entry.is_emptied = object.is_empty_collection().await?;
+    // Copy the outline, since its metadata would otherwise keep the whole value in memory.
     let copy = ObjectState::decode(&object.reply.state.outline().encode());
     entry.outline = copy.map_err(|error| RequestError::Damaged(error.to_string()))?;
     Ok(())

@@ -5,8 +5,9 @@
 //! some members:  get the head and those members -> put the head -> put those members
 //! ```
 //!
-//! The read tells the minting replica of a type, an expiry or a delete that it has missed. If no read quorum answers, an update
-//! that only adds is written blind, as if it were concurrent with all others.
+//! The put carries the state that was read, so the minting replica learns of any type, expiry or delete that
+//! it missed. Without a read quorum, an add-only update is written blind, as if it were concurrent with all
+//! others.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -17,39 +18,40 @@ use stator_core::protocol::request::{
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{Change, Document, Edit, Head, Seen, TypeError, Update, member_value};
 
-use super::{BATCH, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
+use super::{BATCH_SIZE, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
 use crate::{Db, Error, MEMBER_BYTES};
 
-/// The result of an update. Of a set or a map, both values have only the members that the update names.
+/// The result of an update. For a set or map, `before` and `after` contain only the members that the update
+/// touches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Updated {
-    /// None also if the object was not read.
+pub struct UpdateOutcome {
+    /// The previous value. `None` if the object was absent or was not read.
     pub before: Option<Document>,
-    /// As the minting replicas know it.
+    /// The new value, as seen by the minting replicas.
     pub after: Option<Document>,
-    /// The last acknowledgement; none if there was nothing to write, or the key is strong.
-    pub written: Option<PutResponse>,
+    /// The last acknowledgement, or `None` if nothing had to be written or the key is strong.
+    pub ack: Option<PutResponse>,
 }
 
-impl Updated {
-    /// The total of a counter; 0 if it was deleted or has expired since.
+impl UpdateOutcome {
+    /// The counter's total, or 0 if it has since been deleted or has expired.
     pub fn sum(&self) -> Amount {
         if let Some(Document::Counter(sum)) = self.after { sum } else { Amount::default() }
     }
 }
 
-/// Executes an update. `expires_at` applies if that creates the object.
+/// Executes an update. `expires_at` applies only if the update creates the object.
 pub(crate) async fn update(
     db: &Db<'_>,
     key: &ObjectKey,
     update: &Update,
     expires_at: Option<WallTime>,
-) -> Result<Updated, Error> {
+) -> Result<UpdateOutcome, Error> {
     let updater = Updater { db, key, update, expires_at };
-    let empties = matches!(update, Update::Set(document) if document.is_empty());
-    match update.kind().container().filter(|_| !empties) {
+    let is_clear = matches!(update, Update::Set(document) if document.is_empty());
+    match update.kind().container().filter(|_| !is_clear) {
         Some(container) => retry(|| updater.update_members(container)).await,
-        None => retry(|| updater.update_head(empties)).await,
+        None => retry(|| updater.update_head(is_clear)).await,
     }
 }
 
@@ -57,11 +59,11 @@ pub(crate) async fn update(
 pub(crate) async fn expire(
     db: &Db<'_>,
     key: &ObjectKey,
-    at: Option<WallTime>,
+    expires_at: Option<WallTime>,
 ) -> Result<PutResponse, Error> {
     retry(|| async {
         let seen = Some(db.get_row(key.clone()).await?.seen());
-        let edits = vec![Edit::Write(None, Cell::Expiry(at))];
+        let edits = vec![Edit::Write(None, Cell::Expiry(expires_at))];
         match put(db, key.clone(), Change { seen, edits, ..Change::default() }).await {
             Err(Error::Request(RequestError::Type(TypeError::Unsure))) => Err(Error::NotFound),
             result => result,
@@ -78,108 +80,115 @@ struct Updater<'a> {
 }
 
 impl<'a> Updater<'a> {
-    async fn update_head(&self, empties: bool) -> Result<Updated, Error> {
+    async fn update_head(&self, is_clear: bool) -> Result<UpdateOutcome, Error> {
         let (object, _) = self.read(Container::Map, &[]).await?;
         let mut change = self.head_change(&object);
         let mut before = object.head.live(self.db.now()).cloned();
-        if object.is_emptied().await? {
+        if object.is_empty_collection().await? {
             if object.has_plain_value() && !matches!(self.update, Update::Set(_)) {
                 return Err(TypeError::WrongType { found: None, asked: self.update.kind() }.into());
             }
             change.edits.push(Edit::Clear(None));
             before = None;
         }
-        if empties {
+        if is_clear {
             change.edits.push(Edit::Clear(None));
         } else {
             change.push(None, self.update);
         }
-        let written = put(self.db, self.key.clone(), change).await?;
-        let after = Head::from_state(&row_of(&written)).live(self.db.now()).cloned();
-        Ok(Updated { before, after, written: Some(written) })
+        let ack = put(self.db, self.key.clone(), change).await?;
+        let after = Head::from_state(&written_row(&ack)).live(self.db.now()).cloned();
+        Ok(UpdateOutcome { before, after, ack: Some(ack) })
     }
 
-    async fn update_members(&self, container: Container) -> Result<Updated, Error> {
-        let replaces = matches!(self.update, Update::Set(_));
+    async fn update_members(&self, container: Container) -> Result<UpdateOutcome, Error> {
+        let is_replace = matches!(self.update, Update::Set(_));
         let update = match self.update {
             Update::Set(document) => &Update::with_members_of(document.clone()),
             other => other,
         };
-        let (names, mut stores, mut row_bytes) = (names_in(update), false, 0);
+        let (names, mut adds_data, mut row_bytes) = (member_names(update), false, 0);
         for name in &names {
             let change = row_change(update, name);
             change.check()?;
             self.db.check_value(self.key.bucket(), change.bytes())?;
-            stores |= change.bytes() > 0;
+            adds_data |= change.bytes() > 0;
             if container != Container::Set {
                 row_bytes += MEMBER_BYTES / 2 + change.bytes();
             }
         }
         // The new values are slices of the written rows.
         self.db.budget.reserve(row_bytes).await?;
-        // Replaced members go with the floor, so their rows need not be read.
-        let (mut object, rows) = self.read(container, if replaces { &[] } else { &names }).await?;
-        if !replaces {
-            object = object.of_kind(update.kind()).await?;
+        // A replace raises the floor, which removes all old members, so their rows need not be read.
+        let (mut object, rows) =
+            self.read(container, if is_replace { &[] } else { &names }).await?;
+        if !is_replace {
+            object = object.require_kind(update.kind()).await?;
         }
-        let before = object.members_among(container, &names, &rows);
+        let before = object.collect_members(container, &names, &rows);
         update.apply(before.clone())?;
-        let mut updated = Updated { before, after: None, written: None };
-        let mut within = (object.head.floor, Stamp::default());
-        if stores {
+        let mut outcome = UpdateOutcome { before, after: None, ack: None };
+        let mut head_stamps = (object.head.floor, Stamp::default());
+        if adds_data {
             let mut change = self.head_change(&object);
-            // The minting replica removes an expired value itself, and spares its siblings.
+            // Clear only a live value. The minting replica removes an expired one itself, and keeps its
+            // siblings.
             let old = object.head.live(self.db.now());
-            if replaces || old.is_some_and(|old| old.kind() != update.kind()) {
+            if is_replace || old.is_some_and(|old| old.kind() != update.kind()) {
                 change.edits.push(Edit::Clear(None));
             }
             change.edits.push(Edit::Write(None, Cell::Head(container)));
-            let written = put(self.db, self.key.clone(), change).await?;
-            let state = row_of(&written);
-            within = (Head::from_state(&state).floor, state.newest_stamp());
-            updated.written = Some(written);
-        } else if updated.before.is_none() {
-            return Ok(updated);
+            let ack = put(self.db, self.key.clone(), change).await?;
+            let state = written_row(&ack);
+            head_stamps = (Head::from_state(&state).floor, state.newest_stamp());
+            outcome.ack = Some(ack);
+        } else if outcome.before.is_none() {
+            return Ok(outcome);
         }
-        let change_at = |at: usize| {
-            let unread = || Seen { generation: object.reply.generation, ..Seen::default() };
-            let seen = Some(rows.get(at).map_or_else(unread, GetResponse::seen));
+        let change_at = |index: usize| {
+            let empty_seen = || Seen { generation: object.reply.generation, ..Seen::default() };
+            let seen = Some(rows.get(index).map_or_else(empty_seen, GetResponse::seen));
             (
-                names[at].clone(),
-                Change { seen, head_stamps: Some(within), ..row_change(update, &names[at]) },
+                names[index].clone(),
+                Change {
+                    seen,
+                    head_stamps: Some(head_stamps),
+                    ..row_change(update, &names[index])
+                },
             )
         };
         let mut after = Document::empty(container);
-        let written = |name: &Bytes, reply: PutResponse| {
-            if let Some(value) = member_value(&row_of(&reply), within.0) {
+        let on_ack = |name: &Bytes, reply: PutResponse| {
+            if let Some(value) = member_value(&written_row(&reply), head_stamps.0) {
                 after.insert(name.clone(), value);
             }
-            updated.written.get_or_insert(reply);
+            outcome.ack.get_or_insert(reply);
         };
-        self.put_members(container, (0..names.len()).map(change_at), replaces, written).await?;
+        self.put_members(container, (0..names.len()).map(change_at), is_replace, on_ack).await?;
         if after.is_empty()
             && object.head.expires_at.is_some()
-            && object.is_emptied().await == Ok(true)
+            && object.is_empty_collection().await == Ok(true)
         {
-            // The next members begin a new object. If this fails, they expire with the old one.
+            // Reset the expiry, since members added later form a new object. If this fails, they expire with
+            // the old one.
             let _ = expire(self.db, self.key, self.expires_at).await;
         }
-        Ok(Updated { after: Some(after).filter(|after| !after.is_empty()), ..updated })
+        Ok(UpdateOutcome { after: Some(after).filter(|after| !after.is_empty()), ..outcome })
     }
 
-    /// Reads the head and some members. For a blind update, all of them count as never written.
+    /// Reads the head and the members in `names`. A blind update treats all of them as never written.
     async fn read(
         &self,
         container: Container,
         names: &[Bytes],
     ) -> Result<(TypedObject<'a>, Vec<GetResponse>), Error> {
-        let may_be_blind = only_adds(self.update) && self.db.is_sloppy(self.key.bucket());
+        let may_be_blind = is_add_only(self.update) && self.db.is_sloppy(self.key.bucket());
         let db = if may_be_blind { self.db.first_attempt() } else { self.db.clone() };
         let (head, rows) = match read_rows(&db, self.key, container, names).await {
             Err(error) if may_be_blind && error.is_unavailable() => {
                 (GetResponse::unwritten(), Vec::new())
             }
-            read => read?,
+            result => result?,
         };
         Ok((TypedObject::new(self.db, self.key, head), rows))
     }
@@ -188,20 +197,20 @@ impl<'a> Updater<'a> {
         Change { seen: Some(object.reply.seen()), expires_at: self.expires_at, ..Change::default() }
     }
 
-    /// Writes the rows of members, and passes each acknowledgement to `written`. A failure is a refusal only if nothing that
-    /// readers see `has_changed`.
+    /// Writes the member rows and passes each acknowledgement to `on_ack`. A failure counts as refused only
+    /// if nothing visible has changed. `has_changed` says whether an earlier step changed something.
     async fn put_members(
         &self,
         container: Container,
         mut rows: impl Iterator<Item = (Bytes, Change)>,
         mut has_changed: bool,
-        mut written: impl FnMut(&Bytes, PutResponse),
+        mut on_ack: impl FnMut(&Bytes, PutResponse),
     ) -> Result<(), Error> {
         loop {
             let with_key = |(name, change): (Bytes, _)| {
                 (name.clone(), self.key.member_key(container, &name), change)
             };
-            let batch: Vec<_> = rows.by_ref().take(BATCH).map(with_key).collect();
+            let batch: Vec<_> = rows.by_ref().take(BATCH_SIZE).map(with_key).collect();
             if batch.is_empty() {
                 return Ok(());
             }
@@ -213,12 +222,12 @@ impl<'a> Updater<'a> {
                 if let Err(Error::Request(RequestError::LaterRound(_) | RequestError::Overloaded)) =
                     reply
                 {
-                    reply = self.put_again(key, change).await;
+                    reply = self.retry_put(key, change).await;
                 }
                 match reply {
                     Ok(reply) => {
                         has_changed = true;
-                        written(name, reply);
+                        on_ack(name, reply);
                     }
                     Err(error) => {
                         has_changed |= error.outcome() == Outcome::Indeterminate;
@@ -232,24 +241,24 @@ impl<'a> Updater<'a> {
         }
     }
 
-    /// Reads a row once more, and writes it.
-    async fn put_again(&self, key: &ObjectKey, change: &Change) -> Result<PutResponse, Error> {
-        // The change still rests on the head that was read before.
+    /// Rereads a row and retries its write.
+    async fn retry_put(&self, key: &ObjectKey, change: &Change) -> Result<PutResponse, Error> {
+        // Keep the original generation, since the change is based on the head that was read earlier.
         let generation = change.seen.as_ref().and_then(|seen| seen.generation);
         let seen = Some(Seen { generation, ..self.db.get_row(key.clone()).await?.seen() });
         put(self.db, key.clone(), Change { seen, ..change.clone() }).await
     }
 }
 
-/// Whether an update means the same without a read. A removal affects only members that it has seen.
-fn only_adds(update: &Update) -> bool {
+/// Whether an update can be applied without a read. A removal can't, since it affects only observed members.
+fn is_add_only(update: &Update) -> bool {
     match update {
         Update::Members(members) => members.values().all(|is_inserted| *is_inserted),
         Update::Fields(fields) | Update::Scores(fields) => {
             fields.values().all(|field| match field {
                 // The later of two registers wins.
                 Some(Update::Set(Document::Register(_))) => true,
-                Some(update) => only_adds(update),
+                Some(update) => is_add_only(update),
                 None => false,
             })
         }
@@ -270,7 +279,7 @@ pub(crate) fn put(
     db.put_row(key, None, NewValue::Typed(Box::new(change)), Precedence::Newest)
 }
 
-/// Repeats a request that has written nothing because its read is outdated, for example by a collection round.
+/// Retries a request that was refused because its read became stale, for example after a collection round.
 pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
     request: impl Fn() -> F,
 ) -> Result<T, Error> {
@@ -285,8 +294,8 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// The members that an update of a set or a map names.
-fn names_in(update: &Update) -> Vec<Bytes> {
+/// The names of the members that an update touches.
+fn member_names(update: &Update) -> Vec<Bytes> {
     match update {
         Update::Members(members) => members.keys().cloned().collect(),
         Update::Fields(fields) | Update::Scores(fields) => fields.keys().cloned().collect(),
@@ -294,7 +303,8 @@ fn names_in(update: &Update) -> Vec<Bytes> {
     }
 }
 
-/// The change of one member's row. It is built when needed, since all of them would take much more memory than the update.
+/// Builds the change for one member's row. Called lazily, since all changes together would need far more
+/// memory than the update.
 fn row_change(update: &Update, name: &Bytes) -> Change {
     let mut change = Change::default();
     match update {
@@ -311,6 +321,6 @@ fn row_change(update: &Update, name: &Bytes) -> Change {
     change
 }
 
-fn row_of(written: &PutResponse) -> ObjectState {
-    written.row.as_ref().and_then(|row| ObjectState::decode(row).ok()).unwrap_or_default()
+fn written_row(ack: &PutResponse) -> ObjectState {
+    ack.row.as_ref().and_then(|row| ObjectState::decode(row).ok()).unwrap_or_default()
 }

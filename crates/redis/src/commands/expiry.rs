@@ -1,4 +1,5 @@
-//! Commands on expiry. The time when a value expires is absolute and replicated with it, so that all replicas agree on it.
+//! Expiry commands. The expiry time is absolute and is replicated with the value, so all replicas agree on
+//! it.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -6,63 +7,63 @@ use stator_core::time::WallTime;
 
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::Call;
-use crate::command::CONDITIONAL;
-use crate::time::{self, Form};
-use crate::{Answer, Command, Failure, Reply};
+use crate::command::REQUIRES_STRONG;
+use crate::time::{self, TimeFormat};
+use crate::{Command, CommandResult, Failure, Reply};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("EXPIRE", AtLeast(3), "Sets when a key expires, in seconds from now", |call| {
-        expire(call, Form::SecondsFromNow).boxed()
+        expire(call, TimeFormat::SecondsFromNow).boxed()
     }),
     Command::write(
         "PEXPIRE",
         AtLeast(3),
         "Sets when a key expires, in milliseconds from now",
-        |call| expire(call, Form::MillisFromNow).boxed(),
+        |call| expire(call, TimeFormat::MillisFromNow).boxed(),
     ),
     Command::write(
         "EXPIREAT",
         AtLeast(3),
         "Sets when a key expires, in seconds since 1970",
-        |call| expire(call, Form::SecondsAbsolute).boxed(),
+        |call| expire(call, TimeFormat::SecondsAbsolute).boxed(),
     ),
     Command::write(
         "PEXPIREAT",
         AtLeast(3),
         "Sets when a key expires, in milliseconds since 1970",
-        |call| expire(call, Form::MillisAbsolute).boxed(),
+        |call| expire(call, TimeFormat::MillisAbsolute).boxed(),
     ),
     Command::write("PERSIST", Exactly(2), "Removes the expiry of a key", |call| {
         persist(call).boxed()
     }),
     Command::read("TTL", Exactly(2), "Returns the seconds until a key expires", |call| {
-        expiry(call, Form::SecondsFromNow).boxed()
+        ttl(call, TimeFormat::SecondsFromNow).boxed()
     }),
     Command::read("PTTL", Exactly(2), "Returns the milliseconds until a key expires", |call| {
-        expiry(call, Form::MillisFromNow).boxed()
+        ttl(call, TimeFormat::MillisFromNow).boxed()
     }),
     Command::read(
         "EXPIRETIME",
         Exactly(2),
         "Returns when a key expires, in seconds since 1970",
-        |call| expiry(call, Form::SecondsAbsolute).boxed(),
+        |call| ttl(call, TimeFormat::SecondsAbsolute).boxed(),
     ),
     Command::read(
         "PEXPIRETIME",
         Exactly(2),
         "Returns when a key expires, in milliseconds since 1970",
-        |call| expiry(call, Form::MillisAbsolute).boxed(),
+        |call| ttl(call, TimeFormat::MillisAbsolute).boxed(),
     ),
 ];
 
-/// For which current expiries `EXPIRE` sets a new one.
+/// The `NX`, `XX`, `GT` and `LT` options of `EXPIRE`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an option of the command")]
 struct Conditions {
-    only_without: bool,
-    only_with: bool,
-    only_later: bool,
-    only_earlier: bool,
+    if_no_expiry: bool,
+    if_has_expiry: bool,
+    if_later: bool,
+    if_earlier: bool,
 }
 
 impl Conditions {
@@ -70,10 +71,10 @@ impl Conditions {
         let mut conditions = Self::default();
         for option in options {
             match &option.to_ascii_uppercase()[..] {
-                b"NX" => conditions.only_without = true,
-                b"XX" => conditions.only_with = true,
-                b"GT" => conditions.only_later = true,
-                b"LT" => conditions.only_earlier = true,
+                b"NX" => conditions.if_no_expiry = true,
+                b"XX" => conditions.if_has_expiry = true,
+                b"GT" => conditions.if_later = true,
+                b"LT" => conditions.if_earlier = true,
                 _ => {
                     return Err(Failure::err(format!(
                         "Unsupported option {}",
@@ -82,51 +83,54 @@ impl Conditions {
                 }
             }
         }
-        let Self { only_without, only_with, only_later, only_earlier } = conditions;
-        if only_without && (only_with || only_later || only_earlier) {
+        let Self { if_no_expiry, if_has_expiry, if_later, if_earlier } = conditions;
+        if if_no_expiry && (if_has_expiry || if_later || if_earlier) {
             return Err(Failure::err(
                 "NX and XX, GT or LT options at the same time are not compatible",
             ));
         }
-        if only_later && only_earlier {
+        if if_later && if_earlier {
             return Err(Failure::err("GT and LT options at the same time are not compatible"));
         }
         Ok(conditions)
     }
 
-    /// Whether a value that expires at `old` may expire at `new`. One without an expiry lives for ever.
+    /// Whether the expiry may change from `old` to `new`. No expiry counts as infinitely late.
     fn allow(self, old: Option<WallTime>, new: WallTime) -> bool {
-        (!self.only_without || old.is_none())
-            && (!self.only_with || old.is_some())
-            && (!self.only_later || old.is_some_and(|old| new > old))
-            && (!self.only_earlier || old.is_none_or(|old| new < old))
+        (!self.if_no_expiry || old.is_none())
+            && (!self.if_has_expiry || old.is_some())
+            && (!self.if_later || old.is_some_and(|old| new > old))
+            && (!self.if_earlier || old.is_none_or(|old| new < old))
     }
 }
 
-/// `EXPIRE key time [NX | XX | GT | LT]`, and the same with other forms of the time.
-async fn expire(call: Call<'_>, form: Form) -> Answer {
-    let conditions = Conditions::parse(call.rest(3))?;
-    let at = time::any(form, call.arg(2), call.command.name, call.now())?;
-    let found = call.find(call.arg(1)).await?;
-    // Rate limiters set the expiry of a counter with `NX`. If two do so at once, either time is right.
-    if let Some(option) = call.rest(3).first().filter(|_| !call.is_strong() && !found.merges()) {
+/// `EXPIRE key time [NX | XX | GT | LT]` and its variants.
+async fn expire(call: Call<'_>, format: TimeFormat) -> CommandResult {
+    let conditions = Conditions::parse(call.args_from(3))?;
+    let expires_at = time::parse(format, call.arg(2), call.command.name, call.now())?;
+    let current = call.find(call.arg(1)).await?;
+    // Allow conditions on mergeable values, since rate limiters use `NX` on counters. If two such calls race,
+    // either time is acceptable.
+    if let Some(option) =
+        call.args_from(3).first().filter(|_| !call.is_strong() && !current.is_mergeable())
+    {
         let option = String::from_utf8_lossy(option).to_ascii_uppercase();
-        return Err(Failure::err(format!("{} {option} {CONDITIONAL}", call.command.name)));
+        return Err(Failure::err(format!("{} {option} {REQUIRES_STRONG}", call.command.name)));
     }
-    let is_set = found.value.is_some() && conditions.allow(found.expires_at(), at);
-    Ok(Reply::flag(is_set && call.db.expire(call.key()?, found, Some(at)).await?))
+    let should_set = current.value.is_some() && conditions.allow(current.expires_at(), expires_at);
+    Ok(Reply::flag(should_set && call.db.expire(call.key()?, current, Some(expires_at)).await?))
 }
 
 /// `PERSIST key`.
-async fn persist(call: Call<'_>) -> Answer {
-    let found = call.find(call.arg(1)).await?;
-    let had_expiry = found.expires_at().is_some();
-    Ok(Reply::flag(had_expiry && call.db.expire(call.key()?, found, None).await?))
+async fn persist(call: Call<'_>) -> CommandResult {
+    let current = call.find(call.arg(1)).await?;
+    let had_expiry = current.expires_at().is_some();
+    Ok(Reply::flag(had_expiry && call.db.expire(call.key()?, current, None).await?))
 }
 
-/// `TTL key`, and the same with other forms of the time: -2 if there is no such key, -1 if it does not expire.
-async fn expiry(call: Call<'_>, form: Form) -> Answer {
-    let found = call.find(call.arg(1)).await?;
-    let otherwise = if found.value.is_some() { -1 } else { -2 };
-    Ok(Reply::Integer(found.expires_at().map_or(otherwise, |at| form.number(at, call.now()))))
+/// `TTL key` and its variants. Returns -2 if the key doesn't exist, and -1 if it has no expiry.
+async fn ttl(call: Call<'_>, format: TimeFormat) -> CommandResult {
+    let current = call.find(call.arg(1)).await?;
+    let fallback = if current.value.is_some() { -1 } else { -2 };
+    Ok(Reply::Integer(current.expires_at().map_or(fallback, |at| format.encode(at, call.now()))))
 }

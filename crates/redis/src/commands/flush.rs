@@ -1,5 +1,5 @@
-//! Commands that delete all keys of a database. Others may write meanwhile, and such keys may or may not stay.
-//! The connection drops such a command when its client leaves.
+//! Commands that delete all keys of a database. Keys written concurrently may or may not survive. The command
+//! is cancelled if its client disconnects.
 
 use std::ops::Range;
 
@@ -9,48 +9,50 @@ use stator_core::protocol::request::ListEntry;
 use stator_core::time::{MAX_CLOCK_SKEW, WallTime};
 use stator_db::Scan;
 
+use super::multi_key::count_changed;
 use super::scan::is_live;
-use super::several::count_changed;
 use crate::Arity::AtLeast;
-use crate::call::{CONCURRENT_KEYS, Call, is};
-use crate::database::{self, DATABASES};
-use crate::{Access, Answer, Command, Failure, Keys, Reply, Rights};
+use crate::call::{CONCURRENT_KEYS, Call, is_option};
+use crate::database::{self, DATABASE_COUNT};
+use crate::{Access, Command, CommandResult, Failure, KeySpec, Reply, RequiredPermissions};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("FLUSHDB", AtLeast(1), "Deletes all keys of the database", |call| {
         flush(call, call.client.database..call.client.database + 1).boxed()
     })
-    .keys(Keys::None)
+    .keys(KeySpec::None)
     .access(Access::Clears)
-    .rights(Rights::Database(&[Permission::List, Permission::Delete])),
+    .permissions(RequiredPermissions::Database(&[Permission::List, Permission::Delete])),
     Command::write("FLUSHALL", AtLeast(1), "Deletes all keys of all databases", |call| {
-        flush(call, 0..DATABASES).boxed()
+        flush(call, 0..DATABASE_COUNT).boxed()
     })
-    .keys(Keys::None)
+    .keys(KeySpec::None)
     .access(Access::Clears)
-    .rights(Rights::AllDatabases(&[Permission::List, Permission::Delete])),
+    .permissions(RequiredPermissions::AllDatabases(&[Permission::List, Permission::Delete])),
 ];
 
 /// Keys requested from a partition at a time.
-const PAGE: u32 = 256;
-/// How many databases are emptied at a time.
+const PAGE_SIZE: u32 = 256;
+/// The number of databases flushed concurrently.
 const CONCURRENT_DATABASES: usize = 8;
 
 /// `FLUSHDB` and `FLUSHALL [ASYNC | SYNC]`.
-async fn flush(call: Call<'_>, databases: Range<u8>) -> Answer {
-    let words = call.rest(1);
-    if words.len() > 1 || !words.iter().all(|word| is(word, "ASYNC") || is(word, "SYNC")) {
+async fn flush(call: Call<'_>, databases: Range<u8>) -> CommandResult {
+    let options = call.args_from(1);
+    if options.len() > 1
+        || !options.iter().all(|option| is_option(option, "ASYNC") || is_option(option, "SYNC"))
+    {
         return Err(Failure::Syntax);
     }
-    let began = call.now();
-    let empty = |database| empty(call, database, began);
-    let mut emptied = stream::iter(databases).map(empty).buffered(CONCURRENT_DATABASES);
-    let (mut deleted, mut failed) = (0, None);
-    while let Some((count, outcome)) = emptied.next().await {
+    let started_at = call.now();
+    let flush_one = |database| flush_database(call, database, started_at);
+    let mut results = stream::iter(databases).map(flush_one).buffered(CONCURRENT_DATABASES);
+    let (mut deleted, mut first_failure) = (0, None);
+    while let Some((count, outcome)) = results.next().await {
         deleted += count;
-        failed = failed.or(outcome.err());
+        first_failure = first_failure.or(outcome.err());
     }
-    match failed {
+    match first_failure {
         None => Ok(Reply::OK),
         Some(failure) if deleted == 0 => Err(failure),
         Some(failure) => Err(Failure::Indeterminate(format!(
@@ -59,20 +61,24 @@ async fn flush(call: Call<'_>, databases: Range<u8>) -> Answer {
     }
 }
 
-/// Deletes the keys of a database, and returns how many were deleted before an error.
-async fn empty(call: Call<'_>, database: u8, began: WallTime) -> (usize, Result<(), Failure>) {
+/// Deletes all keys of a database. Returns the number deleted, even after an error.
+async fn flush_database(
+    call: Call<'_>,
+    database: u8,
+    started_at: WallTime,
+) -> (usize, Result<(), Failure>) {
     let mut deleted = 0;
     let outcome = async {
         let view = call.db.node().view();
         let ring = view.ring.as_ref().ok_or_else(Failure::not_member)?;
         let mut scan = Scan::new(ring, database::bucket(database), None);
         while !scan.is_done() {
-            let (page, at) = (scan.page(call.db, PAGE).await?, call.now());
-            let live: Vec<_> =
-                page.entries.into_iter().filter(|entry| is_live(entry, at)).collect();
-            let delete = |entry| delete_unless_newer(call, entry, began);
+            let (page, now) = (scan.next_page(call.db, PAGE_SIZE).await?, call.now());
+            let live_entries: Vec<_> =
+                page.entries.into_iter().filter(|entry| is_live(entry, now)).collect();
+            let delete = |entry| delete_unless_newer(call, entry, started_at);
             let outcomes: Vec<_> =
-                stream::iter(live).map(delete).buffered(CONCURRENT_KEYS).collect().await;
+                stream::iter(live_entries).map(delete).buffered(CONCURRENT_KEYS).collect().await;
             deleted += outcomes.iter().filter(|outcome| matches!(outcome, Ok(true))).count();
             count_changed(outcomes)?;
         }
@@ -82,15 +88,16 @@ async fn empty(call: Call<'_>, database: u8, began: WallTime) -> (usize, Result<
     (deleted, outcome)
 }
 
-/// Spares a string that was set after the flush began, since the node can't always see that a client has left. Other values
-/// may still contain older data, such as a counter's total.
+/// Keeps a string that was set after the flush started, since the node can't always detect that the client
+/// has disconnected. Other types are always deleted, since they may contain older data, such as a counter's
+/// total.
 async fn delete_unless_newer(
     call: Call<'_>,
     entry: ListEntry,
-    began: WallTime,
+    started_at: WallTime,
 ) -> Result<bool, Failure> {
-    let meanwhile = began.after(MAX_CLOCK_SKEW)..call.now().after(MAX_CLOCK_SKEW);
-    if meanwhile.contains(&entry.outline.newest_stamp().wall())
+    let flush_window = started_at.after(MAX_CLOCK_SKEW)..call.now().after(MAX_CLOCK_SKEW);
+    if flush_window.contains(&entry.outline.newest_stamp().wall())
         && !entry.key.bucket().is_strong()
         && !call.db.has_typed_value(&entry.key).await?
     {

@@ -7,46 +7,46 @@ use stator_core::types::{Document, Kind, Update};
 
 use crate::Arity::AtLeast;
 use crate::call::Call;
-use crate::{Answer, Command, Failure, Keys, Reply};
+use crate::{Command, CommandResult, Failure, KeySpec, Reply};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("PFADD", AtLeast(2), "Adds items to a distinct counter", |call| {
         pfadd(call).boxed()
     }),
     Command::read("PFCOUNT", AtLeast(2), "Estimates a count", |call| pfcount(call).boxed())
-        .keys(Keys::All),
+        .keys(KeySpec::All),
     Command::write("PFMERGE", AtLeast(2), "Unites counters", |call| pfmerge(call).boxed())
-        .keys(Keys::All),
+        .keys(KeySpec::All),
 ];
 
 async fn union(call: Call<'_>, names: &[Bytes]) -> Result<Sketch, Failure> {
-    let mut all = Sketch::default();
+    let mut merged = Sketch::default();
     for name in names {
         let scope = call.db.budget().scope();
         let db = call.db.with_budget(&scope);
         if let Some(Document::Distinct(sketch)) =
             call.with_db(&db).document(name, Kind::Distinct).await?
         {
-            scope.reserve(4 * (all.as_bytes().len() + sketch.as_bytes().len())).await?;
-            all = all.union(&sketch);
+            scope.reserve(4 * (merged.as_bytes().len() + sketch.as_bytes().len())).await?;
+            merged = merged.union(&sketch);
         }
     }
-    Ok(all)
+    Ok(merged)
 }
 
 /// `PFADD key item …`.
-async fn pfadd(call: Call<'_>) -> Answer {
-    let updated = call.update(call.arg(1), &Update::Observe(Sketch::of(call.rest(2)))).await?;
-    Ok(Reply::flag(updated.before != updated.after))
+async fn pfadd(call: Call<'_>) -> CommandResult {
+    let outcome = call.update(call.arg(1), &Update::Observe(Sketch::of(call.args_from(2)))).await?;
+    Ok(Reply::flag(outcome.before != outcome.after))
 }
 
 /// `PFCOUNT key …`.
-async fn pfcount(call: Call<'_>) -> Answer {
-    Ok(Reply::count(union(call, call.rest(1)).await?.estimate() as usize))
+async fn pfcount(call: Call<'_>) -> CommandResult {
+    Ok(Reply::count(union(call, call.args_from(1)).await?.estimate() as usize))
 }
 
 /// `PFMERGE destination source …`.
-async fn pfmerge(call: Call<'_>) -> Answer {
-    let all = union(call, call.rest(2)).await?;
-    call.update(call.arg(1), &Update::Observe(all)).await.map(|_| Reply::OK)
+async fn pfmerge(call: Call<'_>) -> CommandResult {
+    let merged = union(call, call.args_from(2)).await?;
+    call.update(call.arg(1), &Update::Observe(merged)).await.map(|_| Reply::OK)
 }

@@ -1,7 +1,7 @@
 //! Commands on keys of any type.
 //!
-//! A delete leaves a tombstone, which is dropped once all replicas have it (rule 13, collection). A key that does not exist is
-//! not deleted, or there would be a tombstone for every name that anybody tries.
+//! A delete leaves a tombstone, which is dropped once all replicas have it (rule 13, collection). Deleting a
+//! missing key writes nothing, since clients could otherwise create tombstones for arbitrary names.
 
 use std::collections::BTreeSet;
 
@@ -11,33 +11,38 @@ use stator_core::object::{ObjectKey, Value};
 use stator_core::types::Kind;
 use stator_db::json;
 
-use super::several::{UNSUPPORTED, count_changed};
+use super::multi_key::{UNSUPPORTED, count_changed};
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::{CONCURRENT_KEYS, Call};
-use crate::{Answer, Command, Failure, Keys, Reply, Rights};
+use crate::{Command, CommandResult, Failure, KeySpec, Reply, RequiredPermissions};
 
-/// A delete says whether there was a value.
-const DELETE: Rights = Rights::Keys(&[Permission::Read, Permission::Delete]);
+/// Deleting also requires read permission, since the reply reveals whether the key existed.
+const DELETE_PERMISSIONS: RequiredPermissions =
+    RequiredPermissions::Keys(&[Permission::Read, Permission::Delete]);
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("DEL", AtLeast(2), "Deletes keys", |call| del(call).boxed())
-        .keys(Keys::All)
-        .rights(DELETE),
+        .keys(KeySpec::All)
+        .permissions(DELETE_PERMISSIONS),
     Command::write("UNLINK", AtLeast(2), "Deletes keys", |call| del(call).boxed())
-        .keys(Keys::All)
-        .rights(DELETE),
+        .keys(KeySpec::All)
+        .permissions(DELETE_PERMISSIONS),
     Command::read("EXISTS", AtLeast(2), "Counts the keys that exist", |call| exists(call).boxed())
-        .keys(Keys::All),
-    Command::read("TYPE", Exactly(2), "Returns the type of a value", |call| kind(call).boxed()),
+        .keys(KeySpec::All),
+    Command::read("TYPE", Exactly(2), "Returns the type of a value", |call| key_type(call).boxed()),
     Command::write("RENAME", Exactly(3), "Renames a key, not atomically", |call| {
         rename(call).boxed()
     })
-    .keys(Keys::Two)
-    .rights(Rights::Keys(&[Permission::Read, Permission::Write, Permission::Delete])),
+    .keys(KeySpec::Two)
+    .permissions(RequiredPermissions::Keys(&[
+        Permission::Read,
+        Permission::Write,
+        Permission::Delete,
+    ])),
     Command::keyless("RENAMENX", AtLeast(1), "Refused", UNSUPPORTED),
 ];
 
-/// The name that Redis has for the type of a value.
+/// The Redis name of a value's type.
 pub(super) fn type_name(value: Option<&Value>) -> &'static str {
     match value.map(json::kind_of) {
         None => "none",
@@ -49,49 +54,56 @@ pub(super) fn type_name(value: Option<&Value>) -> &'static str {
 }
 
 fn all_keys(call: Call<'_>) -> Result<Vec<ObjectKey>, Failure> {
-    call.rest(1).iter().filter_map(|name| call.key_to_read(name).transpose()).collect()
+    call.args_from(1).iter().filter_map(|name| call.key_to_read(name).transpose()).collect()
 }
 
 /// `DEL key …` and `UNLINK key …`.
-async fn del(call: Call<'_>) -> Answer {
+async fn del(call: Call<'_>) -> CommandResult {
     let keys: BTreeSet<ObjectKey> = all_keys(call)?.into_iter().collect();
     let remove = |key| async move { Ok(call.db.remove(key).await?) };
     let outcomes = stream::iter(keys).map(remove).buffered(CONCURRENT_KEYS).collect().await;
     count_changed(outcomes).map(Reply::count)
 }
 
-/// `EXISTS key …`. A key that is named twice counts twice.
-async fn exists(call: Call<'_>) -> Answer {
+/// `EXISTS key …`. A repeated key is counted each time.
+async fn exists(call: Call<'_>) -> CommandResult {
     let find = |key: ObjectKey| async move { call.db.find(&key).await };
-    let (mut found, mut count) =
+    let (mut lookups, mut count) =
         (stream::iter(all_keys(call)?).map(find).buffered(CONCURRENT_KEYS), 0);
-    while let Some(found) = found.next().await {
-        count += usize::from(found?.value.is_some());
+    while let Some(lookup) = lookups.next().await {
+        count += usize::from(lookup?.value.is_some());
     }
     Ok(Reply::count(count))
 }
 
 /// `TYPE key`.
-async fn kind(call: Call<'_>) -> Answer {
+async fn key_type(call: Call<'_>) -> CommandResult {
     Ok(Reply::Simple(type_name(call.find(call.arg(1)).await?.value.as_ref())))
 }
 
 /// `RENAME key newkey`. The new key is written first, so that a failure loses nothing.
-async fn rename(call: Call<'_>) -> Answer {
+async fn rename(call: Call<'_>) -> CommandResult {
     let to = call.client.key(call.arg(2))?;
     loop {
-        let found = call.find(call.arg(1)).await?;
-        if found.value.is_none() {
+        let source = call.find(call.arg(1)).await?;
+        if source.value.is_none() {
             return Err(Failure::err("no such key"));
         }
         let from = call.key()?;
         if from == to {
             return Ok(Reply::OK);
         }
-        // The copy fails if another client has replaced or deleted the members meanwhile.
-        if call.db.copy(&from, &found, to.clone()).await? {
-            let has_both = |error| Failure::Indeterminate(format!("both keys may exist: {error}"));
-            return call.db.remove_found(from, found).await.map(|()| Reply::OK).map_err(has_both);
+        // Retry if the copy finds no value, because another client replaced or deleted the members
+        // concurrently.
+        if call.db.copy(&from, &source, to.clone()).await? {
+            let to_indeterminate =
+                |error| Failure::Indeterminate(format!("both keys may exist: {error}"));
+            return call
+                .db
+                .remove_observed(from, source)
+                .await
+                .map(|()| Reply::OK)
+                .map_err(to_indeterminate);
         }
     }
 }

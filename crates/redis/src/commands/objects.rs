@@ -1,5 +1,5 @@
-//! Everything that Stator offers, through the Redis protocol: contexts, siblings and quorums, on any
-//! bucket.
+//! The `STATOR.*` commands, which expose contexts, siblings and quorums on any bucket through the Redis
+//! protocol.
 //!
 //! Contexts have the same text form as over HTTP, so a client can read through one API and write
 //! through the other.
@@ -13,32 +13,40 @@ use stator_core::time::WallTime;
 use stator_db::{Db, Expiry, Put, context};
 
 use super::connection::session;
-use super::options::{DELETES, Options, PUTS, READS};
+use super::options::{DELETE_OPTIONS, GET_OPTIONS, Options, PUT_OPTIONS};
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::Call;
-use crate::{Access, Answer, Command, Failure, Keys, Reply, Rights, Session, object_key};
+use crate::{
+    Access, Command, CommandResult, Failure, KeySpec, Reply, RequiredPermissions, SessionCommand,
+    object_key,
+};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::read("STATOR.GET", AtLeast(3), "Returns a context and all siblings", |call| {
         get(call).boxed()
     })
-    .keys(Keys::OfBucket),
+    .keys(KeySpec::BucketAndKey),
     Command::write("STATOR.PUT", AtLeast(5), "Stores a value and returns its context", |call| {
         put(call).boxed()
     })
-    .keys(Keys::OfBucket)
-    .rights(Rights::Keys(&[Permission::Write])),
+    .keys(KeySpec::BucketAndKey)
+    .permissions(RequiredPermissions::Keys(&[Permission::Write])),
     Command::write(
         "STATOR.DEL",
         AtLeast(4),
         "Deletes the versions that a context covers",
         |call| delete(call).boxed(),
     )
-    .keys(Keys::OfBucket)
-    .rights(Rights::Keys(&[Permission::Delete])),
-    session("STATOR.LOCATE", Exactly(3), "Returns where an object is stored", Session::Locate)
-        .keys(Keys::OfBucket)
-        .access(Access::Reads),
+    .keys(KeySpec::BucketAndKey)
+    .permissions(RequiredPermissions::Keys(&[Permission::Delete])),
+    session(
+        "STATOR.LOCATE",
+        Exactly(3),
+        "Returns where an object is stored",
+        SessionCommand::Locate,
+    )
+    .keys(KeySpec::BucketAndKey)
+    .access(Access::Reads),
 ];
 
 fn key(call: Call<'_>) -> Result<ObjectKey, Failure> {
@@ -47,59 +55,61 @@ fn key(call: Call<'_>) -> Result<ObjectKey, Failure> {
 
 fn db<'a>(call: Call<'a>, options: &Options) -> Db<'a> {
     let db = call.db.clone().with_quorum(options.quorum);
-    if let Some(timeout) = options.timeout { db.within(timeout) } else { db }
+    if let Some(timeout) = options.timeout { db.with_total_timeout(timeout) } else { db }
 }
 
 /// Parses the context in an argument; an empty argument means none.
-fn given_context(text: &Bytes) -> Result<Option<SealedContext>, Failure> {
+fn parse_context(text: &Bytes) -> Result<Option<SealedContext>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
-    context::read(text).map(Some).ok_or_else(|| Failure::other("CONTEXT", ContextError::Malformed))
+    context::decode(text)
+        .map(Some)
+        .ok_or_else(|| Failure::other("CONTEXT", ContextError::Malformed))
 }
 
 fn context_reply(context: &SealedContext) -> Reply {
-    Reply::text(context::text(context))
+    Reply::text(context::encode(context))
 }
 
 /// `STATOR.GET bucket key [R n] [PR n] [QUORUM sloppy|strict] [TIMEOUT ms]`: returns the context,
 /// then the value or all siblings. Among several siblings, a deleted or expired one is null. The
 /// context is null if the object was never written.
-async fn get(call: Call<'_>) -> Answer {
-    let options = Options::parse(call.rest(3), READS)?;
+async fn get(call: Call<'_>) -> CommandResult {
+    let options = Options::parse(call.args_from(3), GET_OPTIONS)?;
     let reply = db(call, &options).get(&key(call)?).await?;
     let mut replies = vec![reply.context.as_ref().map_or(Reply::Null, context_reply)];
     replies.extend(siblings(&reply.state, call.now()));
     Ok(Reply::Array(replies))
 }
 
-fn siblings(state: &ObjectState, at: WallTime) -> Vec<Reply> {
-    let shown = state.visible(at);
-    match shown.single_value() {
+fn siblings(state: &ObjectState, now: WallTime) -> Vec<Reply> {
+    let visible_state = state.visible(now);
+    match visible_state.single_value() {
         Some((_, value)) => vec![Reply::Bulk(value.bytes.clone())],
-        None if shown.versions().values == 0 => Vec::new(),
-        None => shown
+        None if visible_state.versions().values == 0 => Vec::new(),
+        None => visible_state
             .siblings()
             .iter()
-            .map(|sibling| Reply::bulk(sibling.live(at).map(|value| value.bytes.clone())))
+            .map(|sibling| Reply::bulk(sibling.live(now).map(|value| value.bytes.clone())))
             .collect(),
     }
 }
 
 /// `STATOR.PUT bucket key context|"" value [W n] [PW n] [DW n] [NODE_CONFIRMS n] [QUORUM
 /// sloppy|strict] [TIMEOUT ms] [TTL seconds]`: returns the context that covers the new version.
-async fn put(call: Call<'_>) -> Answer {
-    let options = Options::parse(call.rest(5), PUTS)?;
+async fn put(call: Call<'_>) -> CommandResult {
+    let options = Options::parse(call.args_from(5), PUT_OPTIONS)?;
     let value = Value { bytes: call.arg(4).clone(), metadata: Metadata::default() };
     let expiry = options.ttl.map_or(Expiry::Default, |ttl| Expiry::At(call.now().after(ttl)));
-    let put = Put::new(key(call)?, given_context(call.arg(3))?, value, expiry);
+    let put = Put::new(key(call)?, parse_context(call.arg(3))?, value, expiry);
     Ok(context_reply(&db(call, &options).put(put).await?.context))
 }
 
-/// `STATOR.DEL bucket key context|"" [W n] …`: deletes the versions that the context covers; without
-/// a context, those that the coordinator reads first.
-async fn delete(call: Call<'_>) -> Answer {
-    let options = Options::parse(call.rest(4), DELETES)?;
-    let reply = db(call, &options).delete(key(call)?, given_context(call.arg(3))?).await?;
+/// `STATOR.DEL bucket key context|"" [W n] …`: deletes the versions that the context covers. Without a
+/// context, the coordinator reads the current versions and deletes those.
+async fn delete(call: Call<'_>) -> CommandResult {
+    let options = Options::parse(call.args_from(4), DELETE_OPTIONS)?;
+    let reply = db(call, &options).delete(key(call)?, parse_context(call.arg(3))?).await?;
     Ok(context_reply(&reply.context))
 }

@@ -1,8 +1,7 @@
-//! Iterates over a database's keys, piece by piece, with the same scan as a listing over HTTP.
+//! Iterates over a database's keys in batches, using the same scan as an HTTP listing.
 //!
-//! A [`Cursor`] says where the next piece begins. Keys whose tokens begin alike are never split
-//! between two pieces. So a key that exists from the first `SCAN` to the last is returned exactly
-//! once.
+//! A [`Cursor`] marks the start of the next batch. Keys with the same token prefix are never split between
+//! two batches, so a key that exists throughout the scan is returned exactly once.
 
 mod cursor;
 
@@ -21,103 +20,104 @@ use super::keys::type_name;
 use super::sorted_set;
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::{Call, MAX_REPLY_BYTES};
-use crate::command::Function;
+use crate::command::HandlerFn;
 use crate::{
-    Access, Answer, Arity, Command, Failure, Keys, Reply, Rights, database, glob, integer,
+    Access, Arity, Command, CommandResult, Failure, KeySpec, Reply, RequiredPermissions, database,
+    glob, parse_integer,
 };
 
 pub(crate) const COMMANDS: &[Command] = &[
-    scans("SCAN", AtLeast(2), "Iterates over the keys", |call| scan(call).boxed()),
-    scans("KEYS", Exactly(2), "Returns all keys", |call| keys(call).boxed()),
-    scans("DBSIZE", Exactly(1), "Estimates the number of keys", |call| dbsize(call).boxed()),
+    scan_command("SCAN", AtLeast(2), "Iterates over the keys", |call| scan(call).boxed()),
+    scan_command("KEYS", Exactly(2), "Returns all keys", |call| keys(call).boxed()),
+    scan_command("DBSIZE", Exactly(1), "Estimates the number of keys", |call| dbsize(call).boxed()),
 ];
 
-const fn scans(
+const fn scan_command(
     name: &'static str,
     arity: Arity,
     summary: &'static str,
-    function: Function,
+    function: HandlerFn,
 ) -> Command {
     Command::read(name, arity, summary, function)
-        .keys(Keys::None)
+        .keys(KeySpec::None)
         .access(Access::Scans)
-        .rights(Rights::Some(&[Permission::List]))
+        .permissions(RequiredPermissions::AnyKey(&[Permission::List]))
 }
 
 /// How many keys a `SCAN` examines by default, as in Redis.
-const COUNT: u32 = 10;
-/// The most keys that one `SCAN` examines.
+const DEFAULT_COUNT: u32 = 10;
+/// The maximum number of keys that one `SCAN` examines.
 const MAX_COUNT: u32 = 10_000;
-/// The memory of a key in a reply, beside its bytes.
-const KEY_BYTES: usize = 96;
+/// The memory overhead of a key in a reply.
+const KEY_OVERHEAD: usize = 96;
 /// Keys requested from a partition at a time.
-const PAGE: u32 = 256;
-/// One `SCAN` examines a quarter of the partitions, within these bounds, before it returns what it has found.
-const PARTITIONS: (usize, usize) = (64, 256);
-/// Partitions that an estimate examines, spread over the ring, and the keys that it reads from all of them.
-const SAMPLED: u32 = 1024;
-const SAMPLED_KEYS: u32 = 96 * SAMPLED;
+const PAGE_SIZE: u32 = 256;
+/// One `SCAN` examines at most a quarter of the partitions, clamped to these bounds.
+const PARTITIONS_PER_SCAN: (usize, usize) = (64, 256);
+/// The number of partitions that `DBSIZE` samples across the ring, and the total number of keys it reads.
+const SAMPLED_PARTITIONS: u32 = 1024;
+const SAMPLED_KEYS: u32 = 96 * SAMPLED_PARTITIONS;
 /// An estimate takes about this many round trips.
 const SAMPLE_ROUNDS: u32 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Options {
-    from: Cursor,
-    /// The cursor as it was sent.
-    number: u64,
+    cursor: Cursor,
+    /// The cursor as sent by the client.
+    raw_cursor: u64,
     pattern: Option<Bytes>,
     count: u32,
-    /// The type of keys, if one is requested.
+    /// The `TYPE` filter, if any.
     kind: Option<Bytes>,
-    has_values: bool,
+    with_values: bool,
 }
 
 impl Options {
-    fn from(number: u64) -> Self {
+    fn new(raw_cursor: u64) -> Self {
         Self {
-            from: Cursor::read(number),
-            number,
+            cursor: Cursor::decode(raw_cursor),
+            raw_cursor,
             pattern: None,
-            count: COUNT,
+            count: DEFAULT_COUNT,
             kind: None,
-            has_values: true,
+            with_values: true,
         }
     }
 
     fn parse(arguments: &[Bytes]) -> Result<Self, Failure> {
         let cursor = arguments.get(1).and_then(|text| std::str::from_utf8(text).ok());
-        let number = cursor
+        let raw_cursor = cursor
             .and_then(|text| text.parse().ok())
             .ok_or_else(|| Failure::err("invalid cursor"))?;
-        let mut options = Self::from(number);
+        let mut options = Self::new(raw_cursor);
         let mut rest = arguments.get(2..).unwrap_or_default();
-        while let [word, after @ ..] = rest {
-            if word.eq_ignore_ascii_case(b"NOVALUES") {
-                (options.has_values, rest) = (false, after);
+        while let [arg, tail @ ..] = rest {
+            if arg.eq_ignore_ascii_case(b"NOVALUES") {
+                (options.with_values, rest) = (false, tail);
                 continue;
             }
-            let [given, after @ ..] = after else { break };
-            if word.eq_ignore_ascii_case(b"MATCH") {
-                glob::check(given)?;
-                options.pattern = Some(given.clone());
-            } else if word.eq_ignore_ascii_case(b"COUNT") {
-                let count = integer(given).ok_or(Failure::NotAnInteger)?;
+            let [value, tail @ ..] = tail else { break };
+            if arg.eq_ignore_ascii_case(b"MATCH") {
+                glob::check(value)?;
+                options.pattern = Some(value.clone());
+            } else if arg.eq_ignore_ascii_case(b"COUNT") {
+                let count = parse_integer(value).ok_or(Failure::NotAnInteger)?;
                 let count = u64::try_from(count).ok().filter(|&count| count > 0);
                 let count = count.ok_or(Failure::Syntax)?;
                 options.count = count.min(u64::from(MAX_COUNT)) as u32;
-            } else if word.eq_ignore_ascii_case(b"TYPE") {
-                options.kind = Some(given.clone());
+            } else if arg.eq_ignore_ascii_case(b"TYPE") {
+                options.kind = Some(value.clone());
             } else {
                 return Err(Failure::Syntax);
             }
-            rest = after;
+            rest = tail;
         }
         if rest.is_empty() { Ok(options) } else { Err(Failure::Syntax) }
     }
 
     /// Whether a key has a value of the requested type.
-    fn wants(&self, entry: &ListEntry, at: WallTime) -> bool {
-        let value = entry.outline.siblings().iter().find_map(|sibling| sibling.live(at));
+    fn matches_type(&self, entry: &ListEntry, now: WallTime) -> bool {
+        let value = entry.outline.siblings().iter().find_map(|sibling| sibling.live(now));
         value.is_some()
             && self
                 .kind
@@ -133,187 +133,198 @@ impl Options {
 }
 
 /// Whether the key has a value at this time.
-pub(super) fn is_live(entry: &ListEntry, at: WallTime) -> bool {
-    entry.outline.siblings().iter().any(|sibling| sibling.live(at).is_some())
+pub(super) fn is_live(entry: &ListEntry, now: WallTime) -> bool {
+    entry.outline.siblings().iter().any(|sibling| sibling.live(now).is_some())
 }
 
-fn upper(token: Token) -> u64 {
+fn high_bits(token: Token) -> u64 {
     let [half, _] = halves(token);
     half
 }
 
 fn halves(token: Token) -> [u64; 2] {
     let bytes = token.to_be_bytes();
-    let half =
-        |at: usize| bytes[at..at + 8].iter().fold(0, |sum, &byte| sum << 8 | u64::from(byte));
+    let half = |offset: usize| {
+        bytes[offset..offset + 8].iter().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
+    };
     [half(0), half(8)]
 }
 
 /// The first token with this upper half, and the position before all keys of such tokens.
-fn beginning(upper: u64) -> (Token, ListPosition) {
-    let token = Token::new(u128::from(upper) << 64);
+fn range_start(high_bits: u64) -> (Token, ListPosition) {
+    let token = Token::new(u128::from(high_bits) << 64);
     (token, ListPosition(Bytes::copy_from_slice(&token.to_be_bytes())))
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`.
-async fn scan(call: Call<'_>) -> Answer {
+async fn scan(call: Call<'_>) -> CommandResult {
     let options = Options::parse(call.arguments)?;
     let view = call.db.node().view();
     let ring = view.ring.as_ref().ok_or_else(Failure::not_member)?;
     let is_known = |kind: &Bytes| {
         ["string", "set", "zset", "hash"]
             .iter()
-            .any(|known| kind.eq_ignore_ascii_case(known.as_bytes()))
+            .any(|name| kind.eq_ignore_ascii_case(name.as_bytes()))
     };
     if !options.kind.as_ref().is_none_or(is_known) {
-        return Ok(nothing());
+        return Ok(empty_reply());
     }
-    let Piece { keys, next } = piece(call, ring, &options).await?;
+    let KeyBatch { keys, next } = scan_batch(call, ring, &options).await?;
     let keys = keys.into_iter().map(Reply::Bulk).collect();
-    let next = next.map_or(0, Cursor::written);
+    let next = next.map_or(0, Cursor::encode);
     Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)]))
 }
 
 /// `HSCAN`, `SSCAN` and `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`.
-pub(super) async fn members(call: Call<'_>, kind: Kind) -> Answer {
-    let options = Options::parse(call.rest(1))?;
+pub(super) async fn members(call: Call<'_>, kind: Kind) -> CommandResult {
+    let options = Options::parse(call.args_from(1))?;
     let page = match call.key_to_read(call.arg(1))? {
         Some(key) => {
-            call.db.scan_members(&key, kind, options.number, options.count.max(PAGE)).await?
+            call.db
+                .scan_members(&key, kind, options.raw_cursor, options.count.max(PAGE_SIZE))
+                .await?
         }
         None => MemberPage::default(),
     };
-    let (mut members, mut matches) = (super::members::all(page.members), Vec::new());
+    let (mut members, mut matches) = (super::members::from_document(page.members), Vec::new());
     for (name, _) in &members {
         matches.push(options.matches(call, name).await);
     }
     let mut matches = matches.into_iter();
     members.retain(|_| matches.next() == Some(true));
-    // Redis returns a small sorted set in its order, and libraries rely on that.
+    // Redis returns a small sorted set in score order, and client libraries rely on that.
     if kind == Kind::Sorted {
-        sorted_set::rank(&mut members);
+        sorted_set::sort_by_score(&mut members);
     }
-    let parts = if kind != Kind::Set && options.has_values { 2 } else { 1 };
-    let members = members.into_iter().flat_map(|pair| <[_; 2]>::from(pair).into_iter().take(parts));
+    let fields_per_member = if kind != Kind::Set && options.with_values { 2 } else { 1 };
+    let members = members
+        .into_iter()
+        .flat_map(|pair| <[_; 2]>::from(pair).into_iter().take(fields_per_member));
     Ok(Reply::Array(vec![
-        Reply::text(page.next.to_string()),
+        Reply::text(page.next_cursor.to_string()),
         Reply::Array(members.map(Reply::Bulk).collect()),
     ]))
 }
 
-fn nothing() -> Reply {
+fn empty_reply() -> Reply {
     Reply::Array(vec![Reply::text("0"), Reply::Array(Vec::new())])
 }
 
-/// `KEYS pattern`: a whole scan.
-async fn keys(call: Call<'_>) -> Answer {
+/// `KEYS pattern`. Runs a full scan.
+async fn keys(call: Call<'_>) -> CommandResult {
     glob::check(call.arg(1))?;
     let mut options =
-        Options { pattern: Some(call.arg(1).clone()), count: MAX_COUNT, ..Options::from(0) };
+        Options { pattern: Some(call.arg(1).clone()), count: MAX_COUNT, ..Options::new(0) };
     let view = call.db.node().view();
     let ring = view.ring.as_ref().ok_or_else(Failure::not_member)?;
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let (mut replies, mut bytes) = (Vec::new(), 0);
     loop {
-        let Piece { keys, next } = piece(call, ring, &options).await?;
+        let KeyBatch { keys, next } = scan_batch(call, ring, &options).await?;
         bytes += keys.iter().map(Bytes::len).sum::<usize>();
         if bytes > MAX_REPLY_BYTES {
             let text = format!("the keys have more than {MAX_REPLY_BYTES} bytes: use SCAN");
             return Err(Failure::err(text));
         }
-        found.extend(keys.into_iter().map(Reply::Bulk));
-        let Some(next) = next else { return Ok(Reply::Array(found)) };
-        options.from = next;
+        replies.extend(keys.into_iter().map(Reply::Bulk));
+        let Some(next) = next else { return Ok(Reply::Array(replies)) };
+        options.cursor = next;
     }
 }
 
-/// The result of one `SCAN`, and where the next one begins, if there is more.
-struct Piece {
+/// The keys from one `SCAN`, and the next cursor unless the scan is complete.
+struct KeyBatch {
     keys: Vec<Bytes>,
     next: Option<Cursor>,
 }
 
-async fn piece(call: Call<'_>, ring: &Ring, options: &Options) -> Result<Piece, Failure> {
-    let from = (options.from != Cursor::START).then(|| beginning(options.from.upper()));
+async fn scan_batch(call: Call<'_>, ring: &Ring, options: &Options) -> Result<KeyBatch, Failure> {
+    let from = (options.cursor != Cursor::START).then(|| range_start(options.cursor.high_bits()));
     let mut scan = Scan::new(ring, database::bucket(call.client.database), from);
-    let at = call.now();
-    let mut piece = Piece { keys: Vec::new(), next: None };
-    let (mut looked_at, mut partitions, mut last) = (0, 0, None);
-    let max_partitions = (ring.table.len() / 4).clamp(PARTITIONS.0, PARTITIONS.1);
+    let now = call.now();
+    let mut batch = KeyBatch { keys: Vec::new(), next: None };
+    let (mut scanned_keys, mut partitions, mut last_group) = (0, 0, None);
+    let max_partitions = (ring.table.len() / 4).clamp(PARTITIONS_PER_SCAN.0, PARTITIONS_PER_SCAN.1);
     while !scan.is_done() {
         // A group is never split between two partitions: there are fewer partitions than groups.
         let partition = scan.partition();
         if partitions >= max_partitions && scan.is_between_partitions() {
-            let begin = upper(ring.partitions.range_of(partition).0);
-            piece.next = Some(Cursor::before(group(begin)));
-            return Ok(piece);
+            let start = high_bits(ring.partitions.range_of(partition).0);
+            batch.next = Some(Cursor::before(group(start)));
+            return Ok(batch);
         }
-        // One key more than requested, to know where the next piece begins.
-        let limit = (options.count + 1).saturating_sub(looked_at).clamp(2, PAGE);
-        for entry in scan.page(call.db, limit).await?.entries {
-            let group = group(upper(entry.key.token()));
-            if looked_at >= options.count && last != Some(group) {
-                piece.next = Some(Cursor::before(group));
-                return Ok(piece);
+        // Fetch one extra key to find where the next batch starts.
+        let limit = (options.count + 1).saturating_sub(scanned_keys).clamp(2, PAGE_SIZE);
+        for entry in scan.next_page(call.db, limit).await?.entries {
+            let group = group(high_bits(entry.key.token()));
+            if scanned_keys >= options.count && last_group != Some(group) {
+                batch.next = Some(Cursor::before(group));
+                return Ok(batch);
             }
             let name = entry.key.key().as_bytes();
-            if options.wants(&entry, at) && options.matches(call, name).await {
-                call.reserve(KEY_BYTES + name.len()).await?;
+            if options.matches_type(&entry, now) && options.matches(call, name).await {
+                call.reserve(KEY_OVERHEAD + name.len()).await?;
                 // A slice would keep the key's value in memory.
-                piece.keys.push(Bytes::copy_from_slice(name));
+                batch.keys.push(Bytes::copy_from_slice(name));
             }
-            (looked_at, last) = (looked_at + 1, Some(group));
+            (scanned_keys, last_group) = (scanned_keys + 1, Some(group));
         }
         partitions += scan.partition().index() - partition.index();
     }
-    Ok(piece)
+    Ok(batch)
 }
 
 /// `DBSIZE`: estimates the number of keys from the first keys of some partitions, spread over the
 /// ring. Partitions with few keys are counted exactly.
-async fn dbsize(call: Call<'_>) -> Answer {
+async fn dbsize(call: Call<'_>) -> CommandResult {
     let view = call.db.node().view();
     let ring = view.ring.as_ref().ok_or_else(Failure::not_member)?;
     let partitions = ring.partitions.get();
-    let sampled = partitions.min(SAMPLED);
+    let sample_count = partitions.min(SAMPLED_PARTITIONS);
     let count = |sample| {
-        let number = u64::from(sample) * u64::from(partitions) / u64::from(sampled);
-        keys_in(call, ring, Partition::new(number as u32), (SAMPLED_KEYS / sampled).min(PAGE))
+        let number = u64::from(sample) * u64::from(partitions) / u64::from(sample_count);
+        estimate_keys(
+            call,
+            ring,
+            Partition::new(number as u32),
+            (SAMPLED_KEYS / sample_count).min(PAGE_SIZE),
+        )
     };
-    let at_once = (sampled / SAMPLE_ROUNDS).max(SAMPLE_ROUNDS) as usize;
+    let concurrency = (sample_count / SAMPLE_ROUNDS).max(SAMPLE_ROUNDS) as usize;
     let counts: Vec<f64> =
-        stream::iter(0..sampled).map(count).buffered(at_once).try_collect().await?;
-    let estimated: f64 = counts.iter().sum();
-    let all = estimated * f64::from(partitions) / f64::from(sampled);
-    Ok(Reply::Integer(all.round() as i64))
+        stream::iter(0..sample_count).map(count).buffered(concurrency).try_collect().await?;
+    let sample_total: f64 = counts.iter().sum();
+    let estimate = sample_total * f64::from(partitions) / f64::from(sample_count);
+    Ok(Reply::Integer(estimate.round() as i64))
 }
 
 /// The number of keys in a partition, estimated from its first `limit` keys.
-async fn keys_in(
+async fn estimate_keys(
     call: Call<'_>,
     ring: &Ring,
     partition: Partition,
     limit: u32,
 ) -> Result<f64, Failure> {
     let (first, end) = ring.partitions.range_of(partition);
-    let (mut from, mut listed, mut live, at) = (beginning(upper(first)), 0, 0.0, call.now());
-    // A page may end early, even without a key, among the rows of other buckets.
+    let (mut from, mut listed_count, mut live_count, now) =
+        (range_start(high_bits(first)), 0, 0.0, call.now());
+    // A page may be short or even empty if the partition has many rows of other buckets.
     let last = loop {
         let mut scan = Scan::new(ring, database::bucket(call.client.database), Some(from));
-        let mut page = scan.page(call.db, limit - listed).await?;
-        listed += page.entries.len() as u32;
-        live += page.entries.iter().filter(|entry| is_live(entry, at)).count() as f64;
-        let Some(next) = page.next else { return Ok(live) };
+        let mut page = scan.next_page(call.db, limit - listed_count).await?;
+        listed_count += page.entries.len() as u32;
+        live_count += page.entries.iter().filter(|entry| is_live(entry, now)).count() as f64;
+        let Some(next) = page.next else { return Ok(live_count) };
         match page.entries.pop() {
-            Some(last) if listed >= limit => break last,
+            Some(last) if listed_count >= limit => break last,
             _ => from = (first, next),
         }
     };
-    let (begin, reached, end) = (upper(first), upper(last.key.token()), upper(end));
-    let looked_at = reached.saturating_sub(begin).saturating_add(1) as f64;
-    let whole = end.saturating_sub(begin).saturating_add(1) as f64;
+    let (start, sample_end, end) = (high_bits(first), high_bits(last.key.token()), high_bits(end));
+    let sampled_span = sample_end.saturating_sub(start).saturating_add(1) as f64;
+    let total_span = end.saturating_sub(start).saturating_add(1) as f64;
     // The last key only marks the end of the sample. Counting it would overestimate.
-    let before_last = live - f64::from(is_live(&last, at));
-    Ok((before_last * whole / looked_at).max(live))
+    let before_last = live_count - f64::from(is_live(&last, now));
+    Ok((before_last * total_span / sampled_span).max(live_count))
 }
 
 #[cfg(test)]

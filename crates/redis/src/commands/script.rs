@@ -10,12 +10,14 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Permission};
 use stator_core::object::ObjectKey;
-use stator_db::{Budget, Draft, Resources};
+use stator_db::{Draft, RequestBudget, Resources};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Arity::AtLeast;
 use crate::call::Call;
-use crate::{Access, Answer, Client, Command, Failure, Host, Keys, Reply, Rights};
+use crate::{
+    Access, Client, Command, CommandResult, Failure, Host, KeySpec, Reply, RequiredPermissions,
+};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("EVAL", AtLeast(3), "Runs a script on one key", |call| eval(call).boxed())
@@ -28,35 +30,37 @@ pub(crate) const COMMANDS: &[Command] = &[
     .strong_only(),
 ];
 
-const KEYS: Keys = Keys::Counted(2);
-/// The flags of a first line `#!lua flags=…` that have no effect here.
+const KEYS: KeySpec = KeySpec::Counted(2);
+/// Shebang flags (`#!lua flags=…`) that are accepted but have no effect.
 const IGNORED_FLAGS: [&str; 4] =
     ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
-/// A reply up to this size may wait for its reservation.
+/// A reply up to this size may be kept in memory while waiting for its reservation.
 const MAX_UNRESERVED_REPLY_BYTES: usize = 16 << 10;
 
-/// The memory of one run, in bytes.
+/// The memory limits of one script run, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct ScriptMemory {
-    /// For the interpreter, and likewise for what it converts: the reply, arguments of commands and JSON.
+    /// The limit for the interpreter. It also applies separately to converted data: the reply, command
+    /// arguments and JSON.
     pub interpreter: usize,
-    /// For both together, with the command in flight.
+    /// The combined limit for the interpreter, converted data and the command in flight.
     pub total: usize,
-    /// Whether the request has reserved it. If not, a lack of memory ends the run even within `pcall`.
+    /// Whether the request has reserved this memory. If not, running out aborts the run even inside `pcall`.
     pub is_reserved: bool,
 }
 
 impl ScriptMemory {
-    /// What a run allocates beyond its total, in parts that have fixed bounds: the thread's stack, and errors with their
+    /// An upper bound on the memory that a run uses beyond `total`: the thread's stack, and errors with their
     /// tracebacks.
     pub const MAX_OVERHEAD_BYTES: usize = 16 << 20;
-    /// Enough for most scripts. Few run at a time, so this is a fixed cost of the node.
+    /// Enough for most scripts. Few run at a time, so this needs no reservation and counts as a fixed cost of
+    /// the node.
     const SMALL: Self = Self { interpreter: 4 << 20, total: 8 << 20, is_reserved: false };
-    /// It leaves room for the key's value within [`stator_db::MAX_REQUEST_BYTES`].
+    /// Leaves space for the key's value within [`stator_db::MAX_REQUEST_BYTES`].
     const FULL: Self = Self { interpreter: 64 << 20, total: 160 << 20, is_reserved: true };
 
-    /// The error of a run that needs more. No script can raise it.
-    pub fn exceeded(self) -> Failure {
+    /// The error for a run that exceeds these limits. A script can't forge it.
+    pub fn limit_error(self) -> Failure {
         Failure::err(format!(
             "the script needs more than {} bytes of memory, or {} with its commands and its reply: \
              nothing was written. Handle less data in one run",
@@ -68,18 +72,18 @@ impl ScriptMemory {
 /// One run of a script.
 #[derive(Clone, Debug)]
 pub struct Script {
-    /// Plain Lua.
+    /// The Lua source, without a shebang.
     pub body: Bytes,
-    /// All are the same.
+    /// The declared keys, which are all equal.
     pub keys: Vec<Bytes>,
     pub arguments: Vec<Bytes>,
 }
 
-/// Executes the commands that a script calls. It never waits, so it can go to the script's thread.
+/// Executes the commands that a script calls. It never waits, so it can run on the script's thread.
 pub struct ScriptCommands {
     draft: Draft,
     database: u8,
-    declared: Option<Bytes>,
+    declared_key: Option<Bytes>,
     max_key_bytes: usize,
     random: u64,
     may_write: bool,
@@ -88,13 +92,13 @@ pub struct ScriptCommands {
 }
 
 /// `EVAL script 1 key [argument …]`.
-async fn eval(call: Call<'_>) -> Answer {
+async fn eval(call: Call<'_>) -> CommandResult {
     call.client.host.keep_script(call.arg(1))?;
     run(call, call.arg(1)).await
 }
 
 /// `EVALSHA digest 1 key [argument …]`.
-async fn evalsha(call: Call<'_>) -> Answer {
+async fn evalsha(call: Call<'_>) -> CommandResult {
     let source = call.client.host.find_script(call.arg(1));
     run(
         call,
@@ -104,10 +108,10 @@ async fn evalsha(call: Call<'_>) -> Answer {
     .await
 }
 
-async fn run(call: Call<'_>, source: &Bytes) -> Answer {
+async fn run(call: Call<'_>, source: &Bytes) -> CommandResult {
     let count = usize::try_from(call.integer(2)?)
         .map_err(|_| Failure::err("Number of keys can't be negative"))?;
-    let Some((keys, arguments)) = call.rest(3).split_at_checked(count) else {
+    let Some((keys, arguments)) = call.args_from(3).split_at_checked(count) else {
         return Err(Failure::err("Number of keys can't be greater than number of args"));
     };
     if keys.iter().any(|key| *key != keys[0]) {
@@ -124,7 +128,7 @@ async fn run(call: Call<'_>, source: &Bytes) -> Answer {
         let commands = ScriptCommands {
             draft: draft.clone(),
             database: call.client.database,
-            declared: keys.first().cloned(),
+            declared_key: keys.first().cloned(),
             max_key_bytes: host.max_key_bytes(),
             random: host.random(),
             may_write,
@@ -134,49 +138,50 @@ async fn run(call: Call<'_>, source: &Bytes) -> Answer {
         host.run_script(script, commands)
     };
     let budget = call.db.budget();
-    let run = |draft| run_within(budget, draft, &start);
-    let (reply, held) = match &key {
+    let run = |draft| run_with_budget(budget, draft, &start);
+    let (reply, reply_budget) = match &key {
         Some(key) => call.db.modify(key, run).await?,
         None => run(Draft::without_key(call.db)).await?,
     };
-    // The request keeps what it was granted, so this doesn't wait.
-    drop(held);
+    // The request keeps the memory it was granted, so reserving it again doesn't wait.
+    drop(reply_budget);
     budget.hold(reply.bytes()).await?;
     Ok(reply)
 }
 
-/// Runs a script with little memory, and again with a reservation if that is too little. Returns the reply with its
-/// memory, which is held first so that nothing is written without a reply.
-async fn run_within<'a>(
-    budget: &Budget,
+/// Runs a script with the small memory limit, and reruns it with a reservation if that isn't enough. Reserves
+/// and returns the reply's memory before the commit, so that a write never succeeds without a reply.
+async fn run_with_budget<'a>(
+    budget: &RequestBudget,
     draft: Draft,
-    start: &(impl Fn(&Draft, ScriptMemory) -> BoxFuture<'a, Answer> + Sync),
-) -> Result<(Reply, Budget), Failure> {
-    let held = budget.scope();
-    let small = async {
+    start: &(impl Fn(&Draft, ScriptMemory) -> BoxFuture<'a, CommandResult> + Sync),
+) -> Result<(Reply, RequestBudget), Failure> {
+    let reply_budget = budget.scope();
+    let first_attempt = async {
         let reply = start(&draft, ScriptMemory::SMALL).await?;
         let bytes = reply.bytes();
         if bytes <= MAX_UNRESERVED_REPLY_BYTES {
-            held.hold(bytes).await?;
-        } else if held.hold(bytes).now_or_never() != Some(Ok(())) {
-            // Any number of requests could be waiting, each with its reply.
-            return Err(ScriptMemory::SMALL.exceeded());
+            reply_budget.hold(bytes).await?;
+        } else if reply_budget.hold(bytes).now_or_never() != Some(Ok(())) {
+            // Don't wait here: any number of requests could then be holding large unreserved replies.
+            return Err(ScriptMemory::SMALL.limit_error());
         }
         Ok(reply)
     };
-    match draft.undo_on_error(small).await {
-        Err(failure) if failure == ScriptMemory::SMALL.exceeded() => {}
-        answer => return Ok((answer?, held)),
+    match draft.undo_on_error(first_attempt).await {
+        Err(failure) if failure == ScriptMemory::SMALL.limit_error() => {}
+        result => return Ok((result?, reply_budget)),
     }
     let reservation = budget.scope();
     reservation.hold(ScriptMemory::FULL.total + ScriptMemory::MAX_OVERHEAD_BYTES).await?;
     let reply = start(&draft, ScriptMemory::FULL).await?;
     drop(reservation);
-    held.hold(reply.bytes()).await?;
-    Ok((reply, held))
+    reply_budget.hold(reply.bytes()).await?;
+    Ok((reply, reply_budget))
 }
 
-/// A script without its first line `#!lua [flags=…]`, and whether the flags allow writes. Line numbers stay the same.
+/// Strips the shebang (`#!lua [flags=…]`) from a script, preserving line numbers. Also returns whether its
+/// flags allow writes.
 pub fn script_body(source: &Bytes) -> Result<(Bytes, bool), Failure> {
     if !source.starts_with(b"#!") {
         return Ok((source.clone(), true));
@@ -184,13 +189,13 @@ pub fn script_body(source: &Bytes) -> Result<(Bytes, bool), Failure> {
     let end = source.iter().position(|&byte| byte == b'\n');
     let end = end.ok_or_else(|| Failure::err("Invalid script shebang"))?;
     let line = String::from_utf8_lossy(&source[..end]);
-    let (mut words, mut may_write) = (line.split_ascii_whitespace(), true);
-    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
+    let (mut args, mut may_write) = (line.split_ascii_whitespace(), true);
+    if let Some(engine) = args.next().filter(|engine| *engine != "#!lua") {
         return Err(Failure::err(format!("Unexpected engine in script shebang: {engine}")));
     }
-    for word in words {
-        let unknown = || Failure::err(format!("Unknown lua shebang option: {word}"));
-        for flag in word.strip_prefix("flags=").ok_or_else(unknown)?.split_terminator(',') {
+    for arg in args {
+        let unknown = || Failure::err(format!("Unknown lua shebang option: {arg}"));
+        for flag in arg.strip_prefix("flags=").ok_or_else(unknown)?.split_terminator(',') {
             may_write &= flag != "no-writes";
             if flag != "no-writes" && !IGNORED_FLAGS.contains(&flag) {
                 return Err(Failure::err(format!("Unexpected flag in script shebang: {flag}")));
@@ -205,41 +210,45 @@ impl ScriptCommands {
         self.memory
     }
 
-    /// Executes one command; none if it needs more than `max_bytes` of memory. An error is a [`Reply::Error`].
+    /// Executes one command. Returns `None` if it needs more than `max_bytes` of memory. Errors are returned
+    /// as [`Reply::Error`].
     pub fn call(&mut self, arguments: &[Bytes], max_bytes: usize) -> Option<Reply> {
         self.random = xxh3_64(&self.random.to_le_bytes());
         let memory = Arc::new(FixedMemory { max_bytes, is_exceeded: AtomicBool::new(false) });
-        let answer = self.execute(arguments, &Budget::new(Arc::<FixedMemory>::clone(&memory)));
-        (!memory.is_exceeded.load(Relaxed)).then(|| answer.unwrap_or_else(Failure::into_reply))
+        let result =
+            self.execute(arguments, &RequestBudget::new(Arc::<FixedMemory>::clone(&memory)));
+        (!memory.is_exceeded.load(Relaxed)).then(|| result.unwrap_or_else(Failure::into_reply))
     }
 
-    fn execute(&self, arguments: &[Bytes], budget: &Budget) -> Answer {
-        let command = Command::of(arguments)?;
-        if !command.fits_draft() || COMMANDS.iter().any(|script| script.name == command.name) {
+    fn execute(&self, arguments: &[Bytes], budget: &RequestBudget) -> CommandResult {
+        let command = Command::lookup(arguments)?;
+        if !command.can_run_on_draft() || COMMANDS.iter().any(|script| script.name == command.name)
+        {
             return Err(Failure::err(format!("{} can't be used in a script", command.name)));
         }
-        if let Some(other) =
-            command.keys.among(arguments).find(|key| Some(*key) != self.declared.as_ref())
+        if let Some(undeclared_key) =
+            command.keys.extract(arguments).find(|key| Some(*key) != self.declared_key.as_ref())
         {
             return Err(Failure::err(format!(
                 "the script uses the key '{}', which is not the one that it declares",
-                String::from_utf8_lossy(other)
+                String::from_utf8_lossy(undeclared_key)
             )));
         }
         if command.access == Access::Writes && !self.may_write {
             return Err(Failure::err("Write commands are not allowed from read-only scripts."));
         }
-        if matches!(command.rights, Rights::Keys(rights) if rights.contains(&Permission::Delete)) {
+        if matches!(command.permissions, RequiredPermissions::Keys(permissions) if permissions.contains(&Permission::Delete))
+        {
             self.may_delete.clone()?;
         }
         let db = self.draft.db().with_budget(budget);
         let client = Client { db: &db, host: self, database: self.database };
-        let answer = client.execute_on(&self.draft, command, arguments).now_or_never();
-        answer.unwrap_or_else(|| Err(stator_db::Error::Mismatched.into()))
+        let result = client.execute_on_draft(&self.draft, command, arguments).now_or_never();
+        result.unwrap_or_else(|| Err(stator_db::Error::UnexpectedResponse.into()))
     }
 }
 
-/// The memory for a command inside a script, which has a thread of its own and never waits.
+/// A fixed memory limit for a command inside a script, which runs on its own thread and never waits.
 struct FixedMemory {
     max_bytes: usize,
     is_exceeded: AtomicBool,
@@ -271,8 +280,8 @@ impl Host for ScriptCommands {
         self.random
     }
 
-    fn check(&self, right: Permission, _key: &ObjectKey) -> Result<(), Denied> {
-        if right == Permission::Delete { self.may_delete.clone() } else { Ok(()) }
+    fn check(&self, permission: Permission, _key: &ObjectKey) -> Result<(), Denied> {
+        if permission == Permission::Delete { self.may_delete.clone() } else { Ok(()) }
     }
 
     fn keep_script(&self, _source: &Bytes) -> Result<(), Failure> {
@@ -283,7 +292,11 @@ impl Host for ScriptCommands {
         None
     }
 
-    fn run_script(&self, _script: Script, _commands: ScriptCommands) -> BoxFuture<'_, Answer> {
+    fn run_script(
+        &self,
+        _script: Script,
+        _commands: ScriptCommands,
+    ) -> BoxFuture<'_, CommandResult> {
         ready(Err(Failure::err("a script can't run another"))).boxed()
     }
 }

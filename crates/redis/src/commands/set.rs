@@ -1,16 +1,16 @@
-//! Commands on sets. Those on several keys read and write one after the other, so they are not atomic.
+//! Commands on sets. Multi-key commands access one key at a time, so they are not atomic.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Updated};
+use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, UpdateOutcome};
 
 use super::{members, scan};
 use crate::Arity::{AtLeast, Exactly};
-use crate::call::{Call, integer, is};
-use crate::{Answer, Command, Failure, Keys, Reply};
+use crate::call::{Call, is_option, parse_integer};
+use crate::{Command, CommandResult, Failure, KeySpec, Reply};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("SADD", AtLeast(3), "Inserts members", |call| sadd(call).boxed()),
@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::write("SPOP", AtLeast(2), "Removes members at random", |call| spop(call).boxed())
         .strong_only(),
     Command::write("SMOVE", Exactly(4), "Moves a member", |call| smove(call).boxed())
-        .keys(Keys::Two),
+        .keys(KeySpec::Two),
     Command::read("SMEMBERS", Exactly(2), "Returns all members", |call| smembers(call).boxed()),
     Command::read("SISMEMBER", Exactly(3), "Says whether a member exists", |call| {
         sismember(call).boxed()
@@ -36,47 +36,47 @@ pub(crate) const COMMANDS: &[Command] = &[
         scan::members(call, Kind::Set).boxed()
     }),
     Command::read("SINTER", AtLeast(2), "Returns the members that all sets have", |call| {
-        show(call, INTERSECTION).boxed()
+        read_combined(call, INTERSECTION).boxed()
     })
-    .keys(Keys::All),
+    .keys(KeySpec::All),
     Command::read("SINTERCARD", AtLeast(3), "Counts the members that all sets have", |call| {
         sintercard(call).boxed()
     })
-    .keys(Keys::Counted(1)),
+    .keys(KeySpec::Counted(1)),
     Command::read("SUNION", AtLeast(2), "Returns the members that any set has", |call| {
-        show(call, UNION).boxed()
+        read_combined(call, UNION).boxed()
     })
-    .keys(Keys::All),
+    .keys(KeySpec::All),
     Command::read("SDIFF", AtLeast(2), "Returns the members that only the first set has", |call| {
-        show(call, DIFFERENCE).boxed()
+        read_combined(call, DIFFERENCE).boxed()
     })
-    .keys(Keys::All),
+    .keys(KeySpec::All),
     Command::write("SINTERSTORE", AtLeast(3), "Stores the members that all sets have", |call| {
         store(call, INTERSECTION).boxed()
     })
-    .keys(Keys::All),
+    .keys(KeySpec::All),
     Command::write("SUNIONSTORE", AtLeast(3), "Stores the members that any set has", |call| {
         store(call, UNION).boxed()
     })
-    .keys(Keys::All),
+    .keys(KeySpec::All),
     Command::write(
         "SDIFFSTORE",
         AtLeast(3),
         "Stores the members that only the first set has",
         |call| store(call, DIFFERENCE).boxed(),
     )
-    .keys(Keys::All),
+    .keys(KeySpec::All),
 ];
 
 type Members = BTreeSet<Bytes>;
-/// Changes the result so far by the next set.
+/// Folds the next set into the result.
 type Combine = fn(&mut Members, Members);
 
 const INTERSECTION: Combine = |result, next| result.retain(|member| next.contains(member));
 const UNION: Combine = |result, next| result.extend(next);
 const DIFFERENCE: Combine = |result, next| next.iter().for_each(|member| _ = result.remove(member));
 
-async fn insert(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<Updated, Failure> {
+async fn insert(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<UpdateOutcome, Failure> {
     call.update(
         name,
         &Update::Members(members.iter().map(|member| (member.clone(), true)).collect()),
@@ -84,7 +84,7 @@ async fn insert(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<Updat
     .await
 }
 
-async fn remove(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<Updated, Failure> {
+async fn remove(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<UpdateOutcome, Failure> {
     call.update(
         name,
         &Update::Members(members.iter().map(|member| (member.clone(), false)).collect()),
@@ -93,20 +93,20 @@ async fn remove(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<Updat
 }
 
 /// `SADD key member …`.
-async fn sadd(call: Call<'_>) -> Answer {
-    Ok(members::count_added(&insert(call, call.arg(1), call.rest(2)).await?))
+async fn sadd(call: Call<'_>) -> CommandResult {
+    Ok(members::count_added(&insert(call, call.arg(1), call.args_from(2)).await?))
 }
 
 /// `SREM key member …`.
-async fn srem(call: Call<'_>) -> Answer {
-    Ok(members::count_removed(&remove(call, call.arg(1), call.rest(2)).await?))
+async fn srem(call: Call<'_>) -> CommandResult {
+    Ok(members::count_removed(&remove(call, call.arg(1), call.args_from(2)).await?))
 }
 
 /// `SPOP key [count]`.
-async fn spop(call: Call<'_>) -> Answer {
+async fn spop(call: Call<'_>) -> CommandResult {
     let count = members::pop_count(call)?;
-    let drawn = members::draw(call, Kind::Set, count.unwrap_or(1)).await?;
-    let mut names: Vec<Bytes> = drawn.into_iter().map(|(name, _)| name).collect();
+    let sample = members::sample(call, Kind::Set, count.unwrap_or(1)).await?;
+    let mut names: Vec<Bytes> = sample.into_iter().map(|(name, _)| name).collect();
     if !names.is_empty() {
         remove(call, call.arg(1), &names).await?;
     }
@@ -117,8 +117,8 @@ async fn spop(call: Call<'_>) -> Answer {
 }
 
 /// `SMOVE source destination member`. The member is inserted first, so that a failure loses nothing.
-async fn smove(call: Call<'_>) -> Answer {
-    let (from, to, member) = (call.arg(1), call.arg(2), call.rest(3));
+async fn smove(call: Call<'_>) -> CommandResult {
+    let (from, to, member) = (call.arg(1), call.arg(2), call.args_from(3));
     let source = call.members(from, Kind::Set, member).await?;
     if members::value_of(source.as_ref(), call.arg(3)).is_none() {
         // Redis checks the type of the destination whenever the source exists.
@@ -129,41 +129,45 @@ async fn smove(call: Call<'_>) -> Answer {
     }
     if from != to {
         insert(call, to, member).await?;
-        let in_both =
+        let to_indeterminate =
             |failure| Failure::Indeterminate(format!("the member may be in both sets: {failure}"));
-        remove(call, from, member).await.map_err(in_both)?;
+        remove(call, from, member).await.map_err(to_indeterminate)?;
     }
     Ok(Reply::Integer(1))
 }
 
 /// `SMEMBERS key`.
-async fn smembers(call: Call<'_>) -> Answer {
+async fn smembers(call: Call<'_>) -> CommandResult {
     Ok(Reply::Set(members::names(members::read_all(call, Kind::Set).await?)))
 }
 
 /// `SISMEMBER key member`.
-async fn sismember(call: Call<'_>) -> Answer {
+async fn sismember(call: Call<'_>) -> CommandResult {
     Ok(Reply::flag(members::read_one(call, Kind::Set).await?.is_some()))
 }
 
 /// `SMISMEMBER key member …`.
-async fn smismember(call: Call<'_>) -> Answer {
-    let found = members::read_named(call, Kind::Set).await?;
-    Ok(Reply::Array(found.iter().map(|member| Reply::flag(member.is_some())).collect()))
+async fn smismember(call: Call<'_>) -> CommandResult {
+    let values = members::read_requested(call, Kind::Set).await?;
+    Ok(Reply::Array(values.iter().map(|member| Reply::flag(member.is_some())).collect()))
 }
 
 /// `SRANDMEMBER key [count]`.
-async fn srandmember(call: Call<'_>) -> Answer {
-    match call.rest(2) {
-        [] => members::draw_one(call, Kind::Set).await,
+async fn srandmember(call: Call<'_>) -> CommandResult {
+    match call.args_from(2) {
+        [] => members::sample_one(call, Kind::Set).await,
         [_] => Ok(Reply::Array(members::names(
-            members::draw(call, Kind::Set, call.integer(2)?).await?,
+            members::sample(call, Kind::Set, call.integer(2)?).await?,
         ))),
         _ => Err(Failure::Syntax),
     }
 }
 
-async fn combined(call: Call<'_>, names: &[Bytes], combine: Combine) -> Result<Members, Failure> {
+async fn combine_sets(
+    call: Call<'_>,
+    names: &[Bytes],
+    combine: Combine,
+) -> Result<Members, Failure> {
     let (mut result, mut bytes) = (Members::new(), 0);
     for (index, name) in names.iter().enumerate() {
         let scope = call.db.budget().scope();
@@ -172,10 +176,11 @@ async fn combined(call: Call<'_>, names: &[Bytes], combine: Combine) -> Result<M
             Some(Document::Set(members)) => members,
             _ => Members::new(),
         };
-        let new: Vec<Bytes> = next.iter().filter(|name| !result.contains(*name)).cloned().collect();
+        let candidates: Vec<Bytes> =
+            next.iter().filter(|name| !result.contains(*name)).cloned().collect();
         let combine = if index == 0 { UNION } else { combine };
         combine(&mut result, next);
-        let added = new.iter().filter(|name| result.contains(*name));
+        let added = candidates.iter().filter(|name| result.contains(*name));
         let (count, length) =
             added.fold((0, 0), |(count, sum), name| (count + 1, sum + name.len()));
         drop(scope);
@@ -191,35 +196,39 @@ async fn combined(call: Call<'_>, names: &[Bytes], combine: Combine) -> Result<M
 }
 
 /// `SINTER`, `SUNION` and `SDIFF key …`.
-async fn show(call: Call<'_>, combine: Combine) -> Answer {
+async fn read_combined(call: Call<'_>, combine: Combine) -> CommandResult {
     Ok(Reply::Set(
-        combined(call, call.rest(1), combine).await?.into_iter().map(Reply::Bulk).collect(),
+        combine_sets(call, call.args_from(1), combine)
+            .await?
+            .into_iter()
+            .map(Reply::Bulk)
+            .collect(),
     ))
 }
 
 /// `SINTERCARD numkeys key … [LIMIT limit]`.
-async fn sintercard(call: Call<'_>) -> Answer {
-    let natural = |text: &Bytes| usize::try_from(integer(text)?).ok();
-    let count = natural(call.arg(1)).filter(|count| *count > 0);
+async fn sintercard(call: Call<'_>) -> CommandResult {
+    let parse_count = |text: &Bytes| usize::try_from(parse_integer(text)?).ok();
+    let count = parse_count(call.arg(1)).filter(|count| *count > 0);
     let count = count.ok_or_else(|| Failure::err("numkeys should be greater than 0"))?;
-    let (names, options) = (call.rest(2).split_at_checked(count))
+    let (names, options) = (call.args_from(2).split_at_checked(count))
         .ok_or_else(|| Failure::err("Number of keys can't be greater than number of args"))?;
     let mut limit = 0;
     for option in options.chunks(2) {
         limit = match option {
-            [name, value] if is(name, "LIMIT") => {
-                natural(value).ok_or_else(|| Failure::err("LIMIT can't be negative"))?
+            [name, value] if is_option(name, "LIMIT") => {
+                parse_count(value).ok_or_else(|| Failure::err("LIMIT can't be negative"))?
             }
             _ => return Err(Failure::Syntax),
         };
     }
-    let common = combined(call, names, INTERSECTION).await?.len();
-    Ok(Reply::count(if limit == 0 { common } else { common.min(limit) }))
+    let cardinality = combine_sets(call, names, INTERSECTION).await?.len();
+    Ok(Reply::count(if limit == 0 { cardinality } else { cardinality.min(limit) }))
 }
 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE destination key …`.
-async fn store(call: Call<'_>, combine: Combine) -> Answer {
-    let result = combined(call, call.rest(2), combine).await?;
+async fn store(call: Call<'_>, combine: Combine) -> CommandResult {
+    let result = combine_sets(call, call.args_from(2), combine).await?;
     let count = Reply::count(result.len());
     call.update(call.arg(1), &Update::Set(Document::Set(result))).await.map(|_| count)
 }

@@ -1,4 +1,5 @@
-//! `SORT` of a set or a sorted set, also by the values of other keys. It reads one key after the other, so it is not atomic.
+//! `SORT` for sets and sorted sets, optionally by the values of other keys. Keys are read separately, so it
+//! is not atomic.
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -6,41 +7,41 @@ use stator_core::types::{Kind, parse_score};
 use stator_db::has_members;
 
 use super::members;
-use super::sorted_set::scored;
+use super::sorted_set::read_with_scores;
 use crate::Arity::AtLeast;
 use crate::call::{CONCURRENT_KEYS, Call, MAX_REPLY_BYTES};
-use crate::{Access, Answer, Command, Failure, Reply, integer};
+use crate::{Access, Command, CommandResult, Failure, Reply, parse_integer};
 
-/// Its patterns may name any key.
+/// `SORT` counts as a scan, since its patterns may refer to any key.
 pub(crate) const COMMANDS: &[Command] =
     &[Command::read("SORT", AtLeast(2), "Sorts members", |call| sort(call).boxed())
         .access(Access::Scans)];
 
-/// The memory of a value that was looked up, beside its bytes.
-const VALUE_BYTES: usize = 128;
+/// The memory overhead of each looked-up value.
+const VALUE_OVERHEAD: usize = 128;
 
 #[derive(Default)]
 struct Options {
-    by: Option<Bytes>,
-    gets: Vec<Bytes>,
+    by_pattern: Option<Bytes>,
+    get_patterns: Vec<Bytes>,
     limit: Option<(i64, i64)>,
     is_descending: bool,
-    is_text: bool,
+    is_alpha: bool,
 }
 
 impl Options {
-    fn parse(words: &[Bytes]) -> Result<Self, Failure> {
-        let (mut options, mut words) = (Self::default(), words.iter().cloned());
-        while let Some(word) = words.next() {
-            let mut next = || words.next().ok_or(Failure::Syntax);
-            let number = |word: Bytes| integer(&word).ok_or(Failure::NotAnInteger);
-            match &word.to_ascii_uppercase()[..] {
-                b"BY" => options.by = Some(next()?),
-                b"GET" => options.gets.push(next()?),
+    fn parse(args: &[Bytes]) -> Result<Self, Failure> {
+        let (mut options, mut args) = (Self::default(), args.iter().cloned());
+        while let Some(arg) = args.next() {
+            let mut next = || args.next().ok_or(Failure::Syntax);
+            let number = |arg: Bytes| parse_integer(&arg).ok_or(Failure::NotAnInteger);
+            match &arg.to_ascii_uppercase()[..] {
+                b"BY" => options.by_pattern = Some(next()?),
+                b"GET" => options.get_patterns.push(next()?),
                 b"LIMIT" => options.limit = Some((number(next()?)?, number(next()?)?)),
                 b"ASC" => options.is_descending = false,
                 b"DESC" => options.is_descending = true,
-                b"ALPHA" => options.is_text = true,
+                b"ALPHA" => options.is_alpha = true,
                 b"STORE" => {
                     return Err(Failure::err(
                         "SORT STORE would create a list, which Stator doesn't have",
@@ -53,12 +54,12 @@ impl Options {
     }
 }
 
-/// The value that a pattern such as `price:*` or `user:*->age` names for a member.
-async fn look_up(call: Call<'_>, pattern: &Bytes, member: Bytes) -> Result<Option<Bytes>, Failure> {
+/// Looks up the value that a pattern such as `price:*` or `user:*->age` refers to for `member`.
+async fn lookup(call: Call<'_>, pattern: &Bytes, member: Bytes) -> Result<Option<Bytes>, Failure> {
     let Some(star) = pattern.iter().position(|&byte| byte == b'*') else {
         return Ok((pattern == "#").then_some(member));
     };
-    let arrow = pattern[star..].windows(2).position(|pair| pair == b"->").map(|at| star + at);
+    let arrow = pattern[star..].windows(2).position(|pair| pair == b"->").map(|index| star + index);
     let key: Bytes =
         [&pattern[..star], &member, &pattern[star + 1..arrow.unwrap_or(pattern.len())]]
             .concat()
@@ -70,79 +71,91 @@ async fn look_up(call: Call<'_>, pattern: &Bytes, member: Bytes) -> Result<Optio
     let field = pattern.slice(arrow + 2..);
     match call.members(&key, Kind::Map, std::slice::from_ref(&field)).await {
         Err(Failure::WrongType) => Ok(None),
-        found => Ok(members::value_of(found?.as_ref(), &field)),
+        result => Ok(members::value_of(result?.as_ref(), &field)),
     }
 }
 
-/// Looks up pairs of a pattern and a member, some at a time.
-async fn look_up_all(
+/// Looks up `count` pairs of pattern and member, with bounded concurrency.
+async fn lookup_all(
     call: Call<'_>,
     count: usize,
     pair_at: impl Fn(usize) -> (Bytes, Bytes),
 ) -> Result<Vec<Option<Bytes>>, Failure> {
-    let one = |index| {
+    let lookup_one = |index| {
         let (pattern, member): (Bytes, Bytes) = pair_at(index);
         async move {
             let scope = call.db.budget().scope();
             let db = call.db.with_budget(&scope);
             scope.reserve(2 * (pattern.len() + member.len())).await?;
-            let value = look_up(call.with_db(&db), &pattern, member).await?;
-            call.reserve(VALUE_BYTES + value.as_ref().map_or(0, Bytes::len)).await?;
+            let value = lookup(call.with_db(&db), &pattern, member).await?;
+            call.reserve(VALUE_OVERHEAD + value.as_ref().map_or(0, Bytes::len)).await?;
             // A slice would keep its whole row in memory.
             Ok::<_, Failure>(value.map(|value| Bytes::copy_from_slice(&value)))
         }
     };
-    let (mut found, mut all, mut bytes) =
-        (stream::iter(0..count).map(one).buffered(CONCURRENT_KEYS), Vec::new(), 0);
-    while let Some(value) = found.try_next().await? {
+    let (mut lookups, mut values, mut bytes) =
+        (stream::iter(0..count).map(lookup_one).buffered(CONCURRENT_KEYS), Vec::new(), 0);
+    while let Some(value) = lookups.try_next().await? {
         bytes += size_of::<Reply>() + value.as_ref().map_or(0, Bytes::len);
         if bytes > MAX_REPLY_BYTES {
             return Err(Failure::err(format!(
                 "SORT would read more than {MAX_REPLY_BYTES} bytes: use LIMIT"
             )));
         }
-        all.push(value);
+        values.push(value);
     }
-    Ok(all)
+    Ok(values)
 }
 
-async fn sorted(
+async fn sort_members(
     call: Call<'_>,
     members: Vec<Bytes>,
     options: &Options,
 ) -> Result<Vec<Bytes>, Failure> {
-    let by = options.by.clone().unwrap_or_else(|| Bytes::from_static(b"#"));
-    if options.by.is_some() && !by.contains(&b'*') {
+    let by_pattern = options.by_pattern.clone().unwrap_or_else(|| Bytes::from_static(b"#"));
+    if options.by_pattern.is_some() && !by_pattern.contains(&b'*') {
         return Ok(members);
     }
-    let weights = look_up_all(call, members.len(), |at| (by.clone(), members[at].clone())).await?;
-    let mut all = Vec::with_capacity(members.len());
+    let weights =
+        lookup_all(call, members.len(), |index| (by_pattern.clone(), members[index].clone()))
+            .await?;
+    let mut entries = Vec::with_capacity(members.len());
     for (weight, member) in weights.into_iter().zip(members) {
-        all.push(match weight {
-            Some(text) if !options.is_text && !text.is_empty() => {
-                let wrong = || Failure::err("One or more scores can't be converted into double");
-                (parse_score(&text).ok_or_else(wrong)?, None, member)
+        entries.push(match weight {
+            Some(text) if !options.is_alpha && !text.is_empty() => {
+                let invalid_score =
+                    || Failure::err("One or more scores can't be converted into double");
+                (parse_score(&text).ok_or_else(invalid_score)?, None, member)
             }
-            text => (0.0, text.filter(|_| options.is_text), member),
+            text => (0.0, text.filter(|_| options.is_alpha), member),
         });
     }
-    all.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| (&a.1, &a.2).cmp(&(&b.1, &b.2))));
-    Ok(all.into_iter().map(|(.., member)| member).collect())
+    entries.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| (&a.1, &a.2).cmp(&(&b.1, &b.2))));
+    Ok(entries.into_iter().map(|(.., member)| member).collect())
 }
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC|DESC] [ALPHA]`.
-async fn sort(call: Call<'_>) -> Answer {
-    let options = Options::parse(call.rest(2))?;
-    let members = scored(call, call.arg(1)).await?.into_iter().map(|(name, _)| name);
-    let mut members = sorted(call, members.collect(), &options).await?;
+async fn sort(call: Call<'_>) -> CommandResult {
+    let options = Options::parse(call.args_from(2))?;
+    let members = read_with_scores(call, call.arg(1)).await?.into_iter().map(|(name, _)| name);
+    let mut members = sort_members(call, members.collect(), &options).await?;
     if options.is_descending {
         members.reverse();
     }
     let (offset, count) = options.limit.unwrap_or((0, -1));
     let members = members.into_iter().skip(usize::try_from(offset).unwrap_or(0));
     let members: Vec<Bytes> = members.take(usize::try_from(count).unwrap_or(usize::MAX)).collect();
-    let gets = if options.gets.is_empty() { vec![Bytes::from_static(b"#")] } else { options.gets };
-    let pair_at = |at: usize| (gets[at % gets.len()].clone(), members[at / gets.len()].clone());
-    let values = look_up_all(call, members.len() * gets.len(), pair_at).await?;
+    let get_patterns = if options.get_patterns.is_empty() {
+        vec![Bytes::from_static(b"#")]
+    } else {
+        options.get_patterns
+    };
+    let pair_at = |index: usize| {
+        (
+            get_patterns[index % get_patterns.len()].clone(),
+            members[index / get_patterns.len()].clone(),
+        )
+    };
+    let values = lookup_all(call, members.len() * get_patterns.len(), pair_at).await?;
     Ok(Reply::Array(values.into_iter().map(Reply::bulk).collect()))
 }

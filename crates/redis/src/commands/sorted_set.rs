@@ -1,4 +1,5 @@
-//! Commands on sorted sets. A command that needs their order reads the members from one end of its range on.
+//! Commands on sorted sets. Commands that depend on the order read the members starting from one end of the
+//! range.
 
 mod range;
 
@@ -8,26 +9,26 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::object::Amount;
 use stator_core::types::{Document, Kind, Update, parse_score};
-use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Updated};
+use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, UpdateOutcome};
 
 use self::range::Order::{Ascending, Descending};
-use self::range::{By, Order, Range};
+use self::range::{Order, Range, RangeBy};
 use super::members::{self, Member};
 use super::scan;
 use crate::Arity::{AtLeast, Exactly};
-use crate::call::{Call, is};
-use crate::command::CONDITIONAL;
-use crate::{Answer, Command, Failure, Keys, Reply};
+use crate::call::{Call, is_option};
+use crate::command::REQUIRES_STRONG;
+use crate::{Command, CommandResult, Failure, KeySpec, Reply};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("ZADD", AtLeast(4), "Sets scores", |call| zadd(call).boxed()),
     Command::write("ZINCRBY", Exactly(4), "Adds to a score", |call| zincrby(call).boxed()),
     Command::write("ZREM", AtLeast(3), "Removes members", |call| zrem(call).boxed()),
     Command::write("ZREMRANGEBYRANK", Exactly(4), "Removes members by rank", |call| {
-        zremrange(call, By::Rank).boxed()
+        zremrange(call, RangeBy::Rank).boxed()
     }),
     Command::write("ZREMRANGEBYSCORE", Exactly(4), "Removes members by score", |call| {
-        zremrange(call, By::Score).boxed()
+        zremrange(call, RangeBy::Score).boxed()
     }),
     Command::write("ZPOPMIN", AtLeast(2), "Removes the lowest members", |call| {
         zpop(call, Ascending).boxed()
@@ -51,13 +52,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         zrange(call, None).boxed()
     }),
     Command::read("ZREVRANGE", AtLeast(4), "Returns members from the top", |call| {
-        zrange(call, Some((By::Rank, Descending))).boxed()
+        zrange(call, Some((RangeBy::Rank, Descending))).boxed()
     }),
     Command::read("ZRANGEBYSCORE", AtLeast(4), "Returns members by score", |call| {
-        zrange(call, Some((By::Score, Ascending))).boxed()
+        zrange(call, Some((RangeBy::Score, Ascending))).boxed()
     }),
     Command::read("ZREVRANGEBYSCORE", AtLeast(4), "The same from the top", |call| {
-        zrange(call, Some((By::Score, Descending))).boxed()
+        zrange(call, Some((RangeBy::Score, Descending))).boxed()
     }),
     Command::read("ZSCAN", AtLeast(3), "Iterates over the members", |call| {
         scan::members(call, Kind::Sorted).boxed()
@@ -66,49 +67,54 @@ pub(crate) const COMMANDS: &[Command] = &[
         "ZINTERSTORE",
         AtLeast(4),
         "Stores the members that all sorted sets have",
-        |call| store(call, Keep::InAll).boxed(),
+        |call| store(call, SetOp::Intersection).boxed(),
     )
-    .keys(Keys::Stored),
+    .keys(KeySpec::DestinationAndCounted),
     Command::write(
         "ZUNIONSTORE",
         AtLeast(4),
         "Stores the members that any sorted set has",
-        |call| store(call, Keep::InAny).boxed(),
+        |call| store(call, SetOp::Union).boxed(),
     )
-    .keys(Keys::Stored),
+    .keys(KeySpec::DestinationAndCounted),
 ];
 
-/// Among how many members `ZRANK` looks first.
+/// `ZRANK` searches this many leading members before it reads the whole set.
 const TOP_RANKS: i64 = 1000;
 
 /// A member and its score.
-pub(super) type Scored = (Bytes, f64);
+pub(super) type ScoredMember = (Bytes, f64);
 
-/// Orders members by their scores, and those with the same score by their names.
-pub(super) fn rank(members: &mut [Member]) {
+/// Sorts members by score, then by name.
+pub(super) fn sort_by_score(members: &mut [Member]) {
     let score = |text: &Bytes| parse_score(text).unwrap_or_default();
-    members.sort_by(|one, other| {
-        score(&one.1).total_cmp(&score(&other.1)).then_with(|| one.0.cmp(&other.0))
-    });
+    members.sort_by(|a, b| score(&a.1).total_cmp(&score(&b.1)).then_with(|| a.0.cmp(&b.0)));
 }
 
-/// The members of a key that a range selects.
-async fn ranked(call: Call<'_>, name: &Bytes, range: Range) -> Result<Vec<Scored>, Failure> {
+/// Reads the members that `range` selects.
+async fn read_range(
+    call: Call<'_>,
+    name: &Bytes,
+    range: Range,
+) -> Result<Vec<ScoredMember>, Failure> {
     let Some(key) = call.key_to_read(name)? else { return Ok(Vec::new()) };
-    let (needed, limit) = range.needed();
-    let members = call.db.ranked(&key, &needed, limit).await?.into_iter();
-    let mut members: Vec<Scored> = members.map(|(score, name)| (name, score.get())).collect();
-    if needed.is_descending {
+    let (score_range, limit) = range.to_query();
+    let members = call.db.range_by_score(&key, &score_range, limit).await?.into_iter();
+    let mut members: Vec<ScoredMember> = members.map(|(score, name)| (name, score.get())).collect();
+    if score_range.is_descending {
         members.reverse();
     }
     Ok(range.select(members))
 }
 
-/// All members of a sorted set, or those of a set with the score 1.
-pub(super) async fn scored(call: Call<'_>, name: &Bytes) -> Result<Vec<Scored>, Failure> {
+/// Reads all members of a sorted set. For a plain set, every score is 1.
+pub(super) async fn read_with_scores(
+    call: Call<'_>,
+    name: &Bytes,
+) -> Result<Vec<ScoredMember>, Failure> {
     match call.document(name, Kind::Set).await {
-        Err(Failure::WrongType) => ranked(call, name, Range::first(-1, Ascending)).await,
-        set => Ok(members::all(set?).into_iter().map(|(name, _)| (name, 1.0)).collect()),
+        Err(Failure::WrongType) => read_range(call, name, Range::first(-1, Ascending)).await,
+        set => Ok(members::from_document(set?).into_iter().map(|(name, _)| (name, 1.0)).collect()),
     }
 }
 
@@ -120,23 +126,24 @@ fn score_reply(text: Option<Bytes>) -> Reply {
     text.and_then(|text| parse_score(&text)).map_or(Reply::Null, Reply::Score)
 }
 
-fn text_of(score: f64) -> Bytes {
-    Reply::score_text(score).into()
+fn format_score(score: f64) -> Bytes {
+    Reply::format_score(score).into()
 }
 
-fn pairs(members: Vec<Scored>) -> Vec<(Reply, Reply)> {
+fn pairs(members: Vec<ScoredMember>) -> Vec<(Reply, Reply)> {
     members.into_iter().map(|(name, score)| (Reply::Bulk(name), Reply::Score(score))).collect()
 }
 
 async fn set_scores(
     call: Call<'_>,
-    scores: impl IntoIterator<Item = Scored>,
-) -> Result<Updated, Failure> {
-    let set = |(name, score)| (name, Some(Update::Set(Document::Register(text_of(score)))));
-    call.update(call.arg(1), &Update::Scores(scores.into_iter().map(set).collect())).await
+    scores: impl IntoIterator<Item = ScoredMember>,
+) -> Result<UpdateOutcome, Failure> {
+    let to_update =
+        |(name, score)| (name, Some(Update::Set(Document::Register(format_score(score)))));
+    call.update(call.arg(1), &Update::Scores(scores.into_iter().map(to_update).collect())).await
 }
 
-async fn remove(call: Call<'_>, names: impl IntoIterator<Item = Bytes>) -> Answer {
+async fn remove(call: Call<'_>, names: impl IntoIterator<Item = Bytes>) -> CommandResult {
     let update = Update::Scores(names.into_iter().map(|name| (name, None)).collect());
     Ok(members::count_removed(&call.update(call.arg(1), &update).await?))
 }
@@ -147,30 +154,31 @@ struct AddOptions<'a>(&'a [Bytes]);
 
 /// The result of `ZADD`.
 #[derive(Default)]
-struct Added {
+struct AddOutcome {
     scores: BTreeMap<Bytes, f64>,
-    new: usize,
-    changed: usize,
+    added_count: usize,
+    changed_count: usize,
 }
 
 impl AddOptions<'_> {
     const CONDITIONS: [&'static str; 4] = ["NX", "XX", "GT", "LT"];
 
     fn has(self, option: &str) -> bool {
-        self.0.iter().any(|word| is(word, option))
+        self.0.iter().any(|arg| is_option(arg, option))
     }
 
     fn condition(self) -> Option<&'static str> {
         Self::CONDITIONS.into_iter().find(|option| self.has(option))
     }
 
-    fn check(self, members: usize) -> Result<(), Failure> {
-        let rivals = ["NX", "GT", "LT"].into_iter().filter(|option| self.has(option)).count();
+    fn check(self, member_count: usize) -> Result<(), Failure> {
+        let exclusive_count =
+            ["NX", "GT", "LT"].into_iter().filter(|option| self.has(option)).count();
         Err(Failure::err(if self.has("NX") && self.has("XX") {
             "XX and NX options at the same time are not compatible"
-        } else if rivals > 1 {
+        } else if exclusive_count > 1 {
             "GT, LT, and/or NX options at the same time are not compatible"
-        } else if self.has("INCR") && members > 1 {
+        } else if self.has("INCR") && member_count > 1 {
             "INCR option supports a single increment-element pair"
         } else {
             return Ok(());
@@ -182,56 +190,58 @@ impl AddOptions<'_> {
         !(self.has("NX") || self.has("GT") && new <= old || self.has("LT") && new >= old)
     }
 
-    /// Applies the members in order, so that a repeated one meets its earlier score.
-    fn apply(self, members: &[Scored], before: Option<&Document>) -> Added {
-        let mut added = Added::default();
+    /// Applies the members in order, so that a repeated member sees its earlier score.
+    fn apply(self, members: &[ScoredMember], before: Option<&Document>) -> AddOutcome {
+        let mut outcome = AddOutcome::default();
         for (name, new) in members {
-            let old = added.scores.get(name).copied().or_else(|| score_of(before, name));
+            let old = outcome.scores.get(name).copied().or_else(|| score_of(before, name));
             if self.allow(old, *new) {
-                added.scores.insert(name.clone(), *new);
-                added.new += usize::from(old.is_none());
-                added.changed += usize::from(old.is_some_and(|old| old.total_cmp(new).is_ne()));
+                outcome.scores.insert(name.clone(), *new);
+                outcome.added_count += usize::from(old.is_none());
+                outcome.changed_count +=
+                    usize::from(old.is_some_and(|old| old.total_cmp(new).is_ne()));
             }
         }
-        added
+        outcome
     }
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …`.
-async fn zadd(call: Call<'_>) -> Answer {
-    let is_option = |word: &&Bytes| {
-        AddOptions::CONDITIONS.iter().chain(&["CH", "INCR"]).any(|option| is(word, option))
+async fn zadd(call: Call<'_>) -> CommandResult {
+    let is_flag = |arg: &&Bytes| {
+        AddOptions::CONDITIONS.iter().chain(&["CH", "INCR"]).any(|option| is_option(arg, option))
     };
-    let (options, pairs) = call.rest(2).split_at(call.rest(2).iter().take_while(is_option).count());
-    // Each member is checked against all options, so repeated ones are dropped.
+    let (options, pairs) =
+        call.args_from(2).split_at(call.args_from(2).iter().take_while(is_flag).count());
+    // Deduplicate the options, since each member is checked against all of them.
     let mut options: Vec<Bytes> =
-        options.iter().map(|word| word.to_ascii_uppercase().into()).collect();
+        options.iter().map(|arg| arg.to_ascii_uppercase().into()).collect();
     options.sort_unstable();
     options.dedup();
     let (options, (pairs @ [_, ..], [])) = (AddOptions(&options), pairs.as_chunks()) else {
         return Err(Failure::Syntax);
     };
     options.check(pairs.len())?;
-    let scored = |[text, name]: &[Bytes; 2]| Some((name.clone(), parse_score(text)?));
-    let members: Vec<Scored> =
-        pairs.iter().map(scored).collect::<Option<_>>().ok_or(Failure::NotAFloat)?;
+    let parse_pair = |[text, name]: &[Bytes; 2]| Some((name.clone(), parse_score(text)?));
+    let members: Vec<ScoredMember> =
+        pairs.iter().map(parse_pair).collect::<Option<_>>().ok_or(Failure::NotAFloat)?;
     if let Some(option) = options.condition().filter(|_| !call.is_strong()) {
-        return Err(Failure::err(format!("ZADD {option} {CONDITIONAL}")));
+        return Err(Failure::err(format!("ZADD {option} {REQUIRES_STRONG}")));
     }
-    if let ([(name, by)], true) = (&members[..], options.has("INCR")) {
-        return increment(call, options, name, *by).await;
+    if let ([(name, delta)], true) = (&members[..], options.has("INCR")) {
+        return increment(call, options, name, *delta).await;
     }
     let current = match options.condition() {
         Some(_) => call.document(call.arg(1), Kind::Sorted).await?,
         None => None,
     };
-    let updated = set_scores(call, options.apply(&members, current.as_ref()).scores).await?;
-    let added = options.apply(&members, current.or(updated.before).as_ref());
-    Ok(Reply::count(added.new + if options.has("CH") { added.changed } else { 0 }))
+    let outcome = set_scores(call, options.apply(&members, current.as_ref()).scores).await?;
+    let counts = options.apply(&members, current.or(outcome.before).as_ref());
+    Ok(Reply::count(counts.added_count + if options.has("CH") { counts.changed_count } else { 0 }))
 }
 
 /// `ZINCRBY key increment member`.
-async fn zincrby(call: Call<'_>) -> Answer {
+async fn zincrby(call: Call<'_>) -> CommandResult {
     increment(
         call,
         AddOptions(&[]),
@@ -241,12 +251,18 @@ async fn zincrby(call: Call<'_>) -> Answer {
     .await
 }
 
-/// A strong key adds doubles, as Redis does. Increments that merge must add up in any order, so they are decimal fractions.
-async fn increment(call: Call<'_>, options: AddOptions<'_>, name: &Bytes, by: f64) -> Answer {
-    if call.is_strong() || by == 0.0 {
-        let found = call.members(call.arg(1), Kind::Sorted, std::slice::from_ref(name)).await?;
-        let old = score_of(found.as_ref(), name);
-        let new = old.unwrap_or_default() + by;
+/// A strong key adds doubles, as Redis does. Mergeable increments must give the same sum in any order, so
+/// they use decimals.
+async fn increment(
+    call: Call<'_>,
+    options: AddOptions<'_>,
+    name: &Bytes,
+    delta: f64,
+) -> CommandResult {
+    if call.is_strong() || delta == 0.0 {
+        let document = call.members(call.arg(1), Kind::Sorted, std::slice::from_ref(name)).await?;
+        let old = score_of(document.as_ref(), name);
+        let new = old.unwrap_or_default() + delta;
         if !options.allow(old, new) {
             return Ok(Reply::Null);
         }
@@ -260,32 +276,33 @@ async fn increment(call: Call<'_>, options: AddOptions<'_>, name: &Bytes, by: f6
             return Ok(Reply::Score(new));
         }
     }
-    let add = Update::add(Amount::parse(&text_of(by)).ok_or(Failure::Overflow)?);
+    let add = Update::add(Amount::parse(&format_score(delta)).ok_or(Failure::Overflow)?);
     match call.update(call.arg(1), &Update::Scores([(name.clone(), Some(add))].into())).await {
         Err(Failure::NotAnInteger) => Err(Failure::err(
             "only a score below 2^63 can be incremented: set the new one with ZADD",
         )),
-        updated => Ok(score_reply(members::value_of(updated?.after.as_ref(), name))),
+        outcome => Ok(score_reply(members::value_of(outcome?.after.as_ref(), name))),
     }
 }
 
 /// `ZREM key member …`.
-async fn zrem(call: Call<'_>) -> Answer {
-    remove(call, call.rest(2).to_vec()).await
+async fn zrem(call: Call<'_>) -> CommandResult {
+    remove(call, call.args_from(2).to_vec()).await
 }
 
 /// `ZREMRANGEBYRANK` and `ZREMRANGEBYSCORE key start stop`.
-async fn zremrange(call: Call<'_>, by: By) -> Answer {
-    let selected =
-        ranked(call, call.arg(1), Range::parse(call.rest(2), Some((by, Ascending)))?).await?;
-    let names: Vec<Bytes> = selected.into_iter().map(|(name, _)| name).collect();
+async fn zremrange(call: Call<'_>, by: RangeBy) -> CommandResult {
+    let members =
+        read_range(call, call.arg(1), Range::parse(call.args_from(2), Some((by, Ascending)))?)
+            .await?;
+    let names: Vec<Bytes> = members.into_iter().map(|(name, _)| name).collect();
     remove(call, names).await
 }
 
 /// `ZPOPMIN` and `ZPOPMAX key [count]`.
-async fn zpop(call: Call<'_>, order: Order) -> Answer {
+async fn zpop(call: Call<'_>, order: Order) -> CommandResult {
     let count = members::pop_count(call)?;
-    let popped = ranked(call, call.arg(1), Range::first(count.unwrap_or(1), order)).await?;
+    let popped = read_range(call, call.arg(1), Range::first(count.unwrap_or(1), order)).await?;
     let names: Vec<Bytes> = popped.iter().map(|(name, _)| name.clone()).collect();
     remove(call, names).await?;
     Ok(match count {
@@ -295,28 +312,28 @@ async fn zpop(call: Call<'_>, order: Order) -> Answer {
 }
 
 /// `ZCOUNT key min max`.
-async fn zcount(call: Call<'_>) -> Answer {
-    let range = Range::parse(call.rest(2), Some((By::Score, Ascending)))?;
-    Ok(Reply::count(ranked(call, call.arg(1), range).await?.len()))
+async fn zcount(call: Call<'_>) -> CommandResult {
+    let range = Range::parse(call.args_from(2), Some((RangeBy::Score, Ascending)))?;
+    Ok(Reply::count(read_range(call, call.arg(1), range).await?.len()))
 }
 
 /// `ZSCORE key member`.
-async fn zscore(call: Call<'_>) -> Answer {
+async fn zscore(call: Call<'_>) -> CommandResult {
     members::read_one(call, Kind::Sorted).await.map(score_reply)
 }
 
 /// `ZMSCORE key member …`.
-async fn zmscore(call: Call<'_>) -> Answer {
+async fn zmscore(call: Call<'_>) -> CommandResult {
     Ok(Reply::Array(
-        members::read_named(call, Kind::Sorted).await?.into_iter().map(score_reply).collect(),
+        members::read_requested(call, Kind::Sorted).await?.into_iter().map(score_reply).collect(),
     ))
 }
 
 /// `ZRANK` and `ZREVRANK key member`.
-async fn zrank(call: Call<'_>, order: Order) -> Answer {
-    // The top of a large set is found without reading the rest.
+async fn zrank(call: Call<'_>, order: Order) -> CommandResult {
+    // Try the leading members first, to avoid reading all of a large set.
     for count in [TOP_RANKS, -1] {
-        let members = ranked(call, call.arg(1), Range::first(count, order)).await?;
+        let members = read_range(call, call.arg(1), Range::first(count, order)).await?;
         let rank = members.iter().position(|(name, _)| name == call.arg(2));
         if rank.is_some() || members.len() < TOP_RANKS as usize {
             return Ok(rank.map_or(Reply::Null, Reply::count));
@@ -325,39 +342,39 @@ async fn zrank(call: Call<'_>, order: Order) -> Answer {
     Ok(Reply::Null)
 }
 
-/// `ZRANGE key start stop [BYSCORE] [REV] [LIMIT offset count] [WITHSCORES]`, and the older commands for each form.
-async fn zrange(call: Call<'_>, form: Option<(By, Order)>) -> Answer {
-    let range = Range::parse(call.rest(2), form)?;
-    let selected = ranked(call, call.arg(1), range).await?;
-    if range.has_scores {
-        return Ok(Reply::Pairs(pairs(selected)));
+/// `ZRANGE key start stop [BYSCORE] [REV] [LIMIT offset count] [WITHSCORES]` and its older variants.
+async fn zrange(call: Call<'_>, variant: Option<(RangeBy, Order)>) -> CommandResult {
+    let range = Range::parse(call.args_from(2), variant)?;
+    let members = read_range(call, call.arg(1), range).await?;
+    if range.with_scores {
+        return Ok(Reply::Pairs(pairs(members)));
     }
-    Ok(Reply::Array(selected.into_iter().map(|(name, _)| Reply::Bulk(name)).collect()))
+    Ok(Reply::Array(members.into_iter().map(|(name, _)| Reply::Bulk(name)).collect()))
 }
 
-/// Which members of several sets are stored.
+/// How to combine several sorted sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keep {
-    InAll,
-    InAny,
+enum SetOp {
+    Intersection,
+    Union,
 }
 
 type Aggregate = fn(f64, f64) -> f64;
 
-/// Parses `[WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]` for so many keys.
-fn weights(mut words: &[Bytes], keys: usize) -> Result<(Vec<f64>, Aggregate), Failure> {
-    let (mut weights, mut aggregate): (_, Aggregate) = (vec![1.0; keys], |a, b| a + b);
-    while let Some((word, rest)) = words.split_first() {
+/// Parses `[WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]` for `key_count` keys.
+fn parse_weights(mut args: &[Bytes], key_count: usize) -> Result<(Vec<f64>, Aggregate), Failure> {
+    let (mut weights, mut aggregate): (_, Aggregate) = (vec![1.0; key_count], |a, b| a + b);
+    while let Some((arg, rest)) = args.split_first() {
         let values;
-        (values, words) = rest
-            .split_at_checked(if is(word, "WEIGHTS") { keys } else { 1 })
+        (values, args) = rest
+            .split_at_checked(if is_option(arg, "WEIGHTS") { key_count } else { 1 })
             .ok_or(Failure::Syntax)?;
-        if is(word, "WEIGHTS") {
-            let given = values.iter().map(|text| parse_score(text)).collect::<Option<_>>();
-            weights = given.ok_or_else(|| Failure::err("weight value is not a float"))?;
+        if is_option(arg, "WEIGHTS") {
+            let parsed = values.iter().map(|text| parse_score(text)).collect::<Option<_>>();
+            weights = parsed.ok_or_else(|| Failure::err("weight value is not a float"))?;
             continue;
         }
-        aggregate = match (&word.to_ascii_uppercase()[..], &values[0].to_ascii_uppercase()[..]) {
+        aggregate = match (&arg.to_ascii_uppercase()[..], &values[0].to_ascii_uppercase()[..]) {
             (b"AGGREGATE", b"SUM") => |a, b| a + b,
             (b"AGGREGATE", b"MIN") => f64::min,
             (b"AGGREGATE", b"MAX") => f64::max,
@@ -368,31 +385,32 @@ fn weights(mut words: &[Bytes], keys: usize) -> Result<(Vec<f64>, Aggregate), Fa
 }
 
 /// `ZINTERSTORE` and `ZUNIONSTORE destination count key …`. They read one key after the other, so they are not atomic.
-async fn store(call: Call<'_>, keep: Keep) -> Answer {
+async fn store(call: Call<'_>, op: SetOp) -> CommandResult {
     let count = call
         .integer(2)
         .ok()
         .and_then(|count| usize::try_from(count).ok())
         .filter(|count| *count > 0);
     let (names, options) =
-        count.and_then(|count| call.rest(3).split_at_checked(count)).ok_or(Failure::Syntax)?;
-    let (weights, aggregate) = weights(options, names.len())?;
+        count.and_then(|count| call.args_from(3).split_at_checked(count)).ok_or(Failure::Syntax)?;
+    let (weights, aggregate) = parse_weights(options, names.len())?;
     // As in Redis, infinities that cancel each other give 0.
-    let defined = |score: f64| if score.is_nan() { 0.0 } else { score };
-    let mut all: BTreeMap<Bytes, (f64, usize)> = BTreeMap::new();
+    let nan_to_zero = |score: f64| if score.is_nan() { 0.0 } else { score };
+    let mut totals: BTreeMap<Bytes, (f64, usize)> = BTreeMap::new();
     let mut bytes = 0;
     for (name, weight) in names.iter().zip(weights) {
         let scope = call.db.budget().scope();
         let db = call.db.with_budget(&scope);
-        for (member, score) in scored(call.with_db(&db), name).await? {
-            if !all.contains_key(&member) {
+        for (member, score) in read_with_scores(call.with_db(&db), name).await? {
+            if !totals.contains_key(&member) {
                 bytes += member.len();
                 call.reserve(MEMBER_BYTES + member.len()).await?;
             }
-            let score = defined(score * weight);
-            all.entry(member)
-                .and_modify(|(total, sets)| {
-                    (*total, *sets) = (defined(aggregate(*total, score)), *sets + 1);
+            let score = nan_to_zero(score * weight);
+            totals
+                .entry(member)
+                .and_modify(|(total, set_count)| {
+                    (*total, *set_count) = (nan_to_zero(aggregate(*total, score)), *set_count + 1);
                 })
                 .or_insert((score, 1));
         }
@@ -402,10 +420,10 @@ async fn store(call: Call<'_>, keep: Keep) -> Answer {
             )));
         }
     }
-    all.retain(|_, (_, sets)| keep == Keep::InAny || *sets == names.len());
-    let count = Reply::count(all.len());
+    totals.retain(|_, (_, set_count)| op == SetOp::Union || *set_count == names.len());
+    let count = Reply::count(totals.len());
     let result = Document::Sorted(
-        all.into_iter().map(|(name, (score, _))| (name, text_of(score))).collect(),
+        totals.into_iter().map(|(name, (score, _))| (name, format_score(score))).collect(),
     );
     call.update(call.arg(1), &Update::Set(result)).await.map(|_| count)
 }

@@ -11,46 +11,46 @@ use futures_util::{FutureExt, StreamExt, stream};
 use stator_core::access::Permission;
 use stator_core::strong::Condition;
 use stator_core::time::WallTime;
-use stator_db::{Expiry, Found, has_members};
+use stator_db::{Expiry, Lookup, has_members};
 
-use super::several::{UNSUPPORTED, count_changed};
+use super::multi_key::{UNSUPPORTED, count_changed};
 use crate::Arity::{AtLeast, Exactly};
-use crate::call::{CONCURRENT_KEYS, Call, MAX_REPLY_BYTES, is};
-use crate::command::CONDITIONAL;
-use crate::time::{self, Form};
-use crate::{Answer, Command, Failure, Keys, Reply, Rights};
+use crate::call::{CONCURRENT_KEYS, Call, MAX_REPLY_BYTES, is_option};
+use crate::command::REQUIRES_STRONG;
+use crate::time::{self, TimeFormat};
+use crate::{Command, CommandResult, Failure, KeySpec, Reply, RequiredPermissions};
 
-const WRITE: Rights = Rights::Keys(&[Permission::Write]);
+const WRITE_ONLY: RequiredPermissions = RequiredPermissions::Keys(&[Permission::Write]);
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::read("GET", Exactly(2), "Returns a value", |call| get(call).boxed()),
     Command::write("SET", AtLeast(3), "Sets a value", |call| set(call).boxed())
-        .rights(WRITE)
+        .permissions(WRITE_ONLY)
         .draft_if(|arguments| {
-            arguments.iter().skip(3).any(|word| is(word, "GET") || is(word, "KEEPTTL"))
+            arguments.iter().skip(3).any(|arg| is_option(arg, "GET") || is_option(arg, "KEEPTTL"))
         }),
     Command::read("MGET", AtLeast(2), "Returns several values", |call| mget(call).boxed())
-        .keys(Keys::All),
+        .keys(KeySpec::All),
     Command::write("MSET", AtLeast(3), "Sets several values, not atomically", |call| {
         mset(call).boxed()
     })
-    .keys(Keys::Pairs)
-    .rights(WRITE),
+    .keys(KeySpec::Pairs)
+    .permissions(WRITE_ONLY),
     Command::write("SETEX", Exactly(4), "Sets a value that expires", |call| {
-        setex(call, Form::SecondsFromNow).boxed()
+        setex(call, TimeFormat::SecondsFromNow).boxed()
     })
-    .rights(WRITE)
-    .direct(),
+    .permissions(WRITE_ONLY)
+    .without_draft(),
     Command::write("PSETEX", Exactly(4), "Sets a value that expires", |call| {
-        setex(call, Form::MillisFromNow).boxed()
+        setex(call, TimeFormat::MillisFromNow).boxed()
     })
-    .rights(WRITE)
-    .direct(),
+    .permissions(WRITE_ONLY)
+    .without_draft(),
     Command::write("SETNX", Exactly(3), "Sets a value if the key does not exist", |call| {
         setnx(call).boxed()
     })
     .strong_only()
-    .direct(),
+    .without_draft(),
     Command::write("GETSET", Exactly(3), "Sets a value and returns the old one", |call| {
         getset(call).boxed()
     })
@@ -58,11 +58,11 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::write("GETEX", AtLeast(2), "Returns a value and sets its expiry", |call| {
         getex(call).boxed()
     }),
-    // It says whether there was a value.
+    // Also requires read permission, since it returns the value.
     Command::write("GETDEL", Exactly(2), "Returns a value and deletes it", |call| {
         getdel(call).boxed()
     })
-    .rights(Rights::Keys(&[Permission::Read, Permission::Delete])),
+    .permissions(RequiredPermissions::Keys(&[Permission::Read, Permission::Delete])),
     Command::read("STRLEN", Exactly(2), "Returns the length of a value", |call| {
         strlen(call).boxed()
     }),
@@ -79,22 +79,23 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::keyless("MSETNX", AtLeast(1), "Refused", UNSUPPORTED),
 ];
 
-fn reply_of(found: &Found) -> Reply {
-    Reply::bulk(found.value.as_ref().map(|value| value.bytes.clone()))
+fn value_reply(current: &Lookup) -> Reply {
+    Reply::bulk(current.value.as_ref().map(|value| value.bytes.clone()))
 }
 
-fn bytes_of(found: &Found) -> Bytes {
-    found.value.as_ref().map(|value| value.bytes.clone()).unwrap_or_default()
+fn value_bytes(current: &Lookup) -> Bytes {
+    current.value.as_ref().map(|value| value.bytes.clone()).unwrap_or_default()
 }
 
-/// Changes the bytes of the value that was found, and keeps its expiry.
-pub(super) async fn rewrite(call: Call<'_>, found: Found, bytes: Bytes) -> Result<(), Failure> {
-    let expiry = if found.value.is_some() { found.expires_at().into() } else { Expiry::Default };
-    Ok(call.db.replace(call.key()?, found, bytes, expiry).await?)
+/// Replaces the bytes of `current`, keeping its expiry.
+pub(super) async fn rewrite(call: Call<'_>, current: Lookup, bytes: Bytes) -> Result<(), Failure> {
+    let expiry =
+        if current.value.is_some() { current.expires_at().into() } else { Expiry::Default };
+    Ok(call.db.replace(call.key()?, current, bytes, expiry).await?)
 }
 
 /// `GET key`.
-async fn get(call: Call<'_>) -> Answer {
+async fn get(call: Call<'_>) -> CommandResult {
     let Some(key) = call.key_to_read(call.arg(1))? else { return Ok(Reply::Null) };
     match call.db.value(&key).await? {
         Some(value) if has_members(&value) => Err(Failure::WrongType),
@@ -103,14 +104,14 @@ async fn get(call: Call<'_>) -> Answer {
 }
 
 /// `MGET key …`. If one key can't be read, the whole command fails, since an unreadable value is not an absent one.
-async fn mget(call: Call<'_>) -> Answer {
-    call.rest(1).iter().try_for_each(|name| call.key_to_read(name).map(drop))?;
-    let mut found = stream::iter(1..call.arguments.len())
-        .map(|at| call.find(call.arg(at)))
+async fn mget(call: Call<'_>) -> CommandResult {
+    call.args_from(1).iter().try_for_each(|name| call.key_to_read(name).map(drop))?;
+    let mut lookups = stream::iter(1..call.arguments.len())
+        .map(|index| call.find(call.arg(index)))
         .buffered(CONCURRENT_KEYS);
     let (mut replies, mut bytes) = (Vec::new(), 0);
-    while let Some(found) = found.next().await {
-        let value = found?.value.filter(|value| !has_members(value)).map(|value| value.bytes);
+    while let Some(lookup) = lookups.next().await {
+        let value = lookup?.value.filter(|value| !has_members(value)).map(|value| value.bytes);
         bytes += value.as_ref().map_or(0, Bytes::len);
         if bytes > MAX_REPLY_BYTES.max(call.db.size_limit().bytes) {
             return Err(Failure::err(format!(
@@ -124,26 +125,27 @@ async fn mget(call: Call<'_>) -> Answer {
 }
 
 /// `STRLEN key`.
-async fn strlen(call: Call<'_>) -> Answer {
-    Ok(Reply::count(bytes_of(&call.find_string().await?).len()))
+async fn strlen(call: Call<'_>) -> CommandResult {
+    Ok(Reply::count(value_bytes(&call.find_string().await?).len()))
 }
 
 /// `GETRANGE key start end`, and `SUBSTR`, its earlier name.
-async fn getrange(call: Call<'_>) -> Answer {
+async fn getrange(call: Call<'_>) -> CommandResult {
     let (start, end) = (call.integer(2)?, call.integer(3)?);
-    let bytes = bytes_of(&call.find_string().await?);
+    let bytes = value_bytes(&call.find_string().await?);
     Ok(Reply::Bulk(bytes.slice(range(bytes.len(), start, end))))
 }
 
-/// The part of a value between two places. Both belong to it, and negative ones count from the end.
+/// Converts inclusive offsets to a byte range. Negative offsets count from the end.
 fn range(length: usize, start: i64, end: i64) -> Range<usize> {
     let length = i64::try_from(length).unwrap_or(i64::MAX);
-    let place = |at: i64| if at < 0 { at.saturating_add(length).max(0) } else { at };
-    let (first, after) = (place(start), place(end).saturating_add(1).min(length));
-    if first >= after || (end < start && end < 0 && start < 0) {
+    let resolve =
+        |offset: i64| if offset < 0 { offset.saturating_add(length).max(0) } else { offset };
+    let (first, end_exclusive) = (resolve(start), resolve(end).saturating_add(1).min(length));
+    if first >= end_exclusive || (end < start && end < 0 && start < 0) {
         return 0..0;
     }
-    first as usize..after as usize
+    first as usize..end_exclusive as usize
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -151,97 +153,101 @@ struct SetOptions {
     expiry: Expiry,
     keeps_expiry: bool,
     returns_old: bool,
-    /// Whether the key must exist, or must not.
-    exists: Option<bool>,
+    /// `Some(true)` for `XX`, `Some(false)` for `NX`.
+    must_exist: Option<bool>,
 }
 
 impl SetOptions {
     fn parse(call: Call<'_>) -> Result<Self, Failure> {
-        let (mut options, mut words) = (Self::default(), call.rest(3).iter());
-        while let Some(word) = words.next() {
-            if is(word, "NX") || is(word, "XX") {
-                let exists = is(word, "XX");
-                if options.exists.replace(exists) == Some(!exists) {
+        let (mut options, mut args) = (Self::default(), call.args_from(3).iter());
+        while let Some(arg) = args.next() {
+            if is_option(arg, "NX") || is_option(arg, "XX") {
+                let must_exist = is_option(arg, "XX");
+                if options.must_exist.replace(must_exist) == Some(!must_exist) {
                     return Err(Failure::Syntax);
                 }
-            } else if is(word, "GET") {
+            } else if is_option(arg, "GET") {
                 options.returns_old = true;
             } else if options.keeps_expiry || options.expiry != Expiry::Default {
                 return Err(Failure::Syntax);
-            } else if is(word, "KEEPTTL") {
+            } else if is_option(arg, "KEEPTTL") {
                 options.keeps_expiry = true;
             } else {
-                let (form, text) =
-                    Form::of_option(word).zip(words.next()).ok_or(Failure::Syntax)?;
-                options.expiry = Expiry::At(time::positive(form, text, "set", call.now())?);
+                let (format, text) =
+                    TimeFormat::from_option(arg).zip(args.next()).ok_or(Failure::Syntax)?;
+                options.expiry = Expiry::At(time::parse_positive(format, text, "set", call.now())?);
             }
         }
-        match options.exists.filter(|_| !call.is_strong()) {
-            Some(exists) => {
-                Err(Failure::err(format!("SET {} {CONDITIONAL}", if exists { "XX" } else { "NX" })))
-            }
+        match options.must_exist.filter(|_| !call.is_strong()) {
+            Some(must_exist) => Err(Failure::err(format!(
+                "SET {} {REQUIRES_STRONG}",
+                if must_exist { "XX" } else { "NX" }
+            ))),
             None => Ok(options),
         }
     }
 }
 
 /// `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`.
-async fn set(call: Call<'_>) -> Answer {
+async fn set(call: Call<'_>) -> CommandResult {
     let options = SetOptions::parse(call)?;
     let (key, bytes) = (call.key()?, call.arg(2).clone());
     if options.returns_old || options.keeps_expiry {
         return Box::pin(read_and_set(call, options)).await;
     }
-    let Some(exists) = options.exists else {
+    let Some(must_exist) = options.must_exist else {
         call.db.set(key, bytes, options.expiry).await?;
         return Ok(Reply::OK);
     };
-    let condition = if exists { Condition::Exists } else { Condition::absent() };
+    let condition = if must_exist { Condition::Exists } else { Condition::absent() };
     let is_set = Box::pin(call.db.set_if(&key, condition, bytes, options.expiry)).await?;
     Ok(if is_set { Reply::OK } else { Reply::Null })
 }
 
-async fn read_and_set(call: Call<'_>, options: SetOptions) -> Answer {
+async fn read_and_set(call: Call<'_>, options: SetOptions) -> CommandResult {
     let (key, bytes) = (call.key()?, call.arg(2).clone());
-    let found = if options.returns_old {
+    let current = if options.returns_old {
         call.find_string().await?
     } else {
         call.find(call.arg(1)).await?
     };
-    let is_set = options.exists.is_none_or(|exists| found.value.is_some() == exists);
+    let is_set = options.must_exist.is_none_or(|must_exist| current.value.is_some() == must_exist);
     let reply = match (options.returns_old, is_set) {
-        (true, _) => reply_of(&found),
+        (true, _) => value_reply(&current),
         (false, true) => Reply::OK,
         (false, false) => Reply::Null,
     };
     if is_set {
-        let expiry = if options.keeps_expiry { found.expires_at().into() } else { options.expiry };
-        call.db.replace(key, found, bytes, expiry).await?;
+        let expiry =
+            if options.keeps_expiry { current.expires_at().into() } else { options.expiry };
+        call.db.replace(key, current, bytes, expiry).await?;
     }
     Ok(reply)
 }
 
 /// `GETSET key value`.
-async fn getset(call: Call<'_>) -> Answer {
+async fn getset(call: Call<'_>) -> CommandResult {
     read_and_set(call, SetOptions { returns_old: true, ..SetOptions::default() }).await
 }
 
 /// `SETEX key seconds value` and `PSETEX key milliseconds value`.
-async fn setex(call: Call<'_>, form: Form) -> Answer {
-    let at = time::positive(form, call.arg(2), call.command.name, call.now())?;
-    call.db.set(call.key()?, call.arg(3).clone(), Expiry::At(at)).await?;
+async fn setex(call: Call<'_>, format: TimeFormat) -> CommandResult {
+    let expires_at = time::parse_positive(format, call.arg(2), call.command.name, call.now())?;
+    call.db.set(call.key()?, call.arg(3).clone(), Expiry::At(expires_at)).await?;
     Ok(Reply::OK)
 }
 
 /// `SETNX key value`.
-async fn setnx(call: Call<'_>) -> Answer {
+async fn setnx(call: Call<'_>) -> CommandResult {
     let (key, bytes) = (call.key()?, call.arg(2).clone());
     Ok(Reply::flag(call.db.set_if(&key, Condition::absent(), bytes, Expiry::Default).await?))
 }
 
 /// `MSET key value …`. The keys are written independently. If a key is repeated, its last value counts.
-async fn mset(call: Call<'_>) -> Answer {
-    let (pairs, []) = call.rest(1).as_chunks() else { return Err(Failure::wrong_number("mset")) };
+async fn mset(call: Call<'_>) -> CommandResult {
+    let (pairs, []) = call.args_from(1).as_chunks() else {
+        return Err(Failure::wrong_arity("mset"));
+    };
     let mut values = BTreeMap::new();
     for [name, value] in pairs {
         let key = call.client.key(name)?;
@@ -257,54 +263,54 @@ async fn mset(call: Call<'_>) -> Answer {
 }
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
-async fn getex(call: Call<'_>) -> Answer {
-    let expiry: Option<Option<WallTime>> = match call.rest(2) {
+async fn getex(call: Call<'_>) -> CommandResult {
+    let expiry: Option<Option<WallTime>> = match call.args_from(2) {
         [] => None,
-        [word] if is(word, "PERSIST") => Some(None),
-        [word, text] => {
-            let form = Form::of_option(word).ok_or(Failure::Syntax)?;
-            Some(Some(time::positive(form, text, "getex", call.now())?))
+        [arg] if is_option(arg, "PERSIST") => Some(None),
+        [arg, text] => {
+            let format = TimeFormat::from_option(arg).ok_or(Failure::Syntax)?;
+            Some(Some(time::parse_positive(format, text, "getex", call.now())?))
         }
         _ => return Err(Failure::Syntax),
     };
-    let found = call.find_string().await?;
-    let reply = reply_of(&found);
-    if let Some(at) =
-        expiry.filter(|at| found.value.is_some() && at.or(found.expires_at()).is_some())
-        && !call.db.expire(call.key()?, found, at).await?
+    let current = call.find_string().await?;
+    let reply = value_reply(&current);
+    if let Some(expires_at) =
+        expiry.filter(|at| current.value.is_some() && at.or(current.expires_at()).is_some())
+        && !call.db.expire(call.key()?, current, expires_at).await?
     {
-        // It has expired since the read.
-        return Ok(reply_of(&Found::MISSING));
+        // The key expired after the read.
+        return Ok(value_reply(&Lookup::MISSING));
     }
     Ok(reply)
 }
 
 /// `GETDEL key`.
-async fn getdel(call: Call<'_>) -> Answer {
-    let found = call.find_string().await?;
-    let reply = reply_of(&found);
-    if found.value.is_some() {
-        call.db.remove_found(call.key()?, found).await?;
+async fn getdel(call: Call<'_>) -> CommandResult {
+    let current = call.find_string().await?;
+    let reply = value_reply(&current);
+    if current.value.is_some() {
+        call.db.remove_observed(call.key()?, current).await?;
     }
     Ok(reply)
 }
 
 /// `APPEND key value`.
-async fn append(call: Call<'_>) -> Answer {
-    let found = call.find_string().await?;
-    call.reserve(bytes_of(&found).len() + call.arg(2).len()).await?;
-    let bytes = Bytes::from([&bytes_of(&found)[..], call.arg(2)].concat());
+async fn append(call: Call<'_>) -> CommandResult {
+    let current = call.find_string().await?;
+    call.reserve(value_bytes(&current).len() + call.arg(2).len()).await?;
+    let bytes = Bytes::from([&value_bytes(&current)[..], call.arg(2)].concat());
     let length = Reply::count(bytes.len());
-    rewrite(call, found, bytes).await.map(|()| length)
+    rewrite(call, current, bytes).await.map(|()| length)
 }
 
 /// `SETRANGE key offset value`.
-async fn setrange(call: Call<'_>) -> Answer {
+async fn setrange(call: Call<'_>) -> CommandResult {
     let offset =
         usize::try_from(call.integer(2)?).map_err(|_| Failure::err("offset is out of range"))?;
-    let (found, part) = (call.find_string().await?, call.arg(3));
-    let (old, end) = (bytes_of(&found), offset.saturating_add(part.len()));
-    if part.is_empty() {
+    let (current, patch) = (call.find_string().await?, call.arg(3));
+    let (old, end) = (value_bytes(&current), offset.saturating_add(patch.len()));
+    if patch.is_empty() {
         return Ok(Reply::count(old.len()));
     }
     if call.db.check_size(end).is_err() {
@@ -314,7 +320,7 @@ async fn setrange(call: Call<'_>) -> Answer {
     call.reserve(length).await?;
     let mut bytes = vec![0; length];
     bytes[..old.len()].copy_from_slice(&old);
-    bytes[offset..end].copy_from_slice(part);
-    rewrite(call, found, bytes.into()).await?;
+    bytes[offset..end].copy_from_slice(patch);
+    rewrite(call, current, bytes.into()).await?;
     Ok(Reply::count(length))
 }

@@ -5,8 +5,8 @@ use stator_core::token::Partition;
 use super::*;
 
 #[test]
-fn the_first_word_of_an_error_says_what_to_do() {
-    for (error, word) in [
+fn request_errors_map_to_prefixes() {
+    for (error, prefix) in [
         (RequestError::Context(ContextError::Forged), "CONTEXT"),
         (RequestError::Quorum(ImpossibleQuorum::Zero { name: "w" }), "ERR"),
         (RequestError::TooManySiblings { siblings: 101, max: 100 }, "ERR"),
@@ -23,8 +23,8 @@ fn the_first_word_of_an_error_says_what_to_do() {
         let detail = error.to_string();
         let failure = Failure::from(error);
         assert_eq!(failure.to_string(), detail);
-        assert_eq!(failure.is_indeterminate(), word == "INDETERMINATE");
+        assert_eq!(failure.is_indeterminate(), prefix == "INDETERMINATE");
         let Reply::Error(text) = failure.into_reply() else { panic!("it is an error") };
-        assert_eq!(text, format!("{word} {detail}"));
+        assert_eq!(text, format!("{prefix} {detail}"));
     }
 }

@@ -35,7 +35,7 @@ fn patterns_match_as_in_redis() {
 }
 
 #[test]
-fn many_stars_take_no_longer_than_pattern_times_text() {
+fn many_stars_are_not_exponential() {
     let pattern = b"a*".repeat(2_000);
     assert!(!matches(&[&pattern[..], b"b"].concat(), &b"a".repeat(10_000)));
 }

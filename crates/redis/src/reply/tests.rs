@@ -5,7 +5,7 @@ use redis_protocol::resp3::types::BytesFrame as Frame3;
 
 use super::*;
 
-fn every_kind() -> Reply {
+fn sample_reply() -> Reply {
     let pair = |key: &str, value| (Reply::text(key), value);
     Reply::Array(vec![
         Reply::OK,
@@ -17,18 +17,18 @@ fn every_kind() -> Reply {
     ])
 }
 
-fn written(protocol: Protocol) -> BytesMut {
+fn encode_sample(protocol: Protocol) -> BytesMut {
     let mut out = BytesMut::new();
-    every_kind().write(protocol, &mut out);
+    sample_reply().write(protocol, &mut out);
     out
 }
 
 /// The replies are read with an independent parser.
 #[test]
-fn resp2_is_read_by_a_client_as_it_was_meant() {
-    let mut out = written(Protocol::Resp2);
-    let (frame, taken, _) = decode2(&mut out).expect("it is RESP2").expect("it is whole");
-    assert!(taken > 0 && out.is_empty());
+fn resp2_round_trips() {
+    let mut out = encode_sample(Protocol::Resp2);
+    let (frame, consumed, _) = decode2(&mut out).expect("it is RESP2").expect("it is whole");
+    assert!(consumed > 0 && out.is_empty());
     let bulk = |bytes: &'static [u8]| Frame2::BulkString(Bytes::from_static(bytes));
     let map = vec![bulk(b"a"), Frame2::Integer(1), bulk(b"b"), Frame2::Array(Vec::new())];
     let expected = Frame2::Array(vec![
@@ -43,8 +43,8 @@ fn resp2_is_read_by_a_client_as_it_was_meant() {
 }
 
 #[test]
-fn resp3_is_read_by_a_client_as_it_was_meant() {
-    let mut out = written(Protocol::Resp3);
+fn resp3_round_trips() {
+    let mut out = encode_sample(Protocol::Resp3);
     let (frame, _, _) = decode3(&mut out).expect("it is RESP3").expect("it is whole");
     assert!(out.is_empty());
     let Frame3::Array { data, .. } = frame else { panic!("{frame:?}") };

@@ -3,41 +3,44 @@ use super::*;
 const NOW: WallTime = WallTime::from_millis(5_000);
 
 #[test]
-fn options_name_their_forms_in_any_case() {
-    for (option, form) in [
-        ("EX", Some(Form::SecondsFromNow)),
-        ("px", Some(Form::MillisFromNow)),
-        ("ExAt", Some(Form::SecondsAbsolute)),
-        ("PXAT", Some(Form::MillisAbsolute)),
+fn time_options_ignore_case() {
+    for (option, format) in [
+        ("EX", Some(TimeFormat::SecondsFromNow)),
+        ("px", Some(TimeFormat::MillisFromNow)),
+        ("ExAt", Some(TimeFormat::SecondsAbsolute)),
+        ("PXAT", Some(TimeFormat::MillisAbsolute)),
         ("E", None),
         ("NX", None),
     ] {
-        assert_eq!(Form::of_option(option.as_bytes()), form, "{option}");
+        assert_eq!(TimeFormat::from_option(option.as_bytes()), format, "{option}");
     }
 }
 
 #[test]
-fn moments_that_overflow_or_lie_at_zero_are_refused() {
+fn overflowing_or_non_positive_times_are_rejected() {
     let max = Bytes::from(i64::MAX.to_string());
     let invalid = || Failure::err("invalid expire time in 'set' command");
-    for form in [Form::SecondsFromNow, Form::MillisFromNow, Form::SecondsAbsolute] {
-        assert_eq!(positive(form, &max, "set", NOW), Err(invalid()), "{form:?}");
-        assert_eq!(positive(form, &"0".into(), "set", NOW), Err(invalid()));
-        assert_eq!(positive(form, &"-1".into(), "set", NOW), Err(invalid()));
-        assert_eq!(positive(form, &"1.5".into(), "set", NOW), Err(Failure::NotAnInteger));
+    for format in
+        [TimeFormat::SecondsFromNow, TimeFormat::MillisFromNow, TimeFormat::SecondsAbsolute]
+    {
+        assert_eq!(parse_positive(format, &max, "set", NOW), Err(invalid()), "{format:?}");
+        assert_eq!(parse_positive(format, &"0".into(), "set", NOW), Err(invalid()));
+        assert_eq!(parse_positive(format, &"-1".into(), "set", NOW), Err(invalid()));
+        assert_eq!(parse_positive(format, &"1.5".into(), "set", NOW), Err(Failure::NotAnInteger));
     }
-    let last = positive(Form::MillisAbsolute, &max, "set", NOW);
-    assert_eq!(last, Ok(WallTime::from_millis(i64::MAX as u64)));
+    let latest = parse_positive(TimeFormat::MillisAbsolute, &max, "set", NOW);
+    assert_eq!(latest, Ok(WallTime::from_millis(i64::MAX as u64)));
 }
 
 #[test]
-fn a_time_may_have_passed() {
-    let at =
-        |form, text: &'static str| any(form, &text.into(), "EXPIRE", NOW).map(WallTime::as_millis);
-    assert_eq!(at(Form::SecondsFromNow, "0"), Ok(5_000));
-    assert_eq!(at(Form::MillisFromNow, "-5"), Ok(4_995));
-    assert_eq!(at(Form::SecondsAbsolute, "-1"), Ok(0));
-    assert_eq!(at(Form::SecondsFromNow, "3600"), Ok(3_605_000));
+fn past_times_are_accepted() {
+    let parse_millis = |format, text: &'static str| {
+        parse(format, &text.into(), "EXPIRE", NOW).map(WallTime::as_millis)
+    };
+    assert_eq!(parse_millis(TimeFormat::SecondsFromNow, "0"), Ok(5_000));
+    assert_eq!(parse_millis(TimeFormat::MillisFromNow, "-5"), Ok(4_995));
+    assert_eq!(parse_millis(TimeFormat::SecondsAbsolute, "-1"), Ok(0));
+    assert_eq!(parse_millis(TimeFormat::SecondsFromNow, "3600"), Ok(3_605_000));
     let invalid = Failure::err("invalid expire time in 'expire' command");
-    assert_eq!(at(Form::SecondsFromNow, "-9223372036854775808"), Err(invalid));
+    assert_eq!(parse_millis(TimeFormat::SecondsFromNow, "-9223372036854775808"), Err(invalid));
 }

@@ -3,12 +3,12 @@ use std::rc::Rc;
 
 use stator_redis::{Reply, ScriptMemory};
 
-use super::Budget;
-use crate::tests::{LIMITS, counted, run_with, run_within, script};
-use crate::{Limits, Stopped, run};
+use super::ScriptBudget;
+use crate::tests::{LIMITS, counting_budget, run_with_budget, run_with_limits, script};
+use crate::{Limits, ScriptError, run};
 
-const SMALL: Limits = Limits { memory: 4 << 20, total_memory: 5 << 20, ..LIMITS };
-/// For the interpreter's own structures, and the text of one error.
+const SMALL_LIMITS: Limits = Limits { memory: 4 << 20, total_memory: 5 << 20, ..LIMITS };
+/// An allowance for the interpreter's own structures and one error message.
 const SLACK_BYTES: usize = 512 * 1024;
 /// `text` has 100 KB, and `many(value)` is a table that holds a value 5,000 times.
 const SETUP: &str = "
@@ -17,17 +17,17 @@ const SETUP: &str = "
       local all = {} for i = 1, count or 5000 do all[i] = value end return all
     end";
 
-/// The outcome of a script, and the most bytes that it had allocated at one time.
-fn measure(body: &str) -> (Result<Reply, Stopped>, usize) {
+/// Runs a script, and returns its outcome and peak memory usage.
+fn measure(body: &str) -> (Result<Reply, ScriptError>, usize) {
     let (body, mut outcome) = (format!("{SETUP} {body}"), Ok(Reply::Null));
-    let allocated = allocation_counter::measure(|| {
-        outcome = run_with(&counted(SMALL, usize::MAX), &body);
+    let allocations = allocation_counter::measure(|| {
+        outcome = run_with_budget(&counting_budget(SMALL_LIMITS, usize::MAX), &body);
     });
-    (outcome, allocated.bytes_max as usize)
+    (outcome, allocations.bytes_max as usize)
 }
 
 #[test]
-fn what_a_script_builds_outside_the_interpreter_is_counted_first() {
+fn conversions_reserve_memory_before_allocating() {
     for body in [
         "return many(text, 200)",
         "return many({big_number = text}, 200)",
@@ -53,20 +53,21 @@ fn what_a_script_builds_outside_the_interpreter_is_counted_first() {
         "local all = {} for i = 1, 30 do all[i] = text .. i end redis.call('COUNT', unpack(all))",
     ] {
         let (outcome, bytes) = measure(body);
-        assert!(outcome == Err(Stopped::OutOfMemory), "{body}");
-        assert!(bytes <= SMALL.total_memory + SLACK_BYTES, "{body}: {bytes} bytes");
+        assert!(outcome == Err(ScriptError::OutOfMemory), "{body}");
+        assert!(bytes <= SMALL_LIMITS.total_memory + SLACK_BYTES, "{body}: {bytes} bytes");
     }
 }
 
 #[test]
-fn the_interpreter_and_the_conversions_share_the_total() {
-    let limits = Limits { total_memory: SMALL.memory, ..SMALL };
+fn interpreter_and_conversions_share_total_limit() {
+    let limits = Limits { total_memory: SMALL_LIMITS.memory, ..SMALL_LIMITS };
     let fits = |body: &str, count: usize| {
         let json = format!("\"{}\"", "a".repeat(count));
-        let outcome = run(&script(body, &[json.into()]), &counted(limits, usize::MAX), |_, _| None);
-        outcome != Err(Stopped::OutOfMemory)
+        let outcome =
+            run(&script(body, &[json.into()]), &counting_budget(limits, usize::MAX), |_, _| None);
+        outcome != Err(ScriptError::OutOfMemory)
     };
-    // The argument, the buffer and the result exist together.
+    // The argument, the buffer and the result are all live at the same time.
     for body in ["cjson.decode(ARGV[1])", "cjson.encode(ARGV[1])"] {
         assert!(fits(body, 1_000_000), "{body}");
         assert!(!fits(body, 1_500_000), "{body}");
@@ -74,7 +75,7 @@ fn the_interpreter_and_the_conversions_share_the_total() {
 }
 
 #[test]
-fn memory_is_given_back_after_each_call() {
+fn memory_is_released_after_each_call() {
     let body = "for i = 1, 100 do
           redis.call('SET', cjson.decode(cjson.encode(text)))
           string.find('a', string.rep('.', 2000))
@@ -84,17 +85,20 @@ fn memory_is_given_back_after_each_call() {
 }
 
 #[test]
-fn a_command_is_told_how_much_memory_is_left() {
+fn command_receives_remaining_memory() {
     let body = "local text = string.rep('a', 1000000) return redis.call('SET', text, text)";
-    let budget = counted(SMALL, usize::MAX);
-    let left = run(&script(body, &[]), &budget, |_, max_bytes| Some(Reply::count(max_bytes)));
-    let Ok(Reply::Integer(left)) = left else { panic!("{left:?}") };
-    assert!((1..=SMALL.total_memory - 3_000_000).contains(&(left as usize)), "{left}");
+    let budget = counting_budget(SMALL_LIMITS, usize::MAX);
+    let result = run(&script(body, &[]), &budget, |_, max_bytes| Some(Reply::count(max_bytes)));
+    let Ok(Reply::Integer(remaining)) = result else { panic!("{result:?}") };
+    assert!(
+        (1..=SMALL_LIMITS.total_memory - 3_000_000).contains(&(remaining as usize)),
+        "{remaining}"
+    );
 }
 
 #[test]
-fn a_lack_of_memory_can_be_caught_only_if_the_limits_allow_it() {
-    let strict = Limits { may_catch_out_of_memory: false, ..SMALL };
+fn oom_is_catchable_only_if_allowed() {
+    let strict = Limits { may_catch_out_of_memory: false, ..SMALL_LIMITS };
     for attempt in [
         "pcall(string.rep, text, 100)",
         "pcall(pcall, string.rep, text, 100)",
@@ -105,32 +109,32 @@ fn a_lack_of_memory_can_be_caught_only_if_the_limits_allow_it() {
         "pcall(redis.pcall, 'HUGE')",
     ] {
         let body = format!("{SETUP} {attempt} return 1");
-        assert_eq!(run_within(SMALL, &body), Ok(Reply::Integer(1)), "{attempt}");
-        assert_eq!(run_within(strict, &body), Err(Stopped::OutOfMemory), "{attempt}");
+        assert_eq!(run_with_limits(SMALL_LIMITS, &body), Ok(Reply::Integer(1)), "{attempt}");
+        assert_eq!(run_with_limits(strict, &body), Err(ScriptError::OutOfMemory), "{attempt}");
     }
-    assert_eq!(run_within(strict, "pcall(error, 'other') return 1"), Ok(Reply::Integer(1)));
+    assert_eq!(run_with_limits(strict, "pcall(error, 'other') return 1"), Ok(Reply::Integer(1)));
 }
 
 #[test]
-fn a_lack_of_memory_in_loadstring_ends_a_strict_run() {
-    let limits = Limits { memory: 512 << 10, ..SMALL };
+fn oom_in_loadstring_aborts_strict_run() {
+    let limits = Limits { memory: 512 << 10, ..SMALL_LIMITS };
     let body = "return select(2, loadstring(string.rep('f=function()end ', 4000)))";
-    assert_eq!(run_within(limits, body), Ok(Reply::text("not enough memory")));
+    assert_eq!(run_with_limits(limits, body), Ok(Reply::text("not enough memory")));
     let strict = Limits { may_catch_out_of_memory: false, ..limits };
-    assert_eq!(run_within(strict, body), Err(Stopped::OutOfMemory));
+    assert_eq!(run_with_limits(strict, body), Err(ScriptError::OutOfMemory));
 }
 
 #[test]
-fn long_errors_are_cut() {
+fn long_errors_are_truncated() {
     for body in ["error(text, 0)", "error({err = text})", "cjson.encode_keep_buffer(text)"] {
-        let (Err(Stopped::Raised(text)), _) = measure(body) else { panic!("{body}") };
+        let (Err(ScriptError::Raised(text)), _) = measure(body) else { panic!("{body}") };
         assert!(text.len() < 66_000 && text.contains("(cut after 65536 bytes)"), "{body}");
     }
 }
 
 #[test]
-fn tracebacks_stay_within_the_overhead() {
-    // Each level of a traceback has the function's name, and each of its bytes becomes three.
+fn tracebacks_fit_in_overhead() {
+    // Each traceback frame includes the function's name, and each invalid UTF-8 byte expands to three.
     let body = r#"
         local name = string.rep('\255', 60000)
         local call = loadstring('local all, depth = ... all["' .. name .. '"](all, depth - 1)')
@@ -143,56 +147,59 @@ fn tracebacks_stay_within_the_overhead() {
         return 1"#;
     let (outcome, bytes) = measure(body);
     assert_eq!(outcome, Ok(Reply::Integer(1)));
-    assert!(bytes <= SMALL.total_memory + ScriptMemory::MAX_OVERHEAD_BYTES, "{bytes} bytes");
+    assert!(bytes <= SMALL_LIMITS.total_memory + ScriptMemory::MAX_OVERHEAD_BYTES, "{bytes} bytes");
 }
 
 #[test]
-fn inputs_that_nothing_interrupts_have_a_limit() {
+fn uninterruptible_inputs_are_size_limited() {
     for (body, expected) in [
         ("assert(loadstring(string.rep(' ', 65537)))", "the program has more than 65536 bytes"),
         ("string.match('a', string.rep('.', 262145))", "the pattern has more than 262144 bytes"),
     ] {
-        let outcome = run_within(LIMITS, body);
+        let outcome = run_with_limits(LIMITS, body);
         assert!(
-            matches!(&outcome, Err(Stopped::Raised(text)) if text.contains(expected)),
+            matches!(&outcome, Err(ScriptError::Raised(text)) if text.contains(expected)),
             "{outcome:?}"
         );
     }
 }
 
 #[test]
-fn the_time_is_checked_more_often_as_soon_as_the_memory_grows() {
-    let limits = Limits { memory: 64 << 20, total_memory: 80 << 20, ..SMALL };
+fn check_interval_shrinks_as_memory_grows() {
+    let limits = Limits { memory: 64 << 20, total_memory: 80 << 20, ..SMALL_LIMITS };
     let grow = format!("local text = string.rep('a', 1024) {}", "text = text .. text ".repeat(14));
-    // 80 instructions, each of which reads 16 MiB. With the growth, they fit between two ordinary checks.
+    // 80 instructions that each read 16 MiB. Together with `grow`, they fit in one default check interval.
     let compare = "if text < text then end ".repeat(80);
-    let checks = |body: String| {
+    let count_checks = |body: String| {
         let count = Rc::new(Cell::new(0));
-        let shared = Rc::clone(&count);
-        let budget = Budget::new(limits, move || {
-            shared.set(shared.get() + 1);
+        let counter = Rc::clone(&count);
+        let budget = ScriptBudget::new(limits, move || {
+            counter.set(counter.get() + 1);
             false
         });
-        assert_eq!(run_with(&budget, &body), Ok(Reply::Null));
+        assert_eq!(run_with_budget(&budget, &body), Ok(Reply::Null));
         count.get()
     };
-    // Wherever the next ordinary check falls.
+    // Vary where the next regular check falls.
     for padding in [0, 50, 100, 150] {
         let start = format!("local a {} {grow}", "a = 1 ".repeat(padding));
-        let added = checks(format!("{start} {compare}")) - checks(start);
-        assert!(added >= 10, "{added} checks after {padding} instructions");
+        let extra_checks = count_checks(format!("{start} {compare}")) - count_checks(start);
+        assert!(extra_checks >= 10, "{extra_checks} checks after {padding} instructions");
     }
 }
 
 #[test]
-fn conversions_check_the_time() {
+fn conversions_check_deadline() {
     for body in [
         "return redis.call('MANY')[1]",
         "local all = {1} for i = 1, 12 do all = {all, all} end return all",
     ] {
-        assert!(run_with(&counted(LIMITS, 1000), body) == Err(Stopped::OutOfTime), "{body}");
+        assert!(
+            run_with_budget(&counting_budget(LIMITS, 1000), body) == Err(ScriptError::Timeout),
+            "{body}"
+        );
     }
     let arguments = vec!["a".into(); 2000];
-    let outcome = run(&script("return 1", &arguments), &counted(LIMITS, 1000), |_, _| None);
-    assert_eq!(outcome, Err(Stopped::OutOfTime));
+    let outcome = run(&script("return 1", &arguments), &counting_budget(LIMITS, 1000), |_, _| None);
+    assert_eq!(outcome, Err(ScriptError::Timeout));
 }

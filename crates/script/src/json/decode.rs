@@ -1,23 +1,24 @@
-//! `cjson.decode`.
+//! The implementation of `cjson.decode`.
 
 use mlua::{Error, Lua, Table, Value};
 
 use super::MAX_DEPTH;
 use super::settings::{Settings, Switch};
-use crate::budget::Budget;
+use crate::budget::ScriptBudget;
 
 pub(super) fn decode(
     lua: &Lua,
     text: &[u8],
     settings: &Settings,
-    budget: &Budget,
+    budget: &ScriptBudget,
 ) -> Result<Value, Error> {
     if matches!(text, [0, _, ..] | [_, 0, ..]) {
         return Err(Error::runtime("JSON parser does not support UTF-16 or UTF-32"));
     }
-    let mut decoder = Decoder { lua, settings, budget, text, start: 0, at: 0, token: Token::End };
+    let mut decoder =
+        Decoder { lua, settings, budget, text, start: 0, position: 0, token: Token::End };
     decoder.advance()?;
-    let value = decoder.value(0)?;
+    let value = decoder.parse_value(0)?;
     match decoder.token {
         Token::End => Ok(value),
         _ => Err(decoder.unexpected("the end")),
@@ -27,9 +28,9 @@ pub(super) fn decode(
 enum Token {
     Scalar(Value),
     /// One of `{}[]:,`.
-    Mark(u8),
+    Punct(u8),
     End,
-    /// With what is wrong.
+    /// A lexing error, with its description.
     Invalid(&'static str),
 }
 
@@ -40,12 +41,12 @@ impl Token {
             Self::Scalar(Value::Number(_)) => "T_NUMBER",
             Self::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
             Self::Scalar(_) => "T_NULL",
-            Self::Mark(b'{') => "T_OBJ_BEGIN",
-            Self::Mark(b'}') => "T_OBJ_END",
-            Self::Mark(b'[') => "T_ARR_BEGIN",
-            Self::Mark(b']') => "T_ARR_END",
-            Self::Mark(b':') => "T_COLON",
-            Self::Mark(_) => "T_COMMA",
+            Self::Punct(b'{') => "T_OBJ_BEGIN",
+            Self::Punct(b'}') => "T_OBJ_END",
+            Self::Punct(b'[') => "T_ARR_BEGIN",
+            Self::Punct(b']') => "T_ARR_END",
+            Self::Punct(b':') => "T_COLON",
+            Self::Punct(_) => "T_COMMA",
             Self::End => "T_END",
             Self::Invalid(problem) => problem,
         }
@@ -55,51 +56,52 @@ impl Token {
 struct Decoder<'a> {
     lua: &'a Lua,
     settings: &'a Settings,
-    budget: &'a Budget,
+    budget: &'a ScriptBudget,
     text: &'a [u8],
-    /// The next token that the grammar has to accept.
+    /// The lookahead token.
     token: Token,
-    /// Where it begins, or where it is wrong.
+    /// The offset of the token's start, or of the error in it.
     start: usize,
-    /// Where it ends.
-    at: usize,
+    /// The offset just past the token.
+    position: usize,
 }
 
-/// The grammar.
+/// The parser.
 impl Decoder<'_> {
-    fn value(&mut self, depth: usize) -> Result<Value, Error> {
+    fn parse_value(&mut self, depth: usize) -> Result<Value, Error> {
         let close = match self.token {
-            Token::Mark(b'[') => b']',
-            Token::Mark(b'{') => b'}',
-            _ => return self.scalar(),
+            Token::Punct(b'[') => b']',
+            Token::Punct(b'{') => b'}',
+            _ => return self.parse_scalar(),
         };
-        let table = self.open(depth + 1)?;
+        let table = self.open_table(depth + 1)?;
         let mut count = 0;
         while let Some(key) = self.next_key(close, count)? {
-            self.value(depth + 1).and_then(|value| table.raw_set(key, value))?;
+            self.parse_value(depth + 1).and_then(|value| table.raw_set(key, value))?;
             count += 1;
         }
         Ok(Value::Table(table))
     }
 
-    fn scalar(&mut self) -> Result<Value, Error> {
+    fn parse_scalar(&mut self) -> Result<Value, Error> {
         let Token::Scalar(value) = &self.token else { return Err(self.unexpected("value")) };
         let value = value.clone();
         self.advance().map(|()| value)
     }
 
-    fn open(&mut self, depth: usize) -> Result<Table, Error> {
-        if depth > self.settings.decode_depth.min(MAX_DEPTH) {
+    fn open_table(&mut self, depth: usize) -> Result<Table, Error> {
+        if depth > self.settings.max_decode_depth.min(MAX_DEPTH) {
             return Err(Error::runtime(format!(
                 "Found too many nested data structures ({depth}) at character {}",
-                self.at
+                self.position
             )));
         }
         self.advance()?;
         self.lua.create_table()
     }
 
-    /// Reads up to the next value of an array or object that has `count` of them so far, or past its end.
+    /// Returns the next key of an array or object that has `count` entries so far. At the end, consumes
+    /// `close` and returns `None`.
     fn next_key(&mut self, close: u8, count: i64) -> Result<Option<Value>, Error> {
         let is_array = close == b']';
         if self.accept(close)? {
@@ -118,37 +120,37 @@ impl Decoder<'_> {
         if !matches!(self.token, Token::Scalar(Value::String(_))) {
             return Err(self.unexpected("object key string"));
         }
-        let key = self.scalar()?;
+        let key = self.parse_scalar()?;
         if self.accept(b':')? { Ok(Some(key)) } else { Err(self.unexpected("colon")) }
     }
 
-    fn accept(&mut self, mark: u8) -> Result<bool, Error> {
-        if !matches!(self.token, Token::Mark(found) if found == mark) {
+    fn accept(&mut self, punct: u8) -> Result<bool, Error> {
+        if !matches!(self.token, Token::Punct(actual) if actual == punct) {
             return Ok(false);
         }
         self.advance().map(|()| true)
     }
 
     fn unexpected(&self, expected: &str) -> Error {
-        let (found, position) = (self.token.name(), self.start + 1);
-        Error::runtime(format!("Expected {expected} but found {found} at character {position}"))
+        let (actual, position) = (self.token.name(), self.start + 1);
+        Error::runtime(format!("Expected {expected} but found {actual} at character {position}"))
     }
 }
 
-/// The tokens.
+/// The lexer.
 impl Decoder<'_> {
     fn advance(&mut self) -> Result<(), Error> {
         self.budget.check_time()?;
-        self.at += span(&self.text[self.at..], |byte| b" \t\n\r".contains(byte));
-        self.start = self.at;
-        let rest = &self.text[self.at..];
+        self.position += span(&self.text[self.position..], |byte| b" \t\n\r".contains(byte));
+        self.start = self.position;
+        let rest = &self.text[self.position..];
         let is_lenient = self.settings.decode_invalid_numbers == Switch::On;
         let (token, length) = match rest {
             [] | [0, ..] => (Token::End, 0),
-            [mark @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Mark(*mark), 1),
+            [punct @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Punct(*punct), 1),
             [b'"', ..] => {
-                let mut memory = self.budget.reservation(self.lua);
-                match string(rest, memory.vector(escaped_length(rest))?) {
+                let mut reservation = self.budget.reservation(self.lua);
+                match lex_string(rest, reservation.alloc_vec(escaped_length(rest))?) {
                     Ok((text, length)) => {
                         (Token::Scalar(Value::String(self.lua.create_string(text)?)), length)
                     }
@@ -161,32 +163,34 @@ impl Decoder<'_> {
             _ if rest.starts_with(b"true") => (Token::Scalar(Value::Boolean(true)), 4),
             _ if rest.starts_with(b"false") => (Token::Scalar(Value::Boolean(false)), 5),
             _ if rest.starts_with(b"null") => (Token::Scalar(Value::NULL), 4),
-            [b'-' | b'0'..=b'9', ..] => self.number(rest, is_lenient)?,
-            _ if is_lenient && (rest[0] == b'+' || word_length(rest).is_some()) => {
-                self.number(rest, true)?
+            [b'-' | b'0'..=b'9', ..] => self.lex_number(rest, is_lenient)?,
+            _ if is_lenient && (rest[0] == b'+' || non_finite_length(rest).is_some()) => {
+                self.lex_number(rest, true)?
             }
             _ => (Token::Invalid("invalid token"), 0),
         };
         self.token = token;
-        self.at += length;
+        self.position += length;
         Ok(())
     }
 
-    /// If `is_lenient`, all that C takes for a number: also `+1`, `01`, `0x1f`, `inf` and `nan`.
-    fn number(&self, text: &[u8], is_lenient: bool) -> Result<(Token, usize), Error> {
-        let sign = usize::from(matches!(text, [b'+' | b'-', ..]));
-        let unsigned = &text[sign..];
-        let word = word_length(unsigned);
-        let is_json = word.is_none() && !matches!(unsigned, [b'0', b'0'..=b'9' | b'x' | b'X', ..]);
-        let hexadecimal = match unsigned {
+    /// Lexes a number. If `is_lenient`, accepts everything that C does, including `+1`, `01`, `0x1f`, `inf`
+    /// and `nan`.
+    fn lex_number(&self, text: &[u8], is_lenient: bool) -> Result<(Token, usize), Error> {
+        let sign_len = usize::from(matches!(text, [b'+' | b'-', ..]));
+        let unsigned = &text[sign_len..];
+        let word_len = non_finite_length(unsigned);
+        let is_json =
+            word_len.is_none() && !matches!(unsigned, [b'0', b'0'..=b'9' | b'x' | b'X', ..]);
+        let hex_len = match unsigned {
             [b'0', b'x' | b'X', digits @ ..] => numeral_length(digits, u8::is_ascii_hexdigit, b'p'),
             _ => None,
         };
-        let length = word
-            .or(hexadecimal.map(|length| length + 2))
+        let length = word_len
+            .or(hex_len.map(|length| length + 2))
             .or_else(|| numeral_length(unsigned, u8::is_ascii_digit, b'e'));
-        let numeral = &text[..sign + length.unwrap_or_default()];
-        let number = if hexadecimal.is_some() {
+        let numeral = &text[..sign_len + length.unwrap_or_default()];
+        let number = if hex_len.is_some() {
             self.lua.coerce_number(Value::String(self.lua.create_string(numeral)?))?
         } else {
             str::from_utf8(numeral).ok().and_then(|numeral| numeral.parse().ok())
@@ -198,20 +202,20 @@ impl Decoder<'_> {
     }
 }
 
-/// How many bytes at the beginning pass the test.
-fn span(text: &[u8], test: fn(&u8) -> bool) -> usize {
-    text.iter().take_while(|byte| test(byte)).count()
+/// The number of leading bytes that satisfy `predicate`.
+fn span(text: &[u8], predicate: fn(&u8) -> bool) -> usize {
+    text.iter().take_while(|byte| predicate(byte)).count()
 }
 
-/// The length of the word for a number that the text begins with.
-fn word_length(text: &[u8]) -> Option<usize> {
-    let begins_with = |word: &&str| {
+/// The length of a leading `infinity`, `inf` or `nan`, if any.
+fn non_finite_length(text: &[u8]) -> Option<usize> {
+    let is_prefix = |word: &&str| {
         text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
     };
-    ["infinity", "inf", "nan"].into_iter().find(begins_with).map(str::len)
+    ["infinity", "inf", "nan"].into_iter().find(is_prefix).map(str::len)
 }
 
-/// The length of the digits, fraction and exponent that the text begins with.
+/// The length of a leading numeral: digits, fraction and exponent.
 fn numeral_length(text: &[u8], is_digit: fn(&u8) -> bool, exponent_mark: u8) -> Option<usize> {
     let mut length = span(text, is_digit);
     if text.get(length) == Some(&b'.') {
@@ -220,42 +224,47 @@ fn numeral_length(text: &[u8], is_digit: fn(&u8) -> bool, exponent_mark: u8) -> 
     if matches!(&text[..length], b"" | b".") {
         return None;
     }
-    if text.get(length).is_some_and(|mark| mark.eq_ignore_ascii_case(&exponent_mark)) {
-        let digits = length + 1 + usize::from(matches!(text.get(length + 1), Some(b'+' | b'-')));
-        let count = span(&text[digits..], u8::is_ascii_digit);
+    if text.get(length).is_some_and(|byte| byte.eq_ignore_ascii_case(&exponent_mark)) {
+        let digits_start =
+            length + 1 + usize::from(matches!(text.get(length + 1), Some(b'+' | b'-')));
+        let count = span(&text[digits_start..], u8::is_ascii_digit);
         if count > 0 {
-            length = digits + count;
+            length = digits_start + count;
         }
     }
     Some(length)
 }
 
-/// The length of the string that the text begins with, as it is written. Its value is no longer.
+/// The escaped length of the string at the start of `text`, which is an upper bound for its decoded length.
 fn escaped_length(text: &[u8]) -> usize {
-    let mut at = 1;
-    while let Some(offset) = text.get(at..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
-        at += offset;
-        if text[at] == b'"' {
-            return at;
+    let mut position = 1;
+    while let Some(offset) =
+        text.get(position..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest))
+    {
+        position += offset;
+        if text[position] == b'"' {
+            return position;
         }
-        at += 2;
+        position += 2;
     }
     text.len()
 }
 
-/// The string that the text begins with and its length with the quotes, or what is wrong and where.
-fn string(text: &[u8], mut out: Vec<u8>) -> Result<(Vec<u8>, usize), (&'static str, usize)> {
-    let mut at = 1;
+/// Unescapes the string at the start of `text`. Returns it with its source length, including quotes, or an
+/// error and its offset.
+fn lex_string(text: &[u8], mut out: Vec<u8>) -> Result<(Vec<u8>, usize), (&'static str, usize)> {
+    let mut position = 1;
     loop {
-        let plain = span(&text[at..], |byte| !matches!(byte, 0 | b'"' | b'\\'));
-        out.extend(&text[at..at + plain]);
-        at += plain;
-        match &text[at..] {
-            [b'"', ..] => return Ok((out, at + 1)),
+        let literal_len = span(&text[position..], |byte| !matches!(byte, 0 | b'"' | b'\\'));
+        out.extend(&text[position..position + literal_len]);
+        position += literal_len;
+        match &text[position..] {
+            [b'"', ..] => return Ok((out, position + 1)),
             escape @ [b'\\', b'u', ..] => {
-                let character = unicode(escape).ok_or(("invalid unicode escape code", at))?;
+                let character = decode_unicode_escape(escape)
+                    .ok_or(("invalid unicode escape code", position))?;
                 out.extend(character.encode_utf8(&mut [0; 4]).bytes());
-                at += UNICODE_ESCAPE_BYTES * character.len_utf16();
+                position += UNICODE_ESCAPE_BYTES * character.len_utf16();
             }
             [b'\\', rest @ ..] => {
                 out.push(match rest.first() {
@@ -265,19 +274,19 @@ fn string(text: &[u8], mut out: Vec<u8>) -> Result<(Vec<u8>, usize), (&'static s
                     Some(b'n') => b'\n',
                     Some(b'r') => b'\r',
                     Some(b't') => b'\t',
-                    _ => return Err(("invalid escape code", at)),
+                    _ => return Err(("invalid escape code", position)),
                 });
-                at += 2;
+                position += 2;
             }
-            _ => return Err(("unexpected end of string", at)),
+            _ => return Err(("unexpected end of string", position)),
         }
     }
 }
 
 const UNICODE_ESCAPE_BYTES: usize = 6;
 
-/// The character of one `\uXXXX`, or of two that are a surrogate pair.
-fn unicode(text: &[u8]) -> Option<char> {
+/// Decodes one `\uXXXX` escape, or a surrogate pair.
+fn decode_unicode_escape(text: &[u8]) -> Option<char> {
     let units = text.chunks_exact(UNICODE_ESCAPE_BYTES).map_while(|escape| {
         let mut digits = escape.strip_prefix(br"\u")?.iter();
         digits.try_fold(0, |unit, &digit| Some(unit * 16 + char::from(digit).to_digit(16)? as u16))

@@ -1,14 +1,14 @@
-//! `cjson.encode`.
+//! The implementation of `cjson.encode`.
 
 use mlua::{Error, Lua, LuaString, Table, Value};
 
 use super::settings::{Settings, Switch};
 use super::{MAX_DEPTH, type_name};
-use crate::budget::{Budget, Reservation};
+use crate::budget::{Reservation, ScriptBudget};
 
-/// A table with a larger key is an object.
+/// The largest array index. A table with a larger key is encoded as an object.
 const MAX_INDEX: i64 = i32::MAX as i64;
-/// How much of a string is escaped between two checks of the time.
+/// The number of string bytes escaped between two deadline checks.
 const CHUNK_BYTES: usize = 4096;
 const MIN_CAPACITY: usize = 256;
 
@@ -16,10 +16,10 @@ pub(super) fn encode(
     lua: &Lua,
     value: &Value,
     settings: &Settings,
-    budget: &Budget,
+    budget: &ScriptBudget,
 ) -> Result<LuaString, Error> {
     let mut encoder =
-        Encoder { lua, settings, budget, out: Vec::new(), memory: budget.reservation(lua) };
+        Encoder { lua, settings, budget, out: Vec::new(), reservation: budget.reservation(lua) };
     encoder.value(value, 0)?;
     lua.create_string(&encoder.out)
 }
@@ -27,17 +27,18 @@ pub(super) fn encode(
 struct Encoder<'a> {
     lua: &'a Lua,
     settings: &'a Settings,
-    budget: &'a Budget,
+    budget: &'a ScriptBudget,
     out: Vec<u8>,
-    /// For the capacity of `out`.
-    memory: Reservation<'a>,
+    /// Covers the capacity of `out`.
+    reservation: Reservation<'a>,
 }
 
-/// The recursion. Its frames are on the stack once for each level, so all other work is in functions of its own.
+/// The recursive part of the encoder. All other work is in separate functions, to keep these stack frames
+/// small.
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), Error> {
         let Value::Table(table) = value else { return self.scalar(value) };
-        match self.open(table, depth + 1)? {
+        match self.open_table(table, depth + 1)? {
             Some(length) => self.array(table, length, depth + 1),
             None => self.object(table, depth + 1),
         }
@@ -45,14 +46,14 @@ impl Encoder<'_> {
 
     fn array(&mut self, table: &Table, length: usize, depth: usize) -> Result<(), Error> {
         for index in 1..=length {
-            self.element(table, index).and_then(|value| self.value(&value, depth))?;
+            self.next_element(table, index).and_then(|value| self.value(&value, depth))?;
         }
         self.write("]")
     }
 
     fn object(&mut self, table: &Table, depth: usize) -> Result<(), Error> {
         let (mut pairs, start) = (table.pairs(), self.out.len());
-        while let Some(value) = self.member(&mut pairs, start)? {
+        while let Some(value) = self.next_member(&mut pairs, start)? {
             self.value(&value, depth)?;
         }
         self.write("}")
@@ -60,18 +61,18 @@ impl Encoder<'_> {
 }
 
 impl Encoder<'_> {
-    /// Begins a table, and returns its length if it is an array.
-    fn open(&mut self, table: &Table, depth: usize) -> Result<Option<usize>, Error> {
+    /// Writes a table's opening bracket, and returns its length if it is an array.
+    fn open_table(&mut self, table: &Table, depth: usize) -> Result<Option<usize>, Error> {
         self.budget.check_time()?;
         let length = self.array_length(table, depth)?;
         self.write(if length.is_some() { "[" } else { "{" }).map(|()| length)
     }
 
-    /// The largest key, if the table has keys and all are positive integers.
+    /// Returns the largest key if the table is non-empty and all its keys are positive integers.
     fn array_length(&self, table: &Table, depth: usize) -> Result<Option<usize>, Error> {
-        let Settings { encode_depth, sparse_ratio, sparse_safe, convert_sparse, .. } =
+        let Settings { max_encode_depth, sparse_ratio, sparse_safe, convert_sparse, .. } =
             *self.settings;
-        if depth > encode_depth.min(MAX_DEPTH) {
+        if depth > max_encode_depth.min(MAX_DEPTH) {
             return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         let (mut length, mut count) = (0, 0_usize);
@@ -87,19 +88,20 @@ impl Encoder<'_> {
         if convert_sparse == Switch::On {
             return Ok(None);
         }
-        Err(refusal("table", "excessively sparse array"))
+        Err(serialise_error("table", "excessively sparse array"))
     }
 
-    /// Writes what precedes an element of an array, and returns the element.
-    fn element(&mut self, table: &Table, index: usize) -> Result<Value, Error> {
+    /// Writes the separator before an array element, and returns the element.
+    fn next_element(&mut self, table: &Table, index: usize) -> Result<Value, Error> {
         if index > 1 {
             self.write(",")?;
         }
         table.raw_get(index)
     }
 
-    /// The same for the next value of an object whose members begin at `start`.
-    fn member(
+    /// Writes the separator and key of an object's next member, and returns its value. The members start at
+    /// `start` in the output.
+    fn next_member(
         &mut self,
         pairs: &mut impl Iterator<Item = Result<(Value, Value), Error>>,
         start: usize,
@@ -119,7 +121,9 @@ impl Encoder<'_> {
                 self.scalar(key)?;
                 self.write("\"")?;
             }
-            _ => return Err(refusal(type_name(key), "table key must be a number or string")),
+            _ => {
+                return Err(serialise_error(type_name(key), "table key must be a number or string"));
+            }
         }
         self.write(":")
     }
@@ -128,20 +132,20 @@ impl Encoder<'_> {
         self.budget.check_time()?;
         match value {
             Value::Nil | Value::LightUserData(_) => self.write("null"),
-            Value::Boolean(truth) => self.write(if *truth { "true" } else { "false" }),
+            Value::Boolean(flag) => self.write(if *flag { "true" } else { "false" }),
             Value::Integer(number) => self.number(*number as f64),
             Value::Number(number) => self.number(*number),
             Value::String(text) => self.string(&text.as_bytes()),
-            other => Err(refusal(type_name(other), "type not supported")),
+            other => Err(serialise_error(type_name(other), "type not supported")),
         }
     }
 
     fn number(&mut self, number: f64) -> Result<(), Error> {
         if number.is_finite() {
-            return self.write(rounded(number, self.settings.precision));
+            return self.write(format_number(number, self.settings.precision));
         }
         match self.settings.encode_invalid_numbers {
-            Switch::Off => Err(refusal("number", "must not be NaN or Inf")),
+            Switch::Off => Err(serialise_error("number", "must not be NaN or Inf")),
             Switch::On => self.write(number.to_string().to_ascii_lowercase()),
             Switch::Null => self.write("null"),
         }
@@ -150,13 +154,13 @@ impl Encoder<'_> {
     fn string(&mut self, text: &[u8]) -> Result<(), Error> {
         self.write("\"")?;
         for chunk in text.chunks(CHUNK_BYTES) {
-            for piece in chunk.split_inclusive(|&byte| needs_escape(byte)) {
-                match piece {
-                    [plain @ .., last] if needs_escape(*last) => {
-                        self.write(plain)?;
+            for run in chunk.split_inclusive(|&byte| needs_escape(byte)) {
+                match run {
+                    [literal @ .., last] if needs_escape(*last) => {
+                        self.write(literal)?;
                         self.escape(*last)?;
                     }
-                    plain => self.write(plain)?,
+                    literal => self.write(literal)?,
                 }
             }
             self.budget.check_time()?;
@@ -181,11 +185,11 @@ impl Encoder<'_> {
         let length = self.out.len() + text.len();
         if length > capacity {
             let capacity = length.max(capacity + capacity / 2).max(MIN_CAPACITY);
-            // The old buffer and the new one exist together for a moment.
-            let mut memory = self.budget.reservation(self.lua);
-            memory.grow(capacity)?;
+            // Reserve the full new capacity, since both buffers briefly coexist.
+            let mut reservation = self.budget.reservation(self.lua);
+            reservation.grow(capacity)?;
             self.out.reserve_exact(capacity - self.out.len());
-            self.memory = memory;
+            self.reservation = reservation;
         }
         self.out.extend_from_slice(text);
         Ok(())
@@ -196,20 +200,20 @@ const fn needs_escape(byte: u8) -> bool {
     matches!(byte, b'"' | b'\\' | b'/') || byte.is_ascii_control()
 }
 
-fn refusal(kind: &str, reason: &str) -> Error {
+fn serialise_error(kind: &str, reason: &str) -> Error {
     Error::runtime(format!("Cannot serialise {kind}: {reason}"))
 }
 
-/// A finite number with at most so many significant digits, as `%g` writes it in C.
-pub(super) fn rounded(number: f64, digits: usize) -> String {
-    fn trimmed(text: &str) -> &str {
+/// Formats a finite number with at most `digits` significant digits, like C's `%g`.
+pub(super) fn format_number(number: f64, digits: usize) -> String {
+    fn trim_zeros(text: &str) -> &str {
         if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
     }
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: isize = exponent.parse().unwrap_or_default();
     match (digits - 1).checked_add_signed(-exponent) {
-        Some(decimals) if exponent >= -4 => trimmed(&format!("{number:.decimals$}")).to_owned(),
-        _ => format!("{}e{exponent:+03}", trimmed(mantissa)),
+        Some(decimals) if exponent >= -4 => trim_zeros(&format!("{number:.decimals$}")).to_owned(),
+        _ => format!("{}e{exponent:+03}", trim_zeros(mantissa)),
     }
 }

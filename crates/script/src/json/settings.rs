@@ -1,11 +1,12 @@
-//! The settings of `cjson`. Each has a function that changes what it is given, and returns what then applies.
+//! The settings of `cjson`. Each has a Lua function that applies any arguments and returns the current
+//! values.
 
 use std::ops::RangeInclusive;
 
 use mlua::{Error, IntoLuaMulti, MultiValue, Value};
 
 use super::{Call, MAX_DEPTH};
-use crate::message::line;
+use crate::message::to_message;
 
 pub(super) const NAMES: &[&str] = &[
     "encode_sparse_array",
@@ -31,15 +32,15 @@ pub(super) enum Switch {
 pub(super) struct Settings {
     /// Whether an array that is too sparse becomes an object instead of an error.
     pub(super) convert_sparse: Switch,
-    /// An array is too sparse if it is this many times longer than the number of its elements. 0 allows all.
+    /// An array is too sparse if its length exceeds its element count by this factor. 0 disables the check.
     pub(super) sparse_ratio: usize,
     /// An array up to this length is never too sparse.
     pub(super) sparse_safe: usize,
-    pub(super) encode_depth: usize,
-    pub(super) decode_depth: usize,
-    /// In significant digits.
+    pub(super) max_encode_depth: usize,
+    pub(super) max_decode_depth: usize,
+    /// The number of significant digits.
     pub(super) precision: usize,
-    /// It has no effect.
+    /// Accepted for compatibility, but ignored.
     keep_buffer: Switch,
     pub(super) encode_invalid_numbers: Switch,
     pub(super) decode_invalid_numbers: Switch,
@@ -51,8 +52,8 @@ impl Default for Settings {
             convert_sparse: Switch::Off,
             sparse_ratio: 2,
             sparse_safe: 10,
-            encode_depth: MAX_DEPTH,
-            decode_depth: MAX_DEPTH,
+            max_encode_depth: MAX_DEPTH,
+            max_decode_depth: MAX_DEPTH,
             precision: MAX_PRECISION,
             keep_buffer: Switch::On,
             encode_invalid_numbers: Switch::Off,
@@ -69,24 +70,30 @@ impl Settings {
         }
         let value = match call.name {
             "encode_sparse_array" => {
-                let convert = call.switch(&mut self.convert_sparse, false)?;
-                let ratio = call.integer(1, &mut self.sparse_ratio, 0..=MAX_INTEGER)?;
-                let safe = call.integer(2, &mut self.sparse_safe, 0..=MAX_INTEGER)?;
+                let convert = call.update_switch(&mut self.convert_sparse, false)?;
+                let ratio = call.update_integer(1, &mut self.sparse_ratio, 0..=MAX_INTEGER)?;
+                let safe = call.update_integer(2, &mut self.sparse_safe, 0..=MAX_INTEGER)?;
                 return (convert, ratio, safe).into_lua_multi(call.lua);
             }
-            "encode_max_depth" => call.integer(0, &mut self.encode_depth, 1..=MAX_INTEGER),
-            "decode_max_depth" => call.integer(0, &mut self.decode_depth, 1..=MAX_INTEGER),
-            "encode_number_precision" => call.integer(0, &mut self.precision, 1..=MAX_PRECISION),
-            "encode_invalid_numbers" => call.switch(&mut self.encode_invalid_numbers, true),
-            "decode_invalid_numbers" => call.switch(&mut self.decode_invalid_numbers, false),
-            _ => call.switch(&mut self.keep_buffer, false),
+            "encode_max_depth" => {
+                call.update_integer(0, &mut self.max_encode_depth, 1..=MAX_INTEGER)
+            }
+            "decode_max_depth" => {
+                call.update_integer(0, &mut self.max_decode_depth, 1..=MAX_INTEGER)
+            }
+            "encode_number_precision" => {
+                call.update_integer(0, &mut self.precision, 1..=MAX_PRECISION)
+            }
+            "encode_invalid_numbers" => call.update_switch(&mut self.encode_invalid_numbers, true),
+            "decode_invalid_numbers" => call.update_switch(&mut self.decode_invalid_numbers, false),
+            _ => call.update_switch(&mut self.keep_buffer, false),
         };
         value?.into_lua_multi(call.lua)
     }
 }
 
 impl Call<'_> {
-    fn integer(
+    fn update_integer(
         &self,
         index: usize,
         setting: &mut usize,
@@ -105,12 +112,12 @@ impl Call<'_> {
         Ok(Value::Number(*setting as f64))
     }
 
-    fn switch(&self, setting: &mut Switch, allows_null: bool) -> Result<Value, Error> {
+    fn update_switch(&self, setting: &mut Switch, allows_null: bool) -> Result<Value, Error> {
         *setting = match self.arguments.front() {
             None | Some(Value::Nil) => *setting,
             Some(Value::Boolean(false)) => Switch::Off,
             Some(Value::Boolean(true)) => Switch::On,
-            Some(Value::String(word)) => match line(&word.as_bytes()).as_str() {
+            Some(Value::String(option)) => match to_message(&option.as_bytes()).as_str() {
                 "off" => Switch::Off,
                 "on" => Switch::On,
                 "null" if allows_null => Switch::Null,

@@ -1,26 +1,26 @@
-//! The expected texts are those of Redis 7.0.
+//! The expected output is taken from Redis 7.0.
 
 use bytes::Bytes;
 use mlua::{Function, Lua};
 use proptest::prelude::*;
 use stator_redis::Reply;
 
-use super::encode::rounded;
-use crate::tests::{self, LIMITS, TIMEOUT, outcome, run_within, timed};
-use crate::{Stopped, run};
+use super::encode::format_number;
+use crate::tests::{self, LIMITS, TIMEOUT, eval, run_with_limits, timed_budget};
+use crate::{ScriptError, run};
 
 #[track_caller]
 fn assert_raises(script: &str, message: &str) {
-    let expected = Stopped::Raised(format!("ERR user_script:1: {message}"));
-    assert_eq!(run_within(LIMITS, script), Err(expected), "{script}");
+    let expected = ScriptError::Raised(format!("ERR user_script:1: {message}"));
+    assert_eq!(run_with_limits(LIMITS, script), Err(expected), "{script}");
 }
 
-fn run_on(script: &str, argument: impl Into<Bytes>) -> Result<Reply, Stopped> {
-    run(&tests::script(script, &[argument.into()]), &timed(LIMITS, TIMEOUT), |_, _| None)
+fn run_with_argument(script: &str, argument: impl Into<Bytes>) -> Result<Reply, ScriptError> {
+    run(&tests::script(script, &[argument.into()]), &timed_budget(LIMITS, TIMEOUT), |_, _| None)
 }
 
 #[test]
-fn encoding_keeps_every_value_of_a_table() {
+fn encode_preserves_all_table_values() {
     for (value, expected) in [
         ("{}", "{}"),
         ("nil", "null"),
@@ -37,7 +37,7 @@ fn encoding_keeps_every_value_of_a_table() {
         (r#"'/"\\\0\8\9\10\11\12\13\127'"#, r#""\/\"\\\u0000\b\t\n\u000b\f\r\u007f""#),
     ] {
         assert_eq!(
-            outcome(&format!("return cjson.encode({value})")),
+            eval(&format!("return cjson.encode({value})")),
             Reply::text(expected),
             "{value}"
         );
@@ -45,7 +45,7 @@ fn encoding_keeps_every_value_of_a_table() {
 }
 
 #[test]
-fn encoding_refuses_what_json_cannot_hold() {
+fn encode_rejects_unrepresentable_values() {
     for (value, message) in [
         ("{[11] = 1}", "table: excessively sparse array"),
         ("{1, 2, 3, 4, 5, [13] = 6}", "table: excessively sparse array"),
@@ -63,7 +63,7 @@ fn encoding_refuses_what_json_cannot_hold() {
 }
 
 #[test]
-fn decoding_takes_escapes_and_the_numbers_of_c() {
+fn decode_accepts_escapes_and_c_numbers() {
     for (json, expected) in [
         (r#""\ud83d\ude00\u00e9\u0000\/\n""#, "😀é\0/\n"),
         ("+1", "1"),
@@ -76,15 +76,15 @@ fn decoding_takes_escapes_and_the_numbers_of_c() {
         ("-Infinity", "-inf"),
         ("NaN", "nan"),
     ] {
-        let decoded = run_on("return tostring(cjson.decode(ARGV[1]))", json);
+        let decoded = run_with_argument("return tostring(cjson.decode(ARGV[1]))", json);
         assert_eq!(decoded, Ok(Reply::text(expected)), "{json}");
     }
-    assert_eq!(outcome("return cjson.decode('[null]')[1] == cjson.null"), Reply::Integer(1));
+    assert_eq!(eval("return cjson.decode('[null]')[1] == cjson.null"), Reply::Integer(1));
 }
 
 #[test]
-fn decoding_says_what_is_wrong_and_where() {
-    for (json, expected, found, position) in [
+fn decode_errors_include_token_and_position() {
+    for (json, expected, token, position) in [
         ("", "value", "T_END", 1),
         ("[1,]", "value", "T_ARR_END", 4),
         ("[1 2]", "comma or array end", "T_NUMBER", 4),
@@ -100,26 +100,27 @@ fn decoding_says_what_is_wrong_and_where() {
         ("1e", "the end", "invalid token", 2),
         ("0x", "the end", "invalid token", 2),
     ] {
-        let message = format!("Expected {expected} but found {found} at character {position}");
+        let message = format!("Expected {expected} but found {token} at character {position}");
         assert_raises(&format!("cjson.decode([=[{json}]=])"), &message);
     }
     assert_raises("cjson.decode(nil)", "bad argument #1 to 'decode' (string expected, got nil)");
 }
 
 #[test]
-fn no_setting_lifts_the_limit_of_depth() {
-    let lift = "cjson.encode_max_depth(1e9) cjson.decode_max_depth(1e9)";
+fn settings_cannot_raise_max_depth() {
+    let raise_limits = "cjson.encode_max_depth(1e9) cjson.decode_max_depth(1e9)";
     for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
         let json = format!("{}1{}", open.repeat(1000), close.repeat(1000));
-        let again = run_on("return cjson.encode(cjson.decode(ARGV[1]))", json.clone());
-        assert_eq!(again, Ok(Reply::text(json)));
+        let round_trip =
+            run_with_argument("return cjson.encode(cjson.decode(ARGV[1]))", json.clone());
+        assert_eq!(round_trip, Ok(Reply::text(json)));
     }
     assert_raises(
-        &format!("{lift} local cycle = {{}} cycle.next = cycle cjson.encode(cycle)"),
+        &format!("{raise_limits} local cycle = {{}} cycle.next = cycle cjson.encode(cycle)"),
         "Cannot serialise, excessive nesting (1001)",
     );
     assert_raises(
-        &format!("{lift} cjson.decode(string.rep('[', 100000))"),
+        &format!("{raise_limits} cjson.decode(string.rep('[', 100000))"),
         "Found too many nested data structures (1001) at character 1001",
     );
 }
@@ -127,11 +128,11 @@ fn no_setting_lifts_the_limit_of_depth() {
 #[test]
 fn long_arrays_are_decoded() {
     let script = r#"return #cjson.decode('[' .. string.rep('"a",', 20000) .. '{}]')"#;
-    assert_eq!(outcome(script), Reply::Integer(20_001));
+    assert_eq!(eval(script), Reply::Integer(20_001));
 }
 
 #[test]
-fn settings_apply_to_their_own_module() {
+fn settings_are_per_module() {
     for (setting, value, expected) in [
         ("cjson.encode_sparse_array(true)", "{[1000] = 1}", r#"{"1000":1}"#),
         ("cjson.encode_sparse_array('on', 1, 1)", "{[2] = 1}", r#"{"2":1}"#),
@@ -142,7 +143,7 @@ fn settings_apply_to_their_own_module() {
         ("", "{cjson.encode_sparse_array()}", "[false,2,10]"),
     ] {
         let script = format!("{setting} return cjson.encode({value})");
-        assert_eq!(outcome(&script), Reply::text(expected), "{script}");
+        assert_eq!(eval(&script), Reply::text(expected), "{script}");
     }
     assert_raises(
         "cjson.decode_invalid_numbers(false) cjson.decode('01')",
@@ -156,14 +157,14 @@ fn settings_apply_to_their_own_module() {
 
 proptest! {
     #[test]
-    fn any_bytes_come_back(bytes: Vec<u8>) {
+    fn arbitrary_bytes_round_trip(bytes: Vec<u8>) {
         let script = "return (next(cjson.decode(cjson.encode({[ARGV[1]] = 1}))))";
-        prop_assert_eq!(run_on(script, bytes.clone()), Ok(Reply::Bulk(bytes.into())));
+        prop_assert_eq!(run_with_argument(script, bytes.clone()), Ok(Reply::Bulk(bytes.into())));
     }
 
     #[test]
-    fn another_parser_reads_our_strings(text: String) {
-        let json = run_on("return cjson.encode(ARGV[1])", text.clone());
+    fn serde_json_parses_encoded_strings(text: String) {
+        let json = run_with_argument("return cjson.encode(ARGV[1])", text.clone());
         let Ok(Reply::Bulk(json)) = json else { panic!("{json:?}") };
         prop_assert_eq!(serde_json::from_slice::<String>(&json)?, text);
     }
@@ -173,12 +174,12 @@ proptest! {
         let number: f64 = f64::round(mantissa) * 10_f64.powi(exponent);
         let lua = Lua::new();
         let format: Function = lua.load("string.format").eval()?;
-        prop_assert_eq!(rounded(number, digits), format.call::<String>((format!("%.{digits}g"), number))?);
+        prop_assert_eq!(format_number(number, digits), format.call::<String>((format!("%.{digits}g"), number))?);
     }
 
     #[test]
-    fn no_text_causes_a_panic(json in r#"([\[\]{}:,"\\ +.0-9ex-]|\\u|d83d|0x|inf|null|\x00){0,12}"#) {
-        let kind = run_on("local ok, error = pcall(cjson.decode, ARGV[1]) return ok or type(error) == 'string'", json);
-        prop_assert_eq!(kind, Ok(Reply::Integer(1)));
+    fn decode_never_panics(json in r#"([\[\]{}:,"\\ +.0-9ex-]|\\u|d83d|0x|inf|null|\x00){0,12}"#) {
+        let result = run_with_argument("local ok, error = pcall(cjson.decode, ARGV[1]) return ok or type(error) == 'string'", json);
+        prop_assert_eq!(result, Ok(Reply::Integer(1)));
     }
 }

@@ -2,56 +2,57 @@
 
 /// One bit for each byte.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Set([u64; 4]);
+pub(super) struct ByteSet([u64; 4]);
 
-impl Set {
+impl ByteSet {
     pub(super) const ALL: Self = Self([u64::MAX; 4]);
     const NONE: Self = Self([0; 4]);
 
-    pub(super) fn of(byte: u8) -> Self {
+    pub(super) fn single(byte: u8) -> Self {
         let mut set = Self::NONE;
         set.0[usize::from(byte / 64)] = 1 << (byte % 64);
         set
     }
 
-    fn filled(has: impl Fn(u8) -> bool) -> Self {
+    fn from_fn(predicate: impl Fn(u8) -> bool) -> Self {
         let mut set = Self::NONE;
-        for byte in (0..=u8::MAX).filter(|&byte| has(byte)) {
+        for byte in (0..=u8::MAX).filter(|&byte| predicate(byte)) {
             set.0[usize::from(byte / 64)] |= 1 << (byte % 64);
         }
         set
     }
 
-    pub(super) fn has(&self, byte: u8) -> bool {
+    pub(super) fn contains(&self, byte: u8) -> bool {
         self.0[usize::from(byte / 64)] & (1 << (byte % 64)) != 0
     }
 
     fn add(&mut self, other: Self) {
-        for (bits, more) in self.0.iter_mut().zip(other.0) {
-            *bits |= more;
+        for (bits, other_bits) in self.0.iter_mut().zip(other.0) {
+            *bits |= other_bits;
         }
     }
 
-    /// `%a` and the like. A capital letter stands for all other bytes, and what is no letter for itself.
+    /// A character class such as `%a`. An upper-case letter gives the complement, and any other character
+    /// matches itself.
     pub(super) fn class(letter: u8) -> Self {
         let class = match letter.to_ascii_lowercase() {
-            b'a' => Self::filled(|byte| byte.is_ascii_alphabetic()),
-            b'c' => Self::filled(|byte| byte.is_ascii_control()),
-            b'd' => Self::filled(|byte| byte.is_ascii_digit()),
-            b'l' => Self::filled(|byte| byte.is_ascii_lowercase()),
-            b'p' => Self::filled(|byte| byte.is_ascii_punctuation()),
+            b'a' => Self::from_fn(|byte| byte.is_ascii_alphabetic()),
+            b'c' => Self::from_fn(|byte| byte.is_ascii_control()),
+            b'd' => Self::from_fn(|byte| byte.is_ascii_digit()),
+            b'l' => Self::from_fn(|byte| byte.is_ascii_lowercase()),
+            b'p' => Self::from_fn(|byte| byte.is_ascii_punctuation()),
             // A vertical tab is a space, too.
-            b's' => Self::filled(|byte| byte.is_ascii_whitespace() || byte == 11),
-            b'u' => Self::filled(|byte| byte.is_ascii_uppercase()),
-            b'w' => Self::filled(|byte| byte.is_ascii_alphanumeric()),
-            b'x' => Self::filled(|byte| byte.is_ascii_hexdigit()),
-            b'z' => Self::of(0),
-            _ => return Self::of(letter),
+            b's' => Self::from_fn(|byte| byte.is_ascii_whitespace() || byte == 11),
+            b'u' => Self::from_fn(|byte| byte.is_ascii_uppercase()),
+            b'w' => Self::from_fn(|byte| byte.is_ascii_alphanumeric()),
+            b'x' => Self::from_fn(|byte| byte.is_ascii_hexdigit()),
+            b'z' => Self::single(0),
+            _ => return Self::single(letter),
         };
         if letter.is_ascii_uppercase() { Self(class.0.map(|bits| !bits)) } else { class }
     }
 
-    /// The rest of a set after its `[`, which is taken from the pattern.
+    /// Parses a set after its opening `[`, and advances `rest` past it.
     pub(super) fn parse(rest: &mut &[u8]) -> Result<Self, &'static str> {
         let unclosed = "malformed pattern (missing ']')";
         let is_negated = rest.first() == Some(&b'^');
@@ -61,14 +62,14 @@ impl Set {
         loop {
             let first = *rest.split_off_first().ok_or(unclosed)?;
             match (first, *rest) {
-                // Right after the beginning, it stands for itself.
+                // A `]` in the first position is a literal.
                 (b']', _) if !is_first => break,
                 (b'%', _) => set.add(Self::class(*rest.split_off_first().ok_or(unclosed)?)),
                 (first, [b'-', last, after @ ..]) if *last != b']' => {
-                    set.add(Self::filled(|byte| (first..=*last).contains(&byte)));
+                    set.add(Self::from_fn(|byte| (first..=*last).contains(&byte)));
                     *rest = after;
                 }
-                (first, _) => set.add(Self::of(first)),
+                (first, _) => set.add(Self::single(first)),
             }
             is_first = false;
         }

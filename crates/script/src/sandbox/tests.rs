@@ -4,23 +4,23 @@ use mlua::Lua;
 use stator_redis::Reply;
 
 use self::Bound::{Constant, Interrupted, Linear, Refused, Skipped};
-use crate::Stopped;
-use crate::tests::{LIMITS, counted, outcome, run_with};
+use crate::ScriptError;
+use crate::tests::{LIMITS, counting_budget, eval, run_with_budget};
 
-/// Why a call can't outlast the time limit.
+/// The reason that a function can't exceed the time limit.
 enum Bound {
     Constant,
-    /// It passes once over memory that the script has.
+    /// The function makes one pass over memory that the script owns.
     Linear,
-    /// This script checks the time while the function works.
+    /// The function checks the deadline as it runs, as this script shows.
     Interrupted(&'static str),
-    /// This script, which asks for much work, gets an error at once.
+    /// The function rejects excessive work up front, as this script shows.
     Refused(&'static str),
-    /// This script would take hours if the function did the work.
+    /// The function skips the work. Otherwise this script would take hours.
     Skipped(&'static str),
 }
 
-/// `sparse` has 20 elements and a length of 2^19. `numerals` has one numeral of 100 KB 1,000 times.
+/// `sparse` has 20 elements and a length of 2^19. `numerals` holds the same 100 KB numeral 1,000 times.
 const SETUP: &str = "
     local sparse = loadstring('return {' .. string.gsub(string.rep('x', 20), '()x', '[2 ^ (%1 - 1)] = 1,') .. '}')()
     local list = {string.byte(string.rep('a', 7000), 1, -1)}
@@ -78,16 +78,16 @@ const FUNCTIONS: &[(&str, Bound)] = &[
     ("redis.pcall", Interrupted("redis.pcall('MANY')")),
 ];
 
-fn string(script: &str) -> String {
-    match outcome(script) {
+fn eval_string(script: &str) -> String {
+    match eval(script) {
         Reply::Bulk(text) => String::from_utf8_lossy(&text).into_owned(),
         other => panic!("{script}: {other:?}"),
     }
 }
 
 #[test]
-fn every_function_of_the_sandbox_has_a_bound() {
-    let exposed = string(
+fn every_sandbox_function_has_time_bound() {
+    let exposed = eval_string(
         "local names, seen = {}, {}
         local function visit(prefix, library)
           seen[library] = true
@@ -105,21 +105,25 @@ fn every_function_of_the_sandbox_has_a_bound() {
     );
     let exposed: BTreeSet<&str> = exposed.split(',').collect();
     let listed = FUNCTIONS.iter().flat_map(|(names, _)| names.split_whitespace()).collect();
-    let differing: Vec<_> = exposed.symmetric_difference(&listed).collect();
-    assert!(differing.is_empty(), "only in the sandbox, or only in the table: {differing:?}");
+    let mismatches: Vec<_> = exposed.symmetric_difference(&listed).collect();
+    assert!(mismatches.is_empty(), "only in the sandbox, or only in the table: {mismatches:?}");
 }
 
 #[test]
-fn the_bounds_of_the_functions_hold() {
-    let run = |body: &str| run_with(&counted(LIMITS, MAX_CHECKS), &format!("{SETUP} {body}"));
+fn function_time_bounds_hold() {
+    let run = |body: &str| {
+        run_with_budget(&counting_budget(LIMITS, MAX_CHECKS), &format!("{SETUP} {body}"))
+    };
     assert_eq!(run("return #sparse"), Ok(Reply::Integer(1 << 19)));
     for (names, bound) in FUNCTIONS {
         match bound {
             Constant | Linear => {}
-            Interrupted(body) => assert_eq!(run(body), Err(Stopped::OutOfTime), "{names}"),
+            Interrupted(body) => assert_eq!(run(body), Err(ScriptError::Timeout), "{names}"),
             Skipped(body) => assert_eq!(run(body), Ok(Reply::Null), "{names}"),
             Refused(body) => {
-                let Err(Stopped::Raised(text)) = run(body) else { panic!("{names} has no limit") };
+                let Err(ScriptError::Raised(text)) = run(body) else {
+                    panic!("{names} has no limit")
+                };
                 assert!(text.ends_with("have more than 64 MiB: pass fewer at a time"), "{text}");
             }
         }
@@ -127,8 +131,8 @@ fn the_bounds_of_the_functions_hold() {
 }
 
 #[test]
-fn the_globals_that_tracebacks_search_stay_empty() {
-    let (lua, budget) = (Lua::new(), counted(LIMITS, usize::MAX));
+fn globals_searched_by_tracebacks_stay_empty() {
+    let (lua, budget) = (Lua::new(), counting_budget(LIMITS, usize::MAX));
     let host = lua.create_table().expect("memory");
     let run = super::prepare(&lua, &budget, host).expect("a sandbox");
     let script = lua.load(
@@ -140,7 +144,7 @@ fn the_globals_that_tracebacks_search_stay_empty() {
     assert!(lua.globals().is_empty());
 }
 
-/// The guarded functions and those of the library have the same results and errors.
+/// The guarded functions return the same results and errors as Lua's originals.
 #[test]
 fn guarded_functions_behave_as_in_lua() {
     for call in [
@@ -209,8 +213,8 @@ fn guarded_functions_behave_as_in_lua() {
             for i = -2, 7 do shown = shown .. tostring(rawget(list, i)) .. ',' end
             return shown"
         );
-        let library = Lua::new();
-        let expected: String = library.load(&script).set_name("@user_script").eval().expect(call);
-        assert_eq!(string(&script), expected, "{call}");
+        let plain_lua = Lua::new();
+        let expected: String = plain_lua.load(&script).set_name("@user_script").eval().expect(call);
+        assert_eq!(eval_string(&script), expected, "{call}");
     }
 }

@@ -76,7 +76,7 @@ pub(super) async fn batch(
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<Held, Problem> {
-    let most = SizeLimit::of(front.config.max_batch_bytes());
+    let most = SizeLimit::new(front.config.max_batch_bytes());
     let limit = Limit { most, kind: kind::BATCH_TOO_LARGE };
     let mut held = read(front, headers, body, limit).await?;
     if !held.part.grow_to(2 * held.bytes.len()) {
@@ -91,7 +91,7 @@ pub(super) async fn document(
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<Map<String, Value>, Problem> {
-    let limit = Limit { most: SizeLimit::of(DOCUMENT_BYTES), kind: kind::BODY_TOO_LARGE };
+    let limit = Limit { most: SizeLimit::new(DOCUMENT_BYTES), kind: kind::BODY_TOO_LARGE };
     let held = read(front, headers, body, limit).await?;
     if held.bytes.is_empty() {
         return Ok(Map::new());

@@ -290,7 +290,7 @@ async fn read(
         return Current::read(front, key, &reply, options).await;
     }
     let current = Current::without_members(key, &reply);
-    Ok(if front.db(options).is_emptied(key, reply).await? { None } else { current })
+    Ok(if front.db(options).is_empty_collection(key, reply).await? { None } else { current })
 }
 
 fn position(text: &str, cluster: ClusterId, watched: &FeedSpec) -> Result<Position, Problem> {

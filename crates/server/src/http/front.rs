@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use stator_client::StalenessDocument;
 use stator_core::access::Permission;
 use stator_core::object::{BucketName, ObjectKey};
-use stator_db::{Budget, Db};
+use stator_db::{Db, RequestBudget};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -39,7 +39,7 @@ pub(super) struct Front {
     pub(super) memory: Memory,
     node: LocalNode,
     /// Counts nothing outside [`Self::execute`].
-    budget: Budget,
+    budget: RequestBudget,
     common: Arc<Common>,
 }
 
@@ -94,7 +94,7 @@ impl Front {
         let client = Arc::new(client);
         let backend: Arc<dyn Backend> = Arc::<Guarded>::clone(&client);
         let (node, memory) = (LocalNode::Own(Arc::clone(&backend)), common.config.memory.clone());
-        Arc::new(Self { backend, client, memory, node, budget: Budget::default(), common })
+        Arc::new(Self { backend, client, memory, node, budget: RequestBudget::default(), common })
     }
 
     /// Executes a request within the client's limits and the node's memory. Long work moves to a worker. A request within
@@ -139,7 +139,7 @@ impl Front {
         admission.admit(counts).map_err(|denied| Problem::from(&denied))
     }
 
-    pub(super) const fn budget(&self) -> &Budget {
+    pub(super) const fn budget(&self) -> &RequestBudget {
         &self.budget
     }
 
@@ -153,7 +153,7 @@ impl Front {
     pub(super) fn db(&self, options: DbOptions) -> Db<'_> {
         let db = Db::new(&self.node, self.config.request_timeout, self.config.max_object_bytes);
         let db = db.with_budget(&self.budget).with_quorum(options.quorum);
-        if let Some(timeout) = options.timeout { db.within(timeout) } else { db }
+        if let Some(timeout) = options.timeout { db.with_total_timeout(timeout) } else { db }
     }
 
     /// Refuses the old bucket of a Redis database that was made strong.

@@ -20,7 +20,7 @@ use http::header::ALLOW;
 use http::{HeaderValue, Method, StatusCode};
 use stator_core::access::Permission;
 use stator_core::protocol::request::{PutResponse, ReplicaCounts};
-use stator_db::Written;
+use stator_db::MutationOutcome;
 
 use crate::http::front::Shared;
 use crate::http::path::{Named, Target};
@@ -89,11 +89,11 @@ fn no_key(method: &Method) -> Problem {
 }
 
 /// The answer to a write. `is_sum` says whether the client has asked for the new number.
-fn respond(written: Written, is_sum: bool) -> Answer {
+fn respond(written: MutationOutcome, is_sum: bool) -> Answer {
     match written {
-        Written::Object(reply) => Ok(acknowledged(&reply)),
-        Written::Typed(updated) => Ok(typed::updated(&updated, is_sum)),
-        Written::Strong(done) => strong::respond(&done, is_sum),
+        MutationOutcome::Object(reply) => Ok(acknowledged(&reply)),
+        MutationOutcome::Typed(updated) => Ok(typed::updated(&updated, is_sum)),
+        MutationOutcome::Strong(done) => strong::respond(&done, is_sum),
     }
 }
 

@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use stator_client::{RescueRequest, RescueResponse};
 use stator_core::object::{ObjectKey, ObjectState};
 use stator_core::types::Seen;
-use stator_db::{IfDoubtful, Rescued};
+use stator_db::{DoubtfulPolicy, RescueOutcome};
 
 use crate::http::front::Shared;
 use crate::http::path::Target;
@@ -35,15 +35,15 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     })?;
     let rescued = front.db(DbOptions::default()).rescue(&key, &row, if_doubtful).await;
     let response = match rescued.map_err(Problem::of_write)? {
-        Rescued::Known => RescueResponse::Known,
-        Rescued::Doubtful => RescueResponse::Doubtful,
-        Rescued::MayBeCounted => RescueResponse::MayBeCounted,
-        Rescued::Merged => RescueResponse::Merged,
+        RescueOutcome::Known => RescueResponse::Known,
+        RescueOutcome::Doubtful => RescueResponse::Doubtful,
+        RescueOutcome::MayBeCounted => RescueResponse::MayBeCounted,
+        RescueOutcome::Merged => RescueResponse::Merged,
     };
     Ok(json::response(StatusCode::OK, &response))
 }
 
-fn parse(body: &[u8]) -> Result<(ObjectKey, Seen, IfDoubtful), Box<dyn std::error::Error>> {
+fn parse(body: &[u8]) -> Result<(ObjectKey, Seen, DoubtfulPolicy), Box<dyn std::error::Error>> {
     let request: RescueRequest = serde_json::from_slice(body)?;
     let decode = |text: &str| STANDARD.decode(text).map(Bytes::from);
     let key = ObjectKey::from_encoded_parts(decode(&request.name[0])?, decode(&request.name[1])?)?;
@@ -51,6 +51,7 @@ fn parse(body: &[u8]) -> Result<(ObjectKey, Seen, IfDoubtful), Box<dyn std::erro
     if state.entries().is_empty() || key.bucket().is_strong() {
         return Err("it is a plain object or a strong key".into());
     }
-    let if_doubtful = if request.with_doubtful { IfDoubtful::Merge } else { IfDoubtful::Skip };
+    let if_doubtful =
+        if request.with_doubtful { DoubtfulPolicy::Merge } else { DoubtfulPolicy::Skip };
     Ok((key, Seen { round: request.round, generation: None, state }, if_doubtful))
 }

@@ -1,4 +1,4 @@
-//! The memory and the thread of one request, as its [`Budget`] asks for them.
+//! The memory and the thread of one request, as its [`RequestBudget`] asks for them.
 //!
 //! A request learns its size step by step, and holds memory while it waits for more. If all did so without a rule, forty
 //! reads of one large hash would each get a part, and none would finish. So large requests share only a part of the memory.
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use stator_db::{Budget, Resources};
+use stator_db::{RequestBudget, Resources};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Memory, POLL_INTERVAL, Permits, Reservation, WAITS, kib};
@@ -44,8 +44,8 @@ impl Workspace {
         Arc::new(Self { memory, placement, is_next, held: Mutex::default() })
     }
 
-    pub(crate) fn budget(self: &Arc<Self>) -> Budget {
-        Budget::new(Arc::<Self>::clone(self))
+    pub(crate) fn budget(self: &Arc<Self>) -> RequestBudget {
+        RequestBudget::new(Arc::<Self>::clone(self))
     }
 
     /// Runs a request that may move to a worker.

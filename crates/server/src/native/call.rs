@@ -13,7 +13,7 @@ use stator_core::quorum::QuorumOptions;
 use stator_core::ring::RingVersion;
 use stator_core::time::WallTime;
 use stator_core::types::TypeError;
-use stator_db::{Budget, Db, Error, Expiry, Put};
+use stator_db::{Db, Error, Expiry, Put, RequestBudget};
 use stator_wire::client::{
     CallError, CallRequest, CallResponse, ClientCall, Denial, ObjectResponse, OversizedPart,
     ResponseSibling,
@@ -87,7 +87,7 @@ pub(super) struct Asking {
     /// The node, as this client may use it.
     pub(super) node: Arc<Guarded>,
     local: LocalNode,
-    budget: Budget,
+    budget: RequestBudget,
     until: Instant,
 }
 
@@ -155,7 +155,7 @@ impl Asking {
         let (timeout, max_bytes) = (self.remaining(), self.front.config.max_object_bytes);
         Db::new(&self.local, timeout, max_bytes)
             .with_budget(&self.budget)
-            .within(timeout)
+            .with_total_timeout(timeout)
             .with_quorum(quorum)
     }
 
@@ -219,7 +219,7 @@ fn call_error(error: Error) -> CallError {
         Error::TooLarge { .. } => {
             CallError::TooLarge { part: OversizedPart::Object, text: error.to_string() }
         }
-        Error::Mismatched => RequestError::Indeterminate { needed: 1, acked: 0 }.into(),
+        Error::UnexpectedResponse => RequestError::Indeterminate { needed: 1, acked: 0 }.into(),
         // Plain gets, puts and deletes meet none of the others.
         other => RequestError::Type(TypeError::Invalid(other.to_string())).into(),
     }

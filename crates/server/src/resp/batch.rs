@@ -13,7 +13,7 @@ use bytes::Bytes;
 use foldhash::fast::{FixedState, RandomState};
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use smallvec::SmallVec;
-use stator_redis::{Access, Answer, Command};
+use stator_redis::{Access, Command, CommandResult};
 
 use crate::memory::Workspace;
 
@@ -27,12 +27,12 @@ pub(super) type InFlight = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// The result of a command, and the memory that it holds until it is sent.
 pub(super) struct Response {
-    pub(super) answer: Answer,
+    pub(super) answer: CommandResult,
     pub(super) memory: Option<Arc<Workspace>>,
 }
 
-impl From<Answer> for Response {
-    fn from(answer: Answer) -> Self {
+impl From<CommandResult> for Response {
+    fn from(answer: CommandResult) -> Self {
         Self { answer, memory: None }
     }
 }

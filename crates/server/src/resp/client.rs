@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stator_redis::{Plan, Protocol, Transaction};
+use stator_redis::{ExecPlan, Protocol, Transaction};
 
 use super::subscriptions::Subscriptions;
 use crate::access::Guarded;
@@ -21,7 +21,7 @@ pub(super) struct Client {
     pub(super) name: Bytes,
     pub(super) transaction: Transaction,
     /// The rest of an `EXEC` or a `WATCH`, which the connection executes next.
-    pub(super) next: Option<Plan>,
+    pub(super) next: Option<ExecPlan>,
     pub(super) subscriptions: Subscriptions,
     /// Whether the connection ends after the reply to this command.
     pub(super) leaves: bool,

@@ -22,8 +22,10 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use stator_core::protocol::request::RequestError;
-use stator_db::STEPS_PER_PAUSE;
-use stator_redis::{Answer, Command, Elements, Failure, Plan, Queued, Reply, Session};
+use stator_db::STEPS_PER_YIELD;
+use stator_redis::{
+    Command, CommandResult, Elements, ExecPlan, Failure, QueuedCommand, Reply, SessionCommand,
+};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -248,9 +250,9 @@ impl Connection {
     /// Announces the connection's own work. Many small steps only yield the thread; a large one moves to a worker.
     async fn spend(&mut self, steps: usize) {
         self.steps += steps;
-        if steps >= STEPS_PER_PAUSE {
+        if steps >= STEPS_PER_YIELD {
             self.executor.placement.leave().await;
-        } else if self.steps >= STEPS_PER_PAUSE {
+        } else if self.steps >= STEPS_PER_YIELD {
             tokio::task::yield_now().await;
         } else {
             return;
@@ -317,9 +319,10 @@ impl Connection {
                 return self.answer_in_turn(answer, &arguments).await;
             }
         };
-        if self.client.transaction.queues(command) {
+        if self.client.transaction.should_queue(command) {
             let max_bytes = self.front.request_limits().request_bytes;
-            let answer = self.client.transaction.add(Queued { command, arguments }, max_bytes);
+            let answer =
+                self.client.transaction.enqueue(QueuedCommand { command, arguments }, max_bytes);
             return self.answer(answer).await;
         }
         if let Err(denied) = rates::count(&self.front, &mut self.client, command, &arguments) {
@@ -327,21 +330,21 @@ impl Connection {
         }
         self.start(command, arguments).await?;
         match self.client.next.take() {
-            Some(Plan::Atomic(step)) => {
+            Some(ExecPlan::Atomic(step)) => {
                 // No other command runs meanwhile, whichever key this is about.
                 let step = Arc::clone(&self.executor).run(database, step);
                 self.batch.add(Touched::everything(), step);
             }
-            Some(Plan::Mixed(plan)) => Box::pin(self.execute_mixed(database, *plan)).await?,
-            Some(Plan::InOrder(queued)) => self.execute_in_order(queued).await?,
+            Some(ExecPlan::Mixed(plan)) => Box::pin(self.execute_mixed(database, *plan)).await?,
+            Some(ExecPlan::Sequential(queued)) => self.execute_in_order(queued).await?,
             None => {}
         }
         Ok(())
     }
 
     /// The command of a request, or the answer if it is not executed.
-    fn admit(&self, database: u8, arguments: &[Bytes]) -> Result<&'static Command, Answer> {
-        let command = Command::of(arguments).map_err(Err)?;
+    fn admit(&self, database: u8, arguments: &[Bytes]) -> Result<&'static Command, CommandResult> {
+        let command = Command::lookup(arguments).map_err(Err)?;
         if let Some(answer) = commands::answer_subscriber(&self.client, command, arguments) {
             return Err(answer);
         }
@@ -383,7 +386,7 @@ impl Connection {
     /// Executes a command that is about the connection, after all earlier ones.
     async fn execute_session(
         &mut self,
-        session: Session,
+        session: SessionCommand,
         command: &Command,
         arguments: &[Bytes],
     ) -> io::Result<()> {
@@ -393,7 +396,7 @@ impl Connection {
             return self.answer(Err(failure)).await;
         }
         // The message may announce a write that was refused.
-        if session == Session::Publish
+        if session == SessionCommand::Publish
             && let Err(error) =
                 self.executor.input.arrival().check(self.front.config.request_timeout)
         {
@@ -412,7 +415,11 @@ impl Connection {
     }
 
     /// Replies to a command that is not carried out, after the replies to earlier ones.
-    async fn answer_in_turn(&mut self, answer: Answer, arguments: &[Bytes]) -> io::Result<()> {
+    async fn answer_in_turn(
+        &mut self,
+        answer: CommandResult,
+        arguments: &[Bytes],
+    ) -> io::Result<()> {
         self.settle().await?;
         // A web page can make a browser send a form to this port, and its head must not be taken for
         // commands. Redis closes the connection on these two words as well.
@@ -458,7 +465,7 @@ impl Connection {
         Ok(self.batch.next().await)
     }
 
-    async fn answer(&mut self, answer: Answer) -> io::Result<()> {
+    async fn answer(&mut self, answer: CommandResult) -> io::Result<()> {
         self.send(answer.into()).await
     }
 
@@ -472,7 +479,7 @@ impl Connection {
                 Reply::Bulk(mut bytes)
                     if bytes.len() >= SENT_AT && (memory.is_some() || !open.is_empty()) =>
                 {
-                    Reply::write_bulk_head(bytes.len(), &mut self.written);
+                    Reply::write_bulk_header(bytes.len(), &mut self.written);
                     self.standing.holds(true);
                     while bytes.has_remaining() {
                         let before = bytes.len();
@@ -483,7 +490,7 @@ impl Connection {
                 }
                 reply => {
                     let before = self.written.len();
-                    open.extend(reply.write_head(self.client.protocol, &mut self.written));
+                    open.extend(reply.write_header(self.client.protocol, &mut self.written));
                     self.steps += ARGUMENT_STEPS + self.written.len() - before;
                 }
             }

@@ -16,7 +16,7 @@ use stator_core::strong::Work;
 use stator_core::time::{Instant, WallTime};
 use stator_db::{Db, KeyLock, Meter, Node, Resources, response_bytes};
 use stator_redis::{
-    Answer, AtomicStep, Client, Command, Failure, Host, Reply, Script, ScriptCommands,
+    AtomicStep, Client, Command, CommandResult, Failure, Host, Reply, Script, ScriptCommands,
 };
 
 use super::batch::{InFlight, Response};
@@ -126,7 +126,7 @@ impl CommandResources {
         })
     }
 
-    fn response(&self, answer: Answer) -> Response {
+    fn response(&self, answer: CommandResult) -> Response {
         let Some(workspace) = self.workspace.get() else { return answer.into() };
         let bytes = match &answer {
             Err(_) | Ok(Reply::Simple(_) | Reply::Integer(_) | Reply::Null) => {
@@ -252,7 +252,7 @@ impl Host for Executor {
         self.front.scripts.find(digest)
     }
 
-    fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, Answer> {
+    fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, CommandResult> {
         let timeout = self.front.config.request_timeout;
         self.front.scripts.run(&self.client, script, commands, timeout).boxed()
     }

@@ -174,7 +174,7 @@ impl Database {
     async fn is_emptied(&self, key: &ObjectKey, head: &GetResponse) -> bool {
         let node = LocalNode::Own(Arc::clone(&self.backend));
         while !head.state.entries().is_empty() {
-            match node.reader(self.timeout).is_emptied(key, head.clone()).await {
+            match node.reader(self.timeout).is_empty_collection(key, head.clone()).await {
                 Err(error) if error.is_unavailable() => sleep(PAUSE).await,
                 is_emptied => return is_emptied == Ok(true),
             }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use stator_core::access::Denied;
 use stator_core::object::BucketName;
-use stator_redis::{Access, Command, Keys, Session, Transaction, database};
+use stator_redis::{Access, Command, KeySpec, SessionCommand, Transaction, database};
 
 use super::channels;
 use super::client::Client;
@@ -18,12 +18,12 @@ pub(super) fn count(
     command: &Command,
     arguments: &[Bytes],
 ) -> Result<(), Denied> {
-    let is_exec = command.session() == Some(Session::Exec);
+    let is_exec = command.session() == Some(SessionCommand::Exec);
     let counted = client.node.count(|| {
         let (mut counts, mut number) = (Counts::new(), client.database);
         add(&mut counts, front.database(number), command, arguments);
-        for queued in client.transaction.queued().iter().filter(|_| is_exec) {
-            number = queued.selected().unwrap_or(number);
+        for queued in client.transaction.commands().iter().filter(|_| is_exec) {
+            number = queued.selected_database().unwrap_or(number);
             add(&mut counts, front.database(number), queued.command, &queued.arguments);
         }
         counts
@@ -36,17 +36,19 @@ pub(super) fn count(
 
 fn add(counts: &mut Counts, number: u8, command: &Command, arguments: &[Bytes]) {
     let bucket = match (command.session(), command.keys) {
-        (Some(Session::Publish | Session::PubSub), _) => Some(channels::bucket()),
+        (Some(SessionCommand::Publish | SessionCommand::PubSub), _) => Some(channels::bucket()),
         // Other session commands don't count. A `WATCH` is counted by its `EXEC`.
         (Some(_), _) => None,
         _ if command.access == Access::None => None,
-        (_, Keys::OfBucket) => arguments.get(1).and_then(|name| BucketName::new(name.clone()).ok()),
+        (_, KeySpec::BucketAndKey) => {
+            arguments.get(1).and_then(|name| BucketName::new(name.clone()).ok())
+        }
         _ => Some(database::bucket(number)),
     };
     if let Some(bucket) = bucket {
         // A script has one key, however often it names it.
         let max = if command.name.starts_with("EVAL") { 1 } else { usize::MAX };
         *counts.entry(bucket).or_default() +=
-            command.keys.among(arguments).count().clamp(1, max) as u32;
+            command.keys.extract(arguments).count().clamp(1, max) as u32;
     }
 }

@@ -14,7 +14,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr;
 use smallvec::SmallVec;
-use stator_redis::integer;
+use stator_redis::parse_integer;
 
 /// The longest line that declares a count or a length, as in Redis.
 const HEAD_BYTES: usize = 64 * 1024;
@@ -325,7 +325,7 @@ fn head(buffer: &mut BytesMut) -> Head {
         return if buffer.len() >= HEAD_BYTES { Head::TooLong } else { Head::Incomplete };
     };
     let line = buffer[..end].get(1..).unwrap_or_default();
-    let number = integer(line.strip_suffix(b"\r").unwrap_or(line));
+    let number = parse_integer(line.strip_suffix(b"\r").unwrap_or(line));
     buffer.advance(end + 1);
     Head::Number(number)
 }

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use stator_core::access::Denied;
 use stator_core::object::{BucketName, Key, ObjectKey};
-use stator_redis::database::{self, DATABASES};
-use stator_redis::{Command, Keys, Rights, Session};
+use stator_redis::database::{self, DATABASE_COUNT};
+use stator_redis::{Command, KeySpec, RequiredPermissions, SessionCommand};
 
 use crate::access::{Guarded, Needs, On};
 
@@ -22,26 +22,30 @@ pub(super) fn check(
     let bucket = database::bucket(number);
     let changes_scripts =
         |word: &Bytes| word.eq_ignore_ascii_case(b"LOAD") || word.eq_ignore_ascii_case(b"FLUSH");
-    match command.rights {
-        Rights::Nothing => Ok(()),
-        _ if command.session() == Some(Session::Script)
+    match command.permissions {
+        RequiredPermissions::None => Ok(()),
+        _ if command.session() == Some(SessionCommand::Script)
             && !arguments.get(1).is_some_and(changes_scripts) =>
         {
             node.may(Needs::User)
         }
-        Rights::User => node.may(Needs::User),
+        RequiredPermissions::Authenticated => node.may(Needs::User),
         // The first request to the node needs the same.
-        Rights::Keys([_]) if command.keys == Keys::First && arguments.len() <= 3 => Ok(()),
-        Rights::Keys(rights) => match &objects(command, &bucket, arguments)[..] {
-            [] if matches!(command.keys, Keys::Counted(_)) => {
+        RequiredPermissions::Keys([_])
+            if command.keys == KeySpec::First && arguments.len() <= 3 =>
+        {
+            Ok(())
+        }
+        RequiredPermissions::Keys(rights) => match &objects(command, &bucket, arguments)[..] {
+            [] if matches!(command.keys, KeySpec::Counted(_)) => {
                 node.may_all(rights, On::Some(&bucket))
             }
             [] => node.may(Needs::User),
             objects => objects.iter().try_for_each(|key| node.may_all(rights, On::Key(key))),
         },
-        Rights::Some(rights) => node.may_all(rights, On::Some(&bucket)),
-        Rights::Database(rights) => node.may_all(rights, On::All(&bucket)),
-        Rights::AllDatabases(rights) => (0..DATABASES)
+        RequiredPermissions::AnyKey(rights) => node.may_all(rights, On::Some(&bucket)),
+        RequiredPermissions::Database(rights) => node.may_all(rights, On::All(&bucket)),
+        RequiredPermissions::AllDatabases(rights) => (0..DATABASE_COUNT)
             .try_for_each(|number| node.may_all(rights, On::All(&database::bucket(number)))),
     }
 }
@@ -51,10 +55,10 @@ fn objects(command: &Command, database: &BucketName, arguments: &[Bytes]) -> Vec
     let object = |bucket: &BucketName, name: &Bytes| {
         Some(ObjectKey::new(bucket.clone(), Key::new(name.clone()).ok()?))
     };
-    if command.keys == Keys::OfBucket {
+    if command.keys == KeySpec::BucketAndKey {
         let [_, bucket, name, ..] = arguments else { return Vec::new() };
         let bucket = BucketName::new(bucket.clone()).ok();
         return bucket.and_then(|bucket| object(&bucket, name)).into_iter().collect();
     }
-    command.keys.among(arguments).filter_map(|name| object(database, name)).collect()
+    command.keys.extract(arguments).filter_map(|name| object(database, name)).collect()
 }

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_redis::{Answer, Failure, Script, ScriptCommands};
+use stator_redis::{CommandResult, Failure, Script, ScriptCommands};
 use stator_script::MAX_SOURCE_BYTES;
 
 use self::threads::{Owner, Priority, Threads};
@@ -72,7 +72,7 @@ impl Scripts {
         script: Script,
         commands: ScriptCommands,
         timeout: Duration,
-    ) -> Answer {
+    ) -> CommandResult {
         let owner = match client.caller().user() {
             Some(name) if client.is_enforced() => Owner::User(name.as_str().to_owned()),
             _ => Owner::Connection(std::ptr::from_ref(client).addr()),

@@ -170,7 +170,7 @@ impl Subscriptions {
                 }
             }
         }
-        Reply::Several(messages)
+        Reply::Sequence(messages)
     }
 }
 
@@ -211,7 +211,7 @@ async fn next_messages(
         let parts = pattern.into_iter().chain([channel, payload]).map(Reply::Bulk);
         messages.push(Reply::Push([kind].into_iter().chain(parts).collect()));
     }
-    Ok(Received::Messages(Reply::Several(messages)))
+    Ok(Received::Messages(Reply::Sequence(messages)))
 }
 
 fn lagged() -> Failure {

@@ -16,7 +16,7 @@ use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::ring::{StagedChange, WHOLE_RING};
 use stator_core::time::WallTime;
 use stator_core::types::Update;
-use stator_db::{Db, Error, Expiry, Guard, Mutation};
+use stator_db::{Db, Error, Expiry, Mutation, Preconditions};
 
 use super::tasks::{SimulatedNode, read_text};
 use super::{Life, Scope, World};
@@ -149,7 +149,9 @@ impl Drill {
 
     fn write(&mut self, node: usize, key: &ObjectKey, mutation: Mutation) -> Result<(), Error> {
         let key = key.clone();
-        self.call(node, async |db| db.write(key, mutation, Guard::default()).await.map(drop))
+        self.call(node, async |db| {
+            db.write(key, mutation, Preconditions::default()).await.map(drop)
+        })
     }
 
     #[track_caller]

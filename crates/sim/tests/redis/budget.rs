@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use stator_core::types::{TypeError, Update};
-use stator_db::{Budget, Expiry, MAX_REQUEST_BYTES, Resources};
-use stator_redis::{Access, Arity, Command, Queued, commands};
+use stator_db::{Expiry, MAX_REQUEST_BYTES, RequestBudget, Resources};
+use stator_redis::{Access, Arity, Command, QueuedCommand, commands};
 
 use super::*;
 
@@ -64,10 +64,10 @@ impl Usage {
 fn measure(
     node: &Single,
     database: u8,
-    call: impl AsyncFnOnce(Client<'_>) -> Answer,
-) -> (Answer, Usage) {
+    call: impl AsyncFnOnce(Client<'_>) -> CommandResult,
+) -> (CommandResult, Usage) {
     let recorder = Arc::new(Recorder::default());
-    let budget = Budget::new(Arc::<Recorder>::clone(&recorder));
+    let budget = RequestBudget::new(Arc::<Recorder>::clone(&recorder));
     let db = Db::new(node, Duration::from_secs(2), 8 << 20).with_budget(&budget);
     let mut future = pin!(call(Client { db: &db, host: &HOST, database }));
     let (mut usage, mut current, mut polled) = (Usage::default(), 0, Poll::Pending);
@@ -86,7 +86,7 @@ fn measure(
     }
 }
 
-fn send(node: &Single, database: u8, line: &str) -> (Answer, Usage) {
+fn send(node: &Single, database: u8, line: &str) -> (CommandResult, Usage) {
     let arguments = words(line);
     measure(node, database, async |client| execute(client, &arguments).await)
 }
@@ -206,10 +206,12 @@ fn a_transaction_reuses_memory_and_writes_nothing_beyond_the_limit() {
         let mut transaction = Transaction::default();
         transaction.begin().expect("none is open");
         for arguments in lines.iter().map(|line| words(line)) {
-            let command = Command::of(&arguments).expect("a command");
-            transaction.add(Queued { command, arguments }, usize::MAX).expect("there is room");
+            let command = Command::lookup(&arguments).expect("a command");
+            transaction
+                .enqueue(QueuedCommand { command, arguments }, usize::MAX)
+                .expect("there is room");
         }
-        let Ok(stator_redis::Plan::Atomic(step)) = transaction.execute(STRONG, |number| number)
+        let Ok(stator_redis::ExecPlan::Atomic(step)) = transaction.execute(STRONG, |number| number)
         else {
             panic!("one key")
         };

@@ -9,7 +9,7 @@ use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
 use stator_core::protocol::request::{NewValue, Precedence};
 use stator_core::types::{Change, Edit};
-use stator_db::{Db, IfDoubtful, Rescued};
+use stator_db::{Db, DoubtfulPolicy, RescueOutcome};
 use stator_redis::Reply;
 
 use super::{MAX_VALUE_BYTES, Single};
@@ -49,14 +49,17 @@ impl Pair {
         Self { removed: Single::seeded(1), cluster: Single::seeded(2) }
     }
 
-    fn rescue(&self, key: &ObjectKey, if_doubtful: IfDoubtful) -> Rescued {
+    fn rescue(&self, key: &ObjectKey, if_doubtful: DoubtfulPolicy) -> RescueOutcome {
         let row = finished(db(&self.removed).get_row(key.clone())).seen();
         finished(db(&self.cluster).rescue(key, &row, if_doubtful))
     }
 
-    fn rescue_members(&self, container: Container, names: &[&str]) -> Vec<Rescued> {
-        self.rescue(&head(), IfDoubtful::Skip);
-        names.iter().map(|name| self.rescue(&member(container, name), IfDoubtful::Skip)).collect()
+    fn rescue_members(&self, container: Container, names: &[&str]) -> Vec<RescueOutcome> {
+        self.rescue(&head(), DoubtfulPolicy::Skip);
+        names
+            .iter()
+            .map(|name| self.rescue(&member(container, name), DoubtfulPolicy::Skip))
+            .collect()
     }
 
     fn pass_collection_round(&self) {
@@ -70,11 +73,11 @@ fn each_increment_counts_once_however_often_it_is_rescued() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
     send(&pair.cluster, &["INCRBY k 100"]);
-    assert_eq!(pair.rescue(&head(), IfDoubtful::Skip), Rescued::Merged);
-    assert_eq!(pair.rescue(&head(), IfDoubtful::Skip), Rescued::Known);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Known);
     // The cluster now has the beginning of this run.
     send(&pair.removed, &["INCRBY k 2"]);
-    assert_eq!(pair.rescue(&head(), IfDoubtful::Skip), Rescued::Merged);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
     assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("107"));
 }
 
@@ -94,13 +97,13 @@ fn a_hash_keeps_its_expiry_and_the_newer_of_two_fields() {
 fn members_that_the_cluster_has_deleted_stay_deleted() {
     let pair = Pair::new();
     send(&pair.removed, &["SADD k a b c"]);
-    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [Rescued::Merged; 2]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [RescueOutcome::Merged; 2]);
     send(&pair.cluster, &["SREM k a"]);
-    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [Rescued::Known; 2]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [RescueOutcome::Known; 2]);
     assert_eq!(pair.cluster.ask(0, "SCARD k"), Reply::Integer(1));
     // The cluster has never had `c`, but its delete has seen the insertion in the head.
     send(&pair.cluster, &["DEL k", "SADD k d"]);
-    assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [Rescued::Known; 3]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [RescueOutcome::Known; 3]);
     assert_eq!(pair.cluster.ask(0, "SCARD k"), Reply::Integer(1));
 }
 
@@ -109,9 +112,9 @@ fn a_row_from_before_a_collection_round_is_merged_only_on_request() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
     pair.pass_collection_round();
-    assert_eq!(pair.rescue(&head(), IfDoubtful::Skip), Rescued::Doubtful);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Doubtful);
     assert_eq!(pair.cluster.ask(0, "EXISTS k"), Reply::Integer(0));
-    assert_eq!(pair.rescue(&head(), IfDoubtful::Merge), Rescued::Merged);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), RescueOutcome::Merged);
     assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("5"));
 }
 
@@ -124,6 +127,6 @@ fn increments_that_may_be_in_a_folded_sum_are_never_added() {
     let change = Box::new(Change { edits: vec![Edit::Write(None, sum)], ..Change::default() });
     finished(db(&pair.cluster).put_row(head(), None, NewValue::Typed(change), Precedence::Newest));
     pair.pass_collection_round();
-    assert_eq!(pair.rescue(&head(), IfDoubtful::Merge), Rescued::MayBeCounted);
+    assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), RescueOutcome::MayBeCounted);
     assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("5"));
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stator_db::{Budget, Resources};
+use stator_db::{RequestBudget, Resources};
 use stator_redis::{Client, Reply};
 use stator_sim::redis::execute;
 
@@ -39,7 +39,7 @@ fn metered_script(body: &str, max_bytes: usize) -> (Reply, usize, Reply) {
     let (node, memory) = (Single::new(), Arc::new(Metered { max_bytes, peak: 0.into() }));
     let source = format!("redis.call('HINCRBY', 'a', 'runs', 1) {body}");
     let reply = node.run(STRONG, async |client| {
-        let budget = Budget::new(Arc::<Metered>::clone(&memory));
+        let budget = RequestBudget::new(Arc::<Metered>::clone(&memory));
         let db = client.db.with_budget(&budget);
         let arguments = ["EVAL".into(), source.into(), "1".into(), "a".into()];
         execute(Client { db: &db, ..client }, &arguments).await

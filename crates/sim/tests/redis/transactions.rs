@@ -1,6 +1,6 @@
 //! Keyless commands in a transaction on one strong key.
 
-use stator_redis::{Command, Plan, Queued, Reply, Transaction};
+use stator_redis::{Command, ExecPlan, QueuedCommand, Reply, Transaction};
 use stator_sim::redis::words;
 
 use crate::{STRONG, Single};
@@ -10,12 +10,14 @@ fn run_step(node: &Single, lines: &[&str]) -> Reply {
     let mut transaction = Transaction::default();
     transaction.begin().expect("none is open");
     for arguments in lines.iter().map(|line| words(line)) {
-        let command = Command::of(&arguments).expect("a command");
-        transaction.add(Queued { command, arguments }, usize::MAX).expect("there is room");
+        let command = Command::lookup(&arguments).expect("a command");
+        transaction
+            .enqueue(QueuedCommand { command, arguments }, usize::MAX)
+            .expect("there is room");
     }
     let step = match transaction.execute(STRONG, |number| number) {
-        Ok(Plan::Atomic(step)) => step,
-        Ok(Plan::Mixed(plan)) => plan.step,
+        Ok(ExecPlan::Atomic(step)) => step,
+        Ok(ExecPlan::Mixed(plan)) => plan.step,
         other => panic!("{lines:?} is not atomic: {other:?}"),
     };
     node.run(STRONG, async |client| step.run(client).await)

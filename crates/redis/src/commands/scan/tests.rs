@@ -1,36 +1,36 @@
 use super::*;
 
-fn parse(words: &str) -> Result<Options, Failure> {
-    let words: Vec<Bytes> = std::iter::once("SCAN")
-        .chain(words.split_whitespace())
-        .map(|word| Bytes::copy_from_slice(word.as_bytes()))
+fn parse(args: &str) -> Result<Options, Failure> {
+    let args: Vec<Bytes> = std::iter::once("SCAN")
+        .chain(args.split_whitespace())
+        .map(|arg| Bytes::copy_from_slice(arg.as_bytes()))
         .collect();
-    Options::parse(&words)
+    Options::parse(&args)
 }
 
 #[test]
-fn the_upper_half_of_a_token_comes_before_all_that_have_it() {
+fn range_start_precedes_all_keys_with_prefix() {
     let token = Token::new(0x0123_4567_89ab_cdef_8000_0000_0000_0001);
-    assert_eq!(upper(token), 0x0123_4567_89ab_cdef);
-    let (begin, position) = beginning(upper(token));
-    assert!(begin < token);
-    let stored = ListPosition([&begin.to_be_bytes()[..], b"k"].concat().into());
-    assert!(position < stored, "not even the first key is left out");
+    assert_eq!(high_bits(token), 0x0123_4567_89ab_cdef);
+    let (start, position) = range_start(high_bits(token));
+    assert!(start < token);
+    let first_key = ListPosition([&start.to_be_bytes()[..], b"k"].concat().into());
+    assert!(position < first_key, "not even the first key is left out");
 }
 
 #[test]
-fn options_are_checked_as_redis_checks_them() {
+fn option_parsing_matches_redis() {
     let options = parse("18446744073709551615 match a* COUNT 99999999 TYPE STRING");
     let expected = Options {
-        from: Cursor::read(u64::MAX),
+        cursor: Cursor::decode(u64::MAX),
         pattern: Some("a*".into()),
         count: MAX_COUNT,
-        number: u64::MAX,
+        raw_cursor: u64::MAX,
         kind: Some("STRING".into()),
-        has_values: true,
+        with_values: true,
     };
     assert_eq!(options, Ok(expected));
-    for (words, told) in [
+    for (args, expected) in [
         ("x", "invalid cursor"),
         ("-1", "invalid cursor"),
         ("18446744073709551616", "invalid cursor"),
@@ -40,9 +40,9 @@ fn options_are_checked_as_redis_checks_them() {
         ("0 LIMIT 5", "syntax error"),
     ] {
         assert_eq!(
-            parse(words).map_err(|failure| failure.to_string()),
-            Err(told.to_owned()),
-            "{words}"
+            parse(args).map_err(|failure| failure.to_string()),
+            Err(expected.to_owned()),
+            "{args}"
         );
     }
 }

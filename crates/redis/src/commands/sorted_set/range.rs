@@ -5,12 +5,12 @@ use std::ops::{Bound, RangeBounds};
 use bytes::Bytes;
 use stator_core::types::{ScoreRange, parse_bound};
 
-use super::Scored;
-use crate::call::is;
-use crate::{Failure, integer};
+use super::ScoredMember;
+use crate::call::is_option;
+use crate::{Failure, parse_integer};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum RangeBy {
     Rank,
     Score,
 }
@@ -25,13 +25,13 @@ pub(super) enum Order {
 pub(super) struct Range {
     order: Order,
     limits: Limits,
-    /// Whether the reply has the scores.
-    pub(super) has_scores: bool,
+    /// Whether the reply includes the scores.
+    pub(super) with_scores: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Limits {
-    /// Both belong to the range, and negative ones count from the end.
+    /// Both bounds are inclusive. Negative ranks count from the end.
     Ranks {
         first: i64,
         last: i64,
@@ -45,21 +45,25 @@ enum Limits {
 }
 
 impl Range {
-    /// Parses `start stop [WITHSCORES] [LIMIT offset count]`. Without a `form`, the options `BYSCORE` and `REV` choose it.
-    pub(super) fn parse(words: &[Bytes], form: Option<(By, Order)>) -> Result<Self, Failure> {
-        let [start, stop, options @ ..] = words else { return Err(Failure::Syntax) };
-        let (mut by, mut order) = form.unwrap_or((By::Rank, Order::Ascending));
-        let (mut has_scores, mut limit, mut options) = (false, None, options.iter());
-        let number = |word: &Bytes| integer(word).ok_or(Failure::NotAnInteger);
-        while let Some(word) = options.next() {
-            if is(word, "WITHSCORES") {
-                has_scores = true;
-            } else if is(word, "REV") && form.is_none() {
+    /// Parses `start stop [WITHSCORES] [LIMIT offset count]`. If `variant` is `None`, also accepts `BYSCORE`
+    /// and `REV`.
+    pub(super) fn parse(
+        args: &[Bytes],
+        variant: Option<(RangeBy, Order)>,
+    ) -> Result<Self, Failure> {
+        let [start, stop, options @ ..] = args else { return Err(Failure::Syntax) };
+        let (mut by, mut order) = variant.unwrap_or((RangeBy::Rank, Order::Ascending));
+        let (mut with_scores, mut limit, mut options) = (false, None, options.iter());
+        let number = |arg: &Bytes| parse_integer(arg).ok_or(Failure::NotAnInteger);
+        while let Some(arg) = options.next() {
+            if is_option(arg, "WITHSCORES") {
+                with_scores = true;
+            } else if is_option(arg, "REV") && variant.is_none() {
                 order = Order::Descending;
-            } else if is(word, "BYSCORE") && form.is_none() {
-                by = By::Score;
+            } else if is_option(arg, "BYSCORE") && variant.is_none() {
+                by = RangeBy::Score;
             } else if let (true, Some(offset), Some(count)) =
-                (is(word, "LIMIT"), options.next(), options.next())
+                (is_option(arg, "LIMIT"), options.next(), options.next())
             {
                 limit = Some((number(offset)?, number(count)?));
             } else {
@@ -67,31 +71,31 @@ impl Range {
             }
         }
         let limits = match (by, limit) {
-            (By::Rank, Some(_)) => {
+            (RangeBy::Rank, Some(_)) => {
                 return Err(Failure::err(
                     "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
                 ));
             }
-            (By::Rank, None) => Limits::Ranks { first: number(start)?, last: number(stop)? },
-            (By::Score, limit) => {
+            (RangeBy::Rank, None) => Limits::Ranks { first: number(start)?, last: number(stop)? },
+            (RangeBy::Score, limit) => {
                 let (min, max) =
                     if order == Order::Descending { (stop, start) } else { (start, stop) };
                 let (offset, count) = limit.unwrap_or((0, -1));
                 Limits::Scores { min: bound(min)?, max: bound(max)?, offset, count }
             }
         };
-        Ok(Self { order, limits, has_scores })
+        Ok(Self { order, limits, with_scores })
     }
 
-    /// The first members from one end.
+    /// The first `count` members in `order`.
     pub(super) const fn first(count: i64, order: Order) -> Self {
         let limits =
             Limits::Scores { min: Bound::Unbounded, max: Bound::Unbounded, offset: 0, count };
-        Self { order, limits, has_scores: true }
+        Self { order, limits, with_scores: true }
     }
 
-    /// The members that [`Self::select`] needs: a range, and how many from its beginning.
-    pub(super) fn needed(self) -> (ScoreRange, usize) {
+    /// The score range and the number of members to fetch for [`Self::select`].
+    pub(super) fn to_query(self) -> (ScoreRange, usize) {
         let is_descending = self.order == Order::Descending;
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
         match self.limits {
@@ -109,7 +113,7 @@ impl Range {
     }
 
     /// Selects from members that are in ascending order.
-    pub(super) fn select(self, mut members: Vec<Scored>) -> Vec<Scored> {
+    pub(super) fn select(self, mut members: Vec<ScoredMember>) -> Vec<ScoredMember> {
         if self.order == Order::Descending {
             members.reverse();
         }
@@ -119,11 +123,11 @@ impl Range {
                 (offset, count)
             }
             Limits::Ranks { first, last } => {
-                let place = |at: i64| {
-                    if at < 0 { at.saturating_add_unsigned(members.len() as u64) } else { at }
+                let resolve_rank = |rank: i64| {
+                    if rank < 0 { rank.saturating_add_unsigned(members.len() as u64) } else { rank }
                 };
-                let first = place(first).max(0);
-                (first, place(last).saturating_sub(first).saturating_add(1).max(0))
+                let first = resolve_rank(first).max(0);
+                (first, resolve_rank(last).saturating_sub(first).saturating_add(1).max(0))
             }
         };
         // A negative offset selects nothing, and a negative count all.
@@ -133,6 +137,6 @@ impl Range {
     }
 }
 
-fn bound(word: &Bytes) -> Result<Bound<f64>, Failure> {
-    parse_bound(word).ok_or_else(|| Failure::err("min or max is not a float"))
+fn bound(arg: &Bytes) -> Result<Bound<f64>, Failure> {
+    parse_bound(arg).ok_or_else(|| Failure::err("min or max is not a float"))
 }

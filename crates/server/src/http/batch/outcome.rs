@@ -5,7 +5,7 @@ use serde::Serialize;
 use stator_core::object::{Content, ObjectKey, Sibling};
 use stator_core::protocol::request::{GetResponse, PutResponse};
 use stator_core::time::WallTime;
-use stator_db::{Budget, context};
+use stator_db::{RequestBudget, context};
 
 use crate::http::json;
 use crate::http::kv::get::nothing;
@@ -62,11 +62,11 @@ impl Outcome {
     }
 
     /// The outcome as a line. That of a get is refused if there is no memory for it.
-    pub(super) async fn line(self, index: usize, budget: &Budget, at: WallTime) -> Bytes {
+    pub(super) async fn line(self, index: usize, budget: &RequestBudget, at: WallTime) -> Bytes {
         match self {
             Self::Written(reply) => {
                 let line = Line {
-                    context: Some(context::text(&reply.context)),
+                    context: Some(context::encode(&reply.context)),
                     replicas: Some(Replicas::of(reply.replicas, Intent::Write)),
                     versions: reply.versions.and_then(Count::of),
                     ..Line::new(index, 204)
@@ -136,7 +136,7 @@ impl Line {
         let tag = tag.to_str().ok().filter(|_| line.problem.is_none());
         Self {
             versions: Count::of(versions).filter(|_| line.problem.is_none()),
-            context: reply.context.as_ref().map(context::text),
+            context: reply.context.as_ref().map(context::encode),
             replicas: Some(Replicas::of(reply.replicas, Intent::Read)),
             etag: tag.map(str::to_owned),
             ..line

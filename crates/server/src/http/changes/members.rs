@@ -53,7 +53,7 @@ impl Pending {
                 Ok(page) => (
                     Ok(page.members),
                     Vec::new(),
-                    (page.next != 0).then_some(Rest::From(page.next)),
+                    (page.next_cursor != 0).then_some(Rest::From(page.next_cursor)),
                 ),
                 Err(error) => (Err(error), Vec::new(), None),
             },

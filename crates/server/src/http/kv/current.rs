@@ -48,7 +48,8 @@ impl Current {
     ) -> Result<Option<Self>, Error> {
         let whole = async {
             let scope = front.budget().scope();
-            let whole = front.db(options).with_budget(&scope).complete(key, reply.clone()).await?;
+            let whole =
+                front.db(options).with_budget(&scope).load_full_value(key, reply.clone()).await?;
             drop(scope);
             // The values, their text, and the line.
             let bytes: usize =
@@ -84,7 +85,7 @@ impl Current {
         }
         let etag = key.bucket().is_strong().then(|| strong::tag_of(&reply.digest));
         let etag = etag.and_then(|tag| tag.to_str().ok().map(str::to_owned));
-        let context = reply.context.as_ref().map(context::text);
+        let context = reply.context.as_ref().map(context::encode);
         (!values.is_empty()).then_some(Self { values, context, etag, paged })
     }
 }

@@ -38,7 +38,7 @@ pub(in crate::http) fn context(headers: &HeaderMap) -> Result<Option<SealedConte
                       the one that a get or a put returned";
         return Err(invalid_context(detail));
     }
-    let read = context::read(value.as_bytes()).ok_or_else(|| {
+    let read = context::decode(value.as_bytes()).ok_or_else(|| {
         invalid_context(
             "Stator-Context is not base64url: send back the whole context of a get or a put, \
              unchanged",
@@ -52,7 +52,7 @@ fn invalid_context(detail: &str) -> Problem {
 }
 
 pub(super) fn context_value(context: &SealedContext) -> HeaderValue {
-    HeaderValue::from_str(&context::text(context)).expect("base64url is a header's value")
+    HeaderValue::from_str(&context::encode(context)).expect("base64url is a header's value")
 }
 
 /// The metadata in a put's headers. Values are stored exactly as they are sent. With a content

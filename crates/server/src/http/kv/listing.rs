@@ -29,7 +29,7 @@ use crate::http::query::{DbOptions, QueryParams};
 pub(in crate::http) const PARAMS: &[&str] =
     &[PREFIX, "order", "values", "limit", "after", "include", "r", "pr", "quorum", "timeout"];
 
-const PAGE: u32 = Throttle::PAGE;
+const PAGE: u32 = Throttle::PAGE_SIZE;
 
 /// How many values are read at a time, and about how many bytes they have at most.
 const VALUES_IN_FLIGHT: usize = 32;
@@ -131,11 +131,11 @@ impl Listing {
         let entries = match &mut self.order {
             Order::Token(scan) => {
                 let limit = if self.include.everything() { wanted } else { PAGE };
-                self.throttle.run(&db, scan.page(&db, limit)).await?.entries
+                self.throttle.run(&db, scan.next_page(&db, limit)).await?.entries
             }
             Order::Key(scan) => {
                 self.throttle
-                    .run(&db, scan.page(&db, if self.has_skipped { PAGE } else { wanted }))
+                    .run(&db, scan.next_page(&db, if self.has_skipped { PAGE } else { wanted }))
                     .await?
             }
         };

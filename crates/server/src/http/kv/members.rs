@@ -65,7 +65,7 @@ async fn page(front: &Front, key: &ObjectKey, params: &QueryParams, limit: u32) 
     let (kind, container) = kind.ok_or_else(|| Problem::of_read(Error::NoMembers))?;
     let page = db.scan_members(key, kind, cursor, limit).await.map_err(Problem::of_read)?;
     let members = page.members.unwrap_or_else(|| Document::empty(container));
-    if members.is_empty() && (cursor, page.next) == (0, 0) {
+    if members.is_empty() && (cursor, page.next_cursor) == (0, 0) {
         return Err(not_found());
     }
     let body = db.to_value(&members, None).await.map_err(Problem::of_read)?.bytes;
@@ -74,7 +74,7 @@ async fn page(front: &Front, key: &ObjectKey, params: &QueryParams, limit: u32) 
     all.extend(headers::describe(value));
     all.extend(get::common(&head));
     all.insert(LAST_MODIFIED, headers::last_modified(sibling));
-    all.extend((page.next != 0).then(|| (NEXT, HeaderValue::from(page.next))));
+    all.extend((page.next_cursor != 0).then(|| (NEXT, HeaderValue::from(page.next_cursor))));
     Ok(response)
 }
 
@@ -93,7 +93,7 @@ async fn by_score(front: &Front, key: &ObjectKey, params: &QueryParams, limit: u
     let mut range = ScoreRange::new(bound(params, "min")?, bound(params, "max")?, is_descending);
     range.after = params.get("after").map(read_cursor).transpose()?;
     // One more shows whether there is a next page.
-    let ranked = front.db(params.db_options()?).ranked(key, &range, limit + 1).await;
+    let ranked = front.db(params.db_options()?).range_by_score(key, &range, limit + 1).await;
     let mut ranked = ranked.map_err(Problem::of_read)?;
     let next = ranked.get(limit).and(ranked.get(limit - 1)).map(write_cursor);
     ranked.truncate(limit);

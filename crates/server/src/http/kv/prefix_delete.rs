@@ -8,7 +8,7 @@ use serde::Serialize;
 use stator_core::access::{Denied, Permission};
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::request::Outcome;
-use stator_db::{Error, Guard, KeyScan, Mutation, Throttle};
+use stator_db::{Error, KeyScan, Mutation, Preconditions, Throttle};
 
 use crate::clock;
 use crate::http::front::Shared;
@@ -73,7 +73,8 @@ impl PrefixDelete {
 
     async fn delete_batch(&mut self) -> Result<(), Error> {
         if self.keys.is_empty() {
-            let mut entries = self.scan.page(&self.front.db(self.options), Throttle::PAGE).await?;
+            let mut entries =
+                self.scan.next_page(&self.front.db(self.options), Throttle::PAGE_SIZE).await?;
             entries.retain(|entry| entry.outline.outlined_versions(clock::now()).values > 0);
             self.keys = entries.into_iter().rev().map(|entry| entry.key).collect();
         }
@@ -111,7 +112,7 @@ impl PrefixDelete {
     async fn delete(&self, key: ObjectKey) -> Result<(), Error> {
         let scope = self.front.budget().scope();
         let db = self.front.db(self.options).with_budget(&scope);
-        db.write(key, Mutation::Delete, Guard::default()).await.map(drop)
+        db.write(key, Mutation::Delete, Preconditions::default()).await.map(drop)
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn respond(
 
 fn as_json(siblings: &[&Sibling], reply: &GetResponse, at: WallTime) -> Response {
     let document = told::Siblings {
-        context: reply.context.as_ref().map(context::text),
+        context: reply.context.as_ref().map(context::encode),
         siblings: siblings.iter().map(|sibling| told::Version::of(sibling, at)).collect(),
     };
     let mut response = Response::new(Body::from(json::text(&document)));

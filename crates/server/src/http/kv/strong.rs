@@ -15,7 +15,7 @@ use stator_core::object::{ObjectDigest, ObjectKey, StrongState, WriteId};
 use stator_core::protocol::request::{StrongOutcome, StrongResponse};
 use stator_core::strong::{Condition, Refusal};
 use stator_core::time::WallTime;
-use stator_db::{Guard, HAS_SIBLINGS, Idempotency, Mutation};
+use stator_db::{HAS_SIBLINGS, Idempotency, Mutation, Preconditions};
 
 use super::{headers, no_conditions, replicas};
 use crate::clock;
@@ -36,7 +36,7 @@ static CONDITIONS: [HeaderName; 3] = [IF_MATCH, IF_NONE_MATCH, FENCE];
 
 /// The headers of a write that limit when it applies.
 pub(super) struct Conditions {
-    guard: Guard,
+    guard: Preconditions,
     /// The `Idempotency-Key`, and when it was drawn.
     idempotency_key: Option<(u128, WallTime)>,
 }
@@ -47,7 +47,8 @@ impl Conditions {
         if !key.bucket().is_strong() {
             no_conditions(headers, &CONDITIONS)?;
             no_conditions(headers, &UNSUPPORTED)?;
-            let guard = Guard { context: headers::context(headers)?, ..Guard::default() };
+            let guard =
+                Preconditions { context: headers::context(headers)?, ..Preconditions::default() };
             return Ok(Self { guard, idempotency_key: None });
         }
         no_conditions(headers, &UNSUPPORTED)?;
@@ -56,7 +57,7 @@ impl Conditions {
             let detail = "send either Stator-Context or If-Match and If-None-Match, not both";
             return Err(Problem::new(kind::CONTEXT_INVALID, detail));
         }
-        let guard = Guard { context, condition, fence: fence(headers)?, idempotency: None };
+        let guard = Preconditions { context, condition, fence: fence(headers)?, idempotency: None };
         Ok(Self { guard, idempotency_key: idempotency_key(headers)? })
     }
 
@@ -64,7 +65,7 @@ impl Conditions {
     pub(super) fn of_update(headers: &HeaderMap) -> Result<Self, Problem> {
         no_conditions(headers, &CONDITIONS)?;
         no_conditions(headers, &UNSUPPORTED)?;
-        Ok(Self { guard: Guard::default(), idempotency_key: idempotency_key(headers)? })
+        Ok(Self { guard: Preconditions::default(), idempotency_key: idempotency_key(headers)? })
     }
 
     pub(super) fn of_add(key: &ObjectKey, headers: &HeaderMap) -> Result<Self, Problem> {
@@ -77,12 +78,16 @@ impl Conditions {
         headers: &HeaderMap,
         params: &QueryParams,
         mutation: &Mutation,
-    ) -> Guard {
+    ) -> Preconditions {
         let idempotency = self.idempotency_key.map(|(key, sent)| {
             let is_mixed = !front.backend.view().outdated.is_empty();
-            Idempotency { key, sent, id: write_id(key, headers, params, mutation, is_mixed) }
+            Idempotency {
+                key,
+                sent_at: sent,
+                id: write_id(key, headers, params, mutation, is_mixed),
+            }
         });
-        Guard { idempotency, ..self.guard }
+        Preconditions { idempotency, ..self.guard }
     }
 }
 

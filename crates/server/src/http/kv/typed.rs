@@ -6,7 +6,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue};
 use stator_core::object::ObjectKey;
 use stator_core::types::Document;
-use stator_db::{Updated, json};
+use stator_db::{UpdateOutcome, json};
 
 use super::{headers, replicas};
 use crate::http::front::Front;
@@ -14,13 +14,13 @@ use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::QueryParams;
 
 /// The answer to an update: the new value, as plain text for `?add=`.
-pub(super) fn updated(updated: &Updated, is_sum: bool) -> Response {
+pub(super) fn updated(updated: &UpdateOutcome, is_sum: bool) -> Response {
     let mut response = respond(updated.after.as_ref());
     if is_sum {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     }
     // Clients tell a node's answers from a proxy's by its headers.
-    let answered = updated.written.as_ref().map(|written| written.replicas).unwrap_or_default();
+    let answered = updated.ack.as_ref().map(|written| written.replicas).unwrap_or_default();
     response.headers_mut().insert(headers::REPLICAS, replicas(answered, Intent::Write));
     response
 }

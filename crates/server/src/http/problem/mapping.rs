@@ -67,7 +67,7 @@ impl Problem {
     fn of_db(error: Error, intent: Intent) -> Self {
         let kind = match error {
             Error::Request(error) => return Self::of_request(error, intent),
-            Error::Mismatched => return Self::mismatched(intent),
+            Error::UnexpectedResponse => return Self::mismatched(intent),
             Error::TooLarge { bytes, limit } => {
                 let detail =
                     format!("the value has {bytes} bytes, but {} is {}", limit.bytes, limit.name);
@@ -76,7 +76,7 @@ impl Problem {
             Error::OverBudget => kind::TYPED_INVALID,
             Error::Contended => kind::REFUSED,
             Error::NotStrong => kind::NOT_BUILT,
-            Error::NotWhole => kind::QUERY_INVALID,
+            Error::NotInteger => kind::QUERY_INVALID,
             Error::NotFound => kind::NOT_FOUND,
             Error::NotRenewable | Error::NoMembers => kind::WRONG_TYPE,
         };

@@ -139,7 +139,7 @@ impl Reading {
         };
         let scan = Scan::new(ring, bucket, after);
         Ok(Self {
-            began: scan.reached(),
+            began: scan.progress(),
             scan: ThrottledScan::new(scan),
             until: Instant::now() + patience,
             has_estimates: false,
@@ -152,7 +152,7 @@ impl Reading {
         &mut self,
         front: &Front,
     ) -> Result<Option<ListPage>, Problem> {
-        let has_begun = self.scan.scan.reached() > self.began;
+        let has_begun = self.scan.scan.progress() > self.began;
         if self.is_at_end() || has_begun && Instant::now() >= self.until {
             return Ok(None);
         }
@@ -161,7 +161,7 @@ impl Reading {
         let after = self.position();
         let page = self
             .scan
-            .page(&front.db(DbOptions { quorum, timeout: None }), ThrottledScan::PAGE)
+            .next_page(&front.db(DbOptions { quorum, timeout: None }), ThrottledScan::PAGE_SIZE)
             .await;
         let mut page = page.map_err(Problem::of_read)?;
         for entry in page.entries.iter_mut().filter(|entry| entry.bytes > 0) {
@@ -190,7 +190,7 @@ impl Reading {
     }
 
     fn read(&self) -> u64 {
-        self.scan.scan.reached() - self.began
+        self.scan.scan.progress() - self.began
     }
 
     /// How much of the bucket was read.
@@ -200,6 +200,6 @@ impl Reading {
 
     /// How much of the bucket is behind the last key, also if this reading began later.
     pub(in crate::http) fn reached(&self) -> f64 {
-        self.scan.scan.reached() as f64 / u64::MAX as f64
+        self.scan.scan.progress() as f64 / u64::MAX as f64
     }
 }

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use stator_client::LocatedNode;
 use stator_core::object::BucketName;
 use stator_node::Readiness;
-use stator_redis::database::DATABASES;
-use stator_redis::{Access, Answer, Command, Failure, Handler, Reply, commands, glob, object_key};
+use stator_redis::database::DATABASE_COUNT;
+use stator_redis::{
+    Access, Command, CommandResult, Failure, Handler, Reply, commands, glob, object_key,
+};
 
 use crate::locate::location;
 use crate::resp::front::Front;
@@ -26,7 +28,7 @@ pub(super) fn other_subcommand(
     command: &str,
     known: &[&'static str],
     arguments: &[Bytes],
-) -> Answer {
+) -> CommandResult {
     let name = arguments.first().map(|name| &name[..name.len().min(SHOWN)]).unwrap_or_default();
     if name.eq_ignore_ascii_case(b"HELP") {
         let title = format!("{command} <subcommand> [<arg> ...]. Subcommands are:");
@@ -50,7 +52,7 @@ fn known_by_name(name: &Bytes) -> Option<Row> {
 }
 
 /// `COMMAND [COUNT | DOCS name … | INFO name … | LIST]`.
-pub(super) fn command(arguments: &[Bytes]) -> Answer {
+pub(super) fn command(arguments: &[Bytes]) -> CommandResult {
     let Some(subcommand) = arguments.get(1) else {
         return Ok(Reply::Array(known().map(described).collect()));
     };
@@ -92,7 +94,7 @@ fn described((_, command): Row) -> Reply {
         Access::Reads | Access::Scans => "readonly",
         Access::None => "fast",
     };
-    let (first, last, step) = command.keys.places();
+    let (first, last, step) = command.keys.positions();
     let mut told = vec![
         lower_name(command),
         Reply::Integer(command.arity.number()),
@@ -112,7 +114,7 @@ fn documented((group, command): Row) -> (Reply, Reply) {
 }
 
 /// `CONFIG GET pattern …`: returns the settings that clients ask for, with their values here.
-pub(super) fn config(front: &Front, arguments: &[Bytes]) -> Answer {
+pub(super) fn config(front: &Front, arguments: &[Bytes]) -> CommandResult {
     // Libraries turn notifications on before they subscribe. Here they are always on.
     if let [_, set, name, _] = arguments
         && set.eq_ignore_ascii_case(b"SET")
@@ -126,12 +128,12 @@ pub(super) fn config(front: &Front, arguments: &[Bytes]) -> Answer {
     }
     let patterns = arguments.get(2..).unwrap_or_default();
     if patterns.is_empty() {
-        return Err(Failure::wrong_number("config|get"));
+        return Err(Failure::wrong_arity("config|get"));
     }
     patterns.iter().try_for_each(|pattern| glob::check(pattern))?;
     let settings = [
         ("appendonly", "yes".to_owned()),
-        ("databases", DATABASES.to_string()),
+        ("databases", DATABASE_COUNT.to_string()),
         ("maxclients", front.limits.connections.to_string()),
         ("maxmemory", "0".to_owned()),
         ("maxmemory-policy", EVICTION.to_owned()),
@@ -231,7 +233,7 @@ fn told(front: &Front) -> [(&'static str, Lines); 7] {
 }
 
 /// `STATOR.LOCATE bucket key`: returns the token, the partition and the preference list.
-pub(super) fn locate(front: &Front, arguments: &[Bytes]) -> Answer {
+pub(super) fn locate(front: &Front, arguments: &[Bytes]) -> CommandResult {
     let [_, bucket, name] = arguments else { return Err(Failure::Syntax) };
     let key = object_key(BucketName::new(bucket.clone())?, name, front.config.max_key_bytes)?;
     let located = location(&front.backend.view(), &key).ok_or_else(Failure::not_member)?;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use stator_core::access::{Permission, User, UserName};
-use stator_redis::database::DATABASES;
-use stator_redis::{Answer, Failure, Protocol, Reply, integer};
+use stator_redis::database::DATABASE_COUNT;
+use stator_redis::{CommandResult, Failure, Protocol, Reply, parse_integer};
 
 use super::about;
 use crate::access::{Caller, Credentials, Needs};
@@ -26,10 +26,10 @@ pub(super) fn reset(client: &mut Client) -> Reply {
 }
 
 /// `SELECT index`.
-pub(super) fn select(client: &mut Client, arguments: &[Bytes]) -> Answer {
-    let number = arguments.get(1).and_then(|text| integer(text));
+pub(super) fn select(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
+    let number = arguments.get(1).and_then(|text| parse_integer(text));
     let number = number.ok_or(Failure::NotAnInteger)?;
-    let database = u8::try_from(number).ok().filter(|&database| database < DATABASES);
+    let database = u8::try_from(number).ok().filter(|&database| database < DATABASE_COUNT);
     client.database = database.ok_or_else(|| Failure::err("DB index is out of range"))?;
     Ok(Reply::OK)
 }
@@ -53,7 +53,7 @@ pub(crate) fn credentials<'a>(command: &str, arguments: &'a [Bytes]) -> Option<C
 
 /// `AUTH [username] password`. The connection has signed the client in already if the cluster has users. Without
 /// users, this answers as a Redis without passwords does, where the default user may log in with any.
-pub(super) fn auth(client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn auth(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [_, _] | [_, _, _] if client.node.is_enforced() => Ok(Reply::OK),
         [_, _] => Err(Failure::err(
@@ -74,7 +74,7 @@ fn log_in(client: &Client, user: &[u8]) -> Result<(), Failure> {
 }
 
 /// `ACL WHOAMI | USERS | LIST`.
-pub(super) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let subcommand = arguments.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let access = Arc::clone(&front.backend.view().access);
     let only_for_operators = || client.node.may(Needs::Cluster(Permission::Cluster));
@@ -102,10 +102,10 @@ pub(super) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> An
 
 /// `HELLO [version [AUTH username password] [SETNAME name]]`. If any part is invalid, nothing
 /// changes.
-pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let protocol = match arguments.get(1) {
         None => client.protocol,
-        Some(version) => match integer(version) {
+        Some(version) => match parse_integer(version) {
             Some(2) => Protocol::Resp2,
             Some(3) => Protocol::Resp3,
             Some(_) => return Err(Failure::other("NOPROTO", "unsupported protocol version")),
@@ -159,7 +159,7 @@ fn id(client: &Client) -> Reply {
 }
 
 /// `CLIENT ID | GETNAME | SETNAME name | SETINFO option value`.
-pub(super) fn client(client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn client(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let subcommand = arguments.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let subcommand = String::from_utf8_lossy(&subcommand).into_owned();
     match (subcommand.as_str(), arguments.get(2..).unwrap_or_default()) {
@@ -172,7 +172,7 @@ pub(super) fn client(client: &mut Client, arguments: &[Bytes]) -> Answer {
         }
         ("SETINFO", [option, value]) => set_info(option, value),
         ("ID" | "GETNAME" | "SETNAME" | "SETINFO", _) => {
-            Err(Failure::wrong_number(&format!("client|{subcommand}")))
+            Err(Failure::wrong_arity(&format!("client|{subcommand}")))
         }
         _ => {
             let known = ["GETNAME", "ID", "SETINFO <option> <value>", "SETNAME <name>"];
@@ -189,7 +189,7 @@ fn checked_name(name: &Bytes) -> Result<Bytes, Failure> {
 }
 
 /// The name of a client's library has no use here, but it is checked as Redis does.
-fn set_info(option: &Bytes, value: &Bytes) -> Answer {
+fn set_info(option: &Bytes, value: &Bytes) -> CommandResult {
     let name = String::from_utf8_lossy(option).into_owned();
     let is_known = ["lib-name", "lib-ver"].iter().any(|known| name.eq_ignore_ascii_case(known));
     if !is_known {

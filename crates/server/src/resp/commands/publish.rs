@@ -4,7 +4,7 @@ use bytes::Bytes;
 use stator_core::access::Permission;
 use stator_core::protocol::request::RequestError;
 use stator_node::Subscribers;
-use stator_redis::{Answer, Failure, Reply};
+use stator_redis::{CommandResult, Failure, Reply};
 
 use super::about::other_subcommand;
 use super::sentinel;
@@ -17,7 +17,7 @@ use crate::resp::front::Front;
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// `PUBLISH channel message`. As in Redis Cluster, the reply counts only this node's subscribers.
-pub(super) async fn publish(front: &Front, client: &Client, arguments: &[Bytes]) -> Answer {
+pub(super) async fn publish(front: &Front, client: &Client, arguments: &[Bytes]) -> CommandResult {
     let [_, channel, payload] = arguments else { return Err(Failure::Syntax) };
     client.node.may_all(&[Permission::Write], On::Key(&channels::key(channel)?))?;
     // Clients trust these channels: a forged `+switch-master` would send them to another host.
@@ -43,7 +43,7 @@ pub(super) async fn publish(front: &Front, client: &Client, arguments: &[Bytes])
 }
 
 /// `PUBSUB NUMSUB [channel …]`, for the whole cluster: socket.io learns from it how many servers will respond.
-pub(super) async fn pubsub(front: &Front, client: &Client, arguments: &[Bytes]) -> Answer {
+pub(super) async fn pubsub(front: &Front, client: &Client, arguments: &[Bytes]) -> CommandResult {
     if !arguments[1].eq_ignore_ascii_case(b"NUMSUB") {
         return other_subcommand("PUBSUB", &["NUMSUB [<channel> ...]"], &arguments[1..]);
     }

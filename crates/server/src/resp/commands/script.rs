@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_redis::{Answer, Failure, Reply, script_body};
-use stator_script::Stopped;
+use stator_redis::{CommandResult, Failure, Reply, script_body};
+use stator_script::ScriptError;
 
 use super::about::other_subcommand;
 use crate::resp::front::Front;
@@ -13,13 +13,13 @@ use crate::resp::front::Front;
 const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// `SCRIPT LOAD script`, `SCRIPT EXISTS digest …` and `SCRIPT FLUSH`.
-pub(super) fn script(front: &Front, arguments: &[Bytes]) -> Answer {
+pub(super) fn script(front: &Front, arguments: &[Bytes]) -> CommandResult {
     let rest = arguments.get(2..).unwrap_or_default();
     let name = arguments.get(1).map(|name| name.to_ascii_uppercase()).unwrap_or_default();
     match (&name[..], rest) {
         (b"LOAD", [source]) => {
             let digest = front.scripts.keep(source)?;
-            if let Err(Stopped::Raised(text)) =
+            if let Err(ScriptError::Raised(text)) =
                 stator_script::check(&script_body(source)?.0, CHECK_TIMEOUT)
             {
                 return Err(Failure::Raised(text));
@@ -34,7 +34,7 @@ pub(super) fn script(front: &Front, arguments: &[Bytes]) -> Answer {
             front.scripts.forget_all();
             Ok(Reply::OK)
         }
-        (b"LOAD" | b"EXISTS" | b"FLUSH", _) => Err(Failure::wrong_number("script")),
+        (b"LOAD" | b"EXISTS" | b"FLUSH", _) => Err(Failure::wrong_arity("script")),
         _ => {
             let known = [
                 "EXISTS <sha1> [<sha1> ...]",

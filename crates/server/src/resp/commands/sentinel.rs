@@ -9,7 +9,7 @@ use bytes::Bytes;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberState, MemberStatus};
 use stator_core::protocol::request::RequestError;
 use stator_node::Readiness;
-use stator_redis::{Answer, Failure, Reply, glob};
+use stator_redis::{CommandResult, Failure, Reply, glob};
 
 use super::about::other_subcommand;
 use crate::resp::channels::Kind;
@@ -71,7 +71,7 @@ pub(super) fn role() -> Reply {
 }
 
 /// `SENTINEL subcommand [name]`.
-pub(super) async fn sentinel(front: &Front, arguments: &[Bytes]) -> Answer {
+pub(super) async fn sentinel(front: &Front, arguments: &[Bytes]) -> CommandResult {
     let subcommand = String::from_utf8_lossy(&arguments[1]).to_ascii_uppercase();
     match (subcommand.as_str(), &arguments[2..]) {
         ("GET-MASTER-ADDR-BY-NAME", [_]) => {
@@ -100,7 +100,7 @@ pub(super) async fn sentinel(front: &Front, arguments: &[Bytes]) -> Answer {
         // Clients check that a replica's role is `slave`, and read from the master if there is none.
         ("REPLICAS" | "SLAVES", [_]) => Ok(Reply::Array(Vec::new())),
         (name, _) if SUBCOMMANDS.iter().any(|usage| usage.split(' ').next() == Some(name)) => {
-            Err(Failure::wrong_number(&format!("sentinel|{name}")))
+            Err(Failure::wrong_arity(&format!("sentinel|{name}")))
         }
         _ => other_subcommand("SENTINEL", &SUBCOMMANDS, &arguments[1..]),
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use stator_core::access::Permission;
 use stator_core::protocol::request::RequestError;
-use stator_redis::database::{self, DATABASES};
-use stator_redis::{Answer, Command, Failure, Reply, Session};
+use stator_redis::database::{self, DATABASE_COUNT};
+use stator_redis::{Command, CommandResult, Failure, Reply, SessionCommand};
 
 use super::sentinel;
 use crate::access::{Guarded, On, WATCH};
@@ -15,14 +15,14 @@ use crate::resp::client::Client;
 use crate::resp::front::Front;
 
 /// `SUBSCRIBE channel [channel …]` and `PSUBSCRIBE pattern [pattern …]`.
-pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let (kind, names) = (kind(arguments), &arguments[1..]);
     client.subscriptions.check_room_for(kind, names)?;
     front.backend.view().ring_as_member().ok_or(RequestError::NotMember)?;
     let (mut followers, mut wants_keys) = (BTreeMap::new(), false);
     let mut registered = Vec::new();
     for name in names {
-        let numbers: Vec<u8> = (0..DATABASES).filter(|&it| kind.concerns(name, it)).collect();
+        let numbers: Vec<u8> = (0..DATABASE_COUNT).filter(|&it| kind.concerns(name, it)).collect();
         let gets_messages = gets_messages(&client.node, kind, name, !numbers.is_empty())?;
         registered.extend(gets_messages.then_some(name));
         wants_keys |= !numbers.is_empty() && (!gets_messages || name.starts_with(b"__key"));
@@ -53,7 +53,7 @@ pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
         client.subscriptions.add(kind, name);
         confirmation(client, arguments, Reply::Bulk(name.clone()))
     };
-    Ok(Reply::Several(names.iter().map(confirm).collect()))
+    Ok(Reply::Sequence(names.iter().map(confirm).collect()))
 }
 
 /// Whether a subscription gets published messages. If it is good for nothing else, the client needs the permission.
@@ -86,7 +86,7 @@ pub(super) fn unsubscribe(client: &mut Client, arguments: &[Bytes]) -> Reply {
         client.subscriptions.remove(kind, &name);
         confirmation(client, arguments, Reply::Bulk(name))
     };
-    Reply::Several(names.into_iter().map(confirm).collect())
+    Reply::Sequence(names.into_iter().map(confirm).collect())
 }
 
 /// Answers a `PING` in the form of a message, and refuses a command whose reply the client could not tell from one.
@@ -94,13 +94,13 @@ pub(crate) fn answer_subscriber(
     client: &Client,
     command: &Command,
     arguments: &[Bytes],
-) -> Option<Answer> {
+) -> Option<CommandResult> {
     match command.session() {
-        Some(Session::Subscribe | Session::Unsubscribe) => {
+        Some(SessionCommand::Subscribe | SessionCommand::Unsubscribe) => {
             let refusal = || Err(Failure::err("Command not allowed inside a transaction"));
             client.transaction.is_open().then(refusal)
         }
-        Some(Session::Quit | Session::Reset) => None,
+        Some(SessionCommand::Quit | SessionCommand::Reset) => None,
         _ if !client.only_listens() => None,
         _ if command.name == "PING" => (arguments.len() <= 2).then(|| {
             let message = Reply::Bulk(arguments.get(1).cloned().unwrap_or_default());

@@ -30,7 +30,7 @@ pub(super) fn is_long(command: &Command, arguments: &[Bytes]) -> bool {
     command.access == Access::Clears
         || arguments.len() > MAX_UNWATCHED_KEYS
             && command.access == Access::Writes
-            && command.keys.among(arguments).count() > MAX_UNWATCHED_KEYS
+            && command.keys.extract(arguments).count() > MAX_UNWATCHED_KEYS
 }
 
 impl Connection {

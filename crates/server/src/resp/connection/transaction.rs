@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use stator_redis::{MixedPlan, Queued, Reply};
+use stator_redis::{MixedPlan, QueuedCommand, Reply};
 
 use super::{ARGUMENT_STEPS, Connection};
 use crate::resp::batch::Response;
@@ -11,9 +11,9 @@ use crate::resp::batch::Response;
 impl Connection {
     pub(super) async fn execute_in_order(
         &mut self,
-        queued: impl IntoIterator<Item = Queued>,
+        queued: impl IntoIterator<Item = QueuedCommand>,
     ) -> io::Result<()> {
-        for Queued { command, arguments } in queued {
+        for QueuedCommand { command, arguments } in queued {
             self.spend(arguments.len() * ARGUMENT_STEPS).await;
             self.start(command, arguments).await?;
             self.settle().await?;
@@ -25,7 +25,7 @@ impl Connection {
         let MixedPlan { before, step, deferred, after, len } = plan;
         let (has_begun, remaining) = (!before.is_empty(), len - before.len());
         if has_begun {
-            self.answer(Ok(Reply::ArrayOf(len))).await?;
+            self.answer(Ok(Reply::ArrayHeader(len))).await?;
             self.execute_in_order(before).await?;
         }
         let Response { answer, memory } = Arc::clone(&self.executor).run(database, step).await;
@@ -38,11 +38,11 @@ impl Connection {
             return Ok(());
         };
         if !has_begun {
-            self.answer(Ok(Reply::ArrayOf(len))).await?;
+            self.answer(Ok(Reply::ArrayHeader(len))).await?;
         }
         let mut deferred = deferred.into_iter();
         for reply in replies {
-            if reply == Reply::Later {
+            if reply == Reply::Deferred {
                 let queued = deferred.next().expect("each placeholder has its command");
                 self.execute_in_order([queued]).await?;
             } else {

@@ -113,7 +113,9 @@ impl Database {
         let node = LocalNode::Own(Arc::clone(&self.backend));
         let mut scan = ThrottledScan::new(Scan::new(&ring, self.bucket.clone(), None));
         while !scan.scan.is_done() {
-            let Ok(page) = scan.page(&node.reader(self.timeout), ThrottledScan::PAGE).await else {
+            let Ok(page) =
+                scan.next_page(&node.reader(self.timeout), ThrottledScan::PAGE_SIZE).await
+            else {
                 sleep(RETRY_AFTER).await;
                 continue;
             };

@@ -128,7 +128,7 @@ fn integers_are_read_as_redis_reads_them() {
         ("-", None),
         ("1e3", None),
     ] {
-        assert_eq!(integer(text.as_bytes()), read, "{text}");
+        assert_eq!(parse_integer(text.as_bytes()), read, "{text}");
     }
 }
 

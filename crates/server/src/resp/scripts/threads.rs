@@ -85,7 +85,7 @@ impl Threads {
             let _held = (permits, lease);
             work()
         });
-        thread.await.map_err(|_| stator_db::Error::Mismatched.into())
+        thread.await.map_err(|_| stator_db::Error::UnexpectedResponse.into())
     }
 }
 

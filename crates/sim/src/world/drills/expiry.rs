@@ -6,7 +6,7 @@ use stator_core::object::{Container, ObjectKey};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::token::Partition;
 use stator_core::types::{Document, Seen, Update};
-use stator_db::{Draft, Error, Expiry, Guard, IfDoubtful, Mutation, Rescued};
+use stator_db::{DoubtfulPolicy, Draft, Error, Expiry, Mutation, Preconditions, RescueOutcome};
 
 use super::{Drill, add, in_field, key, play};
 use crate::witness::durable_object;
@@ -69,7 +69,9 @@ fn a_renewal_at_an_owner_that_has_agreed_to_a_round_survives_it() {
         let (one, name) = (Some(Level::One), key.clone());
         let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
         let renewal = drill.call(minter, async move |db| {
-            db.with_quorum(quorum).write(name, Mutation::Renew(None), Guard::default()).await
+            db.with_quorum(quorum)
+                .write(name, Mutation::Renew(None), Preconditions::default())
+                .await
         });
         renewal.expect("renewed in time");
         drill.wait(3);
@@ -194,8 +196,9 @@ fn an_expired_counter_can_be_rescued() {
         drill.wait(2);
         let state = durable_object(&drill.world.nodes[0].disk, &old).expect("it is stored");
         let row = Seen { state, ..Seen::default() };
-        let rescued = drill.call(0, async move |db| db.rescue(&new, &row, IfDoubtful::Merge).await);
-        assert_eq!(rescued, Ok(Rescued::Merged));
+        let rescued =
+            drill.call(0, async move |db| db.rescue(&new, &row, DoubtfulPolicy::Merge).await);
+        assert_eq!(rescued, Ok(RescueOutcome::Merged));
     });
 }
 

@@ -11,7 +11,7 @@ use stator_core::object::{Amount, BucketName, Metadata, ObjectKey, ObjectState, 
 use stator_core::quorum::QuorumOptions;
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Update};
-use stator_db::{Db, Error, Expiry, Guard, Mutation};
+use stator_db::{Db, Error, Expiry, Mutation, Preconditions};
 
 use super::bucket;
 use super::clients::{entries, name};
@@ -88,7 +88,7 @@ impl Auditor {
         });
         match step {
             Step::Write(slot, mutation) => {
-                db.write(self.key(slot), mutation, Guard::default()).await.map(|_| None)
+                db.write(self.key(slot), mutation, Preconditions::default()).await.map(|_| None)
             }
             Step::Compare { prefix, limit } => self.compare(&db, prefix, limit).await,
         }

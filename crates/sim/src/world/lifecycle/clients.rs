@@ -12,7 +12,7 @@ use stator_core::protocol::request::{
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::time::Instant;
 use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, Update, parse_score};
-use stator_db::{Db, Error, Expiry, Guard, KeyScan, Mutation, Put, Scan, Written};
+use stator_db::{Db, Error, Expiry, KeyScan, Mutation, MutationOutcome, Preconditions, Put, Scan};
 
 use super::{LOCKS, SHOP, bucket};
 use crate::draw::{Chance, Draw};
@@ -148,11 +148,12 @@ impl Call {
                     .await?,
             ),
             Self::Lock(number) => match db
-                .write(lock(number), Mutation::Put(value, Expiry::Never), Guard::default())
+                .write(lock(number), Mutation::Put(value, Expiry::Never), Preconditions::default())
                 .await?
             {
-                Written::Strong(StrongResponse {
-                    outcome: StrongOutcome::State(state), ..
+                MutationOutcome::Strong(StrongResponse {
+                    outcome: StrongOutcome::State(state),
+                    ..
                 }) => Response::Version(state.visible_version()),
                 _ => Response::Written(None),
             },
@@ -171,13 +172,13 @@ pub(super) async fn entries(
     if let Some(prefix) = prefix {
         let mut scan = KeyScan::new(bucket, prefix.into(), None);
         while !scan.is_done() {
-            entries.extend(scan.page(db, limit).await?);
+            entries.extend(scan.next_page(db, limit).await?);
         }
     } else {
         let ring = db.node().view().ring.clone().ok_or(RequestError::NotMember)?;
         let mut scan = Scan::new(&ring, bucket, None);
         while !scan.is_done() {
-            entries.extend(scan.page(db, limit).await?.entries);
+            entries.extend(scan.next_page(db, limit).await?.entries);
         }
     }
     Ok(entries)
@@ -199,7 +200,7 @@ async fn list(
 async fn rank(db: &Db<'_>, key: &ObjectKey) -> Result<Option<String>, Error> {
     let range = ScoreRange::all(true);
     let before = db.document(key, Kind::Sorted).await?;
-    let indexed = (db.count(key, Kind::Sorted).await?, db.ranked(key, &range, TOP).await?);
+    let indexed = (db.count(key, Kind::Sorted).await?, db.range_by_score(key, &range, TOP).await?);
     if db.document(key, Kind::Sorted).await? != before {
         return Ok(None);
     }

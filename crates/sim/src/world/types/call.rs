@@ -43,7 +43,7 @@ async fn read(db: &Db<'_>, key: ObjectKey) -> Result<Shown, Error> {
     let head = db.get_row(key.clone()).await?;
     let is_sum = |cell: &Cell| matches!(cell, Cell::Count(step) if step.writer == Writer::Folded);
     let is_folded = head.state.entries().iter().any(|entry| is_sum(&entry.cell));
-    let whole = db.complete(&key, head).await?.state;
+    let whole = db.load_full_value(&key, head).await?.state;
     let value = whole.siblings().iter().find_map(|sibling| sibling.live(WallTime::default()));
     Ok(Shown { value: value.map(|value| json::read(&value.bytes)).transpose()?, is_folded })
 }

@@ -25,7 +25,7 @@ pub(super) async fn content(
         (KeyScan::new(bucket.clone(), prefix.clone(), after), front.db(DbOptions::default()));
     let mut keys = Keys::of(Wanted::default());
     while keys.next.is_none() && !scan.is_done() {
-        for entry in scan.page(&db, 2 * ON_A_PAGE as u32).await.map_err(Problem::of_read)? {
+        for entry in scan.next_page(&db, 2 * ON_A_PAGE as u32).await.map_err(Problem::of_read)? {
             keys.add(&entry, clock::now());
         }
     }

@@ -32,7 +32,7 @@ pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Prob
     let names = Names {
         bucket: form::written(key.bucket().as_bytes()),
         key: form::written(key.key().as_bytes()),
-        context: found.context.as_ref().map(context::text),
+        context: found.context.as_ref().map(context::encode),
     };
     let answered = found.replicas;
     let has_siblings = live.len() > 1;

@@ -27,7 +27,7 @@ pub(super) async fn object(db: &Db<'_>, key: &ObjectKey) -> Result<Found, Error>
         let state = head.to_plain_state(&reply.state, value);
         return Ok(Found { reply: GetResponse { state, ..reply }, sample: Some(sample) });
     }
-    Ok(Found { reply: db.complete(key, reply).await?, sample: None })
+    Ok(Found { reply: db.load_full_value(key, reply).await?, sample: None })
 }
 
 /// Some members of a set or a map; none if it is small enough to be read in full.
@@ -40,7 +40,7 @@ async fn sample(db: &Db<'_>, key: &ObjectKey, kind: Kind) -> Result<Option<Docum
         sample = sample.filter(|first| !first.is_empty()).or(Some(members));
         if bytes > MAX_EDITABLE_BYTES && kind == Kind::Sorted {
             // The highest scores say more than any others.
-            let top = db.ranked(key, &ScoreRange::all(true), PAGE as usize).await?;
+            let top = db.range_by_score(key, &ScoreRange::all(true), PAGE as usize).await?;
             return Ok(Some(Document::Sorted(
                 top.into_iter()
                     .map(|(score, name)| (name, score.get().to_string().into()))
@@ -50,10 +50,10 @@ async fn sample(db: &Db<'_>, key: &ObjectKey, kind: Kind) -> Result<Option<Docum
         if bytes > MAX_EDITABLE_BYTES {
             break;
         }
-        if page.next == 0 {
+        if page.next_cursor == 0 {
             return Ok(None);
         }
-        cursor = page.next;
+        cursor = page.next_cursor;
     }
     Ok(sample)
 }

@@ -1,5 +1,5 @@
-//! The result of a command on several keys. They are written one by one, so some may succeed while
-//! others fail.
+//! Combines the per-key results of a multi-key command. Keys are written one by one, so some may succeed
+//! while others fail.
 
 use crate::{Failure, Handler};
 
@@ -9,27 +9,27 @@ pub(super) const UNSUPPORTED: Handler =
 /// The number of changed keys, or the error to report if some keys failed. The command counts as
 /// refused only if nothing at all was written (rule 9, three outcomes).
 pub(super) fn count_changed(outcomes: Vec<Result<bool, Failure>>) -> Result<usize, Failure> {
-    let (mut changed, mut succeeded, mut failed) = (0, 0_usize, Vec::new());
+    let (mut changed, mut succeeded, mut failures) = (0, 0_usize, Vec::new());
     for outcome in outcomes {
         match outcome {
             Ok(is_changed) => {
                 changed += usize::from(is_changed);
                 succeeded += 1;
             }
-            Err(failure) => failed.push(failure),
+            Err(failure) => failures.push(failure),
         }
     }
-    let all = succeeded + failed.len();
-    let worst = failed.iter().find(|failure| failure.is_indeterminate()).or(failed.first());
+    let total = succeeded + failures.len();
+    let worst = failures.iter().find(|failure| failure.is_indeterminate()).or(failures.first());
     match worst {
         None => Ok(changed),
-        Some(failure) if changed == 0 && (all == 1 || !failure.is_indeterminate()) => {
+        Some(failure) if changed == 0 && (total == 1 || !failure.is_indeterminate()) => {
             Err(failure.clone())
         }
         Some(failure) => {
             let text = format!(
-                "{} of {all} keys failed and {changed} were written; one failed because: {failure}",
-                failed.len()
+                "{} of {total} keys failed and {changed} were written; one failed because: {failure}",
+                failures.len()
             );
             Err(Failure::Indeterminate(text))
         }
