@@ -13,7 +13,9 @@ use stator_node::{
     declare_restore,
 };
 use stator_server::tls::Identity;
-use stator_server::{AccessControl, Audit, Freezes, HttpConfig, NativeConfig, RespConfig, Tls};
+use stator_server::{
+    AccessControl, Audit, FreezeDetector, HttpConfig, NativeConfig, RespConfig, Tls,
+};
 use stator_store::{DiskSettings, FjallSettings, file_system};
 use stator_wire::secret::{Keyring, Secret};
 use tokio::net::TcpListener;
@@ -152,7 +154,7 @@ async fn serve(
         }
     };
     let access = access_control(settings, secret, node.handle().name())?;
-    let freezes = Freezes::detect().map_err(|error| {
+    let freezes = FreezeDetector::start().map_err(|error| {
         Failure::new(format!("can't start a thread: {error}"))
             .try_next("raise the limit of processes (`ulimit -u`, or TasksMax in systemd)")
     })?;
@@ -278,11 +280,11 @@ fn tls(settings: Option<&TlsSettings>) -> Result<Tls, Failure> {
     let Some(TlsSettings { files, is_required }) = settings else { return Ok(Tls::Off) };
     let identity =
         Identity::read(files.clone()).map_err(|error| Failure::usage(error.to_string()))?;
-    if let Some(why) = identity.objection() {
+    if let Some(why) = identity.rejection_reason() {
         tracing::warn!("clients refuse the certificate {}: {why}", files.certificate.display());
     }
     let renewed = Arc::clone(&identity);
-    tokio::spawn(async move { renewed.renew().await });
+    tokio::spawn(async move { renewed.watch_files().await });
     Ok(if *is_required { Tls::Required(identity) } else { Tls::Optional(identity) })
 }
 
@@ -293,7 +295,7 @@ fn access_control(
     name: &str,
 ) -> Result<AccessControl, Failure> {
     let audit = settings.audit_log.as_ref().map(|path| {
-        Audit::to(path, name, settings.audit_writes).map_err(|error| {
+        Audit::open(path, name, settings.audit_writes).map_err(|error| {
             Failure::new(format!("can't write the audit log {}: {error}", path.display()))
                 .try_next("choose another file with --audit-log")
         })
@@ -309,7 +311,7 @@ fn resp_config(settings: &Settings, tls: &Tls, access: &AccessControl) -> RespCo
         max_object_bytes: settings.max_object_bytes,
         request_timeout: settings.request_timeout,
         // Half of a shard's limit, which leaves room for requests of the HTTP API.
-        max_under_way: (settings.max_requests / 2).max(1),
+        max_in_flight: (settings.max_requests / 2).max(1),
         ..RespConfig::default()
     }
 }
@@ -320,7 +322,7 @@ fn native_config(settings: &Settings, access: &AccessControl) -> NativeConfig {
         max_key_bytes: settings.max_key_bytes,
         max_object_bytes: settings.max_object_bytes,
         // The same as for the Redis protocol.
-        max_under_way: (settings.max_requests / 2).max(1),
+        max_in_flight: (settings.max_requests / 2).max(1),
         ..NativeConfig::default()
     }
 }

@@ -32,7 +32,7 @@ pub trait Resources: Send + Sync {
     fn grow(&self, total: usize) -> BoxFuture<'_, bool>;
 
     /// Lets other requests run.
-    fn pause(&self) -> BoxFuture<'_, ()>;
+    fn yield_now(&self) -> BoxFuture<'_, ()>;
 }
 
 impl<R: Resources + ?Sized> Resources for Arc<R> {
@@ -44,8 +44,8 @@ impl<R: Resources + ?Sized> Resources for Arc<R> {
         R::grow(self, total)
     }
 
-    fn pause(&self) -> BoxFuture<'_, ()> {
-        R::pause(self)
+    fn yield_now(&self) -> BoxFuture<'_, ()> {
+        R::yield_now(self)
     }
 }
 
@@ -153,7 +153,7 @@ impl RequestBudget {
         let steps = meter.steps.load(Relaxed).saturating_add(steps);
         meter.steps.store(if steps < STEPS_PER_YIELD { steps } else { 0 }, Relaxed);
         if steps >= STEPS_PER_YIELD {
-            meter.resources.pause().await;
+            meter.resources.yield_now().await;
         }
     }
 

@@ -92,7 +92,7 @@ impl<'a> Db<'a> {
     /// The cluster's time.
     #[inline]
     pub fn now(&self) -> WallTime {
-        self.node.wall()
+        self.node.wall_time()
     }
 
     /// The size limit for one value. A single node sends nothing to peers, so only its own setting applies.

@@ -42,7 +42,7 @@ pub trait Node: Sync {
     fn view(&self) -> Arc<View>;
 
     /// The cluster's time.
-    fn wall(&self) -> WallTime;
+    fn wall_time(&self) -> WallTime;
 
     /// The monotonic time.
     fn instant(&self) -> Instant;

@@ -289,7 +289,7 @@ impl Node for Draft {
         Arc::clone(&self.0.view)
     }
 
-    fn wall(&self) -> WallTime {
+    fn wall_time(&self) -> WallTime {
         self.0.wall_time
     }
 

@@ -28,7 +28,7 @@ pub trait Host: Sync {
     fn check(&self, permission: Permission, key: &ObjectKey) -> Result<(), Denied>;
 
     /// Caches a script for `EVALSHA`.
-    fn keep_script(&self, source: &Bytes) -> Result<(), Failure>;
+    fn cache_script(&self, source: &Bytes) -> Result<(), Failure>;
 
     fn find_script(&self, digest: &[u8]) -> Option<Bytes>;
 

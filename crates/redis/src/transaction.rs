@@ -279,7 +279,7 @@ impl QueuedCommand {
             (self.command.session(), &self.arguments[..])
             && subcommand.eq_ignore_ascii_case(b"LOAD")
         {
-            let _ = client.host.keep_script(source);
+            let _ = client.host.cache_script(source);
         }
         match draft {
             _ if self.is_deferred() => Ok(Reply::Deferred),

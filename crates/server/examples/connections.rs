@@ -1,12 +1,12 @@
-//! What connections cost a running node in resident memory: idle ones, and readers of an 8 MiB
-//! object that take nothing of it. Linux only: it reads `/proc`.
+//! Measures a running node's resident memory per connection, for idle connections and for stalled readers of
+//! an 8 MiB object. Linux only, since it reads `/proc`.
 //!
 //! ```text
 //! cargo run --release -p stator-server --example connections -- 127.0.0.1:7411 PID
 //! ```
 //!
-//! The node is asked over sockets alone; its memory is what `/proc/PID/status` says. Buffers of the
-//! system's sockets are not in it.
+//! The node is driven only through sockets. Its memory is read from `/proc/PID/status`, which excludes kernel
+//! socket buffers.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -15,36 +15,35 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+type BenchResult<T> = Result<T, Box<dyn Error>>;
 
-const OBJECT: usize = 8 * 1024 * 1024;
-const LIVE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
+const OBJECT_BYTES: usize = 8 * 1024 * 1024;
+const LIVEZ_REQUEST: &[u8] = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
 
-/// How long after they were answered readers that take nothing are looked at again: the node has
-/// cut them off by then.
-const CUT_OFF: Duration = Duration::from_secs(45);
+/// How long to wait for the node to disconnect stalled readers.
+const DISCONNECT_DELAY: Duration = Duration::from_secs(45);
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Outcome<()> {
+async fn main() -> BenchResult<()> {
     let mut arguments = std::env::args().skip(1);
     let (Some(address), Some(pid)) = (arguments.next(), arguments.next()) else {
         return Err("say the node's HTTP address and its process id".into());
     };
     let node = Node { address: address.parse()?, pid: pid.parse()? };
-    idle(&node, "idle, nothing said", 1000, b"").await?;
-    idle(&node, "idle after one request", 1000, LIVE).await?;
-    idle(&node, "idle after one request", 5000, LIVE).await?;
+    measure_idle(&node, "idle, nothing said", 1000, b"").await?;
+    measure_idle(&node, "idle after one request", 1000, LIVEZ_REQUEST).await?;
+    measure_idle(&node, "idle after one request", 5000, LIVEZ_REQUEST).await?;
     for number in 0..40 {
         node.store(number).await?;
     }
-    idle(&node, "idle after a get of 8 MiB", 200, get(0).as_bytes()).await?;
+    measure_idle(&node, "idle after a get of 8 MiB", 200, get_request(0).as_bytes()).await?;
     for readers in [1, 10, 40] {
-        slow_readers(&node, readers).await?;
+        measure_slow_readers(&node, readers).await?;
     }
     Ok(())
 }
 
-fn get(number: u64) -> String {
+fn get_request(number: u64) -> String {
     format!("GET /v1/kv/measured/{number}?r=1 HTTP/1.1\r\nHost: localhost\r\n\r\n")
 }
 
@@ -54,84 +53,86 @@ struct Node {
 }
 
 impl Node {
-    /// Its resident memory in KiB.
-    fn resident_kib(&self) -> Outcome<u64> {
+    /// The node's resident memory in KiB.
+    fn resident_kib(&self) -> BenchResult<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid))?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let figure = line.and_then(|rest| rest.trim().strip_suffix(" kB"));
-        Ok(figure.ok_or("no VmRSS")?.trim().parse()?)
+        let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB"));
+        Ok(kib.ok_or("no VmRSS")?.trim().parse()?)
     }
 
-    async fn store(&self, number: u64) -> Outcome<()> {
+    async fn store(&self, number: u64) -> BenchResult<()> {
         let mut stream = TcpStream::connect(self.address).await?;
         let head = format!(
             "PUT /v1/kv/measured/{number} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-             Content-Length: {OBJECT}\r\n\r\n"
+             Content-Length: {OBJECT_BYTES}\r\n\r\n"
         );
         stream.write_all(head.as_bytes()).await?;
-        stream.write_all(&vec![7; OBJECT]).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        if answer.starts_with("HTTP/1.1 204") { Ok(()) } else { Err(answer.into()) }
+        stream.write_all(&vec![7; OBJECT_BYTES]).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        if response.starts_with("HTTP/1.1 204") { Ok(()) } else { Err(response.into()) }
     }
 }
 
-fn tell(what: &str, count: u64, before: u64, after: u64) {
-    let each = (after as f64 - before as f64) / count as f64;
-    println!("{what}: {count} connections, {before} KiB -> {after} KiB, {each:.1} KiB each");
+fn report(label: &str, count: u64, before: u64, after: u64) {
+    let per_connection = (after as f64 - before as f64) / count as f64;
+    println!(
+        "{label}: {count} connections, {before} KiB -> {after} KiB, {per_connection:.1} KiB each"
+    );
 }
 
-/// Connections that have asked for something, were answered, and are silent.
-async fn idle(node: &Node, what: &str, count: u64, request: &[u8]) -> Outcome<()> {
+/// Measures connections that go idle after an optional request.
+async fn measure_idle(node: &Node, label: &str, count: u64, request: &[u8]) -> BenchResult<()> {
     let before = node.resident_kib()?;
     let mut streams = Vec::new();
     for _ in 0..count {
         let mut stream = TcpStream::connect(node.address).await?;
         if !request.is_empty() {
             stream.write_all(request).await?;
-            take_answer(&mut stream).await?;
+            read_response(&mut stream).await?;
         }
         streams.push(stream);
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
-    tell(what, count, before, node.resident_kib()?);
+    report(label, count, before, node.resident_kib()?);
     drop(streams);
     tokio::time::sleep(Duration::from_secs(2)).await;
     println!("  closed again: {} KiB", node.resident_kib()?);
     Ok(())
 }
 
-async fn take_answer(stream: &mut TcpStream) -> Outcome<()> {
+async fn read_response(stream: &mut TcpStream) -> BenchResult<()> {
     let mut bytes = Vec::new();
-    let mut wanted = usize::MAX;
-    while bytes.len() < wanted {
+    let mut expected_len = usize::MAX;
+    while bytes.len() < expected_len {
         if stream.read_buf(&mut bytes).await? == 0 {
             return Err("the node closed the connection".into());
         }
-        if wanted == usize::MAX {
-            wanted = whole(&bytes).unwrap_or(usize::MAX);
+        if expected_len == usize::MAX {
+            expected_len = response_len(&bytes).unwrap_or(usize::MAX);
         }
     }
     Ok(())
 }
 
-/// How long an answer is, once its head is there.
-fn whole(bytes: &[u8]) -> Option<usize> {
+/// The total length of a response, once its headers have arrived.
+fn response_len(bytes: &[u8]) -> Option<usize> {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?.to_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
     Some(end + 4 + length.parse::<usize>().ok()?)
 }
 
-/// Readers that ask for an object, each for one of its own, take the status and then nothing.
-async fn slow_readers(node: &Node, count: u64) -> Outcome<()> {
+/// Measures readers that each request a different object, read the status line, and then stall.
+async fn measure_slow_readers(node: &Node, count: u64) -> BenchResult<()> {
     let before = node.resident_kib()?;
     let mut streams = Vec::new();
     for number in 0..count {
         let socket = TcpSocket::new_v4()?;
         socket.set_recv_buffer_size(16 * 1024)?;
         let mut stream = socket.connect(node.address).await?;
-        stream.write_all(get(number).as_bytes()).await?;
+        stream.write_all(get_request(number).as_bytes()).await?;
         let mut status = [0; 12];
         stream.read_exact(&mut status).await?;
         if &status != b"HTTP/1.1 200" {
@@ -140,16 +141,18 @@ async fn slow_readers(node: &Node, count: u64) -> Outcome<()> {
         streams.push(stream);
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
-    tell("readers of 8 MiB that take nothing", count, before, node.resident_kib()?);
-    tokio::time::sleep(CUT_OFF).await;
-    let mut whole = 0;
+    report("readers of 8 MiB that take nothing", count, before, node.resident_kib()?);
+    tokio::time::sleep(DISCONNECT_DELAY).await;
+    let mut complete_count = 0;
     for stream in &mut streams {
         let mut rest = Vec::new();
-        // A connection that was cut may end with an error.
+        // The read may fail if the node has closed the connection.
         let _ = stream.read_to_end(&mut rest).await;
-        whole += u64::from(rest.len() >= OBJECT);
+        complete_count += u64::from(rest.len() >= OBJECT_BYTES);
     }
-    let (after, waited) = (node.resident_kib()?, CUT_OFF.as_secs());
-    println!("  {waited} s later: {after} KiB; {whole} of {count} can still be read to the end");
+    let (after, wait_secs) = (node.resident_kib()?, DISCONNECT_DELAY.as_secs());
+    println!(
+        "  {wait_secs} s later: {after} KiB; {complete_count} of {count} can still be read to the end"
+    );
     Ok(())
 }

@@ -1,29 +1,30 @@
-//! Who a client is, and what it may do. All APIs share this.
+//! Authentication and authorisation, shared by all APIs.
 //!
 //! ```text
-//! caller     who a client is, and whether it has a right
-//! guarded    the node as one client may use it: every request is checked here
-//! passwords  hashes of passwords, a few at a time, and those that were right before
-//! pass       what this cluster has signed: sessions of the console, and requests of one node to another
-//! sign_outs  how often a user may sign out
+//! caller     a client's identity and permissions
+//! guarded    one client's access to the node; checks every request
+//! passwords  password hashing, with bounded concurrency and a cache
+//! claims     signed tokens for console sessions and node-to-node requests
+//! sign_outs  the rate limit for sign-outs
 //! limits     admits or refuses a request as a whole
-//! pace       how many requests a second users and buckets have sent
-//! sizes      how large the buckets are whose size is limited
+//! rate_limit request rate limits for users and buckets
+//! sizes      size estimates for buckets with a size limit
 //! audit      who changed what, and who was refused
 //! ```
 //!
-//! Every request for data reaches the node through `Guarded`, which checks the client's current rights. So a user that
-//! was removed is refused on open connections, too. The APIs also check the rights of a whole command before its first
-//! request, so that a refusal can't depend on what is stored. A few HTTP routes read the list of members or the sizes of
-//! buckets past `Guarded` (`Common::unguarded`), and check rights themselves.
+//! Every data request reaches the node through `GuardedBackend`, which checks the client's current
+//! permissions, so a removed user is refused even on open connections. The APIs also check a whole command's
+//! permissions before its first request, so that a refusal can't depend on the stored data. A few HTTP routes
+//! bypass `GuardedBackend` (`CommonState::unguarded`) to read the member list or bucket sizes, and check
+//! permissions themselves.
 
 mod audit;
 mod caller;
+mod claims;
 mod guarded;
 mod limits;
-mod pace;
-mod pass;
 mod passwords;
+mod rate_limit;
 mod sign_outs;
 mod sizes;
 
@@ -40,41 +41,41 @@ use stator_wire::secret::{ClientKey, Secret};
 
 pub use self::audit::Audit;
 pub(crate) use self::audit::BackupStep;
-pub(crate) use self::caller::{Caller, Needs, On};
-pub(crate) use self::guarded::{Guarded, WATCH};
-pub(crate) use self::limits::{Admission, Counts};
-use self::pace::Pace;
-use self::pass::Signer;
-pub(crate) use self::pass::{Pass, SESSION, Session, Shown};
+pub(crate) use self::caller::{Caller, Requirement, Resource};
+use self::claims::Signer;
+pub(crate) use self::claims::{Claims, PeerScope, SESSION_TTL, Session};
+pub(crate) use self::guarded::{GuardedBackend, WATCH_PERMISSIONS};
+pub(crate) use self::limits::{Admission, RequestCounts};
 use self::passwords::Passwords;
-pub(crate) use self::passwords::hashed;
-use self::sign_outs::SignOutPace;
-use self::sizes::Sizes;
+pub(crate) use self::passwords::hash_password;
+use self::rate_limit::RequestRateLimiter;
+use self::sign_outs::SignOutLimiter;
+use self::sizes::BucketSizeCache;
 use crate::backend::Backend;
 
 /// How long a sign-out waits for membership.
 const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the APIs of a node share to tell users apart.
+/// The authentication state and limits shared by a node's APIs.
 #[derive(Clone, Debug)]
 pub struct AccessControl(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The admin tokens of all accepted secrets. None without a secret.
-    operators: Vec<String>,
-    /// What clients with the client key send over HTTP.
-    native: Vec<String>,
+    /// The admin tokens of all accepted secrets. Empty if there is no secret.
+    admin_tokens: Vec<String>,
+    /// The HTTP tokens derived from the client keys.
+    native_tokens: Vec<String>,
     signer: Signer,
     passwords: Passwords,
-    sign_outs: SignOutPace,
-    pace: Pace,
-    sizes: Sizes,
+    sign_outs: SignOutLimiter,
+    rate_limiter: RequestRateLimiter,
+    sizes: BucketSizeCache,
     audit: Option<Audit>,
     failed_sign_ins: AtomicU64,
 }
 
-/// How a client says who it is.
+/// The credentials that a client presents.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Credentials<'a> {
     Token(&'a [u8]),
@@ -84,33 +85,37 @@ pub(crate) enum Credentials<'a> {
 
 /// The name, the password or the token is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wrong;
+pub(crate) struct InvalidCredentials;
 
 impl AccessControl {
-    /// The access control of a node that accepts these secrets of its cluster, the current one first.
+    /// Creates the access control for a node that accepts `secrets`. The current secret must come first.
     pub fn new(secrets: &[Secret], audit: Option<Audit>) -> Self {
-        let real = || secrets.iter().filter(|secret| !secret.is_empty());
+        let non_empty_secrets = || secrets.iter().filter(|secret| !secret.is_empty());
         Self(Arc::new(Inner {
-            operators: real().map(Secret::admin_token).collect(),
-            native: real().map(|secret| ClientKey::derive(secret).token()).collect(),
+            admin_tokens: non_empty_secrets().map(Secret::admin_token).collect(),
+            native_tokens: non_empty_secrets()
+                .map(|secret| ClientKey::derive(secret).token())
+                .collect(),
             signer: Signer::new(secrets),
             passwords: Passwords::new(),
-            sign_outs: SignOutPace::default(),
-            pace: Pace::default(),
-            sizes: Sizes::default(),
+            sign_outs: SignOutLimiter::default(),
+            rate_limiter: RequestRateLimiter::default(),
+            sizes: BucketSizeCache::default(),
             audit,
             failed_sign_ins: AtomicU64::new(0),
         }))
     }
 
-    /// Whether the cluster has a secret, whose admin token lets operators in that no user can.
+    /// Whether the cluster has a secret, and thus an admin token that lets operators in even if no user can
+    /// sign in.
     pub(crate) fn has_operator(&self) -> bool {
-        !self.0.operators.is_empty()
+        !self.0.admin_tokens.is_empty()
     }
 
-    /// Who a client with a native connection is before it signs in. Without a secret anybody can connect.
-    pub(crate) fn of_native_connection(&self) -> Caller {
-        if self.0.native.is_empty() {
+    /// The identity of a native connection before it signs in. Without a secret, anyone can connect, so it is
+    /// anonymous.
+    pub(crate) fn native_caller(&self) -> Caller {
+        if self.0.native_tokens.is_empty() {
             return Caller::Anonymous;
         }
         Caller::User(UserName::native(), None)
@@ -124,93 +129,94 @@ impl AccessControl {
         self.0.failed_sign_ins.load(Ordering::Relaxed)
     }
 
-    /// Finds out who a client at this address is. Wrong passwords take a while.
+    /// Authenticates a client. A wrong password is rejected only after a delay.
     pub(crate) async fn sign_in(
         &self,
         access: &Access,
-        given: Credentials<'_>,
-        from: Option<IpAddr>,
-    ) -> Result<Caller, Wrong> {
-        let found = match given {
-            Credentials::Token(token) => self.of_token(access, token),
+        credentials: Credentials<'_>,
+        client_ip: Option<IpAddr>,
+    ) -> Result<Caller, InvalidCredentials> {
+        let caller = match credentials {
+            Credentials::Token(token) => self.verify_token(access, token),
             Credentials::Password(name, password) => {
-                self.of_password(access, name, password, from).await
+                self.verify_password(access, name, password, client_ip).await
             }
         };
-        if let Some(caller) = found {
+        if let Some(caller) = caller {
             return Ok(caller);
         }
         self.0.failed_sign_ins.fetch_add(1, Ordering::Relaxed);
         if let Some(audit) = self.audit() {
-            // Any other name may be a token or a password in the wrong field.
-            let name = match given {
+            // Log only known user names. Any other may be a token or password typed into the wrong field.
+            let name = match credentials {
                 Credentials::Password(name, _) => name.parse().ok(),
                 Credentials::Token(_) => None,
             };
             let name = name.filter(|name: &UserName| name.is_reserved() || access.has_user(name));
-            audit.sign_in_failed(name.as_ref(), from);
+            audit.log_failed_sign_in(name.as_ref(), client_ip);
         }
-        Err(Wrong)
+        Err(InvalidCredentials)
     }
 
-    fn of_token(&self, access: &Access, token: &[u8]) -> Option<Caller> {
-        let is_one_of = |known: &[String]| known.iter().any(|known| same(token, known.as_bytes()));
-        if is_one_of(&self.0.operators) {
+    fn verify_token(&self, access: &Access, token: &[u8]) -> Option<Caller> {
+        let matches_any =
+            |known: &[String]| known.iter().any(|known| constant_time_eq(token, known.as_bytes()));
+        if matches_any(&self.0.admin_tokens) {
             return Some(Caller::Operator);
         }
-        if is_one_of(&self.0.native) {
+        if matches_any(&self.0.native_tokens) {
             return Some(Caller::User(UserName::native(), None));
         }
-        // A session is no token, or it could begin another one and never end.
-        if let Some((Pass::Node(shown), _)) = self.0.signer.read(access, token) {
-            return Some(Caller::Node(shown));
+        // Sessions are not accepted as tokens, since each could then start a new one and never expire.
+        if let Some((Claims::Node(scope), _)) = self.0.signer.verify(access, token) {
+            return Some(Caller::Node(scope));
         }
         let (name, id) = access.find_by_token(&token_digest(token))?;
         Some(Caller::User(name.clone(), Some(id)))
     }
 
-    async fn of_password(
+    async fn verify_password(
         &self,
         access: &Access,
         name: &str,
         password: &[u8],
-        from: Option<IpAddr>,
+        client_ip: Option<IpAddr>,
     ) -> Option<Caller> {
         // Some programs can only send a name and a password, or a password for `default`.
-        let is_meant = |found: &Caller| ["", "default", found.name()].contains(&name);
-        if let Some(found) = self.of_token(access, password).filter(is_meant) {
-            return Some(found);
+        let matches_name = |caller: &Caller| ["", "default", caller.name()].contains(&name);
+        if let Some(caller) = self.verify_token(access, password).filter(matches_name) {
+            return Some(caller);
         }
         let name: Option<UserName> = name.parse().ok();
         let user = name.as_ref().and_then(|name| access.user(name));
-        let id = self.0.passwords.check((name.as_ref(), user), password, from).await?;
+        let id = self.0.passwords.check((name.as_ref(), user), password, client_ip).await?;
         Some(Caller::User(name?, Some(id)))
     }
 
-    /// A text that proves for a while what it says.
-    pub(crate) fn sign(&self, access: &Access, pass: &Pass) -> String {
-        self.0.signer.sign(access, pass)
+    /// Signs `claims`, producing a token that expires.
+    pub(crate) fn sign(&self, access: &Access, claims: &Claims) -> String {
+        self.0.signer.sign(access, claims)
     }
 
-    /// The session that a cookie proves; none if this cluster has not signed it, or if it is over.
+    /// Returns the session for a cookie, or `None` if its signature is invalid or the session has ended.
     pub(crate) fn session(&self, access: &Access, cookie: &[u8]) -> Option<Session> {
-        let (pass, id) = self.0.signer.read(access, cookie)?;
-        let caller = match pass {
-            Pass::Operator if self.has_operator() => Caller::Operator,
-            Pass::User(name, secret) => Caller::User(name, Some(secret)),
-            Pass::Operator | Pass::Node(_) => return None,
+        let (claims, id) = self.0.signer.verify(access, cookie)?;
+        let caller = match claims {
+            Claims::Operator if self.has_operator() => Caller::Operator,
+            Claims::User(name, secret) => Caller::User(name, Some(secret)),
+            Claims::Operator | Claims::Node(_) => return None,
         };
-        Some(Session { caller, id }).filter(|session| !session.is_over(access))
+        Some(Session { caller, id }).filter(|session| !session.has_ended(access))
     }
 
-    /// Ends a session on all nodes. `node` must not check rights: every user may do this.
+    /// Ends a session on all nodes. `node` must not check permissions, since every user may sign out.
     pub(crate) async fn sign_out(
         &self,
         node: &dyn Backend,
         session: &Session,
     ) -> Result<(), AdminError> {
         let name = session.user();
-        let _turn = self.0.sign_outs.turn(&name).await;
+        let _permit = self.0.sign_outs.acquire(&name).await;
         let Some(facts) = node.view().access.sign_out_facts(&name, session.id) else {
             return Ok(());
         };
@@ -230,15 +236,15 @@ pub(crate) fn random<const LENGTH: usize>() -> [u8; LENGTH] {
     bytes
 }
 
-/// What is stored of a token.
+/// The digest that is stored in place of a token.
 pub(crate) fn token_digest(token: &[u8]) -> [u8; 32] {
     blake3::derive_key("stator 2026-12-23 token of a user", token)
 }
 
 /// Compares in constant time, so that the duration reveals nothing of a secret.
-pub(crate) fn same(given: &[u8], secret: &[u8]) -> bool {
-    let differing = given.iter().zip(secret).fold(0, |seen, (a, b)| seen | (a ^ b));
-    given.len() == secret.len() && std::hint::black_box(differing) == 0
+pub(crate) fn constant_time_eq(candidate: &[u8], secret: &[u8]) -> bool {
+    let diff = candidate.iter().zip(secret).fold(0, |acc, (a, b)| acc | (a ^ b));
+    candidate.len() == secret.len() && std::hint::black_box(diff) == 0
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! How long ago a node's replicas were last checked: compared with other owners, and read in full. If
-//! that has not happened since the node started, the node's uptime counts.
+//! The time since a node's replicas were last compared with other owners, and last scrubbed. If that hasn't
+//! happened since startup, the node's uptime is used.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,34 +8,34 @@ use stator_core::protocol::status::{LastComparison, PartitionStatus};
 use stator_core::time::Instant;
 use stator_core::token::Partition;
 
-/// The longest times since a check, among all replicas of a node.
+/// The maximum time since each kind of check, over all of a node's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ages {
-    /// Since the last comparison, of those that this node must begin.
+pub(crate) struct CheckAges {
+    /// The time since the last comparison, among those that this node initiates.
     pub(crate) comparison: Duration,
     /// Partitions that the node must compare with another owner and has not compared yet.
     pub(crate) outstanding: usize,
-    /// Since a replica was last read in full.
+    /// The time since the last scrub.
     pub(crate) scrub: Duration,
 }
 
-impl Ages {
-    /// The ages of these replicas, on a node that has been running for this long.
-    pub(crate) fn of(replicas: &BTreeMap<Partition, PartitionStatus>, uptime: Duration) -> Self {
+impl CheckAges {
+    /// Computes the ages of `replicas` on a node with this `uptime`.
+    pub(crate) fn new(replicas: &BTreeMap<Partition, PartitionStatus>, uptime: Duration) -> Self {
         let now = Instant::default().after(uptime);
         let mut ages = Self::default();
         for replica in replicas.values() {
-            let compared = Self::since_compared(replica, uptime);
+            let comparison_age = Self::comparison_age(replica, uptime);
             ages.outstanding += usize::from(replica.last_comparison == LastComparison::Pending);
-            let scrubbed = replica.scrubbed_at.map_or(uptime, |at| now.since(at));
-            ages.comparison = ages.comparison.max(compared);
-            ages.scrub = ages.scrub.max(scrubbed);
+            let scrub_age = replica.scrubbed_at.map_or(uptime, |at| now.since(at));
+            ages.comparison = ages.comparison.max(comparison_age);
+            ages.scrub = ages.scrub.max(scrub_age);
         }
         ages
     }
 
-    /// Time since the oldest last comparison of one replica, of those that the node must begin.
-    pub(crate) fn since_compared(replica: &PartitionStatus, uptime: Duration) -> Duration {
+    /// The age of a replica's least recent comparison, among those that this node initiates.
+    pub(crate) fn comparison_age(replica: &PartitionStatus, uptime: Duration) -> Duration {
         match replica.last_comparison {
             LastComparison::ByPeers => Duration::ZERO,
             LastComparison::Pending => uptime,
@@ -51,7 +51,7 @@ mod tests {
 
     use super::*;
 
-    fn replica(scrubbed: Option<u64>, compared: LastComparison) -> PartitionStatus {
+    fn replica(scrubbed: Option<u64>, last_comparison: LastComparison) -> PartitionStatus {
         PartitionStatus {
             root: None,
             is_readable: true,
@@ -61,7 +61,7 @@ mod tests {
             round: CollectRound::default(),
             scrub_stats: ScrubStats::default(),
             scrubbed_at: scrubbed.map(at),
-            last_comparison: compared,
+            last_comparison,
         }
     }
 
@@ -69,25 +69,25 @@ mod tests {
         Instant::default().after(Duration::from_secs(seconds))
     }
 
-    fn ages(replicas: &[PartitionStatus]) -> Ages {
-        let all = (0..).map(Partition::new).zip(replicas.iter().copied()).collect();
-        Ages::of(&all, Duration::from_secs(100))
+    fn ages(replicas: &[PartitionStatus]) -> CheckAges {
+        let by_partition = (0..).map(Partition::new).zip(replicas.iter().copied()).collect();
+        CheckAges::new(&by_partition, Duration::from_secs(100))
     }
 
     #[test]
-    fn the_oldest_counts_and_what_never_was_is_as_old_as_the_start() {
-        let found = ages(&[
+    fn ages_use_oldest_check_or_uptime() {
+        let actual = ages(&[
             replica(Some(90), LastComparison::At(at(95))),
             replica(Some(40), LastComparison::At(at(70))),
             replica(Some(99), LastComparison::ByPeers),
         ]);
         let secs = Duration::from_secs;
-        assert_eq!(found, Ages { comparison: secs(30), outstanding: 0, scrub: secs(60) });
-        let found = ages(&[
+        assert_eq!(actual, CheckAges { comparison: secs(30), outstanding: 0, scrub: secs(60) });
+        let actual = ages(&[
             replica(None, LastComparison::Pending),
             replica(Some(1), LastComparison::ByPeers),
         ]);
-        assert_eq!(found, Ages { comparison: secs(100), outstanding: 1, scrub: secs(100) });
-        assert_eq!(ages(&[]), Ages::default());
+        assert_eq!(actual, CheckAges { comparison: secs(100), outstanding: 1, scrub: secs(100) });
+        assert_eq!(ages(&[]), CheckAges::default());
     }
 }

@@ -1,4 +1,5 @@
-//! What the APIs need from their node, as a trait, so that tests can drive an API without a cluster.
+//! The interface between the APIs and their node. It is a trait so that tests can drive an API without a
+//! cluster.
 
 mod node;
 
@@ -21,65 +22,65 @@ use stator_db::KeyLock;
 use stator_node::{NodeStats, PubSub, Readiness, ResponseFuture, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
-/// The default time limit of requests for data.
+/// The default timeout for data requests.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An answer that may still be on its way.
-pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+/// A boxed future returned by a backend.
+pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The answer to an operation. That of a real node needs no allocation.
-pub type OperationReply<'a> = Either<ResponseFuture<'a>, Reply<'a, ClientResult>>;
+/// The future of an operation's result. With a real node, it needs no allocation.
+pub type OperationFuture<'a> = Either<ResponseFuture<'a>, BackendFuture<'a, ClientResult>>;
 
 /// A node as its APIs see it.
 ///
-/// Dropping a pending answer only ends the wait: a write that was sent goes on.
+/// Dropping a returned future only stops waiting: a write that was sent still proceeds.
 pub trait Backend: Send + Sync + 'static {
-    /// Sends an operation to the shard of its key, which answers within `timeout`.
-    fn request(&self, operation: Operation, timeout: Duration) -> OperationReply<'_>;
+    /// Sends an operation to its key's shard, which responds within `timeout`.
+    fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_>;
 
     /// Waits until no other client of this node holds the key. A node without clients of its own need not lock.
-    fn lock(&self, _key: ObjectKey) -> Reply<'_, KeyLock> {
+    fn lock(&self, _key: ObjectKey) -> BackendFuture<'_, KeyLock> {
         Box::pin(std::future::ready(Box::new(()) as KeyLock))
     }
 
-    /// Whether the context `found` of an object covers everything that `wanted` covers.
+    /// Whether the object's `current` context covers everything that `required` covers.
     fn has_seen(
         &self,
         key: &ObjectKey,
-        found: Option<&SealedContext>,
-        wanted: &SealedContext,
+        current: Option<&SealedContext>,
+        required: &SealedContext,
     ) -> Result<bool, ContextError>;
 
-    /// Sends an administrative request to membership, which answers within `timeout`.
-    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminResult>;
+    /// Sends an admin request to membership, which responds within `timeout`.
+    fn admin(&self, request: AdminRequest, timeout: Duration) -> BackendFuture<'_, AdminResult>;
 
-    /// Whether a bucket exists or is within the limit of buckets.
+    /// Checks that a bucket exists, or that creating it would not exceed the bucket limit.
     fn admit_bucket(&self, _bucket: &BucketName) -> Result<(), Denied> {
         Ok(())
     }
 
-    /// Asks the node's own shards. Those that don't answer within the query's timeout are missing from the result.
-    fn query(&self, query: Query) -> Reply<'_, QueryResponses>;
+    /// Queries the node's own shards. Shards that miss the query's timeout are omitted from the result.
+    fn query(&self, query: Query) -> BackendFuture<'_, QueryResponses>;
 
-    /// The busiest keys, at most `most` by each measure; none if keys are not counted.
-    fn top(&self, most: usize) -> TopKeys;
+    /// Returns up to `limit` of the busiest keys by each measure. Empty if keys are not tracked.
+    fn top_keys(&self, limit: usize) -> TopKeys;
 
-    /// The node's counters of its own work; empty if nothing is counted.
+    /// The node's statistics, which are empty by default.
     fn stats(&self) -> NodeStats {
         NodeStats::default()
     }
 
     /// Records durably that a complete backup has just ended.
-    fn record_backup(&self) -> Reply<'_, io::Result<()>> {
+    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Starts to exchange published messages with the other nodes; none if there can be no others.
+    /// Starts exchanging pub/sub messages with other nodes. Returns `None` if this backend can't have peers.
     fn start_pubsub(&self, _subscribers: Arc<dyn Subscribers>) -> Option<io::Result<PubSub>> {
         None
     }
 
-    /// The runtime that serves the next connection best; none if it makes no difference.
+    /// The preferred runtime for the next connection, or `None` if any will do.
     fn runtime(&self) -> Option<Handle> {
         None
     }
@@ -100,7 +101,7 @@ pub trait Backend: Send + Sync + 'static {
 }
 
 impl dyn Backend {
-    /// The condition of the node's shards.
+    /// Queries the status of the node's shards.
     pub(crate) async fn inspect(&self) -> NodeStatus {
         self.query(Query::Status).await.into_status()
     }

@@ -1,8 +1,8 @@
-//! The wall clock, which only the APIs read: the core is given the time and never asks for it.
+//! The wall clock. Only the APIs read it; the core receives the time as an input.
 
 use stator_core::time::WallTime;
 
-/// The cluster's time, which differs from the system's only if that is wrong.
+/// The cluster's time, which differs from the system clock only if that clock is wrong.
 pub(crate) fn now() -> WallTime {
     stator_node::cluster_time()
 }

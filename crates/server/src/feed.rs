@@ -19,54 +19,54 @@ pub(crate) struct Feed {
     reader: Reader,
     /// How long each operation may take.
     timeout: Duration,
-    under_way: FuturesUnordered<BoxFuture<'static, (OperationTag, ClientResult)>>,
-    began: tokio::time::Instant,
+    in_flight: FuturesUnordered<BoxFuture<'static, (OperationTag, ClientResult)>>,
+    started_at: tokio::time::Instant,
 }
 
 impl Feed {
     pub(crate) fn new(
         backend: Arc<dyn Backend>,
-        (watched, since): (FeedSpec, FeedStart),
+        (spec, since): (FeedSpec, FeedStart),
         ring: &Ring,
         timeout: Duration,
     ) -> Self {
         let now = Now { instant: Instant::default(), wall: clock::now() };
-        let reader = Reader::new(watched, since, ring, now);
-        let (under_way, began) = (FuturesUnordered::new(), tokio::time::Instant::now());
-        Self { backend, reader, timeout, under_way, began }
+        let reader = Reader::new(spec, since, ring, now);
+        let (in_flight, started_at) = (FuturesUnordered::new(), tokio::time::Instant::now());
+        Self { backend, reader, timeout, in_flight, started_at }
     }
 
     /// See [`Reader::enable_member_events`].
-    pub(crate) const fn by_member(&mut self) {
+    pub(crate) const fn enable_member_events(&mut self) {
         self.reader.enable_member_events();
     }
 
-    /// The next event, if there is one already.
-    pub(crate) fn ready(&mut self) -> Option<FeedEvent> {
+    /// Returns the next event without waiting.
+    pub(crate) fn try_next(&mut self) -> Option<FeedEvent> {
         self.reader.next_event()
     }
 
     /// Waits for the next event. Nothing new is read between two calls, so a slow client only falls behind.
     pub(crate) async fn next(&mut self) -> Result<FeedEvent, FeedError> {
         loop {
-            if let Some(event) = self.ready() {
+            if let Some(event) = self.try_next() {
                 return Ok(event);
             }
             self.step()?;
-            if let Some(event) = self.ready() {
+            if let Some(event) = self.try_next() {
                 return Ok(event);
             }
             let now = self.now();
-            let mut answer = tokio::select! {
-                Some(answer) = self.under_way.next() => Some(answer),
+            let mut response = tokio::select! {
+                Some(response) = self.in_flight.next() => Some(response),
                 () = tokio::time::sleep(self.reader.wake_at(now).since(now)) => None,
             };
-            while let Some((asked, reply)) = answer {
+            while let Some((tag, reply)) = response {
                 if let Err(RequestError::Denied(denied)) = &reply {
                     return Err(FeedError::Unreadable(denied.clone().into()));
                 }
-                self.reader.on_response(self.now(), asked, reply);
-                answer = self.under_way.next().now_or_never().flatten();
+                self.reader.on_response(self.now(), tag, reply);
+                response = self.in_flight.next().now_or_never().flatten();
             }
         }
     }
@@ -76,15 +76,15 @@ impl Feed {
         // A node that has left does not learn of later members.
         let ring = view.ring_as_member().ok_or(FeedError::Unreadable(RequestError::NotMember))?;
         self.reader.check_generation(&view.lifecycles)?;
-        for (asked, operation) in self.reader.step(self.now(), ring)? {
+        for (tag, operation) in self.reader.step(self.now(), ring)? {
             let (backend, timeout) = (Arc::clone(&self.backend), self.timeout);
-            self.under_way
-                .push(Box::pin(async move { (asked, backend.request(operation, timeout).await) }));
+            self.in_flight
+                .push(Box::pin(async move { (tag, backend.request(operation, timeout).await) }));
         }
         Ok(())
     }
 
     fn now(&self) -> Instant {
-        Instant::default().after(self.began.elapsed())
+        Instant::default().after(self.started_at.elapsed())
     }
 }

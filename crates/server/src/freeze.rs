@@ -1,7 +1,8 @@
 //! Refuses writes that waited while the process was frozen (rule 2, a write is minted once).
 //!
-//! A deadline starts when the node reads a request, but the kernel keeps accepting connections and bytes for a stopped
-//! process. By the thaw, their clients may have given up and stored newer values through other nodes.
+//! A deadline starts when the node reads a request, but the kernel keeps accepting connections and bytes for
+//! a stopped process. By the time it resumes, those clients may have given up and stored newer values through
+//! other nodes.
 //!
 //! Freezes are numbered. After each one, every socket and listener is woken to check its queue. Input counts as older than
 //! the freeze until that queue has been seen empty, so idle connections are unaffected.
@@ -18,9 +19,9 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 use stator_core::protocol::request::RequestError;
 
-pub(crate) use self::socket::{InputAge, Tracked};
+pub(crate) use self::socket::{InputAge, TrackedSocket};
 
-const HEARTBEAT: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Shorter gaps between heartbeats are common on a busy machine, and not worth waking all connections.
 const MIN_FREEZE: Duration = Duration::from_millis(500);
 
@@ -30,43 +31,43 @@ const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const CLOCK: ClockId = ClockId::Monotonic;
 
-/// The freezes of this process. The default detects none by itself.
+/// Tracks the freezes of this process. The default instance does not detect any by itself.
 #[derive(Clone, Debug, Default)]
-pub struct Freezes(Arc<Shared>);
+pub struct FreezeDetector(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     /// When the process was last seen running, if freezes are detected.
     heartbeat_ms: Option<AtomicU64>,
     count: AtomicU64,
-    next_watcher: AtomicU64,
+    next_watcher_id: AtomicU64,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// Oldest first. A freeze replaces all shorter ones, since a request that waited through those waited through it too.
-    longest: Vec<Freeze>,
+    history: Vec<Freeze>,
     watchers: HashMap<u64, Waker>,
 }
 
 #[derive(Debug)]
 struct Freeze {
-    /// From 0.
+    /// A sequence number, starting at 0.
     number: u64,
     duration: Duration,
-    noticed_at: Instant,
+    detected_at: Instant,
 }
 
-impl Freezes {
-    /// Starts a thread that detects freezes. It ends with the last clone.
-    pub fn detect() -> io::Result<Self> {
+impl FreezeDetector {
+    /// Starts the detection thread, which exits when the last clone is dropped.
+    pub fn start() -> io::Result<Self> {
         let shared = Arc::new(Shared { heartbeat_ms: Some(now_ms().into()), ..Shared::default() });
         let weak = Arc::downgrade(&shared);
         std::thread::Builder::new().name("stator-freezes".to_owned()).spawn(move || {
             while let Some(shared) = weak.upgrade() {
                 Self(shared).heartbeat();
-                std::thread::sleep(HEARTBEAT);
+                std::thread::sleep(HEARTBEAT_INTERVAL);
             }
         })?;
         Ok(Self(shared))
@@ -77,10 +78,10 @@ impl Freezes {
         self.push(&mut self.state(), duration);
     }
 
-    /// The arrival of input that can't have been sent before `instant`.
+    /// The arrival time for input that can't have been sent before `instant`.
     pub(crate) fn arrival_after(&self, instant: Instant) -> Arrival {
         let state = self.state();
-        let next = state.longest.iter().find(|freeze| freeze.noticed_at >= instant);
+        let next = state.history.iter().find(|freeze| freeze.detected_at >= instant);
         self.arrival(next.map_or_else(|| self.count(), |freeze| freeze.number))
     }
 
@@ -100,7 +101,7 @@ impl Freezes {
         let Some(last_ms) = &self.0.heartbeat_ms else { return };
         let now_ms = now_ms();
         let gap = || Duration::from_millis(now_ms.saturating_sub(last_ms.load(Ordering::Acquire)));
-        if gap() < HEARTBEAT {
+        if gap() < HEARTBEAT_INTERVAL {
             return;
         }
         let mut state = self.state();
@@ -109,7 +110,7 @@ impl Freezes {
         if was_frozen {
             self.push(&mut state, duration);
         }
-        // Last, so that a thread which sees this heartbeat also sees the freeze.
+        // Update the heartbeat last, so that a thread that sees it also sees the freeze.
         last_ms.fetch_max(now_ms, Ordering::Release);
         drop(state);
         if was_frozen {
@@ -122,8 +123,8 @@ impl Freezes {
 
     fn push(&self, state: &mut State, duration: Duration) {
         let number = self.0.count.fetch_add(1, Ordering::AcqRel);
-        state.longest.retain(|freeze| freeze.duration > duration);
-        state.longest.push(Freeze { number, duration, noticed_at: Instant::now() });
+        state.history.retain(|freeze| freeze.duration > duration);
+        state.history.push(Freeze { number, duration, detected_at: Instant::now() });
         state.watchers.values().for_each(Waker::wake_by_ref);
     }
 
@@ -144,19 +145,19 @@ fn now_ms() -> u64 {
 /// The earliest time at which a request may have reached this machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
-    freezes: Freezes,
-    /// The number of the first freeze that it may have waited through.
+    freezes: FreezeDetector,
+    /// The number of the first freeze that the request may have waited through.
     next_freeze: u64,
 }
 
 impl Arrival {
     /// Refuses a request that may have waited through a freeze longer than its timeout.
     pub(crate) fn check(&self, timeout: Duration) -> Result<(), RequestError> {
-        // After a thaw, this thread may run before the detector does.
+        // After the process resumes, this thread may run before the detector does.
         self.freezes.heartbeat();
         let is_too_long =
             |freeze: &Freeze| freeze.number >= self.next_freeze && freeze.duration > timeout;
-        if self.precedes_freeze() && self.freezes.state().longest.iter().any(is_too_long) {
+        if self.precedes_freeze() && self.freezes.state().history.iter().any(is_too_long) {
             return Err(RequestError::Expired);
         }
         Ok(())
@@ -171,15 +172,15 @@ impl Arrival {
 #[derive(Debug)]
 pub(crate) struct Backlog {
     arrival: Arrival,
-    watcher: u64,
+    watcher_id: u64,
     /// A copy of the registered waker, which saves the lock on most reads.
     waker: Option<Waker>,
 }
 
 impl Backlog {
     pub(crate) fn new(arrival: Arrival) -> Self {
-        let watcher = arrival.freezes.0.next_watcher.fetch_add(1, Ordering::Relaxed);
-        Self { arrival, watcher, waker: None }
+        let watcher_id = arrival.freezes.0.next_watcher_id.fetch_add(1, Ordering::Relaxed);
+        Self { arrival, watcher_id, waker: None }
     }
 
     pub(crate) fn arrival(&self) -> Arrival {
@@ -190,13 +191,13 @@ impl Backlog {
     pub(crate) fn watch(&mut self, context: &Context<'_>) {
         if !self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             let waker = self.waker.insert(context.waker().clone());
-            self.arrival.freezes.state().watchers.insert(self.watcher, waker.clone());
+            self.arrival.freezes.state().watchers.insert(self.watcher_id, waker.clone());
         }
     }
 
     /// After a freeze, checks the queue: once it is empty, all further input is newer.
     pub(crate) fn refresh(&mut self, is_empty: impl FnOnce() -> bool) {
-        // Read first, since another freeze may follow the check.
+        // Read the count first, since another freeze may follow the check.
         let count = self.arrival.freezes.count();
         if self.arrival.next_freeze < count && is_empty() {
             self.arrival.next_freeze = count;
@@ -206,7 +207,7 @@ impl Backlog {
 
 impl Drop for Backlog {
     fn drop(&mut self) {
-        self.arrival.freezes.state().watchers.remove(&self.watcher);
+        self.arrival.freezes.state().watchers.remove(&self.watcher_id);
     }
 }
 

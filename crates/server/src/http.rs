@@ -3,8 +3,8 @@
 //! ```text
 //! connection  a TCP connection: limits, the version of HTTP, targets that are too long
 //! router      a route for each path; the guard before it, error documents after it
-//! sign_in     who a request comes from
-//! front       what all routes share: the node, as this client may use it
+//! sign_in     authenticates a request
+//! api_state   state shared by all routes, including this client's access to the node
 //! body        reads a request's body, within the limits of memory and time
 //! path, query parse the raw bytes of the request's target
 //! kv          get, put and delete of one object; siblings; headers
@@ -12,15 +12,16 @@
 //! listing     a bucket's keys
 //! changes     the change feed
 //! openapi     the description of all routes
-//! stored      how much there is, in each bucket and below each prefix
+//! stored      storage usage by bucket and by prefix
 //! bucket, users, backup, rescue, locate, replica, cluster, staleness, node, history, top, metrics, health   the other routes
-//! console     pages for people
-//! peer        what one node asks another
-//! requests    the id of each request, its answer's status, and its line in the log
+//! console     the web console
+//! peer        node-to-node requests
+//! requests    request ids, response statuses and the request log
 //! problem     all errors, and the one table of their statuses
 //! ```
 
 mod accept;
+mod api_state;
 mod backup;
 mod batch;
 mod body;
@@ -30,8 +31,6 @@ mod cluster;
 mod connection;
 mod console;
 mod console_state;
-mod counted;
-mod front;
 mod guard;
 mod health;
 mod history;
@@ -53,17 +52,18 @@ mod router;
 mod sign_in;
 mod staleness;
 mod stored;
+mod timestamp;
 mod top;
+mod usage_snapshot;
 mod users;
-mod when;
 
-pub use connection::{serve, serve_within};
+pub use connection::{serve, serve_with_limits};
 
 use std::time::Duration;
 
 use crate::access::AccessControl;
 use crate::backend::DEFAULT_TIMEOUT;
-use crate::freeze::Freezes;
+use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
 use crate::tls::Tls;
 
@@ -74,30 +74,29 @@ pub struct HttpConfig {
     /// effect.
     pub max_key_bytes: usize,
     pub max_object_bytes: usize,
-    /// The time limit of requests for data that name none.
+    /// The timeout for data requests that don't specify one.
     pub request_timeout: Duration,
     /// The memory for requests, which the node's other APIs share.
     pub memory: Memory,
-    /// Writes that waited through one of these are refused.
-    pub freezes: Freezes,
-    /// What `Authorization: Bearer` must have for administration through a listener that is not on
-    /// loopback, derived from the cluster's secret. Without it, nobody can administer there.
+    /// Used to refuse writes that waited through a process freeze.
+    pub freezes: FreezeDetector,
+    /// The bearer token required for administration on a non-loopback listener, derived from the cluster's
+    /// secret. Without it, such a listener allows no administration.
     pub admin_token: Option<String>,
-    /// Whether the listener is on loopback. Then only requests are answered that name a loopback host
-    /// and come from no foreign web page.
+    /// Whether the listener is on loopback. If so, requests must name a loopback host and must not come from
+    /// a foreign web page.
     pub is_loopback: bool,
     pub tls: Tls,
-    /// Who may do what, as the node's other APIs have it.
+    /// The access control, shared with the node's other APIs.
     pub access: AccessControl,
-    /// Where clients on other machines can connect without encryption, also for the Redis protocol.
+    /// The listeners, including Redis ones, that accept unencrypted remote connections.
     pub unencrypted: Vec<String>,
-    /// Where anybody on other machines can connect, also for the Redis protocol.
+    /// The listeners, including Redis ones, that any remote client can connect to.
     pub exposed: Vec<String>,
 }
 
 impl HttpConfig {
-    /// The largest accepted batch document, in bytes: enough for an object of the largest size in
-    /// base64, and for others besides.
+    /// The maximum size of a batch document: enough for one maximum-size object in base64, plus some others.
     const fn max_batch_bytes(&self) -> usize {
         2 * self.max_object_bytes + 16 * 1024 * 1024
     }
@@ -110,7 +109,7 @@ impl Default for HttpConfig {
             max_object_bytes: 8 * 1024 * 1024,
             request_timeout: DEFAULT_TIMEOUT,
             memory: Memory::default(),
-            freezes: Freezes::default(),
+            freezes: FreezeDetector::default(),
             admin_token: None,
             is_loopback: true,
             tls: Tls::Off,

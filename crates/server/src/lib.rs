@@ -1,10 +1,11 @@
 //! The APIs of a node: HTTP, the Redis protocol, and the native protocol.
 //!
-//! The APIs don't know each other. What several of them need has modules of its own: `listener`,
-//! `access`, `tls`, `memory`, `workers`, `feed`, `freeze`, `local`, `locate`, `clock`.
+//! The APIs are independent of each other. Shared code is in `listener`, `access`, `tls`, `memory`,
+//! `workers`, `feed`, `freeze`, `local`, `locate` and `clock`.
 //!
-//! An API decides nothing about data: it parses a request, makes one call of [`stator_db::Db`], and encodes the result in its
-//! own protocol. The calls reach the node through the trait [`Backend`], as administrative requests do.
+//! An API contains no data logic: it parses a request, makes one call to [`stator_db::Db`], and encodes the
+//! result in its own protocol. These calls, like admin requests, reach the node through the [`Backend`]
+//! trait.
 //!
 //! Limits on keys, objects and metadata apply only to clients: repair, handoff and transfer always merge (rule 11, hints).
 
@@ -12,7 +13,7 @@ pub mod access;
 mod ages;
 pub mod backend;
 mod clock;
-mod endurance;
+mod fault_tolerance;
 mod feed;
 mod freeze;
 pub mod http;
@@ -27,9 +28,9 @@ pub mod tls;
 mod workers;
 
 pub use access::{AccessControl, Audit};
-pub use backend::{Backend, Reply};
-pub use freeze::Freezes;
-pub use http::{HttpConfig, serve, serve_within};
+pub use backend::{Backend, BackendFuture};
+pub use freeze::FreezeDetector;
+pub use http::{HttpConfig, serve, serve_with_limits};
 pub use listener::ConnectionLimits;
 pub use memory::Memory;
 pub use native::NativeConfig;

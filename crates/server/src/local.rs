@@ -20,7 +20,7 @@ use crate::clock;
 #[derive(Clone)]
 pub(crate) enum LocalNode {
     /// For the node's own reads.
-    Own(Arc<dyn Backend>),
+    Internal(Arc<dyn Backend>),
     /// For one request of a client.
     Request(Arc<Admission>),
 }
@@ -28,7 +28,7 @@ pub(crate) enum LocalNode {
 impl LocalNode {
     fn backend(&self) -> &dyn Backend {
         match self {
-            Self::Own(backend) => &**backend,
+            Self::Internal(backend) => &**backend,
             Self::Request(admission) => &**admission.client(),
         }
     }
@@ -42,14 +42,14 @@ impl LocalNode {
 impl Node for LocalNode {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         match self {
-            Self::Own(backend) => backend.request(operation, timeout).boxed(),
+            Self::Internal(backend) => backend.request(operation, timeout).boxed(),
             Self::Request(admission) => admission.request(operation, timeout).boxed(),
         }
     }
 
     fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
         let Self::Request(admission) = self else { return None };
-        Some(Box::new(Self::Own(admission.client().unguarded())))
+        Some(Box::new(Self::Internal(admission.client().unguarded())))
     }
 
     fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
@@ -73,7 +73,7 @@ impl Node for LocalNode {
         self.backend().view()
     }
 
-    fn wall(&self) -> WallTime {
+    fn wall_time(&self) -> WallTime {
         clock::now()
     }
 

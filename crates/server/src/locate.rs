@@ -1,5 +1,4 @@
-//! Where an object is stored: its token, its partition and its preference list (the paper, 4.3), as
-//! far as this node knows. No other node is asked.
+//! Locates an object from this node's view alone: its token, partition and preference list (the paper, 4.3).
 
 use stator_client::{LocateDocument, LocatedNode};
 use stator_core::identity::NodeId;
@@ -12,17 +11,18 @@ pub(crate) fn location(view: &View, key: &ObjectKey) -> Option<LocateDocument> {
     let ring = view.ring.as_ref()?;
     let n = view.bucket(key.bucket()).fixed.n;
     let partition = ring.partition_of(key.token());
-    let places = |nodes: &[NodeId]| nodes.iter().map(|&node| place(view, ring, node)).collect();
+    let describe =
+        |nodes: &[NodeId]| nodes.iter().map(|&node| located_node(view, ring, node)).collect();
     Some(LocateDocument {
         token: key.token().to_string(),
         partition: partition.get(),
         ring_version: ring.version.0,
-        primaries: places(ring.primaries(partition, n)),
-        fallbacks: places(ring.fallbacks(partition, n)),
+        primaries: describe(ring.primaries(partition, n)),
+        fallbacks: describe(ring.fallbacks(partition, n)),
     })
 }
 
-fn place(view: &View, ring: &Ring, node: NodeId) -> LocatedNode {
+fn located_node(view: &View, ring: &Ring, node: NodeId) -> LocatedNode {
     let id = node.to_string();
     let name = ring.members.get(&node).map_or(&id, |member| &member.name).clone();
     let state = if view.suspected.contains_key(&node) { "down" } else { "up" };

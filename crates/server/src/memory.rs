@@ -1,11 +1,11 @@
-//! The memory that all requests of a node share: for requests as they are read, for their intermediate results, and for
-//! responses on their way to clients. When it is used up, requests wait or are refused, so that the node never runs out.
+//! The memory shared by all of a node's requests: for incoming data, intermediate results and unsent
+//! responses. When it is exhausted, requests wait or are refused, so the process never runs out.
 //!
-//! The rule: a slow or greedy client harms only itself. Small requests and responses have a share of their own, which large
-//! ones never take. Responses leave a quarter to requests, and each user leaves an eighth to the others. If a large request or
-//! response finds no room, the client that holds memory and has stalled for longest is disconnected.
+//! A slow or greedy client must harm only itself. Small requests and responses have a separate pool.
+//! Responses leave a quarter of the budget for requests, and each user leaves an eighth for other users. If a
+//! large reservation fails, the client that has been stalled longest while holding memory is disconnected.
 
-mod standing;
+mod stall;
 mod throttle;
 mod workspace;
 
@@ -17,47 +17,47 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-pub(crate) use standing::{Progress, Standing};
+pub(crate) use stall::{Progress, StallTracker};
 use throttle::Throttle;
 pub(crate) use workspace::{IsNext, Workspace};
 
-/// The memory that all requests may take together, in bytes.
-const BUDGET_BYTES: usize = 512 * 1024 * 1024;
-/// Requests and answers up to this size are small, in bytes.
+/// The default memory budget for all requests.
+const DEFAULT_BUDGET_BYTES: usize = 512 * 1024 * 1024;
+/// Requests and responses up to this size use the small pool.
 const SMALL_BYTES: usize = 16 * 1024;
-/// Small requests have a budget of their own: the large one divided by this.
-const SMALL_SHARE: usize = 8;
-/// How long a client may stall before others may get its memory.
-const STANDS_STILL: Duration = Duration::from_secs(2);
-/// How long an answer, or a piece of a body, waits for memory.
-const WAITS: Duration = Duration::from_secs(4);
-/// How often it checks whether there is enough.
+/// The small pool's size is the budget divided by this.
+const SMALL_POOL_DIVISOR: usize = 8;
+/// How long a client may stall before it can be evicted for its memory.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a response or a body chunk waits for memory.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How often a waiting reservation is retried.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Data that waits for memory is in memory already. It may take the budget divided by this.
-const WAITING_SHARE: usize = 2;
-/// Answers leave the budget divided by this to requests.
-const REQUESTS_SHARE: usize = 4;
+/// Data that waits for a reservation is already buffered, so it is limited to the budget divided by this.
+const WAITING_DIVISOR: usize = 2;
+/// The budget divided by this is kept for requests; responses can't use it.
+const REQUEST_RESERVE_DIVISOR: usize = 4;
 /// Large requests share the budget divided by this ([`workspace`]). One user gets half of that.
-const LARGE_REQUESTS_SHARE: usize = 4;
-/// A user leaves the budget divided by this to others.
-const OTHERS_SHARE: usize = 8;
+const LARGE_REQUESTS_DIVISOR: usize = 4;
+/// The budget divided by this is kept from any single user.
+const OTHER_USERS_DIVISOR: usize = 8;
 
-/// A client that holds memory until it has sent or received something completely.
+/// A client that holds memory until a transfer completes.
 pub(crate) trait Holder: Send + Sync {
-    /// When it made its last [`Progress`]; none if it holds no memory.
-    fn stands_still_since(&self) -> Option<Instant>;
+    /// The time of the last [`Progress`], or `None` if the client holds no memory.
+    fn stalled_since(&self) -> Option<Instant>;
 
     /// Disconnects the client. From now on it counts as holding nothing.
-    fn cut_off(&self);
+    fn evict(&self);
 }
 
-/// The memory of a response. A route hands it over with the response.
+/// A response extension that keeps the response's memory reserved.
 #[derive(Clone, Debug)]
-pub(crate) struct Charged {
+pub(crate) struct ResponseMemory {
     pub(crate) _workspace: Arc<Workspace>,
 }
 
-/// The memory that requests share, as one user may use it. Clones share it too.
+/// A handle to the shared request memory, optionally limited to one user's share. Clones use the same pools.
 #[derive(Clone)]
 pub struct Memory {
     shared: Arc<Shared>,
@@ -68,12 +68,12 @@ struct Shared {
     bytes: usize,
     node: Pools,
     users: Mutex<HashMap<String, Arc<Pools>>>,
-    /// Limits the data that waits for memory, since it is in memory already.
+    /// Limits buffered data that is waiting for a reservation.
     waiting: Semaphore,
     holders: Mutex<Vec<Weak<dyn Holder>>>,
 }
 
-/// What is free for the node or for one user, in KiB.
+/// The free memory of the node or of one user, with one permit per KiB.
 #[derive(Debug)]
 struct Pools {
     large: Arc<Semaphore>,
@@ -83,22 +83,25 @@ struct Pools {
     /// The part of `responses` that large requests share.
     shared: Arc<Semaphore>,
     /// Lets one request grow beyond `shared`.
-    turn: Arc<Semaphore>,
+    overflow: Arc<Semaphore>,
     throttle: Throttle,
 }
 
 impl Pools {
-    fn new(budget: usize, is_of_user: bool) -> Self {
-        let (bytes, shared) = (budget, budget / LARGE_REQUESTS_SHARE);
-        let (bytes, shared) =
-            if is_of_user { (bytes - bytes / OTHERS_SHARE, shared / 2) } else { (bytes, shared) };
+    fn new(budget: usize, is_per_user: bool) -> Self {
+        let (bytes, shared) = (budget, budget / LARGE_REQUESTS_DIVISOR);
+        let (bytes, shared) = if is_per_user {
+            (bytes - bytes / OTHER_USERS_DIVISOR, shared / 2)
+        } else {
+            (bytes, shared)
+        };
         Self {
             large: Arc::new(pool(bytes)),
-            small: Arc::new(pool((bytes / SMALL_SHARE).max(SMALL_BYTES))),
-            responses: Arc::new(pool(bytes - bytes / REQUESTS_SHARE)),
+            small: Arc::new(pool((bytes / SMALL_POOL_DIVISOR).max(SMALL_BYTES))),
+            responses: Arc::new(pool(bytes - bytes / REQUEST_RESERVE_DIVISOR)),
             shared: Arc::new(pool(shared)),
-            turn: Arc::new(Semaphore::new(1)),
-            throttle: Throttle::new(is_of_user),
+            overflow: Arc::new(Semaphore::new(1)),
+            throttle: Throttle::new(is_per_user),
         }
     }
 }
@@ -117,9 +120,9 @@ impl Permits {
     }
 
     /// Adds permits from the same pools.
-    fn merge(&mut self, more: Self) {
-        for (permit, more) in self.0.iter_mut().flatten().zip(more.0.into_iter().flatten()) {
-            permit.merge(more);
+    fn merge(&mut self, other: Self) {
+        for (permit, other) in self.0.iter_mut().flatten().zip(other.0.into_iter().flatten()) {
+            permit.merge(other);
         }
     }
 
@@ -138,21 +141,21 @@ impl std::fmt::Debug for Memory {
 
 impl Default for Memory {
     fn default() -> Self {
-        Self::of(BUDGET_BYTES)
+        Self::new(DEFAULT_BUDGET_BYTES)
     }
 }
 
 impl Memory {
-    /// A budget of this many bytes, in whole KiB.
-    pub fn of(bytes: usize) -> Self {
-        let (node, waiting) = (Pools::new(bytes, false), pool(bytes / WAITING_SHARE));
+    /// Creates a budget of `bytes`, rounded down to whole KiB.
+    pub fn new(bytes: usize) -> Self {
+        let (node, waiting) = (Pools::new(bytes, false), pool(bytes / WAITING_DIVISOR));
         let shared =
             Shared { bytes, node, users: Mutex::default(), waiting, holders: Mutex::default() };
         Self { shared: Arc::new(shared), user: None }
     }
 
-    /// The same memory within the share of a user.
-    pub(crate) fn of_user(&self, name: Option<&str>) -> Self {
+    /// Returns a handle that is limited to the user's share.
+    pub(crate) fn for_user(&self, name: Option<&str>) -> Self {
         let user = name.map(|name| {
             let mut users = self.shared.users.lock().unwrap_or_else(PoisonError::into_inner);
             users.get(name).cloned().unwrap_or_else(|| {
@@ -172,8 +175,8 @@ impl Memory {
         &self.user.as_deref().unwrap_or(&self.shared.node).throttle
     }
 
-    /// Registers a client, which may be disconnected from now on for the memory that it holds.
-    pub(crate) fn knows(&self, holder: &Arc<impl Holder + 'static>) {
+    /// Registers a client, so that it can be evicted if it stalls while holding memory.
+    pub(crate) fn register(&self, holder: &Arc<impl Holder + 'static>) {
         let mut holders = self.shared.holders.lock().unwrap_or_else(PoisonError::into_inner);
         if holders.len() == holders.capacity() {
             holders.retain(|holder| holder.strong_count() > 0);
@@ -182,21 +185,21 @@ impl Memory {
         holders.push(holder);
     }
 
-    /// Reserves this many bytes; none if there are not enough left.
-    pub(crate) fn take(&self, bytes: usize) -> Option<Reservation> {
-        self.reserve(bytes, false)
+    /// Reserves `bytes`, or returns `None` if not enough memory is free.
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        self.try_reserve_inner(bytes, false)
     }
 
-    fn take_for_response(&self, bytes: usize) -> Option<Reservation> {
-        self.reserve(bytes, true)
+    fn try_reserve_response(&self, bytes: usize) -> Option<Reservation> {
+        self.try_reserve_inner(bytes, true)
     }
 
-    fn reserve(&self, bytes: usize, is_response: bool) -> Option<Reservation> {
-        let take = |is_small| {
+    fn try_reserve_inner(&self, bytes: usize, is_response: bool) -> Option<Reservation> {
+        let from_pool = |is_small| {
             let permits = self.permits(bytes, is_small, is_response)?;
             Some(Reservation { permits, is_small, is_response, memory: self.clone() })
         };
-        (bytes <= SMALL_BYTES).then(|| take(true)).flatten().or_else(|| take(false))
+        (bytes <= SMALL_BYTES).then(|| from_pool(true)).flatten().or_else(|| from_pool(false))
     }
 
     fn permits(&self, bytes: usize, is_small: bool, is_response: bool) -> Option<Permits> {
@@ -220,77 +223,75 @@ impl Memory {
         Some(permits)
     }
 
-    /// Waits behind the user's own requests first, so that each user has one place in the node's queue.
-    async fn turn(&self) -> Permits {
+    /// Acquires the overflow permit. Queues per user first, so that each user has at most one entry in the
+    /// node's queue.
+    async fn acquire_overflow(&self) -> Permits {
         let owners = [self.user.as_deref(), Some(&self.shared.node)];
         let mut permits = Permits::default();
         for (permit, pools) in permits.0.iter_mut().zip(owners) {
             if let Some(pools) = pools {
-                *permit = Arc::clone(&pools.turn).acquire_owned().await.ok();
+                *permit = Arc::clone(&pools.overflow).acquire_owned().await.ok();
             }
         }
         permits
     }
 
-    /// As [`Self::take`], but waits for memory if necessary. Stalled clients are disconnected to free some. None
-    /// if too much waits already; `arrived` is how much of these bytes is in memory.
-    pub(crate) async fn make_room(&self, arrived: usize, bytes: usize) -> Option<Reservation> {
-        if let Some(part) = self.take(bytes) {
-            return Some(part);
+    /// Like [`Self::try_reserve`], but waits for memory, evicting stalled clients. `buffered` of the bytes
+    /// are already in memory; returns `None` if too much buffered data is waiting.
+    pub(crate) async fn reserve(&self, buffered: usize, bytes: usize) -> Option<Reservation> {
+        if let Some(reservation) = self.try_reserve(bytes) {
+            return Some(reservation);
         }
-        let _waiting = self.shared.waiting.try_acquire_many(kib(arrived)).ok()?;
+        let _waiting = self.shared.waiting.try_acquire_many(kib(buffered)).ok()?;
         Some(self.wait_for(bytes).await)
     }
 
-    /// The same for an answer, which waits only for a few seconds.
-    pub(crate) async fn make_room_for_answer(&self, bytes: usize) -> Option<Reservation> {
-        self.patiently(bytes, || self.take_for_response(bytes)).await
+    /// Reserves memory for a response, waiting for at most a few seconds.
+    pub(crate) async fn reserve_response(&self, bytes: usize) -> Option<Reservation> {
+        self.retry(bytes, || self.try_reserve_response(bytes)).await
     }
 
-    /// The same for data that is not in memory yet, which may wait for as long as its client does.
+    /// Reserves memory for data that isn't buffered yet, waiting without a timeout.
     pub(crate) async fn wait_for(&self, bytes: usize) -> Reservation {
         loop {
-            if let Some(part) = self.take(bytes) {
-                return part;
+            if let Some(reservation) = self.try_reserve(bytes) {
+                return reservation;
             }
-            self.cut_off_the_slowest();
+            self.evict_slowest();
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Repeats an attempt to get memory, within limits. `wanted` is the size of the data that waits.
-    async fn patiently<T>(
-        &self,
-        wanted: usize,
-        mut attempt: impl FnMut() -> Option<T>,
-    ) -> Option<T> {
-        if let Some(done) = attempt() {
-            return Some(done);
+    /// Retries `attempt` until the timeout, evicting stalled clients. `buffered` is the size of the waiting
+    /// data.
+    async fn retry<T>(&self, buffered: usize, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
+        if let Some(value) = attempt() {
+            return Some(value);
         }
         // This helps the next request, even if this one may not wait.
-        self.cut_off_the_slowest();
-        let _waiting = self.shared.waiting.try_acquire_many(kib(wanted)).ok()?;
-        let until = Instant::now() + WAITS;
-        while Instant::now() < until {
+        self.evict_slowest();
+        let _waiting = self.shared.waiting.try_acquire_many(kib(buffered)).ok()?;
+        let deadline = Instant::now() + RESERVE_TIMEOUT;
+        while Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Some(done) = attempt() {
-                return Some(done);
+            if let Some(value) = attempt() {
+                return Some(value);
             }
-            self.cut_off_the_slowest();
+            self.evict_slowest();
         }
         None
     }
 
-    fn cut_off_the_slowest(&self) {
+    fn evict_slowest(&self) {
         let holders = self.shared.holders.lock().unwrap_or_else(PoisonError::into_inner);
         let holders = holders.iter().filter_map(Weak::upgrade);
-        let standing = holders.filter_map(|it| Some((it.stands_still_since()?, it)));
-        let slowest = standing.min_by_key(|(since, _)| *since);
+        let stalled = holders.filter_map(|holder| Some((holder.stalled_since()?, holder)));
+        let slowest = stalled.min_by_key(|(since, _)| *since);
         if let Some((since, holder)) = slowest
-            && since.elapsed() >= STANDS_STILL
+            && since.elapsed() >= STALL_TIMEOUT
         {
             tracing::debug!("disconnecting a stalled client: others need the memory");
-            holder.cut_off();
+            holder.evict();
         }
     }
 }
@@ -313,37 +314,37 @@ impl Reservation {
         self.permits.count() as usize * 1024
     }
 
-    /// Makes the reservation large enough for this many bytes. Returns whether there is enough memory.
+    /// Grows the reservation to at least `bytes`. Returns `false` if not enough memory is free.
     #[must_use]
     pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
         let Some(missing) = bytes.checked_sub(self.bytes()).filter(|&missing| missing > 0) else {
             return true;
         };
         let permits = |bytes, is_small| self.memory.permits(bytes, is_small, self.is_response);
-        let stays = !self.is_small || bytes <= SMALL_BYTES;
-        if let Some(more) = stays.then(|| permits(missing, self.is_small)).flatten() {
-            self.permits.merge(more);
+        let same_pool = !self.is_small || bytes <= SMALL_BYTES;
+        if let Some(extra) = same_pool.then(|| permits(missing, self.is_small)).flatten() {
+            self.permits.merge(extra);
             return true;
         }
         // A reservation that is no longer small is moved to the large budget as a whole.
-        let whole = self.is_small.then(|| permits(bytes, false)).flatten();
-        whole.map(|whole| (self.permits, self.is_small) = (whole, false)).is_some()
+        let large = self.is_small.then(|| permits(bytes, false)).flatten();
+        large.map(|large| (self.permits, self.is_small) = (large, false)).is_some()
     }
 
-    /// The same, but waits for memory if necessary. Stalled clients are disconnected to free some.
-    pub(crate) async fn make_room_to(&mut self, bytes: usize) -> bool {
+    /// Like [`Self::grow_to`], but waits for memory, evicting stalled clients.
+    pub(crate) async fn grow_or_wait(&mut self, bytes: usize) -> bool {
         let memory = self.memory.clone();
-        memory.patiently(bytes, || self.grow_to(bytes).then_some(())).await.is_some()
+        memory.retry(bytes, || self.grow_to(bytes).then_some(())).await.is_some()
     }
 
-    /// Binds the reservation to these bytes. It ends when the last handle to them is dropped.
-    pub(crate) fn until_gone(self, bytes: Bytes) -> Bytes {
-        keep_with(bytes, self)
+    /// Ties the reservation to `bytes`, releasing it when their last clone is dropped.
+    pub(crate) fn attach_to(self, bytes: Bytes) -> Bytes {
+        with_guard(bytes, self)
     }
 }
 
-/// The same bytes, which keep `memory` as long as they live.
-pub(crate) fn keep_with<T: Send + 'static>(bytes: Bytes, memory: T) -> Bytes {
+/// Wraps `bytes` so that they keep `memory` alive.
+pub(crate) fn with_guard<T: Send + 'static>(bytes: Bytes, memory: T) -> Bytes {
     struct Owner<T> {
         bytes: Bytes,
         _memory: T,

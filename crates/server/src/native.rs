@@ -3,27 +3,27 @@
 //!
 //! ```text
 //! connection  frames in, frames out: many calls at a time, answered as soon as they are ready
-//! call        what a call needs from the node, within the API's limits
-//! picture     the ring, as clients receive it
+//! call        executes a call, within the API's limits
+//! topology    the ring, as clients receive it
 //! ```
 //!
 //! A client is the user `native` until it signs in as another.
 //!
-//! The rule: a client can do nothing but what [`stator_wire::client::CallRequest`] names. Anything else ends
-//! its connection, and the client is told why. The calls of one connection, those of all connections,
-//! and their memory are limited. Beyond that nothing more is read.
+//! A client can send only a [`stator_wire::client::CallRequest`]. Anything else closes its connection with an
+//! explanation. Calls are limited per connection, in total, and by memory; at a limit, the node stops
+//! reading.
 //!
-//! The node itself does the handshake and hands clients on ([`stator_node::Node::clients`]).
+//! The node performs the handshake and then passes clients to this API ([`stator_node::Node::clients`]).
 
+mod api_state;
 mod call;
 mod connection;
-mod front;
-mod picture;
+mod topology;
 
-pub use connection::{serve, serve_within};
+pub use connection::{serve, serve_with_limits};
 
 use crate::access::AccessControl;
-use crate::freeze::Freezes;
+use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
 
 #[derive(Clone, Debug)]
@@ -33,13 +33,13 @@ pub struct NativeConfig {
     pub max_key_bytes: usize,
     /// The largest accepted value, in bytes.
     pub max_object_bytes: usize,
-    /// How many operations of all connections may be under way at the node; others wait.
-    pub max_under_way: usize,
+    /// The maximum number of operations in flight across all connections. Further ones wait.
+    pub max_in_flight: usize,
     /// The memory for requests, which the node's other APIs share.
     pub memory: Memory,
-    /// Writes that waited through one of these are refused.
-    pub freezes: Freezes,
-    /// Who may do what, as the node's other APIs have it.
+    /// Detects process freezes. Writes that were queued during one are refused.
+    pub freezes: FreezeDetector,
+    /// Access control, shared with the node's other APIs.
     pub access: AccessControl,
 }
 
@@ -48,9 +48,9 @@ impl Default for NativeConfig {
         Self {
             max_key_bytes: 64 * 1024,
             max_object_bytes: 8 * 1024 * 1024,
-            max_under_way: 1024,
+            max_in_flight: 1024,
             memory: Memory::default(),
-            freezes: Freezes::default(),
+            freezes: FreezeDetector::default(),
             access: AccessControl::default(),
         }
     }

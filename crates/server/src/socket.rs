@@ -9,16 +9,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::freeze::{InputAge, Tracked};
+use crate::freeze::{InputAge, TrackedSocket};
 
 #[derive(Debug)]
 pub(crate) enum Socket {
-    Plain(Tracked),
-    Tls(Box<TlsStream<Tracked>>),
+    Plain(TrackedSocket),
+    Tls(Box<TlsStream<TrackedSocket>>),
 }
 
 impl Socket {
-    /// The connection below the encryption.
+    /// The underlying TCP stream.
     pub(crate) fn tcp(&self) -> &TcpStream {
         self.tracked().tcp()
     }
@@ -27,19 +27,19 @@ impl Socket {
         self.tracked().input()
     }
 
-    fn tracked(&self) -> &Tracked {
+    fn tracked(&self) -> &TrackedSocket {
         match self {
             Self::Plain(stream) => stream,
             Self::Tls(stream) => stream.get_ref().0,
         }
     }
 
-    /// Sends what the client accepts now.
+    /// Writes without blocking.
     pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(stream) => stream.try_write(bytes),
             Self::Tls(stream) => {
-                // What the encryption keeps for now leaves with the next read or write.
+                // Data that TLS buffers is flushed by the next read or write.
                 let mut context = Context::from_waker(Waker::noop());
                 match Pin::new(stream).poll_write(&mut context, bytes) {
                     Poll::Ready(written) => written,
@@ -59,7 +59,7 @@ impl AsyncRead for Socket {
         match &mut *self {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Tls(stream) => {
-                // Who waits for a client's next request must not keep an answer from it.
+                // Flush first: the client may be waiting for a buffered reply before it sends more.
                 if let Poll::Ready(Err(error)) = Pin::new(&mut *stream).poll_flush(context) {
                     return Poll::Ready(Err(error));
                 }
@@ -84,11 +84,11 @@ impl AsyncWrite for Socket {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match &mut *self {
-            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, pieces),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, pieces),
+            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, bufs),
+            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, bufs),
         }
     }
 

@@ -1,5 +1,5 @@
-//! Encryption of client connections. One port takes both TLS and plain connections, which the first byte tells apart,
-//! so that clients can change over one by one.
+//! TLS for client connections. One port accepts both TLS and plaintext, distinguished by the first byte, so
+//! that clients can migrate one at a time.
 
 mod leaf;
 
@@ -22,29 +22,29 @@ use tokio_rustls::TlsAcceptor;
 
 use self::leaf::Leaf;
 use crate::clock;
-use crate::freeze::Tracked;
+use crate::freeze::TrackedSocket;
 use crate::socket::Socket;
 
 /// The first byte of a TLS connection: a record with a handshake. No request begins with it.
 const HANDSHAKE: u8 = 0x16;
 /// How often the files are checked for a renewed certificate.
-const CHECKED_EVERY: Duration = Duration::from_secs(10);
-/// From when on the log warns of a certificate that expires, and how often.
-const EXPIRES_SOON: Duration = Duration::from_hours(14 * 24);
-const WARNED_EVERY: Duration = Duration::from_hours(24);
-/// The most lines per second about clients that were refused.
-const LINES: u32 = 1;
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// How long before a certificate expires to start warning, and how often to repeat the warning.
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_hours(24);
+/// The rate limit for logging failed handshakes.
+const MAX_LOGS_PER_SECOND: u32 = 1;
 
-/// Where a node's certificate is.
+/// The paths of a node's TLS files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate and those that lead to its authority, in PEM format.
+    /// The certificate chain, in PEM format.
     pub certificate: PathBuf,
     /// The private key, in PEM format.
     pub key: PathBuf,
-    /// The authorities that sign the certificates of clients. If there are any, clients need one.
+    /// The CAs for client certificates. If set, clients must present a certificate.
     pub client_ca: Option<PathBuf>,
-    /// The authorities that sign the certificates of other nodes; none for those that the system trusts.
+    /// The CAs for other nodes' certificates. Defaults to the system's trust store.
     pub ca: Option<PathBuf>,
 }
 
@@ -59,20 +59,20 @@ pub enum TlsError {
         /// The system's error.
         cause: io::Error,
     },
-    /// A file has nothing of the kind it should have.
-    #[error("{path} has no {wanted} in PEM format")]
+    /// A file doesn't contain the expected PEM item.
+    #[error("{path} has no {expected} in PEM format")]
     Missing {
         /// The file.
         path: PathBuf,
-        /// What it should have.
-        wanted: &'static str,
+        /// The kind of item expected.
+        expected: &'static str,
     },
-    /// The certificate and the key can't be used together, or at all.
+    /// The certificate or key is invalid, or they don't match.
     #[error("the certificate {path} can't be used: {cause}")]
     Unusable {
         /// The file with the certificate.
         path: PathBuf,
-        /// What is wrong.
+        /// The reason.
         cause: String,
     },
 }
@@ -83,24 +83,24 @@ pub enum Tls {
     /// Only plain connections are served.
     #[default]
     Off,
-    /// Plain connections, too.
+    /// Both encrypted and plain connections are served.
     Optional(Arc<Identity>),
     /// Only encrypted connections are served.
     Required(Arc<Identity>),
 }
 
-/// A node's certificate, as its files have it.
+/// A node's certificate and key, reloaded when their files change.
 #[derive(Debug)]
 pub struct Identity {
     files: TlsFiles,
     configs: ArcSwap<Configs>,
-    /// The contents of the files from which `configs` was made.
+    /// The file contents from which `configs` was built.
     in_use: Mutex<Contents>,
     reload: Notify,
-    lines: LogLimit,
+    log_limit: LogLimit,
 }
 
-/// What the files of a certificate have.
+/// The PEM contents of the TLS files.
 #[derive(Debug, PartialEq, Eq)]
 struct Contents {
     certificate: String,
@@ -109,94 +109,97 @@ struct Contents {
     ca: Option<String>,
 }
 
-/// The uses of a certificate.
+/// The TLS configurations built from a certificate.
 #[derive(Debug)]
 struct Configs {
     http: Arc<ServerConfig>,
     redis: Arc<ServerConfig>,
-    /// How this node asks others.
-    members: stator_client::Tls,
+    /// The client configuration for requests to other nodes.
+    peer_config: stator_client::Tls,
     leaf: Leaf,
 }
 
 /// The protocols of this node's encrypted listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Speaks {
+pub(crate) enum AppProtocol {
     Http,
     Redis,
 }
 
 impl Identity {
-    /// Reads a certificate.
+    /// Loads the certificate and key from `files`.
     pub fn read(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
-        let read = Contents::read(&files)?;
-        let configs = ArcSwap::from_pointee(Configs::new(&files, &read)?);
-        let (in_use, lines) = (Mutex::new(read), LogLimit::new(LINES));
-        Ok(Arc::new(Self { files, configs, in_use, reload: Notify::new(), lines }))
+        let contents = Contents::read(&files)?;
+        let configs = ArcSwap::from_pointee(Configs::new(&files, &contents)?);
+        let (in_use, log_limit) = (Mutex::new(contents), LogLimit::new(MAX_LOGS_PER_SECOND));
+        Ok(Arc::new(Self { files, configs, in_use, reload: Notify::new(), log_limit }))
     }
 
-    /// Uses the certificate that the files have by now. Returns whether it is another one.
-    pub fn read_again(&self) -> Result<bool, TlsError> {
-        self.read_at(clock::now())
+    /// Reloads the files and returns whether the certificate changed.
+    pub fn refresh(&self) -> Result<bool, TlsError> {
+        self.refresh_at(clock::now())
     }
 
-    fn read_at(&self, now: WallTime) -> Result<bool, TlsError> {
-        let found = Contents::read(&self.files)?;
+    fn refresh_at(&self, now: WallTime) -> Result<bool, TlsError> {
+        let contents = Contents::read(&self.files)?;
         let mut in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
-        if *in_use == found {
+        if *in_use == contents {
             return Ok(false);
         }
-        // Refused files are not remembered: a certificate that is not valid yet will be.
-        let configs = Configs::new(&self.files, &found)?;
+        // Rejected files are retried, since a certificate that isn't valid yet may become valid.
+        let configs = Configs::new(&self.files, &contents)?;
         if let Some(cause) = configs.leaf.worse_than(&self.configs.load().leaf, now) {
             return Err(TlsError::Unusable { path: self.files.certificate.clone(), cause });
         }
-        *in_use = found;
+        *in_use = contents;
         self.configs.store(Arc::new(configs));
         Ok(true)
     }
 
-    /// Makes [`Self::renew`] read the files now.
+    /// Makes [`Self::watch_files`] reload the files now.
     pub fn reload(&self) {
         self.reload.notify_one();
     }
 
-    /// Why clients refuse the certificate, as far as it shows that itself.
-    pub fn objection(&self) -> Option<String> {
-        self.configs.load().leaf.objection(clock::now())
+    /// A reason why clients would reject the certificate, if one is evident from the certificate alone.
+    pub fn rejection_reason(&self) -> Option<String> {
+        self.configs.load().leaf.rejection_reason(clock::now())
     }
 
-    /// Follows the files for as long as it is polled. A certificate that can't be used changes nothing.
-    pub async fn renew(&self) {
-        let mut failed = String::new();
-        let mut warned: Option<Instant> = None;
+    /// Reloads the files periodically, for as long as it is polled. An unusable certificate leaves the
+    /// current one in place.
+    pub async fn watch_files(&self) {
+        let mut last_error = String::new();
+        let mut warned_at: Option<Instant> = None;
         loop {
-            let left = self.configs.load().leaf.left(clock::now());
-            if left < EXPIRES_SOON && warned.is_none_or(|at| at.elapsed() >= WARNED_EVERY) {
-                let days = left.as_secs() / (24 * 60 * 60);
+            let remaining = self.configs.load().leaf.remaining(clock::now());
+            if remaining < EXPIRY_WARNING_PERIOD
+                && warned_at.is_none_or(|at| at.elapsed() >= EXPIRY_WARNING_INTERVAL)
+            {
+                let days = remaining.as_secs() / (24 * 60 * 60);
                 tracing::warn!(file = %self.files.certificate.display(), days, "the certificate expires soon");
-                warned = Some(Instant::now());
+                warned_at = Some(Instant::now());
             }
-            let is_requested = timeout(CHECKED_EVERY, self.reload.notified()).await.is_ok();
-            match self.read_again() {
-                Ok(false) => failed.clear(),
+            let is_requested = timeout(RELOAD_INTERVAL, self.reload.notified()).await.is_ok();
+            match self.refresh() {
+                Ok(false) => last_error.clear(),
                 Ok(true) => {
-                    (failed, warned) = (String::new(), None);
+                    (last_error, warned_at) = (String::new(), None);
                     tracing::info!(file = %self.files.certificate.display(), "using a renewed certificate");
                 }
                 Err(error) => {
                     let text = error.to_string();
-                    if is_requested || text != failed {
+                    if is_requested || text != last_error {
                         tracing::warn!("the previous certificate stays in use: {text}");
-                        failed = text;
+                        last_error = text;
                     }
                 }
             }
         }
     }
 
-    /// Tells operators which clients were refused for their certificate, or refuse this node's.
-    fn note(&self, client: &str, error: &io::Error) {
+    /// Logs handshakes that failed because either side rejected the other's certificate.
+    fn log_handshake_error(&self, client: &str, error: &io::Error) {
         let cause = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
         let Some(
             rustls::Error::InvalidCertificate(_)
@@ -206,26 +209,26 @@ impl Identity {
         else {
             return;
         };
-        if let Some(left_out) = self.lines.try_acquire(Instant::now()) {
+        if let Some(left_out) = self.log_limit.try_acquire(Instant::now()) {
             tracing::warn!(client, left_out, "no TLS connection: {error}");
         }
     }
 
-    fn config(&self, speaks: Speaks) -> Arc<ServerConfig> {
+    fn config(&self, protocol: AppProtocol) -> Arc<ServerConfig> {
         let configs = self.configs.load();
-        Arc::clone(match speaks {
-            Speaks::Http => &configs.http,
-            Speaks::Redis => &configs.redis,
+        Arc::clone(match protocol {
+            AppProtocol::Http => &configs.http,
+            AppProtocol::Redis => &configs.redis,
         })
     }
 }
 
 /// Why a connection is not served.
 #[derive(Debug)]
-pub(crate) enum NotAccepted {
-    /// It is not encrypted, and this port requires that.
-    Plain(Tracked),
-    Broken(io::Error),
+pub(crate) enum AcceptError {
+    /// The client didn't use TLS, but this port requires it.
+    TlsRequired(TrackedSocket),
+    Io(io::Error),
 }
 
 impl Tls {
@@ -234,7 +237,7 @@ impl Tls {
         match self {
             Self::Off => None,
             Self::Optional(identity) | Self::Required(identity) => {
-                Some(identity.configs.load().leaf.until)
+                Some(identity.configs.load().leaf.not_after)
             }
         }
     }
@@ -244,41 +247,44 @@ impl Tls {
         if matches!(self, Self::Required(_)) { "https" } else { "http" }
     }
 
-    /// How to reach the HTTP ports of other nodes, which have the same settings; none for plain connections.
-    pub(crate) fn members(&self) -> Option<stator_client::Tls> {
+    /// The TLS client configuration for other nodes' HTTP ports, which have the same settings; `None` for
+    /// plaintext.
+    pub(crate) fn peer_config(&self) -> Option<stator_client::Tls> {
         match self {
             Self::Off | Self::Optional(_) => None,
-            Self::Required(identity) => Some(identity.configs.load().members.clone()),
+            Self::Required(identity) => Some(identity.configs.load().peer_config.clone()),
         }
     }
 
-    /// Begins a client's connection: waits for its first byte and, if it is encrypted, for the handshake, which may take
-    /// this long.
+    /// Waits for the client's first byte, and performs the TLS handshake within `handshake_timeout` if it
+    /// starts one.
     pub(crate) async fn accept(
         &self,
-        mut stream: Tracked,
-        speaks: Speaks,
-        patience: Duration,
-    ) -> Result<Socket, NotAccepted> {
+        mut stream: TrackedSocket,
+        protocol: AppProtocol,
+        handshake_timeout: Duration,
+    ) -> Result<Socket, AcceptError> {
         let (Self::Optional(identity) | Self::Required(identity)) = self else {
             return Ok(Socket::Plain(stream));
         };
         let mut first = [0];
-        stream.peek(&mut first).await.map_err(NotAccepted::Broken)?;
+        stream.peek(&mut first).await.map_err(AcceptError::Io)?;
         if first != [HANDSHAKE] {
             return match self {
-                Self::Required(_) => Err(NotAccepted::Plain(stream)),
+                Self::Required(_) => Err(AcceptError::TlsRequired(stream)),
                 Self::Off | Self::Optional(_) => Ok(Socket::Plain(stream)),
             };
         }
         let client =
             stream.tcp().peer_addr().map(|address| address.to_string()).unwrap_or_default();
-        // Connections without encryption would keep room for this, too.
-        let accepted = Box::pin(TlsAcceptor::from(identity.config(speaks)).accept(stream));
-        let accepted = timeout(patience, accepted).await.unwrap_or_else(|late| Err(late.into()));
+        // Boxed, so that this large future doesn't take up memory in plaintext connections.
+        let accepted = Box::pin(TlsAcceptor::from(identity.config(protocol)).accept(stream));
+        let accepted = timeout(handshake_timeout, accepted)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
         accepted.map(|stream| Socket::Tls(Box::new(stream))).map_err(|error| {
-            identity.note(&client, &error);
-            NotAccepted::Broken(error)
+            identity.log_handshake_error(&client, &error);
+            AcceptError::Io(error)
         })
     }
 }
@@ -299,24 +305,24 @@ impl Contents {
 }
 
 impl Configs {
-    fn new(files: &TlsFiles, read: &Contents) -> Result<Self, TlsError> {
+    fn new(files: &TlsFiles, contents: &Contents) -> Result<Self, TlsError> {
         let unusable =
             |cause: String| TlsError::Unusable { path: files.certificate.clone(), cause };
-        let members = members(files, read)?;
-        let chain = certificates(&files.certificate, &read.certificate)?;
-        let leaf = Leaf::read(&chain[0]).ok_or_else(|| unusable("it is damaged".to_owned()))?;
-        let key = PrivateKeyDer::from_pem_slice(read.key.as_bytes())
+        let peer_config = peer_config(files, contents)?;
+        let chain = certificates(&files.certificate, &contents.certificate)?;
+        let leaf = Leaf::parse(&chain[0]).ok_or_else(|| unusable("it is damaged".to_owned()))?;
+        let key = PrivateKeyDer::from_pem_slice(contents.key.as_bytes())
             .map_err(|_| missing(&files.key, "private key"))?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| unusable(error.to_string()))?;
-        let builder = match files.client_ca.as_ref().zip(read.client_ca.as_ref()) {
+        let builder = match files.client_ca.as_ref().zip(contents.client_ca.as_ref()) {
             None => builder.with_no_client_auth(),
             Some((path, pem)) => {
                 let mut roots = RootCertStore::empty();
-                for authority in certificates(path, pem)? {
-                    roots.add(authority).map_err(|_| missing(path, "usable authority"))?;
+                for ca in certificates(path, pem)? {
+                    roots.add(ca).map_err(|_| missing(path, "usable authority"))?;
                 }
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
                 let verifier = verifier.build().map_err(|_| missing(path, "usable authority"))?;
@@ -327,21 +333,21 @@ impl Configs {
             builder.with_single_cert(chain, key).map_err(|error| unusable(error.to_string()))?;
         let mut http = redis.clone();
         http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Self { http: http.into(), redis: redis.into(), members, leaf })
+        Ok(Self { http: http.into(), redis: redis.into(), peer_config, leaf })
     }
 }
 
-/// How a node with this certificate asks others.
-fn members(files: &TlsFiles, read: &Contents) -> Result<stator_client::Tls, TlsError> {
-    let authorities = match files.ca.as_ref().zip(read.ca.as_ref()) {
+/// Builds the client configuration for requests to other nodes.
+fn peer_config(files: &TlsFiles, contents: &Contents) -> Result<stator_client::Tls, TlsError> {
+    let tls = match files.ca.as_ref().zip(contents.ca.as_ref()) {
         Some((path, pem)) => stator_client::Tls::of_authorities(pem.as_bytes())
             .map_err(|_| missing(path, "usable authority"))?,
         None => stator_client::Tls::system(),
     };
-    let shown = format!("{}{}", read.certificate, read.key);
-    authorities.with_certificate(shown.as_bytes()).map_err(|error| {
-        // A key with a passphrase is there, and the error says how to remove that.
-        if read.key.contains("PRIVATE KEY") {
+    let identity_pem = format!("{}{}", contents.certificate, contents.key);
+    tls.with_certificate(identity_pem.as_bytes()).map_err(|error| {
+        // A passphrase-protected key isn't missing; keep the error, which explains how to decrypt it.
+        if contents.key.contains("PRIVATE KEY") {
             TlsError::Unusable { path: files.certificate.clone(), cause: error.to_string() }
         } else {
             missing(&files.key, "private key")
@@ -349,13 +355,13 @@ fn members(files: &TlsFiles, read: &Contents) -> Result<stator_client::Tls, TlsE
     })
 }
 
-fn missing(path: &Path, wanted: &'static str) -> TlsError {
-    TlsError::Missing { path: path.to_owned(), wanted }
+fn missing(path: &Path, expected: &'static str) -> TlsError {
+    TlsError::Missing { path: path.to_owned(), expected }
 }
 
 fn certificates(path: &Path, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    all.ok().filter(|all| !all.is_empty()).ok_or_else(|| missing(path, "certificate"))
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| missing(path, "certificate"))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
-//! Threads for long work. Connections run on the shards' threads, where a long computation would hold up everybody's keys.
-//! So a future that has used up its share moves here, where it competes only with other long work.
+//! Worker threads for long computations. Connections run on the shards' threads, where long work would delay
+//! every key of the shard. A future that exhausts its budget moves here, where it competes only with other
+//! long work.
 
 use std::future::poll_fn;
 use std::num::NonZeroUsize;
@@ -12,8 +13,8 @@ use stator_node::RequestTag;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 
-/// One thread for two processors, and at least two, so that one long computation doesn't delay all others. None if the system
-/// refuses threads: long work then only yields.
+/// One thread per two CPUs, and at least two, so that one long computation doesn't delay all others. `None`
+/// if the threads can't be spawned; long work then only yields.
 static WORKERS: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let mut builder = Builder::new_multi_thread();
@@ -21,7 +22,7 @@ static WORKERS: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     builder.on_thread_start(lower_priority).enable_all().build().ok()
 });
 
-/// Lets shards go first. Only Linux has priorities for single threads.
+/// Gives the shards priority over this thread. Only Linux has per-thread niceness.
 fn lower_priority() {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::nice(5);
@@ -29,9 +30,9 @@ fn lower_priority() {
 
 /// Outside [`Placement::run`].
 const FIXED: u8 = 0;
-const HOME: u8 = 1;
-const LEAVING: u8 = 2;
-const AWAY: u8 = 3;
+const LOCAL: u8 = 1;
+const MOVING: u8 = 2;
+const ON_WORKER: u8 = 3;
 
 /// Where a future runs: on its own thread, or on a worker.
 #[derive(Clone, Debug, Default)]
@@ -46,22 +47,23 @@ impl Placement {
         self.0.store(state, Ordering::Relaxed);
     }
 
-    /// Runs a future, and moves it whenever it asks.
+    /// Runs a future, moving it to and from a worker on request.
     pub(crate) async fn run<T: Send + 'static>(&self, mut future: BoxFuture<'static, T>) -> T {
-        self.set(HOME);
+        self.set(LOCAL);
         let output = loop {
-            if let Some(output) = self.poll_while(HOME, &mut future).await {
+            if let Some(output) = self.poll_while(LOCAL, &mut future).await {
                 break output;
             }
             let (placement, Some(workers)) = (self.clone(), &*WORKERS) else {
                 self.set(FIXED);
                 break future.await;
             };
-            self.set(AWAY);
-            let away = async move { placement.poll_while(AWAY, &mut future).await.ok_or(future) };
-            match run_on(workers.handle(), Box::pin(away)).await {
+            self.set(ON_WORKER);
+            let on_worker =
+                async move { placement.poll_while(ON_WORKER, &mut future).await.ok_or(future) };
+            match run_on(workers.handle(), Box::pin(on_worker)).await {
                 Ok(output) => break output,
-                Err(returned) => future = returned,
+                Err(unfinished) => future = unfinished,
             }
         };
         self.set(FIXED);
@@ -75,31 +77,31 @@ impl Placement {
     ) -> impl Future<Output = Option<T>> {
         poll_fn(move |context| match future.as_mut().poll(context) {
             Poll::Pending if self.get() != state => Poll::Ready(None),
-            polled => polled.map(Some),
+            poll => poll.map(Some),
         })
     }
 
-    /// Lets others run, and continues on a worker.
-    pub(crate) async fn leave(&self) {
-        if self.get() == HOME {
-            self.set(LEAVING);
+    /// Yields, and resumes on a worker.
+    pub(crate) async fn move_to_worker(&self) {
+        if self.get() == LOCAL {
+            self.set(MOVING);
         }
         tokio::task::yield_now().await;
         // A combinator may poll its parts again before the whole future has moved.
-        while self.get() == LEAVING {
+        while self.get() == MOVING {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Returns to the future's own thread at its next wait.
-    pub(crate) fn come_back(&self) {
-        if self.get() == AWAY {
-            self.set(HOME);
+    /// Moves the future back to its original thread the next time it is pending.
+    pub(crate) fn move_back(&self) {
+        if self.get() == ON_WORKER {
+            self.set(LOCAL);
         }
     }
 }
 
-/// Runs a future on another runtime, under the id of the current request. It ends if nobody waits for it any more.
+/// Runs a future on another runtime, under the current request id. Dropping the returned future cancels it.
 pub(crate) async fn run_on<T: Send + 'static>(runtime: &Handle, work: BoxFuture<'static, T>) -> T {
     let mut task = JoinSet::new();
     match RequestTag::current() {
@@ -120,24 +122,24 @@ pub(crate) async fn run_on<T: Send + 'static>(runtime: &Handle, work: BoxFuture<
 mod tests {
     use super::*;
 
-    fn is_on_a_worker() -> bool {
+    fn is_on_worker() -> bool {
         std::thread::current().name() == Some("stator-worker")
     }
 
     #[tokio::test]
-    async fn a_future_moves_to_a_worker_and_back() {
+    async fn future_moves_to_worker_and_back() {
         let placement = Placement::default();
         let inner = placement.clone();
-        let places = placement.run(Box::pin(async move {
-            let first = is_on_a_worker();
-            inner.leave().await;
-            let second = is_on_a_worker();
-            inner.come_back();
+        let on_worker = placement.run(Box::pin(async move {
+            let first = is_on_worker();
+            inner.move_to_worker().await;
+            let second = is_on_worker();
+            inner.move_back();
             tokio::task::yield_now().await;
-            [first, second, is_on_a_worker()]
+            [first, second, is_on_worker()]
         }));
-        assert_eq!(places.await, [false, true, false]);
-        placement.leave().await;
-        assert!(!is_on_a_worker(), "nothing moves outside a run");
+        assert_eq!(on_worker.await, [false, true, false]);
+        placement.move_to_worker().await;
+        assert!(!is_on_worker(), "nothing moves outside a run");
     }
 }

@@ -43,7 +43,7 @@ impl Host for PlainHost {
         Ok(())
     }
 
-    fn keep_script(&self, _source: &Bytes) -> Result<(), Failure> {
+    fn cache_script(&self, _source: &Bytes) -> Result<(), Failure> {
         Ok(())
     }
 

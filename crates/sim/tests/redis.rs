@@ -174,7 +174,7 @@ impl Node for Single {
         Arc::clone(&self.view)
     }
 
-    fn wall(&self) -> WallTime {
+    fn wall_time(&self) -> WallTime {
         self.state().now().wall
     }
 

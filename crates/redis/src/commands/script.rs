@@ -93,7 +93,7 @@ pub struct ScriptCommands {
 
 /// `EVAL script 1 key [argument …]`.
 async fn eval(call: Call<'_>) -> CommandResult {
-    call.client.host.keep_script(call.arg(1))?;
+    call.client.host.cache_script(call.arg(1))?;
     run(call, call.arg(1)).await
 }
 
@@ -265,7 +265,7 @@ impl Resources for FixedMemory {
         ready(fits).boxed()
     }
 
-    fn pause(&self) -> BoxFuture<'_, ()> {
+    fn yield_now(&self) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }
 }
@@ -284,7 +284,7 @@ impl Host for ScriptCommands {
         if permission == Permission::Delete { self.may_delete.clone() } else { Ok(()) }
     }
 
-    fn keep_script(&self, _source: &Bytes) -> Result<(), Failure> {
+    fn cache_script(&self, _source: &Bytes) -> Result<(), Failure> {
         Ok(())
     }
 

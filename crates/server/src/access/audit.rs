@@ -1,7 +1,8 @@
-//! The audit log: who changed users, rights, buckets and the ring, who took a backup, and who was refused, as lines of JSON.
+//! The audit log, as JSON lines. It records changes to users, permissions, buckets and the ring, as well as
+//! backups and refused requests.
 //!
-//! A thread of its own writes the lines, so that a slow disk holds up no request. If it can't follow, lines are left out
-//! rather than requests, and the next line says how many.
+//! A dedicated thread writes the lines, so that a slow disk delays no request. If it falls behind, lines are
+//! dropped, and the next line reports how many.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -23,17 +24,17 @@ use stator_node::RequestTag;
 
 use super::Caller;
 
-/// How many lines may wait for the disk.
-const WAITING: usize = 10_000;
-/// A longer text in a line is cut.
+/// The maximum number of lines waiting to be written.
+const QUEUE_CAPACITY: usize = 10_000;
+/// Longer string fields are truncated.
 const MAX_FIELD_BYTES: usize = 4096;
-/// How often a user is noted who has reached a limit, and how long that is remembered.
-const EVERY: Duration = Duration::from_secs(1);
-const REMEMBERED: Duration = Duration::from_mins(1);
-/// How often a user is noted who reads objects for a backup, which takes thousands of requests.
+/// The minimum interval between "limited" events for one user, and how long that user's state is kept.
+const LIMIT_LOG_INTERVAL: Duration = Duration::from_secs(1);
+const LIMIT_STATE_TTL: Duration = Duration::from_mins(1);
+/// The minimum interval between a client's "read objects" events, since a backup makes thousands of requests.
 const BACKUP_INTERVAL: Duration = Duration::from_mins(1);
 
-/// What a backup asks of a node.
+/// An audited step of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BackupStep {
     ReadUsers,
@@ -44,31 +45,31 @@ pub(crate) enum BackupStep {
 /// A user's name and address.
 type Client = (String, Option<IpAddr>);
 
-/// Where a node writes who did what.
+/// A node's audit log.
 #[derive(Clone, Debug)]
 pub struct Audit {
     lines: SyncSender<String>,
-    left_out: Arc<AtomicU64>,
+    dropped_lines: Arc<AtomicU64>,
     node: Arc<str>,
-    /// Whether each write of an object is noted, too.
-    with_writes: bool,
-    limited: Arc<Mutex<HashMap<String, Limited>>>,
-    /// When each client was last noted for reading objects for a backup.
+    /// Whether object writes are logged too.
+    logs_writes: bool,
+    limited_users: Arc<Mutex<HashMap<String, LimitState>>>,
+    /// When each client's backup reads were last logged.
     backups: Arc<Mutex<HashMap<Client, Instant>>>,
 }
 
-/// A user who reached a limit: when this was last noted, and the requests that were refused since.
+/// The state of a user who hit a limit: when that was last logged, and how many requests were refused since.
 #[derive(Debug, Default)]
-struct Limited {
-    noted: Option<Instant>,
-    refused: u64,
+struct LimitState {
+    logged_at: Option<Instant>,
+    refused_count: u64,
 }
 
 impl Audit {
-    /// Appends to a file, or writes to standard error, where systemd's journal takes it, if the path is `-`.
-    pub fn to(path: &Path, node: &str, with_writes: bool) -> io::Result<Self> {
-        let (lines, receiver) = sync_channel(WAITING);
-        // An operator who asks for an audit must learn now that there is none.
+    /// Opens the log at `path` for appending. `-` selects standard error, for example for systemd's journal.
+    pub fn open(path: &Path, node: &str, logs_writes: bool) -> io::Result<Self> {
+        let (lines, receiver) = sync_channel(QUEUE_CAPACITY);
+        // Fail at startup if the log isn't writable, rather than run without an audit trail.
         Self::touch(path)?;
         let path = path.to_owned();
         std::thread::Builder::new()
@@ -76,20 +77,20 @@ impl Audit {
             .spawn(move || write_all(&path, &receiver))?;
         Ok(Self {
             lines,
-            left_out: Arc::default(),
+            dropped_lines: Arc::default(),
             node: node.into(),
-            with_writes,
-            limited: Arc::default(),
+            logs_writes,
+            limited_users: Arc::default(),
             backups: Arc::default(),
         })
     }
 
-    /// Opens the file as a write would, and creates it if it is missing, as after a rotation.
+    /// Checks that the file is writable, creating it if it is missing, for example after a rotation.
     pub fn touch(path: &Path) -> io::Result<()> {
         write(path, b"")
     }
 
-    fn note(&self, event: &str, caller: (&str, Option<IpAddr>), more: Value) {
+    fn log(&self, event: &str, caller: (&str, Option<IpAddr>), fields: Value) {
         let mut line = Map::from_iter([
             (
                 "at".to_owned(),
@@ -99,12 +100,12 @@ impl Audit {
             ("event".to_owned(), json!(event)),
             ("user".to_owned(), json!(caller.0)),
         ]);
-        line.extend(caller.1.map(|from| ("from".to_owned(), json!(from.to_string()))));
+        line.extend(caller.1.map(|client_ip| ("from".to_owned(), json!(client_ip.to_string()))));
         line.extend(
             RequestTag::current().map(|tag| ("request_id".to_owned(), json!(tag.as_str()))),
         );
-        if let Value::Object(more) = more {
-            line.extend(more);
+        if let Value::Object(fields) = fields {
+            line.extend(fields);
         }
         for value in line.values_mut() {
             if let Value::String(text) = value
@@ -114,59 +115,62 @@ impl Audit {
                 text.push('…');
             }
         }
-        let left_out = self.left_out.swap(0, Ordering::Relaxed);
-        if left_out > 0 {
-            line.insert("left_out_before".to_owned(), json!(left_out));
+        let dropped_lines = self.dropped_lines.swap(0, Ordering::Relaxed);
+        if dropped_lines > 0 {
+            line.insert("left_out_before".to_owned(), json!(dropped_lines));
         }
         let line = format!("{}\n", Value::Object(line));
         if self.lines.try_send(line).is_err() {
-            self.left_out.fetch_add(left_out + 1, Ordering::Relaxed);
+            self.dropped_lines.fetch_add(dropped_lines + 1, Ordering::Relaxed);
         }
     }
 
-    pub(super) fn sign_in_failed(&self, user: Option<&UserName>, from: Option<IpAddr>) {
-        self.note("sign-in-failed", (user.map_or("", UserName::as_str), from), json!({}));
+    pub(super) fn log_failed_sign_in(&self, user: Option<&UserName>, client_ip: Option<IpAddr>) {
+        self.log("sign-in-failed", (user.map_or("", UserName::as_str), client_ip), json!({}));
     }
 
-    pub(super) fn denied(
+    pub(super) fn log_denial(
         &self,
         caller: &Caller,
-        from: Option<IpAddr>,
-        what: String,
+        client_ip: Option<IpAddr>,
+        action: String,
         denied: &Denied,
     ) {
-        let mut more = json!({ "what": what, "why": denied.to_string() });
+        let mut fields = json!({ "what": action, "why": denied.to_string() });
         if let Denied::NotSignedIn(grant) | Denied::NoPermission { grant, .. } = denied {
-            more["right"] = json!(grant.permission.to_string());
+            fields["right"] = json!(grant.permission.to_string());
         }
-        self.note("denied", (caller.name(), from), more);
+        self.log("denied", (caller.name(), client_ip), fields);
     }
 
-    /// Notes that a limit was reached: once a second for each user, with the number of requests that were refused since
+    /// Logs that a limit was hit, at most once a second per user, with the number of requests refused since
     /// the last line.
-    pub(super) fn limited(&self, caller: &Caller, from: Option<IpAddr>, denied: &Denied) {
-        let refused = {
-            let mut limited = self.limited.lock().unwrap_or_else(PoisonError::into_inner);
-            limited.retain(|_, user| user.noted.is_none_or(|noted| noted.elapsed() < REMEMBERED));
-            let user = limited.entry(caller.name().to_owned()).or_default();
-            user.refused += 1;
-            if user.noted.is_some_and(|noted| noted.elapsed() < EVERY) {
+    pub(super) fn log_limit(&self, caller: &Caller, client_ip: Option<IpAddr>, denied: &Denied) {
+        let refused_count = {
+            let mut limited_users =
+                self.limited_users.lock().unwrap_or_else(PoisonError::into_inner);
+            limited_users.retain(|_, user| {
+                user.logged_at.is_none_or(|logged_at| logged_at.elapsed() < LIMIT_STATE_TTL)
+            });
+            let user = limited_users.entry(caller.name().to_owned()).or_default();
+            user.refused_count += 1;
+            if user.logged_at.is_some_and(|logged_at| logged_at.elapsed() < LIMIT_LOG_INTERVAL) {
                 return;
             }
-            user.noted = Some(Instant::now());
-            std::mem::take(&mut user.refused)
+            user.logged_at = Some(Instant::now());
+            std::mem::take(&mut user.refused_count)
         };
-        let more = json!({ "why": denied.to_string(), "requests": refused });
-        self.note("limited", (caller.name(), from), more);
+        let fields = json!({ "why": denied.to_string(), "requests": refused_count });
+        self.log("limited", (caller.name(), client_ip), fields);
     }
 
-    pub(super) fn backup(&self, caller: &Caller, from: Option<IpAddr>, step: BackupStep) {
-        let what = match step {
+    pub(super) fn log_backup(&self, caller: &Caller, client_ip: Option<IpAddr>, step: BackupStep) {
+        let action = match step {
             BackupStep::ReadUsers => "read users",
             BackupStep::ReadObjects => {
                 let mut backups = self.backups.lock().unwrap_or_else(PoisonError::into_inner);
-                backups.retain(|_, noted| noted.elapsed() < BACKUP_INTERVAL);
-                match backups.entry((caller.name().to_owned(), from)) {
+                backups.retain(|_, logged_at| logged_at.elapsed() < BACKUP_INTERVAL);
+                match backups.entry((caller.name().to_owned(), client_ip)) {
                     Entry::Occupied(_) => return,
                     Entry::Vacant(entry) => entry.insert(Instant::now()),
                 };
@@ -174,48 +178,53 @@ impl Audit {
             }
             BackupStep::Complete => "complete",
         };
-        self.note("backup", (caller.name(), from), json!({ "what": what }));
+        self.log("backup", (caller.name(), client_ip), json!({ "what": action }));
     }
 
-    pub(super) fn changed(
+    pub(super) fn log_change(
         &self,
         caller: &Caller,
-        from: Option<IpAddr>,
-        what: &str,
+        client_ip: Option<IpAddr>,
+        action: &str,
         error: Option<&AdminError>,
     ) {
         match error {
-            // A long change takes several lines, since a cut could hide a granted right.
+            // Split a long change over several lines, since truncation could hide a granted permission.
             None => {
-                let mut rest = what;
+                let mut rest = action;
                 while !rest.is_empty() {
-                    let (first, later) = rest.split_at(rest.floor_char_boundary(MAX_FIELD_BYTES));
-                    let mut more = json!({ "what": first });
-                    if !later.is_empty() {
-                        more["continues"] = json!(true);
+                    let (chunk, tail) = rest.split_at(rest.floor_char_boundary(MAX_FIELD_BYTES));
+                    let mut fields = json!({ "what": chunk });
+                    if !tail.is_empty() {
+                        fields["continues"] = json!(true);
                     }
-                    self.note("changed", (caller.name(), from), more);
-                    rest = later;
+                    self.log("changed", (caller.name(), client_ip), fields);
+                    rest = tail;
                 }
             }
-            // The name may be a token, typed there by mistake to revoke it.
+            // Don't log the name: it may be a token that was entered by mistake in an attempt to revoke it.
             Some(AdminError::User(ChangeError::Unknown(_))) => {
-                let more = json!({ "what": "change or remove a user", "why": "no such user" });
-                self.note("change-failed", (caller.name(), from), more);
+                let fields = json!({ "what": "change or remove a user", "why": "no such user" });
+                self.log("change-failed", (caller.name(), client_ip), fields);
             }
             Some(error) => {
-                let more = json!({ "what": what, "why": error.to_string() });
-                self.note("change-failed", (caller.name(), from), more);
+                let fields = json!({ "what": action, "why": error.to_string() });
+                self.log("change-failed", (caller.name(), client_ip), fields);
             }
         }
     }
 
-    /// Notes a write, if writes are to be noted.
-    pub(super) fn operation(&self, caller: &Caller, from: Option<IpAddr>, operation: &Operation) {
-        if !self.with_writes {
+    /// Logs `operation` if it is a write and write logging is enabled.
+    pub(super) fn log_operation(
+        &self,
+        caller: &Caller,
+        client_ip: Option<IpAddr>,
+        log_operation: &Operation,
+    ) {
+        if !self.logs_writes {
             return;
         }
-        let (what, key) = match operation {
+        let (action, key) = match log_operation {
             Operation::Get { .. }
             | Operation::List(_)
             | Operation::Keys(_)
@@ -227,13 +236,13 @@ impl Audit {
                 _ => return,
             },
         };
-        let more = json!({ "what": what, "object": key.to_string() });
-        self.note("write", (caller.name(), from), more);
+        let fields = json!({ "what": action, "object": key.to_string() });
+        self.log("write", (caller.name(), client_ip), fields);
     }
 }
 
-/// An operator's request in words; none if it changes nothing.
-pub(super) fn change(request: &AdminRequest) -> Option<String> {
+/// Describes an admin request, or returns `None` if it changes nothing.
+pub(super) fn describe_change(request: &AdminRequest) -> Option<String> {
     Some(match request {
         AdminRequest::Status
         | AdminRequest::Plan
@@ -254,13 +263,13 @@ pub(super) fn change(request: &AdminRequest) -> Option<String> {
             let list = |grants: &[stator_core::access::Grant]| {
                 grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
             };
-            let deed = if change.is_new { "add" } else { "change" };
-            let mut text = format!("{deed} user {}", change.name);
-            for (what, grants) in
+            let verb = if change.is_new { "add" } else { "change" };
+            let mut text = format!("{verb} user {}", change.name);
+            for (action, grants) in
                 [("grant", &change.added_grants), ("take back", &change.revoked_grants)]
             {
                 if !grants.is_empty() {
-                    text = format!("{text}, {what} {}", list(grants));
+                    text = format!("{text}, {action} {}", list(grants));
                 }
             }
             match &change.revoked_secrets {
@@ -290,7 +299,7 @@ pub(super) fn change(request: &AdminRequest) -> Option<String> {
 
 fn write_all(path: &Path, lines: &Receiver<String>) {
     while let Ok(mut batch) = lines.recv() {
-        batch.extend(lines.try_iter().take(WAITING));
+        batch.extend(lines.try_iter().take(QUEUE_CAPACITY));
         // The file is opened each time, so that it can be rotated.
         if let Err(error) = write(path, batch.as_bytes()) {
             tracing::error!(%error, path = %path.display(), "the audit log can't be written");
@@ -302,7 +311,8 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if path == Path::new("-") {
         return io::stderr().write_all(bytes);
     }
-    // The umask follows the data directory, whose group need not be meant to read this.
+    // Set the mode explicitly. The umask follows the data directory, whose group may not be allowed to read
+    // the audit log.
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.write_all(bytes)
 }
 
@@ -314,39 +324,39 @@ mod tests {
         let (lines, receiver) = sync_channel(1000);
         let audit = Audit {
             lines,
-            left_out: Arc::default(),
+            dropped_lines: Arc::default(),
             node: "n1".into(),
-            with_writes: false,
-            limited: Arc::default(),
+            logs_writes: false,
+            limited_users: Arc::default(),
             backups: Arc::default(),
         };
         (audit, receiver)
     }
 
     #[test]
-    fn long_fields_are_cut_but_a_change_is_noted_in_full() {
+    fn long_fields_are_truncated_except_changes() {
         let (audit, receiver) = audit();
-        let long = "€".repeat(10_000);
-        audit.denied(&Caller::Anonymous, None, long.clone(), &Denied::NoUser);
-        audit.changed(&Caller::Operator, None, &long, None);
+        let long_text = "€".repeat(10_000);
+        audit.log_denial(&Caller::Anonymous, None, long_text.clone(), &Denied::NoUser);
+        audit.log_change(&Caller::Operator, None, &long_text, None);
         let lines: Vec<String> = receiver.try_iter().collect();
         assert!(lines.iter().all(|line| line.len() < MAX_FIELD_BYTES + 300));
-        let what = |line: &String| {
+        let action = |line: &String| {
             let line: Value = serde_json::from_str(line).expect("a line of JSON");
             line["what"].as_str().expect("a text").to_owned()
         };
-        assert_eq!(lines[1..].iter().map(what).collect::<String>(), long);
+        assert_eq!(lines[1..].iter().map(action).collect::<String>(), long_text);
     }
 
     #[test]
-    fn a_reached_limit_is_noted_once_a_second() {
+    fn limit_is_logged_once_per_second() {
         let (audit, receiver) = audit();
         let start = Instant::now();
         for _ in 0..100 {
-            audit.limited(&Caller::Operator, None, &Denied::NoUser);
+            audit.log_limit(&Caller::Operator, None, &Denied::NoUser);
         }
-        let most = 1 + start.elapsed().as_secs();
-        let noted = receiver.try_iter().count() as u64;
-        assert!((1..=most).contains(&noted), "{noted} lines");
+        let max_lines = 1 + start.elapsed().as_secs();
+        let line_count = receiver.try_iter().count() as u64;
+        assert!((1..=max_lines).contains(&line_count), "{line_count} lines");
     }
 }

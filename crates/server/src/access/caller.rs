@@ -1,59 +1,60 @@
-//! Who a client is, and whether it has a right.
+//! A client's identity, and permission checks for it.
 
 use std::sync::LazyLock;
 
 use stator_core::access::{Access, Denied, Grant, Permission, Scope, SecretId, UserName};
 use stator_core::object::{BucketName, ObjectKey};
 
-use super::pass::{Session, Shown};
+use super::claims::{PeerScope, Session};
 
 static ANONYMOUS: LazyLock<UserName> = LazyLock::new(UserName::anonymous);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     Anonymous,
-    /// Somebody with the admin token of the cluster's secret, who may do everything.
+    /// A client with the cluster's admin token, which has all permissions.
     Operator,
-    /// A user, and the password or token with which it has signed in. Clients with the client key have none.
+    /// A user, and the id of the password or token it signed in with. Clients that use the client key have no
+    /// id.
     User(UserName, Option<SecretId>),
-    /// A user or the operator, for as long as a session of the console lasts.
+    /// A user or the operator in a console session.
     Session(Box<Session>),
-    /// Another node of the cluster, which asks for what its console shows.
-    Node(Shown),
+    /// Another node of the cluster, fetching data for its console.
+    Node(PeerScope),
 }
 
 /// What a request requires of its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Needs {
-    Nothing,
-    /// To be a user, with whatever rights.
+pub(crate) enum Requirement {
+    None,
+    /// Any known user, regardless of permissions.
     User,
-    /// A right that is about the cluster.
+    /// A cluster-wide permission.
     Cluster(Permission),
 }
 
-/// The keys for which a right is needed.
+/// The resource on which a permission is required.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum On<'a> {
+pub(crate) enum Resource<'a> {
     Key(&'a ObjectKey),
-    Some(&'a BucketName),
-    All(&'a BucketName),
+    AnyKey(&'a BucketName),
+    AllKeys(&'a BucketName),
     Cluster,
 }
 
-impl On<'_> {
-    fn grant(self, right: Permission) -> Grant {
+impl Resource<'_> {
+    fn grant(self, permission: Permission) -> Grant {
         let scope = match self {
             Self::Key(key) => Scope::bucket(key.bucket().clone()),
-            Self::Some(bucket) | Self::All(bucket) => Scope::bucket(bucket.clone()),
+            Self::AnyKey(bucket) | Self::AllKeys(bucket) => Scope::bucket(bucket.clone()),
             Self::Cluster => Scope::Everything,
         };
-        Grant { permission: right, scope }
+        Grant { permission, scope }
     }
 }
 
 impl Caller {
-    /// The name of the user, for people.
+    /// The caller's display name.
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Anonymous => "anonymous",
@@ -64,7 +65,7 @@ impl Caller {
         }
     }
 
-    /// The user whose rights and limits count; none for operators and nodes.
+    /// The user whose permissions and limits apply, or `None` for operators and nodes.
     pub(crate) fn user(&self) -> Option<&UserName> {
         match self {
             Self::Anonymous => Some(&ANONYMOUS),
@@ -74,53 +75,60 @@ impl Caller {
         }
     }
 
-    /// Whether the client is still who it has proved to be.
-    pub(crate) fn check(&self, access: &Access) -> Result<(), Denied> {
+    /// Checks that the caller's credentials are still valid.
+    pub(crate) fn check_credentials(&self, access: &Access) -> Result<(), Denied> {
         let (name, id) = match self {
             Self::User(name, id) => (name, id),
-            Self::Session(session) if session.is_over(access) => return Err(Denied::NoUser),
-            Self::Session(session) => return session.caller.check(access),
+            Self::Session(session) if session.has_ended(access) => return Err(Denied::NoUser),
+            Self::Session(session) => return session.caller.check_credentials(access),
             Self::Anonymous | Self::Operator | Self::Node(_) => return Ok(()),
         };
-        let counts = match id {
+        let is_valid = match id {
             None => access.has_user(name),
             Some(id) => {
                 let secrets = access.user(name).map(|user| &user.secrets);
                 secrets.and_then(|secrets| secrets.get(id)).is_some_and(Option::is_some)
             }
         };
-        if counts { Ok(()) } else { Err(Denied::SignedOut(name.clone())) }
+        if is_valid { Ok(()) } else { Err(Denied::SignedOut(name.clone())) }
     }
 
-    /// Whether the client is a user, with whatever rights.
-    pub(crate) fn is_somebody(&self, access: &Access) -> Result<(), Denied> {
-        self.check(access)?;
+    /// Checks that the caller is a known user, regardless of permissions.
+    pub(crate) fn require_user(&self, access: &Access) -> Result<(), Denied> {
+        self.check_credentials(access)?;
         if *self == Self::Anonymous && !access.has_user(&ANONYMOUS) {
             return Err(Denied::NoUser);
         }
         Ok(())
     }
 
-    /// Whether the client has a right, in a cluster that enforces them.
-    pub(crate) fn may(&self, access: &Access, right: Permission, on: On<'_>) -> Result<(), Denied> {
-        self.check(access)?;
+    /// Checks that the caller has `permission` on `resource`. Assumes that the cluster enforces permissions.
+    pub(crate) fn authorize(
+        &self,
+        access: &Access,
+        permission: Permission,
+        resource: Resource<'_>,
+    ) -> Result<(), Denied> {
+        self.check_credentials(access)?;
         let name = match self {
             Self::Operator => return Ok(()),
-            Self::Session(session) => return session.caller.may(access, right, on),
-            Self::Node(shown) if shown.has(right, on) => return Ok(()),
+            Self::Session(session) => {
+                return session.caller.authorize(access, permission, resource);
+            }
+            Self::Node(scope) if scope.allows(permission, resource) => return Ok(()),
             Self::Node(_) | Self::Anonymous => &*ANONYMOUS,
             Self::User(name, _) => name,
         };
-        let has = match on {
-            On::Key(key) => access.allows(name, right, key),
-            On::Some(bucket) => access.allows_any(name, right, bucket),
-            On::All(bucket) => access.allows_all(name, right, bucket),
-            On::Cluster => access.allows_on_cluster(name, right),
+        let is_allowed = match resource {
+            Resource::Key(key) => access.allows(name, permission, key),
+            Resource::AnyKey(bucket) => access.allows_any(name, permission, bucket),
+            Resource::AllKeys(bucket) => access.allows_all(name, permission, bucket),
+            Resource::Cluster => access.allows_on_cluster(name, permission),
         };
-        if has {
+        if is_allowed {
             return Ok(());
         }
-        let grant = on.grant(right);
+        let grant = resource.grant(permission);
         Err(match self {
             Self::User(name, _) => Denied::NoPermission { name: name.clone(), grant },
             _ => Denied::NotSignedIn(grant),

@@ -1,4 +1,4 @@
-//! The node as one client may use it.
+//! A backend that enforces one client's permissions.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,41 +20,45 @@ use stator_db::KeyLock;
 use stator_node::{NodeStats, Readiness, TopKeys};
 use tokio::runtime::Handle;
 
-use super::{AccessControl, BackupStep, Caller, Credentials, Needs, On, Wrong};
-use crate::backend::{Backend, OperationReply, Reply};
+use super::{
+    AccessControl, BackupStep, Caller, Credentials, InvalidCredentials, Requirement, Resource,
+};
+use crate::backend::{Backend, BackendFuture, OperationFuture};
 
-/// The node, with the rights of one client. A connection has one, whose caller may sign in later.
-pub(crate) struct Guarded {
+/// The node, restricted to one client's permissions. Each connection has one, and its caller changes on
+/// sign-in.
+pub(crate) struct GuardedBackend {
     pub(super) node: Arc<dyn Backend>,
     pub(super) control: AccessControl,
     caller: ArcSwap<Caller>,
-    from: Option<IpAddr>,
+    client_ip: Option<IpAddr>,
 }
 
-/// The rights that following the changes of a key requires.
-pub(crate) const WATCH: &[Permission] = &[Permission::Read, Permission::List];
+/// The permissions required to watch a key's changes.
+pub(crate) const WATCH_PERMISSIONS: &[Permission] = &[Permission::Read, Permission::List];
 
-/// The rights that an operation requires on its key.
-fn rights(operation: &Operation) -> &'static [Permission] {
+/// The permissions that an operation requires on its key.
+fn required_permissions(operation: &Operation) -> &'static [Permission] {
     match operation {
         Operation::Get { .. } => &[Permission::Read],
         Operation::Put(put) => match put.value {
             NewValue::Value(_) => &[Permission::Write],
             NewValue::Tombstone => &[Permission::Delete],
-            // Its reply has the value.
+            // The response contains the value.
             NewValue::Typed(_) => &[Permission::Read, Permission::Write],
         },
         Operation::Delete { .. } => &[Permission::Delete],
         Operation::List(_) | Operation::Keys(_) => &[Permission::List],
-        Operation::Changes(_) => WATCH,
+        Operation::Changes(_) => WATCH_PERMISSIONS,
         Operation::Strong(request) => match &request.work {
             Work::Write(write) => {
-                // Whether a condition holds says something about the value.
-                let asks = write.condition != Condition::None
+                // The outcome of a condition reveals information about the value.
+                let is_conditional = write.condition != Condition::None
                     || write.fence.is_some()
                     || request.context.is_some();
-                match (&write.change, asks) {
-                    // The last member of a set goes with its key. Commands that delete have checked that right before.
+                match (&write.change, is_conditional) {
+                    // Removing a set's last member deletes its key. Explicit delete commands have already
+                    // checked the delete permission.
                     (Change::Delete, _) if matches!(write.condition, Condition::Unchanged(_)) => {
                         &[Permission::Read, Permission::Write]
                     }
@@ -69,8 +73,8 @@ fn rights(operation: &Operation) -> &'static [Permission] {
     }
 }
 
-/// The object that an operation is about; none for a listing.
-fn object(operation: &Operation) -> Option<&ObjectKey> {
+/// The key that an operation accesses, or `None` for a listing.
+fn object_key(operation: &Operation) -> Option<&ObjectKey> {
     match operation {
         Operation::Get { key, .. } | Operation::Delete { key, .. } => Some(key),
         Operation::Put(put) => Some(&put.key),
@@ -91,152 +95,185 @@ pub(super) fn bucket(operation: &Operation) -> &BucketName {
     }
 }
 
-impl Guarded {
-    /// The node for a client at this address.
+impl GuardedBackend {
+    /// Wraps `node` for the given client.
     pub(crate) fn new(
         node: Arc<dyn Backend>,
         control: AccessControl,
-        (caller, from): (Caller, Option<IpAddr>),
+        (caller, client_ip): (Caller, Option<IpAddr>),
     ) -> Self {
-        Self { node, control, caller: ArcSwap::from_pointee(caller), from }
+        Self { node, control, caller: ArcSwap::from_pointee(caller), client_ip }
     }
 
     pub(crate) fn caller(&self) -> Arc<Caller> {
         self.caller.load_full()
     }
 
-    pub(crate) fn become_somebody_else(&self, caller: Caller) {
+    pub(crate) fn set_caller(&self, caller: Caller) {
         self.caller.store(Arc::new(caller));
     }
 
     /// Signs the client in.
-    pub(crate) async fn sign_in(&self, given: Credentials<'_>) -> Result<(), Wrong> {
+    pub(crate) async fn sign_in(
+        &self,
+        credentials: Credentials<'_>,
+    ) -> Result<(), InvalidCredentials> {
         let access = Arc::clone(&self.node.view().access);
-        let caller = self.control.sign_in(&access, given, self.from).await?;
-        self.become_somebody_else(caller);
+        let caller = self.control.sign_in(&access, credentials, self.client_ip).await?;
+        self.set_caller(caller);
         Ok(())
     }
 
-    /// The node's users, if rights count.
-    fn enforced(&self) -> Option<Arc<Access>> {
+    /// The users and their permissions, or `None` if permissions are not enforced.
+    fn enforced_access(&self) -> Option<Arc<Access>> {
         let view = self.node.is_restricted().then(|| self.node.view())?;
         view.access.is_enforced().then(|| Arc::clone(&view.access))
     }
 
-    /// Whether the cluster has users, whose rights count.
+    /// Whether the cluster has users, and therefore enforces permissions.
     pub(crate) fn is_enforced(&self) -> bool {
         self.node.is_restricted() && self.node.view().access.is_enforced()
     }
 
-    fn noted(
+    fn audit_denial(
         &self,
-        checked: Result<(), Denied>,
-        what: impl FnOnce() -> String,
+        result: Result<(), Denied>,
+        describe: impl FnOnce() -> String,
     ) -> Result<(), Denied> {
-        if let (Err(denied), Some(audit)) = (&checked, self.control.audit()) {
-            audit.denied(&self.caller.load(), self.from, what(), denied);
+        if let (Err(denied), Some(audit)) = (&result, self.control.audit()) {
+            audit.log_denial(&self.caller.load(), self.client_ip, describe(), denied);
         }
-        checked
+        result
     }
 
-    /// Whether the client may do something that is about no key.
-    pub(crate) fn may(&self, needs: Needs) -> Result<(), Denied> {
-        let Some(access) = self.enforced() else { return Ok(()) };
+    /// Checks a requirement that involves no key.
+    pub(crate) fn require(&self, requirement: Requirement) -> Result<(), Denied> {
+        let Some(access) = self.enforced_access() else { return Ok(()) };
         let caller = self.caller.load();
-        let checked = match needs {
-            Needs::Nothing => Ok(()),
-            Needs::Cluster(right) => caller.may(&access, right, On::Cluster),
-            Needs::User => caller.is_somebody(&access),
+        let result = match requirement {
+            Requirement::None => Ok(()),
+            Requirement::Cluster(permission) => {
+                caller.authorize(&access, permission, Resource::Cluster)
+            }
+            Requirement::User => caller.require_user(&access),
         };
-        self.noted(checked, || match needs {
-            Needs::Cluster(right) => right.to_string(),
+        self.audit_denial(result, || match requirement {
+            Requirement::Cluster(permission) => permission.to_string(),
             _ => "any request".to_owned(),
         })
     }
 
-    /// Whether the client has all of these rights on some keys.
-    pub(crate) fn may_all(&self, rights: &[Permission], on: On<'_>) -> Result<(), Denied> {
-        let Some(access) = self.enforced() else { return Ok(()) };
+    /// Checks that the client has all of `permissions` on `resource`.
+    pub(crate) fn authorize(
+        &self,
+        permissions: &[Permission],
+        resource: Resource<'_>,
+    ) -> Result<(), Denied> {
+        let Some(access) = self.enforced_access() else { return Ok(()) };
         let caller = self.caller.load();
-        let checked = rights.iter().try_for_each(|&right| caller.may(&access, right, on));
-        self.noted(checked, || match on {
-            On::Key(key) => key.for_logs(),
-            On::Some(bucket) | On::All(bucket) => bucket.to_string(),
-            On::Cluster => "cluster".to_owned(),
+        let result = permissions
+            .iter()
+            .try_for_each(|&permission| caller.authorize(&access, permission, resource));
+        self.audit_denial(result, || match resource {
+            Resource::Key(key) => key.for_logs(),
+            Resource::AnyKey(bucket) | Resource::AllKeys(bucket) => bucket.to_string(),
+            Resource::Cluster => "cluster".to_owned(),
         })
     }
 
-    /// As [`Self::may_all`], for what the client has not asked for by name: a refusal is not audited.
-    pub(crate) fn allows(&self, rights: &[Permission], on: On<'_>) -> bool {
+    /// Like [`Self::authorize`], but doesn't audit a refusal. For resources that the client didn't request by
+    /// name.
+    pub(crate) fn allows(&self, permissions: &[Permission], resource: Resource<'_>) -> bool {
         let caller = self.caller.load();
-        self.enforced()
-            .is_none_or(|access| rights.iter().all(|&right| caller.may(&access, right, on).is_ok()))
+        self.enforced_access().is_none_or(|access| {
+            permissions
+                .iter()
+                .all(|&permission| caller.authorize(&access, permission, resource).is_ok())
+        })
     }
 
-    /// Whether the client has a right that it may never use, so that a refusal is not audited.
-    pub(crate) fn peek(&self, right: Permission, on: On<'_>) -> Result<(), Denied> {
-        self.enforced().map_or(Ok(()), |access| self.caller.load().may(&access, right, on))
-    }
-
-    /// Whether the client may follow the changes of all keys with this prefix.
-    pub(crate) fn may_watch(&self, bucket: &BucketName, prefix: &Bytes) -> Result<(), Denied> {
-        self.may_on_prefix(WATCH, bucket, prefix)
-    }
-
-    /// Whether the client has these rights on all keys with this prefix.
-    pub(crate) fn may_on_prefix(
+    /// Checks a permission that the client may never use, without auditing a refusal.
+    pub(crate) fn authorize_unaudited(
         &self,
-        rights: &[Permission],
+        permission: Permission,
+        resource: Resource<'_>,
+    ) -> Result<(), Denied> {
+        self.enforced_access()
+            .map_or(Ok(()), |access| self.caller.load().authorize(&access, permission, resource))
+    }
+
+    /// Checks that the client may watch all keys with this prefix.
+    pub(crate) fn authorize_watch(
+        &self,
+        bucket: &BucketName,
+        prefix: &Bytes,
+    ) -> Result<(), Denied> {
+        self.authorize_prefix(WATCH_PERMISSIONS, bucket, prefix)
+    }
+
+    /// Checks that the client has `permissions` on all keys with this prefix.
+    pub(crate) fn authorize_prefix(
+        &self,
+        permissions: &[Permission],
         bucket: &BucketName,
         prefix: &Bytes,
     ) -> Result<(), Denied> {
         match Key::new(prefix.clone()) {
-            // A right on a key is a right on all keys that begin with it.
-            Ok(prefix) => self.may_all(rights, On::Key(&ObjectKey::new(bucket.clone(), prefix))),
-            Err(_) => self.may_all(rights, On::All(bucket)),
+            // A permission on a key covers all keys with that prefix.
+            Ok(prefix) => {
+                self.authorize(permissions, Resource::Key(&ObjectKey::new(bucket.clone(), prefix)))
+            }
+            Err(_) => self.authorize(permissions, Resource::AllKeys(bucket)),
         }
     }
 
-    pub(super) fn may_execute(&self, operation: &Operation) -> Result<(), Denied> {
+    pub(super) fn authorize_operation(&self, operation: &Operation) -> Result<(), Denied> {
         if !self.is_enforced() {
             return Ok(());
         }
-        match (object(operation), operation) {
-            (Some(key), _) => self.may_all(rights(operation), On::Key(key)),
-            (None, Operation::Changes(request)) => self.may_watch(&request.bucket, &request.prefix),
+        match (object_key(operation), operation) {
+            (Some(key), _) => self.authorize(required_permissions(operation), Resource::Key(key)),
+            (None, Operation::Changes(request)) => {
+                self.authorize_watch(&request.bucket, &request.prefix)
+            }
             (None, Operation::List(request)) if let Some(members) = &request.members => {
                 let key = ObjectKey::new(request.bucket.clone(), members.key.clone());
-                self.may_all(&[Permission::Read], On::Key(&key))
+                self.authorize(&[Permission::Read], Resource::Key(&key))
             }
-            (None, _) => self.may_all(rights(operation), On::Some(bucket(operation))),
+            (None, _) => {
+                self.authorize(required_permissions(operation), Resource::AnyKey(bucket(operation)))
+            }
         }
     }
 
-    /// Executes an operation that [`Self::may_execute`] has allowed.
-    pub(super) fn execute(&self, operation: Operation, timeout: Duration) -> OperationReply<'_> {
+    /// Executes an operation that [`Self::authorize_operation`] has allowed.
+    pub(super) fn execute(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
         if let Some(audit) = self.control.audit() {
-            audit.operation(&self.caller.load(), self.from, &operation);
+            audit.log_operation(&self.caller.load(), self.client_ip, &operation);
         }
-        let listed = match &operation {
+        let listed_bucket = match &operation {
             Operation::List(request) if request.members.is_none() => &request.bucket,
             Operation::Keys(request) => &request.bucket,
             _ => return self.node.request(operation, timeout),
         };
-        let Some(access) = self.enforced() else { return self.node.request(operation, timeout) };
+        let Some(access) = self.enforced_access() else {
+            return self.node.request(operation, timeout);
+        };
         let caller = self.caller();
-        if caller.may(&access, Permission::List, On::All(listed)).is_ok() {
+        if caller.authorize(&access, Permission::List, Resource::AllKeys(listed_bucket)).is_ok() {
             return self.node.request(operation, timeout);
         }
-        OperationReply::Right(Box::pin(async move {
-            let mut done = self.node.request(operation, timeout).await?;
-            let entries = match &mut done {
+        OperationFuture::Right(Box::pin(async move {
+            let mut response = self.node.request(operation, timeout).await?;
+            let entries = match &mut response {
                 Response::List(page) => &mut page.entries,
                 Response::Keys(page) => &mut page.entries,
-                _ => return Ok(done),
+                _ => return Ok(response),
             };
-            entries
-                .retain(|entry| caller.may(&access, Permission::List, On::Key(&entry.key)).is_ok());
-            Ok(done)
+            entries.retain(|entry| {
+                caller.authorize(&access, Permission::List, Resource::Key(&entry.key)).is_ok()
+            });
+            Ok(response)
         }))
     }
 
@@ -247,141 +284,155 @@ impl Guarded {
 
     pub(crate) fn audit_backup(&self, step: BackupStep) {
         if let Some(audit) = self.control.audit() {
-            audit.backup(&self.caller.load(), self.from, step);
+            audit.log_backup(&self.caller.load(), self.client_ip, step);
         }
     }
 
-    /// How many sign-ins of all clients have failed since the start.
+    /// The number of failed sign-ins by all clients since startup.
     pub(crate) fn failed_sign_ins(&self) -> u64 {
         self.control.failed_sign_ins()
     }
 
     /// Records that a limit was reached.
-    pub(super) fn limited(&self, denied: Denied) -> Denied {
+    pub(super) fn audit_limit(&self, denied: Denied) -> Denied {
         if let Some(audit) = self.control.audit() {
-            audit.limited(&self.caller.load(), self.from, &denied);
+            audit.log_limit(&self.caller.load(), self.client_ip, &denied);
         }
         denied
     }
 
-    /// What an operator's request requires.
-    pub(crate) fn may_administer(&self, request: &AdminRequest) -> Result<(), Denied> {
+    /// Checks that the client may make an admin request.
+    pub(crate) fn authorize_admin(&self, request: &AdminRequest) -> Result<(), Denied> {
         match request {
             AdminRequest::Status | AdminRequest::Plan => {
-                self.may(Needs::Cluster(Permission::Monitor))
+                self.require(Requirement::Cluster(Permission::Monitor))
             }
-            AdminRequest::Buckets | AdminRequest::EnableTypes => self.may(Needs::User),
-            AdminRequest::Bucket(bucket) => self.may_see(bucket),
+            AdminRequest::Buckets | AdminRequest::EnableTypes => self.require(Requirement::User),
+            AdminRequest::Bucket(bucket) => self.authorize_bucket(bucket),
             AdminRequest::DropBucket(bucket) => {
-                self.may_all(&[Permission::Admin, Permission::Delete], On::All(bucket))
+                self.authorize(&[Permission::Admin, Permission::Delete], Resource::AllKeys(bucket))
             }
             AdminRequest::SetBucket { bucket, .. } | AdminRequest::LimitBucket { bucket, .. } => {
-                self.may_all(&[Permission::Admin], On::All(bucket))
+                self.authorize(&[Permission::Admin], Resource::AllKeys(bucket))
             }
-            _ => self.may(Needs::Cluster(Permission::Cluster)),
+            _ => self.require(Requirement::Cluster(Permission::Cluster)),
         }
     }
 
     /// Whether the client may list all keys of a bucket, and so may learn how many there are.
-    pub(crate) fn lists_all(&self, bucket: &BucketName) -> bool {
-        self.allows(&[Permission::List], On::All(bucket))
+    pub(crate) fn can_list_all(&self, bucket: &BucketName) -> bool {
+        self.allows(&[Permission::List], Resource::AllKeys(bucket))
     }
 
-    /// Whether the client has any right in a bucket.
-    pub(crate) fn may_see(&self, bucket: &BucketName) -> Result<(), Denied> {
-        let Some(access) = self.enforced() else { return Ok(()) };
-        if sees(&self.caller.load(), &access, bucket) {
+    /// Checks that the client has at least one permission in `bucket`.
+    pub(crate) fn authorize_bucket(&self, bucket: &BucketName) -> Result<(), Denied> {
+        let Some(access) = self.enforced_access() else { return Ok(()) };
+        if has_any_permission(&self.caller.load(), &access, bucket) {
             return Ok(());
         }
-        self.may_all(&[Permission::Read], On::Some(bucket))
+        self.authorize(&[Permission::Read], Resource::AnyKey(bucket))
     }
 }
 
-pub(super) fn sees(caller: &Caller, access: &Access, bucket: &BucketName) -> bool {
-    let mut rights = Permission::ALL.into_iter();
-    rights.any(|right| caller.may(access, right, On::Some(bucket)).is_ok())
+pub(super) fn has_any_permission(caller: &Caller, access: &Access, bucket: &BucketName) -> bool {
+    let mut permissions = Permission::ALL.into_iter();
+    permissions
+        .any(|permission| caller.authorize(access, permission, Resource::AnyKey(bucket)).is_ok())
 }
 
-/// The right that a query requires, and on what. Keep the match exhaustive, so that no new query goes unchecked.
-const fn required_right(query: &Query) -> Option<(Permission, On<'_>)> {
+/// The permission and resource that a query requires. Keep the match exhaustive, so that no new query goes
+/// unchecked.
+const fn query_permission(query: &Query) -> Option<(Permission, Resource<'_>)> {
     match query {
-        // Each route that shows the status requires its own right. Counts are filtered by bucket instead.
+        // Each status route checks its own permission. Counts are filtered by bucket instead.
         Query::Status | Query::Stored { .. } => None,
-        Query::OwnCopy(key) => Some((Permission::Read, On::Key(key))),
-        Query::Copy(_) => Some((Permission::Backup, On::Cluster)),
-        Query::RaiseRounds(_) => Some((Permission::Cluster, On::Cluster)),
+        Query::OwnCopy(key) => Some((Permission::Read, Resource::Key(key))),
+        Query::Copy(_) => Some((Permission::Backup, Resource::Cluster)),
+        Query::RaiseRounds(_) => Some((Permission::Cluster, Resource::Cluster)),
     }
 }
 
-impl Backend for Guarded {
-    fn request(&self, operation: Operation, timeout: Duration) -> OperationReply<'_> {
-        match self.may_execute(&operation) {
+impl Backend for GuardedBackend {
+    fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
+        match self.authorize_operation(&operation) {
             Ok(()) => self.execute(operation, timeout),
             Err(denied) => {
-                OperationReply::Right(Box::pin(async move { Err(Box::new(denied).into()) }))
+                OperationFuture::Right(Box::pin(async move { Err(Box::new(denied).into()) }))
             }
         }
     }
 
-    fn lock(&self, key: ObjectKey) -> Reply<'_, KeyLock> {
+    fn lock(&self, key: ObjectKey) -> BackendFuture<'_, KeyLock> {
         self.node.lock(key)
     }
 
     fn has_seen(
         &self,
         key: &ObjectKey,
-        found: Option<&SealedContext>,
-        wanted: &SealedContext,
+        current: Option<&SealedContext>,
+        required: &SealedContext,
     ) -> Result<bool, ContextError> {
-        self.node.has_seen(key, found, wanted)
+        self.node.has_seen(key, current, required)
     }
 
-    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminResult> {
-        if let Err(denied) = self.may_administer(&request) {
+    fn admin(&self, request: AdminRequest, timeout: Duration) -> BackendFuture<'_, AdminResult> {
+        if let Err(denied) = self.authorize_admin(&request) {
             return Box::pin(async move { Err(AdminError::Denied(Box::new(denied))) });
         }
         Box::pin(async move {
-            let what = self.control.audit().and_then(|_| super::audit::change(&request));
+            let description =
+                self.control.audit().and_then(|_| super::audit::describe_change(&request));
             let mut reply = self.node.admin(request, timeout).await;
-            if let (Some(audit), Some(what)) = (self.control.audit(), what) {
-                audit.changed(&self.caller.load(), self.from, &what, reply.as_ref().err());
+            if let (Some(audit), Some(description)) = (self.control.audit(), description) {
+                audit.log_change(
+                    &self.caller.load(),
+                    self.client_ip,
+                    &description,
+                    reply.as_ref().err(),
+                );
             }
             if let (Ok(AdminResponse::Buckets { buckets, .. }), Some(access)) =
-                (&mut reply, self.enforced())
+                (&mut reply, self.enforced_access())
             {
                 let caller = self.caller.load();
-                buckets.retain(|(name, _)| sees(&caller, &access, name));
+                buckets.retain(|(name, _)| has_any_permission(&caller, &access, name));
             }
             reply
         })
     }
 
-    fn query(&self, query: Query) -> Reply<'_, QueryResponses> {
-        if required_right(&query).is_some_and(|(right, on)| self.may_all(&[right], on).is_err()) {
+    fn query(&self, query: Query) -> BackendFuture<'_, QueryResponses> {
+        if query_permission(&query)
+            .is_some_and(|(permission, resource)| self.authorize(&[permission], resource).is_err())
+        {
             return Box::pin(async { QueryResponses::default() });
         }
         if matches!(query, Query::Copy(_)) {
             self.audit_backup(BackupStep::ReadObjects);
         }
         Box::pin(async move {
-            let mut answers = self.node.query(query).await;
-            for answer in &mut answers.received {
-                if let QueryResponse::Stored(part) = answer {
-                    part.buckets.retain(|bucket, _| self.lists_all(bucket));
+            let mut responses = self.node.query(query).await;
+            for response in &mut responses.received {
+                if let QueryResponse::Stored(part) = response {
+                    part.buckets.retain(|bucket, _| self.can_list_all(bucket));
                 }
             }
-            answers
+            responses
         })
     }
 
-    fn top(&self, most: usize) -> TopKeys {
-        match self.enforced() {
+    fn top_keys(&self, limit: usize) -> TopKeys {
+        match self.enforced_access() {
             Some(access)
-                if self.caller.load().may(&access, Permission::Cluster, On::Cluster).is_err() =>
+                if self
+                    .caller
+                    .load()
+                    .authorize(&access, Permission::Cluster, Resource::Cluster)
+                    .is_err() =>
             {
                 TopKeys::default()
             }
-            _ => self.node.top(most),
+            _ => self.node.top_keys(limit),
         }
     }
 
@@ -389,10 +440,10 @@ impl Backend for Guarded {
         self.node.stats()
     }
 
-    fn record_backup(&self) -> Reply<'_, io::Result<()>> {
+    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
         Box::pin(async move {
             let denied = |denied| io::Error::new(io::ErrorKind::PermissionDenied, denied);
-            self.may(Needs::Cluster(Permission::Backup)).map_err(denied)?;
+            self.require(Requirement::Cluster(Permission::Backup)).map_err(denied)?;
             self.audit_backup(BackupStep::Complete);
             self.node.record_backup().await
         })

@@ -1,5 +1,5 @@
-//! The limits of users and buckets. They count what clients see: a request is admitted or refused as a whole, however many
-//! operations it takes at the node.
+//! Limits for users and buckets. They apply to client requests: each is admitted or refused as a whole, no
+//! matter how many operations it takes internally.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,63 +12,67 @@ use stator_core::protocol::request::{ClientResult, NewValue, Operation, Response
 use stator_core::strong::{Change, Condition, Work};
 use stator_node::written_bucket;
 
-use super::Guarded;
-use super::guarded::{bucket, sees};
-use super::pace::Demand;
+use super::GuardedBackend;
+use super::guarded::{bucket, has_any_permission};
+use super::rate_limit::Demand;
 use crate::freeze::Arrival;
 use crate::memory::Memory;
 
 /// How many requests a batch counts as in each bucket.
-pub(crate) type Counts = BTreeMap<BucketName, u32>;
+pub(crate) type RequestCounts = BTreeMap<BucketName, u32>;
 
-/// One request of a client, and what its limits have decided.
+/// The admission state of one client request.
 pub(crate) struct Admission {
-    client: Arc<Guarded>,
+    client: Arc<GuardedBackend>,
     arrival: Arrival,
-    /// Within the user's share.
+    /// The user's share of request memory.
     pub(crate) memory: Memory,
-    /// Whether it was counted with its batch.
+    /// Whether the request was already counted as part of its batch.
     is_counted: bool,
-    /// Decided at the first operation, unless [`Self::admit`] came before.
-    rate: OnceLock<Result<(), Denied>>,
-    /// For each bucket with `max_bytes`, decided at the first write.
-    room: Mutex<Vec<(BucketName, Result<(), Denied>)>>,
-    /// The size of the strong key that the request has read last.
+    /// The rate limit decision, made by [`Self::admit`] or else at the first operation.
+    rate_decision: OnceLock<Result<(), Denied>>,
+    /// The quota decision for each bucket with `max_bytes`, made at the first write to it.
+    quota_decisions: Mutex<Vec<(BucketName, Result<(), Denied>)>>,
+    /// The size of the strong value that the request last read.
     read_bytes: AtomicU64,
 }
 
 impl Admission {
-    pub(crate) fn new(client: &Arc<Guarded>, memory: &Memory, arrival: Arrival) -> Self {
-        let (client, memory) = (Arc::clone(client), client.share_of(memory));
+    pub(crate) fn new(client: &Arc<GuardedBackend>, memory: &Memory, arrival: Arrival) -> Self {
+        let (client, memory) = (Arc::clone(client), client.memory_share(memory));
         Self {
             client,
             arrival,
             memory,
             is_counted: false,
-            rate: OnceLock::new(),
-            room: Mutex::default(),
+            rate_decision: OnceLock::new(),
+            quota_decisions: Mutex::default(),
             read_bytes: AtomicU64::new(0),
         }
     }
 
-    /// The same for a request that was counted with its batch.
-    pub(crate) fn counted(client: &Arc<Guarded>, memory: &Memory, arrival: Arrival) -> Self {
+    /// Like [`Self::new`], for a request that was already counted as part of its batch.
+    pub(crate) fn in_batch(
+        client: &Arc<GuardedBackend>,
+        memory: &Memory,
+        arrival: Arrival,
+    ) -> Self {
         Self { is_counted: true, ..Self::new(client, memory, arrival) }
     }
 
-    pub(crate) fn client(&self) -> &Arc<Guarded> {
+    pub(crate) fn client(&self) -> &Arc<GuardedBackend> {
         &self.client
     }
 
-    /// Counts the request as a batch.
-    pub(crate) fn admit(&self, counts: impl FnOnce() -> Counts) -> Result<(), Denied> {
+    /// Charges `counts` to the rate limits, at most once per request.
+    pub(crate) fn admit(&self, counts: impl FnOnce() -> RequestCounts) -> Result<(), Denied> {
         if self.is_counted {
             return Ok(());
         }
-        self.rate.get_or_init(|| self.client.count(counts)).clone()
+        self.rate_decision.get_or_init(|| self.client.charge_requests(counts)).clone()
     }
 
-    /// Executes an operation within the client's rights and limits.
+    /// Executes an operation, subject to the client's permissions and limits.
     pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientResult {
         if self.client.node.is_restricted() {
             Box::pin(self.check(&operation)).await.map_err(Box::new)?;
@@ -76,29 +80,30 @@ impl Admission {
         let throttle = self.memory.throttle();
         let _permit = match throttle.cost(&operation) {
             0 => None,
-            cost => Box::pin(throttle.enter(cost)).await?,
+            cost => Box::pin(throttle.acquire(cost)).await?,
         };
         if written_bucket(&operation).is_some() {
             self.arrival.check(timeout)?;
         }
         let reply = self.client.execute(operation, timeout).await;
-        if let Ok(done) = &reply {
-            self.record(done);
+        if let Ok(response) = &reply {
+            self.record(response);
         }
         reply
     }
 
-    fn record(&self, done: &Response) {
-        self.memory.throttle().record(done);
-        if let Response::Strong(done) = done
-            && let StrongOutcome::State(state) = &done.outcome
+    fn record(&self, response: &Response) {
+        self.memory.throttle().record(response);
+        if let Response::Strong(response) = response
+            && let StrongOutcome::State(state) = &response.outcome
         {
             let bytes = state.value().map_or(0, |value| value.bytes.len() as u64);
             self.read_bytes.store(bytes, Ordering::Relaxed);
         }
     }
 
-    /// Whether a write makes the strong key smaller that the request has read, as `SREM` does. A full bucket allows that.
+    /// Whether a write shrinks the strong value that the request read, as `SREM` does. This is allowed even
+    /// in a full bucket.
     fn shrinks(&self, operation: &Operation) -> bool {
         let Operation::Strong(request) = operation else { return false };
         matches!(&request.work, Work::Write(write)
@@ -108,33 +113,37 @@ impl Admission {
     }
 
     async fn check(&self, operation: &Operation) -> Result<(), Denied> {
-        self.client.may_execute(operation)?;
-        let (bucket, stored) = (bucket(operation), stored_bytes(operation));
-        self.client.check_value(bucket, stored.unwrap_or(0))?;
+        self.client.authorize_operation(operation)?;
+        let (bucket, value_bytes) = (bucket(operation), stored_bytes(operation));
+        self.client.check_value(bucket, value_bytes.unwrap_or(0))?;
         self.admit(|| [(bucket.clone(), 1)].into())?;
         let limits = self.client.node.view().access.limits.get(bucket).map(|(limits, _)| *limits);
-        let added = stored.filter(|_| !self.shrinks(operation));
-        let Some(most) = added.and(limits).and_then(|limits| limits.stored_bytes) else {
+        let added_bytes = value_bytes.filter(|_| !self.shrinks(operation));
+        let Some(max_bytes) = added_bytes.and(limits).and_then(|limits| limits.stored_bytes) else {
             return Ok(());
         };
-        let size = self.client.control.0.sizes.of(&*self.client.node, bucket).await;
-        let decide = || match size.filter(|bytes| *bytes >= most) {
-            Some(bytes) => {
-                Err(self.client.limited(Denied::Full { bucket: bucket.clone(), max: most, bytes }))
-            }
+        let size = self.client.control.0.sizes.get(&*self.client.node, bucket).await;
+        let decide = || match size.filter(|bytes| *bytes >= max_bytes) {
+            Some(bytes) => Err(self.client.audit_limit(Denied::Full {
+                bucket: bucket.clone(),
+                max: max_bytes,
+                bytes,
+            })),
             None => Ok(()),
         };
-        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, decided)) = room.iter().find(|(name, _)| name == bucket) {
-            return decided.clone();
+        let mut quota_decisions =
+            self.quota_decisions.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, decision)) = quota_decisions.iter().find(|(name, _)| name == bucket) {
+            return decision.clone();
         }
-        let decided = decide();
-        room.push((bucket.clone(), decided.clone()));
-        decided
+        let decision = decide();
+        quota_decisions.push((bucket.clone(), decision.clone()));
+        decision
     }
 }
 
-/// The size of the value that an operation stores; none if it only reads or removes. An empty value still stores its key.
+/// The size of the value that an operation stores, or `None` if it only reads or removes. An empty value
+/// counts, since its key is stored.
 fn stored_bytes(operation: &Operation) -> Option<u64> {
     match operation {
         Operation::Put(put) => Some(put.value.bytes() as u64)
@@ -148,13 +157,13 @@ fn stored_bytes(operation: &Operation) -> Option<u64> {
     }
 }
 
-impl Guarded {
+impl GuardedBackend {
     /// The memory that the client's user may use.
-    pub(crate) fn share_of(&self, memory: &Memory) -> Memory {
+    pub(crate) fn memory_share(&self, memory: &Memory) -> Memory {
         if !self.is_enforced() {
-            return memory.of_user(None);
+            return memory.for_user(None);
         }
-        memory.of_user(self.caller().user().map(UserName::as_str))
+        memory.for_user(self.caller().user().map(UserName::as_str))
     }
 
     fn user_limits(&self) -> Option<(String, Limits)> {
@@ -169,28 +178,36 @@ impl Guarded {
         Some((format!("the bucket {bucket}"), limits))
     }
 
-    /// Counts requests against the limits of the user and of their buckets: all of them, or none.
-    pub(crate) fn count(&self, counts: impl FnOnce() -> Counts) -> Result<(), Denied> {
+    /// Atomically charges requests to the rate limits of the user and the buckets.
+    pub(crate) fn charge_requests(
+        &self,
+        counts: impl FnOnce() -> RequestCounts,
+    ) -> Result<(), Denied> {
         if !self.node.is_restricted() {
             return Ok(());
         }
         let (counts, access, caller) =
             (counts(), Arc::clone(&self.node.view().access), self.caller());
-        let of_user = self.user_limits().map(|limits| (limits, counts.values().sum()));
-        // A stranger must not use up a bucket's limit.
-        let buckets = counts
-            .iter()
-            .filter(|(bucket, _)| !access.is_enforced() || sees(&caller, &access, bucket));
-        let of_buckets =
+        let user_charge = self.user_limits().map(|limits| (limits, counts.values().sum()));
+        // A user without access to a bucket must not use up its limit.
+        let buckets = counts.iter().filter(|(bucket, _)| {
+            !access.is_enforced() || has_any_permission(&caller, &access, bucket)
+        });
+        let bucket_charges =
             buckets.filter_map(|(bucket, count)| Some((self.bucket_limits(bucket)?, *count)));
-        let demand = |((whose, limits), count): ((String, Limits), u32)| {
-            Some(Demand { whose, limit: limits.requests.filter(|_| count > 0)?, count })
+        let demand = |((subject, limits), count): ((String, Limits), u32)| {
+            Some(Demand { subject, limit: limits.requests.filter(|_| count > 0)?, count })
         };
-        let demands: Vec<_> = of_user.into_iter().chain(of_buckets).filter_map(demand).collect();
+        let demands: Vec<_> =
+            user_charge.into_iter().chain(bucket_charges).filter_map(demand).collect();
         if demands.is_empty() {
             return Ok(());
         }
-        self.control.0.pace.admit(demands, Instant::now()).map_err(|denied| self.limited(denied))
+        self.control
+            .0
+            .rate_limiter
+            .admit(demands, Instant::now())
+            .map_err(|denied| self.audit_limit(denied))
     }
 
     /// Refuses a value above the limit of the user or the bucket.
@@ -198,9 +215,9 @@ impl Guarded {
         if bytes == 0 || !self.node.is_restricted() {
             return Ok(());
         }
-        for (whose, limits) in self.user_limits().into_iter().chain(self.bucket_limits(bucket)) {
-            if let Some(most) = limits.object_bytes.filter(|most| bytes > *most) {
-                return Err(self.limited(Denied::TooLarge { subject: whose, max: most, bytes }));
+        for (subject, limits) in self.user_limits().into_iter().chain(self.bucket_limits(bucket)) {
+            if let Some(max_bytes) = limits.object_bytes.filter(|max_bytes| bytes > *max_bytes) {
+                return Err(self.audit_limit(Denied::TooLarge { subject, max: max_bytes, bytes }));
             }
         }
         Ok(())

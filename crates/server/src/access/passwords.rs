@@ -1,9 +1,9 @@
-//! Passwords: hashing them is expensive on purpose, so that a stolen hash is of little use.
+//! Password verification. Hashing is deliberately expensive, so that a stolen hash is of little use.
 //!
-//! The rules: hashes are computed on threads of their own, a few at a time, so that shards don't stand still. A password
-//! that was right is remembered by a keyed digest, whose key only this process has, and costs nothing again. A wrong one is
-//! answered late, and the next attempt from the same address for the same user waits for that: guessing costs the guesser
-//! its time, not the node.
+//! Hashes are computed on blocking threads, a few at a time, so that shards never stall. A correct password
+//! is cached under a digest keyed with a per-process secret, so checking it again is free. A wrong password
+//! is rejected after a delay, which also blocks the next attempt for the same user and address. Guessing thus
+//! costs the attacker's time, not the node's.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,33 +15,32 @@ use stator_core::access::{PasswordHash, Secret, SecretId, User, UserName};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-use super::same;
+use super::constant_time_eq;
 
 /// The cost of a hash: memory in KiB, and the number of passes over it.
 const COST: (u32, u32) = (19 * 1024, 2);
-/// Hashes that are computed at the same time.
-const AT_ONCE: usize = 2;
-/// How long the answer to a wrong password takes, whether or not there is such a user.
-const WRONG_TAKES: Duration = Duration::from_secs(1);
-/// Remembered passwords. Beyond that, all are forgotten.
-const REMEMBERED: usize = 10_000;
+const MAX_CONCURRENT_HASHES: usize = 2;
+/// The time it takes to reject a wrong password, whether or not the user exists.
+const FAILURE_DELAY: Duration = Duration::from_secs(1);
+/// The cache is cleared when it reaches this many entries.
+const CACHE_CAPACITY: usize = 10_000;
 
 pub(super) struct Passwords {
     key: [u8; 32],
-    threads: Arc<Semaphore>,
-    /// The passwords that were right, and those that were wrong for a user with these hashes.
-    known: Mutex<HashMap<[u8; 32], Known>>,
-    /// Attempts under way, by address and user.
-    attempts: Mutex<HashMap<(Option<IpAddr>, String), Turn>>,
+    hash_permits: Arc<Semaphore>,
+    /// Cached results, by the keyed digest of user name and password.
+    cache: Mutex<HashMap<[u8; 32], CacheEntry>>,
+    /// Attempts in progress, by address and user.
+    attempts: Mutex<HashMap<(Option<IpAddr>, String), AttemptLock>>,
 }
 
-/// Held by whoever tries a password.
-type Turn = Arc<AsyncMutex<()>>;
+/// Serialises the password attempts for one address and user.
+type AttemptLock = Arc<AsyncMutex<()>>;
 
 #[derive(Clone, PartialEq, Eq)]
-enum Known {
-    Right(SecretId),
-    WrongFor(Vec<SecretId>),
+enum CacheEntry {
+    Valid(SecretId),
+    InvalidFor(Vec<SecretId>),
 }
 
 impl std::fmt::Debug for Passwords {
@@ -50,38 +49,39 @@ impl std::fmt::Debug for Passwords {
     }
 }
 
-/// What is stored of a password.
-pub(crate) fn hashed(password: &[u8], salt: [u8; 16]) -> PasswordHash {
+/// Hashes a password for storage.
+pub(crate) fn hash_password(password: &[u8], salt: [u8; 16]) -> PasswordHash {
     let (memory_kib, passes) = COST;
-    let mut hashed = PasswordHash { salt, memory_kib, passes, hash: [0; 32] };
-    hashed.hash = hash_like(&hashed, password).expect("the cost is within Argon2's bounds");
-    hashed
+    let mut stored = PasswordHash { salt, memory_kib, passes, hash: [0; 32] };
+    stored.hash = hash_like(&stored, password).expect("the cost is within Argon2's bounds");
+    stored
 }
 
-/// The hash of a password in the way in which another was made.
-fn hash_like(model: &PasswordHash, password: &[u8]) -> Option<[u8; 32]> {
-    let params = Params::new(model.memory_kib, model.passes, 1, Some(32)).ok()?;
+/// Hashes `password` with the salt and cost parameters of `template`.
+fn hash_like(template: &PasswordHash, password: &[u8]) -> Option<[u8; 32]> {
+    let params = Params::new(template.memory_kib, template.passes, 1, Some(32)).ok()?;
     let mut hash = [0; 32];
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-        .hash_password_into(password, &model.salt, &mut hash)
+        .hash_password_into(password, &template.salt, &mut hash)
         .ok()?;
     Some(hash)
 }
 
-/// The password among a user's hashes that is this one. Those with the same salt cost only one hash.
-fn matching(passwords: &[(SecretId, PasswordHash)], password: &[u8]) -> Option<SecretId> {
+/// Finds the stored hash that matches `password`. Consecutive hashes with the same salt and cost share one
+/// computation.
+fn find_match(passwords: &[(SecretId, PasswordHash)], password: &[u8]) -> Option<SecretId> {
     let mut last: Option<(&PasswordHash, [u8; 32])> = None;
     passwords.iter().find_map(|(id, stored)| {
-        let is_alike = |model: &PasswordHash| {
-            (model.salt, model.memory_kib, model.passes)
+        let has_same_params = |template: &PasswordHash| {
+            (template.salt, template.memory_kib, template.passes)
                 == (stored.salt, stored.memory_kib, stored.passes)
         };
         let hash = match last {
-            Some((model, hash)) if is_alike(model) => hash,
+            Some((template, hash)) if has_same_params(template) => hash,
             _ => hash_like(stored, password)?,
         };
         last = Some((stored, hash));
-        same(&hash, &stored.hash).then_some(*id)
+        constant_time_eq(&hash, &stored.hash).then_some(*id)
     })
 }
 
@@ -89,21 +89,22 @@ impl Passwords {
     pub(super) fn new() -> Self {
         Self {
             key: crate::access::random(),
-            threads: Arc::new(Semaphore::new(AT_ONCE)),
-            known: Mutex::default(),
+            hash_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)),
+            cache: Mutex::default(),
             attempts: Mutex::default(),
         }
     }
 
-    /// Which of a user's passwords this is. None, after a while, if it is none, or if there is no such user.
+    /// Returns the id of the user's matching password. If there is none, or no such user, returns `None`
+    /// after a delay.
     pub(super) async fn check(
         &self,
         (name, user): (Option<&UserName>, Option<&User>),
         password: &[u8],
-        from: Option<IpAddr>,
+        client_ip: Option<IpAddr>,
     ) -> Option<SecretId> {
         let name = name.map_or("", UserName::as_str);
-        let stored: Vec<(SecretId, PasswordHash)> = user
+        let hashes: Vec<(SecretId, PasswordHash)> = user
             .into_iter()
             .flat_map(|user| &user.secrets)
             .filter_map(|(id, secret)| match secret {
@@ -111,44 +112,49 @@ impl Passwords {
                 _ => None,
             })
             .collect();
-        let ids: Vec<SecretId> = stored.iter().map(|(id, _)| *id).collect();
+        let ids: Vec<SecretId> = hashes.iter().map(|(id, _)| *id).collect();
         let digest = self.digest(name, password);
-        if let Some(Known::Right(id)) = self.known(&digest).filter(|known| known.counts(&ids)) {
+        if let Some(CacheEntry::Valid(id)) =
+            self.cache_get(&digest).filter(|entry| entry.applies_to(&ids))
+        {
             return Some(id);
         }
-        let turn = self.turn(from, name);
-        let _turn = turn.lock().await;
-        let began = Instant::now();
-        let found = match self.known(&digest).filter(|known| known.counts(&ids)) {
-            Some(Known::Right(id)) => Some(id),
-            Some(Known::WrongFor(_)) => None,
-            None if stored.is_empty() => None,
+        let lock = self.attempt_lock(client_ip, name);
+        let _guard = lock.lock().await;
+        let start = Instant::now();
+        let secret_id = match self.cache_get(&digest).filter(|entry| entry.applies_to(&ids)) {
+            Some(CacheEntry::Valid(id)) => Some(id),
+            Some(CacheEntry::InvalidFor(_)) => None,
+            None if hashes.is_empty() => None,
             None => {
-                let found = self.hash(stored, password).await;
-                self.remember(digest, found.map_or(Known::WrongFor(ids), Known::Right));
-                found
+                let secret_id = self.verify(hashes, password).await;
+                self.cache_insert(
+                    digest,
+                    secret_id.map_or(CacheEntry::InvalidFor(ids), CacheEntry::Valid),
+                );
+                secret_id
             }
         };
-        if found.is_none() {
-            sleep_until(began + WRONG_TAKES).await;
+        if secret_id.is_none() {
+            sleep_until(start + FAILURE_DELAY).await;
         }
-        self.forget_turns();
-        found
+        self.prune_locks();
+        secret_id
     }
 
-    async fn hash(
+    async fn verify(
         &self,
-        stored: Vec<(SecretId, PasswordHash)>,
+        hashes: Vec<(SecretId, PasswordHash)>,
         password: &[u8],
     ) -> Option<SecretId> {
         let password = password.to_vec();
         // `acquire` fails only if the semaphore is closed, and this one never is.
-        let thread = Arc::clone(&self.threads).acquire_owned().await.ok();
-        let hashed = tokio::task::spawn_blocking(move || {
-            let _thread = thread;
-            matching(&stored, &password)
+        let permit = Arc::clone(&self.hash_permits).acquire_owned().await.ok();
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            find_match(&hashes, &password)
         });
-        hashed.await.ok().flatten()
+        task.await.ok().flatten()
     }
 
     fn digest(&self, name: &str, password: &[u8]) -> [u8; 32] {
@@ -157,36 +163,36 @@ impl Passwords {
         hasher.finalize().into()
     }
 
-    fn known(&self, digest: &[u8; 32]) -> Option<Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).get(digest).cloned()
+    fn cache_get(&self, digest: &[u8; 32]) -> Option<CacheEntry> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner).get(digest).cloned()
     }
 
-    fn remember(&self, digest: [u8; 32], known: Known) {
-        let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() >= REMEMBERED {
-            all.clear();
+    fn cache_insert(&self, digest: [u8; 32], entry: CacheEntry) {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= CACHE_CAPACITY {
+            cache.clear();
         }
-        all.insert(digest, known);
+        cache.insert(digest, entry);
     }
 
-    fn turn(&self, from: Option<IpAddr>, name: &str) -> Turn {
+    fn attempt_lock(&self, client_ip: Option<IpAddr>, name: &str) -> AttemptLock {
         let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(attempts.entry((from, name.to_owned())).or_default())
+        Arc::clone(attempts.entry((client_ip, name.to_owned())).or_default())
     }
 
-    /// Drops the turns for which nobody waits. The caller still has its own.
-    fn forget_turns(&self) {
+    /// Removes the locks that are no longer in use. The caller still holds its own.
+    fn prune_locks(&self) {
         let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
-        attempts.retain(|_, turn| Arc::strong_count(turn) > 1);
+        attempts.retain(|_, lock| Arc::strong_count(lock) > 1);
     }
 }
 
-impl Known {
-    /// Whether this still holds for a user with these passwords.
-    fn counts(&self, ids: &[SecretId]) -> bool {
+impl CacheEntry {
+    /// Whether this entry still applies to a user with these passwords.
+    fn applies_to(&self, ids: &[SecretId]) -> bool {
         match self {
-            Self::Right(id) => ids.contains(id),
-            Self::WrongFor(tried) => tried == ids,
+            Self::Valid(id) => ids.contains(id),
+            Self::InvalidFor(checked_ids) => checked_ids == ids,
         }
     }
 }

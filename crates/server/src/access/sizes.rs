@@ -1,7 +1,7 @@
-//! How large the buckets are whose size is limited.
+//! Size estimates for buckets that have a size limit.
 //!
-//! A node measures its own part and takes the rest to be alike ([`BucketPart::estimate`]). So the figure is exact where
-//! every node has every object, and elsewhere as even as the keys are.
+//! A node measures its own partitions and extrapolates ([`BucketPart::estimate`]). The result is exact if
+//! every node has every object, and otherwise depends on how evenly the keys are spread.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,22 +13,22 @@ use tokio::time::Instant;
 
 use crate::backend::Backend;
 
-/// How long sizes are used before the shards are asked again.
-const FRESH: Duration = Duration::from_secs(1);
+/// How long sizes are cached before the shards are queried again.
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Sizes(Mutex<Option<(Instant, BTreeMap<BucketName, BucketPart>)>>);
+pub(super) struct BucketSizeCache(Mutex<Option<(Instant, BTreeMap<BucketName, BucketPart>)>>);
 
-impl Sizes {
-    /// The size of a bucket; none while it is being measured.
-    pub(super) async fn of(&self, node: &dyn Backend, bucket: &BucketName) -> Option<u64> {
+impl BucketSizeCache {
+    /// Returns a bucket's estimated size, or `None` while it is still being measured.
+    pub(super) async fn get(&self, node: &dyn Backend, bucket: &BucketName) -> Option<u64> {
         let partitions = node.view().ring.as_ref()?.partitions.get();
-        let mut last = self.0.lock().await;
-        if last.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH) {
+        let mut cache = self.0.lock().await;
+        if cache.as_ref().is_none_or(|(fetched_at, _)| fetched_at.elapsed() > CACHE_TTL) {
             let status = node.inspect().await;
-            *last = Some((Instant::now(), status.total.stored));
+            *cache = Some((Instant::now(), status.total.stored));
         }
-        let (_, parts) = last.as_ref()?;
+        let (_, parts) = cache.as_ref()?;
         Some(parts.get(bucket)?.estimate(u64::from(partitions))?.bytes)
     }
 }

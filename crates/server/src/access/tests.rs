@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use super::*;
 
-const HERE: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::LOCALHOST));
+const LOCALHOST: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::LOCALHOST));
 
 fn at(millis: u64) -> Moment {
     (Stamp::at(WallTime::from_millis(millis)), NodeId::new(1))
 }
 
 fn password(id: u64, text: &str) -> (SecretId, stator_core::access::Secret) {
-    (SecretId(id), stator_core::access::Secret::Password(hashed(text.as_bytes(), [7; 16])))
+    (SecretId(id), stator_core::access::Secret::Password(hash_password(text.as_bytes(), [7; 16])))
 }
 
 fn change(is_new: bool) -> UserChange {
@@ -35,15 +35,12 @@ fn change(is_new: bool) -> UserChange {
 /// A cluster with the user `ann`, whose passwords are `first` and `second`, and whose token is `token`.
 fn users() -> Access {
     let mut access = Access::default();
-    let mut apply = |change: UserChange, when| {
-        let news = access.change_facts(&change, at(when)).expect("a change");
-        access.merge(&news);
+    let mut apply = |change: UserChange, millis| {
+        let facts = access.change_facts(&change, at(millis)).expect("a change");
+        access.merge(&facts);
     };
-    let granted = Grant::parse("read:carts/eu/").expect("a grant");
-    apply(
-        UserChange { secret: Some(password(1, "first")), added_grants: granted, ..change(true) },
-        1,
-    );
+    let added_grants = Grant::parse("read:carts/eu/").expect("a grant");
+    apply(UserChange { secret: Some(password(1, "first")), added_grants, ..change(true) }, 1);
     apply(UserChange { secret: Some(password(2, "second")), ..change(false) }, 2);
     let token = (SecretId(3), stator_core::access::Secret::Token(token_digest(b"token")));
     apply(UserChange { secret: Some(token), ..change(false) }, 3);
@@ -64,9 +61,9 @@ fn object(bucket: &str, key: &str) -> ObjectKey {
 }
 
 #[tokio::test]
-async fn each_password_and_token_of_a_user_is_enough() {
+async fn any_password_or_token_signs_in() {
     let (control, access) = (control(b"s3cret"), users());
-    let sign_in = async |given| control.sign_in(&access, given, HERE).await;
+    let sign_in = async |credentials| control.sign_in(&access, credentials, LOCALHOST).await;
     assert_eq!(sign_in(Credentials::Password("ann", b"first")).await, Ok(ann(1)));
     assert_eq!(sign_in(Credentials::Password("ann", b"second")).await, Ok(ann(2)));
     assert_eq!(sign_in(Credentials::Password("ann", b"token")).await, Ok(ann(3)));
@@ -77,143 +74,147 @@ async fn each_password_and_token_of_a_user_is_enough() {
 }
 
 #[tokio::test]
-async fn a_wrong_password_is_answered_late_and_a_right_one_at_once() {
+async fn wrong_password_is_rejected_after_delay() {
     let (control, access) = (control(b"s3cret"), users());
     let sign_in = async |name, text| {
-        let began = Instant::now();
-        let given = Credentials::Password(name, text);
-        (control.sign_in(&access, given, HERE).await.is_ok(), began.elapsed())
+        let start = Instant::now();
+        let credentials = Credentials::Password(name, text);
+        (control.sign_in(&access, credentials, LOCALHOST).await.is_ok(), start.elapsed())
     };
-    let late = Duration::from_millis(900);
+    let min_delay = Duration::from_millis(900);
     for (name, text) in [("ann", &b"wrong"[..]), ("ann", b""), ("bob", b"first"), ("", b"first")] {
-        let (is_right, took) = sign_in(name, text).await;
-        assert!(!is_right && took > late, "{name}: {took:?}");
+        let (is_ok, elapsed) = sign_in(name, text).await;
+        assert!(!is_ok && elapsed > min_delay, "{name}: {elapsed:?}");
     }
     assert!(sign_in("ann", b"first").await.0);
 }
 
 #[tokio::test]
-async fn a_remembered_password_ends_when_it_is_revoked() {
+async fn revoking_invalidates_cached_password() {
     let (control, mut access) = (control(b"s3cret"), users());
-    let given = Credentials::Password("ann", b"first");
-    let caller = control.sign_in(&access, given, HERE).await.expect("it is right");
+    let credentials = Credentials::Password("ann", b"first");
+    let caller = control.sign_in(&access, credentials, LOCALHOST).await.expect("it is right");
     let object = object("carts", "eu/7");
-    assert_eq!(caller.may(&access, access::Permission::Read, On::Key(&object)), Ok(()));
+    assert_eq!(caller.authorize(&access, access::Permission::Read, Resource::Key(&object)), Ok(()));
 
-    let revoked = Revocation::Ids(vec![SecretId(1)]);
-    let news = access
-        .change_facts(&UserChange { revoked_secrets: revoked, ..change(false) }, at(9))
+    let revoked_secrets = Revocation::Ids(vec![SecretId(1)]);
+    let facts = access
+        .change_facts(&UserChange { revoked_secrets, ..change(false) }, at(9))
         .expect("a change");
-    access.merge(&news);
-    assert_eq!(control.sign_in(&access, given, HERE).await, Err(Wrong));
-    let refused = caller.may(&access, access::Permission::Read, On::Key(&object));
+    access.merge(&facts);
+    assert_eq!(control.sign_in(&access, credentials, LOCALHOST).await, Err(InvalidCredentials));
+    let result = caller.authorize(&access, access::Permission::Read, Resource::Key(&object));
     assert_eq!(
-        refused,
+        result,
         Err(Denied::SignedOut("ann".parse().expect("a name"))),
         "on open connections, too"
     );
-    assert!(control.sign_in(&access, Credentials::Password("ann", b"second"), HERE).await.is_ok());
+    assert!(
+        control.sign_in(&access, Credentials::Password("ann", b"second"), LOCALHOST).await.is_ok()
+    );
 }
 
 #[test]
-fn a_user_has_the_rights_that_were_granted_and_no_others() {
+fn user_has_only_granted_permissions() {
     let access = users();
-    let may = |caller: &Caller, right, bucket, key| {
-        caller.may(&access, right, On::Key(&object(bucket, key))).is_ok()
+    let is_allowed = |caller: &Caller, permission, bucket, key| {
+        caller.authorize(&access, permission, Resource::Key(&object(bucket, key))).is_ok()
     };
-    assert!(may(&ann(1), access::Permission::Read, "carts", "eu/7"));
-    assert!(!may(&ann(1), access::Permission::Read, "carts", "us/7"));
-    assert!(!may(&ann(1), access::Permission::Read, "cartsy", "eu/7"));
-    assert!(!may(&ann(1), access::Permission::Write, "carts", "eu/7"));
-    assert!(!may(&Caller::Anonymous, access::Permission::Read, "carts", "eu/7"));
-    assert!(may(&Caller::Operator, access::Permission::Write, "other", "k"));
+    assert!(is_allowed(&ann(1), access::Permission::Read, "carts", "eu/7"));
+    assert!(!is_allowed(&ann(1), access::Permission::Read, "carts", "us/7"));
+    assert!(!is_allowed(&ann(1), access::Permission::Read, "cartsy", "eu/7"));
+    assert!(!is_allowed(&ann(1), access::Permission::Write, "carts", "eu/7"));
+    assert!(!is_allowed(&Caller::Anonymous, access::Permission::Read, "carts", "eu/7"));
+    assert!(is_allowed(&Caller::Operator, access::Permission::Write, "other", "k"));
 }
 
 #[test]
-fn what_a_cluster_has_signed_proves_nothing_to_another() {
-    let (access, pass) = (users(), Pass::User("ann".parse().expect("a name"), SecretId(2)));
+fn session_is_valid_only_in_signing_cluster() {
+    let (access, claims) = (users(), Claims::User("ann".parse().expect("a name"), SecretId(2)));
     for secret in [&b"s3cret"[..], b""] {
-        let text = control(secret).sign(&access, &pass);
-        let session = control(secret).session(&access, text.as_bytes());
+        let token = control(secret).sign(&access, &claims);
+        let session = control(secret).session(&access, token.as_bytes());
         assert_eq!(session.map(|session| session.caller), Some(ann(2)), "another node");
-        assert_eq!(control(b"other").session(&access, text.as_bytes()), None);
-        let forged = text.replacen(|c: char| c.is_ascii_lowercase(), "B", 1);
+        assert_eq!(control(b"other").session(&access, token.as_bytes()), None);
+        let forged = token.replacen(|c: char| c.is_ascii_lowercase(), "B", 1);
         assert_eq!(control(secret).session(&access, forged.as_bytes()), None);
     }
-    // Without a secret, only nodes know what the key is made of.
-    let text = control(b"").sign(&Access::default(), &pass);
-    assert_eq!(control(b"").session(&access, text.as_bytes()), None);
+    // Without a secret, the key depends on stored hashes that only nodes know.
+    let token = control(b"").sign(&Access::default(), &claims);
+    assert_eq!(control(b"").session(&access, token.as_bytes()), None);
 }
 
 #[test]
-fn without_a_secret_no_session_is_the_operators() {
+fn operator_session_requires_secret() {
     let (control, access) = (control(b""), users());
-    let text = control.sign(&access, &Pass::Operator);
-    assert_eq!(control.session(&access, text.as_bytes()), None);
+    let token = control.sign(&access, &Claims::Operator);
+    assert_eq!(control.session(&access, token.as_bytes()), None);
 }
 
 #[tokio::test]
-async fn a_session_is_no_token_and_a_nodes_pass_is_no_session() {
+async fn sessions_and_node_tokens_are_not_interchangeable() {
     let (control, access) = (control(b"s3cret"), users());
-    for pass in [Pass::Operator, Pass::User("ann".parse().expect("a name"), SecretId(2))] {
-        let text = control.sign(&access, &pass);
-        let signed_in = control.sign_in(&access, Credentials::Token(text.as_bytes()), HERE).await;
-        assert_eq!(signed_in, Err(Wrong));
+    for claims in [Claims::Operator, Claims::User("ann".parse().expect("a name"), SecretId(2))] {
+        let token = control.sign(&access, &claims);
+        let result =
+            control.sign_in(&access, Credentials::Token(token.as_bytes()), LOCALHOST).await;
+        assert_eq!(result, Err(InvalidCredentials));
     }
-    let text = control.sign(&access, &Pass::Node(Shown::Condition));
-    assert_eq!(control.session(&access, text.as_bytes()), None);
-    let signed_in = control.sign_in(&access, Credentials::Token(text.as_bytes()), HERE).await;
-    assert_eq!(signed_in, Ok(Caller::Node(Shown::Condition)));
+    let token = control.sign(&access, &Claims::Node(PeerScope::Status));
+    assert_eq!(control.session(&access, token.as_bytes()), None);
+    let result = control.sign_in(&access, Credentials::Token(token.as_bytes()), LOCALHOST).await;
+    assert_eq!(result, Ok(Caller::Node(PeerScope::Status)));
 }
 
 #[test]
-fn a_sign_out_ends_its_session_and_not_the_next_one() {
+fn sign_out_does_not_affect_next_session() {
     let (control, mut access) = (control(b"s3cret"), users());
-    for pass in [Pass::Operator, Pass::User("ann".parse().expect("a name"), SecretId(2))] {
-        let mut ended = Vec::new();
+    for claims in [Claims::Operator, Claims::User("ann".parse().expect("a name"), SecretId(2))] {
+        let mut ended_sessions = Vec::new();
         for _ in 0..2 * access::SignOuts::MAX_SESSIONS {
-            let cookie = control.sign(&access, &pass);
+            let cookie = control.sign(&access, &claims);
             let session = control.session(&access, cookie.as_bytes()).expect("a new session");
             access
                 .merge(&access.sign_out_facts(&session.user(), session.id).expect("not ended yet"));
-            ended.push((cookie, Caller::Session(Box::new(session))));
+            ended_sessions.push((cookie, Caller::Session(Box::new(session))));
         }
-        for (cookie, on_a_live_page) in ended {
+        for (cookie, live_caller) in ended_sessions {
             assert_eq!(control.session(&access, cookie.as_bytes()), None);
-            assert!(on_a_live_page.is_somebody(&access).is_err());
+            assert!(live_caller.require_user(&access).is_err());
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn sign_outs_wait_only_for_those_of_the_same_user() {
-    let (pace, began) = (SignOutPace::default(), Instant::now());
+async fn sign_outs_are_limited_per_user() {
+    let (limiter, start) = (SignOutLimiter::default(), Instant::now());
     for _ in 0..3 {
-        pace.turn(&UserName::native()).await;
+        limiter.acquire(&UserName::native()).await;
     }
-    pace.turn(&UserName::operator()).await;
-    assert_eq!(began.elapsed().as_secs(), 2 * sign_outs::INTERVAL.as_secs());
+    limiter.acquire(&UserName::operator()).await;
+    assert_eq!(start.elapsed().as_secs(), 2 * sign_outs::INTERVAL.as_secs());
 }
 
 #[test]
-fn a_node_shows_another_only_what_it_was_asked_for() {
+fn node_token_is_limited_to_its_scope() {
     let (access, key) = (users(), object("carts", "eu/7"));
-    let node = Caller::Node(Shown::copy(&key));
-    assert!(node.may(&access, access::Permission::Read, On::Key(&key)).is_ok());
+    let node = Caller::Node(PeerScope::for_replica(&key));
+    assert!(node.authorize(&access, access::Permission::Read, Resource::Key(&key)).is_ok());
     assert!(
-        node.may(&access, access::Permission::Read, On::Key(&object("carts", "eu/8"))).is_err()
+        node.authorize(&access, access::Permission::Read, Resource::Key(&object("carts", "eu/8")))
+            .is_err()
     );
-    assert!(node.may(&access, access::Permission::Monitor, On::Cluster).is_err());
+    assert!(node.authorize(&access, access::Permission::Monitor, Resource::Cluster).is_err());
 
-    // To learn how many keys there are is not to list them.
-    let (node, bucket) = (Caller::Node(Shown::Stored), key.bucket());
-    assert!(node.may(&access, access::Permission::List, On::All(bucket)).is_ok());
-    assert!(node.may(&access, access::Permission::List, On::Some(bucket)).is_err());
-    assert!(node.may(&access, access::Permission::Read, On::Key(&key)).is_err());
+    // Reading a bucket's size does not permit listing its keys.
+    let (node, bucket) = (Caller::Node(PeerScope::BucketSizes), key.bucket());
+    assert!(node.authorize(&access, access::Permission::List, Resource::AllKeys(bucket)).is_ok());
+    assert!(node.authorize(&access, access::Permission::List, Resource::AnyKey(bucket)).is_err());
+    assert!(node.authorize(&access, access::Permission::Read, Resource::Key(&key)).is_err());
 }
 
 #[test]
-fn without_a_secret_nobody_is_native() {
-    assert_eq!(control(b"").of_native_connection(), Caller::Anonymous);
-    assert_ne!(control(b"s3cret").of_native_connection(), Caller::Anonymous);
+fn native_connection_is_anonymous_without_secret() {
+    assert_eq!(control(b"").native_caller(), Caller::Anonymous);
+    assert_ne!(control(b"s3cret").native_caller(), Caller::Anonymous);
 }

@@ -16,27 +16,27 @@ use stator_db::KeyLock;
 use stator_node::{NodeHandle, NodeStats, PubSub, Readiness, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
-use super::{Backend, OperationReply, Reply};
+use super::{Backend, BackendFuture, OperationFuture};
 
 impl Backend for NodeHandle {
-    fn request(&self, operation: Operation, timeout: Duration) -> OperationReply<'_> {
-        OperationReply::Left(NodeHandle::request(self, operation, timeout))
+    fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
+        OperationFuture::Left(NodeHandle::request(self, operation, timeout))
     }
 
-    fn lock(&self, key: ObjectKey) -> Reply<'_, KeyLock> {
+    fn lock(&self, key: ObjectKey) -> BackendFuture<'_, KeyLock> {
         Box::pin(async move { Box::new(self.lock_key(key).await) as KeyLock })
     }
 
     fn has_seen(
         &self,
         key: &ObjectKey,
-        found: Option<&SealedContext>,
-        wanted: &SealedContext,
+        current: Option<&SealedContext>,
+        required: &SealedContext,
     ) -> Result<bool, ContextError> {
-        NodeHandle::has_seen(self, key, found, wanted)
+        NodeHandle::has_seen(self, key, current, required)
     }
 
-    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminResult> {
+    fn admin(&self, request: AdminRequest, timeout: Duration) -> BackendFuture<'_, AdminResult> {
         Box::pin(NodeHandle::admin(self, request, timeout))
     }
 
@@ -44,19 +44,19 @@ impl Backend for NodeHandle {
         NodeHandle::admit_bucket(self, bucket)
     }
 
-    fn query(&self, query: Query) -> Reply<'_, QueryResponses> {
+    fn query(&self, query: Query) -> BackendFuture<'_, QueryResponses> {
         Box::pin(NodeHandle::query(self, query))
     }
 
-    fn top(&self, most: usize) -> TopKeys {
-        NodeHandle::top(self, most)
+    fn top_keys(&self, limit: usize) -> TopKeys {
+        NodeHandle::top(self, limit)
     }
 
     fn stats(&self) -> NodeStats {
         NodeHandle::stats(self)
     }
 
-    fn record_backup(&self) -> Reply<'_, io::Result<()>> {
+    fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
         Box::pin(NodeHandle::record_backup(self))
     }
 

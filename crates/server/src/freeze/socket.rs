@@ -1,4 +1,4 @@
-//! A socket that knows whether its input is older than a freeze.
+//! A socket that tracks whether its input predates a freeze.
 
 use std::future::poll_fn;
 use std::io;
@@ -11,17 +11,17 @@ use rustix::io::ioctl_fionread;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::{Arrival, Backlog, Freezes};
+use super::{Arrival, Backlog, FreezeDetector};
 
 /// The age of the oldest bytes that a protocol has read from its socket and may still hold in a buffer.
 #[derive(Debug)]
 pub(crate) struct InputAge {
-    freezes: Freezes,
+    freezes: FreezeDetector,
     next_freeze: AtomicU64,
     is_consumed: AtomicBool,
     /// Whether the protocol has parsed all complete requests, and waits for a read.
     is_waiting: AtomicBool,
-    /// `next_freeze` of the last read that it has waited for.
+    /// The `next_freeze` value of the last read that the protocol waited for.
     last_read: AtomicU64,
 }
 
@@ -31,20 +31,21 @@ impl InputAge {
         self.freezes.arrival(self.next_freeze.load(Ordering::Relaxed))
     }
 
-    /// Says whether all input so far was parsed. Only then does the next read renew the age.
+    /// Sets whether all input so far has been parsed. Only then does the next read reset the age.
     pub(crate) fn set_consumed(&self, is_consumed: bool) {
         self.is_consumed.store(is_consumed, Ordering::Relaxed);
         self.is_waiting.store(is_consumed, Ordering::Relaxed);
     }
 
-    /// Says that all complete requests were parsed. `has_partial` if the next one has begun.
+    /// Records that all complete requests have been parsed. `has_partial` means that part of the next one is
+    /// buffered.
     pub(crate) fn set_waiting(&self, has_partial: bool) {
         self.is_consumed.store(!has_partial, Ordering::Relaxed);
         self.is_waiting.store(true, Ordering::Relaxed);
     }
 
-    /// Says that a request was completed since the last wait, so only newer bytes are left. A client that streams may never
-    /// pause between two requests.
+    /// Records that a request was completed since the last wait, so only newer bytes remain. Needed because a
+    /// streaming client may never pause between requests.
     pub(crate) fn renew(&self) {
         self.next_freeze.store(self.last_read.load(Ordering::Relaxed), Ordering::Relaxed);
     }
@@ -52,14 +53,14 @@ impl InputAge {
 
 /// A client's socket, or its read half, below any encryption.
 #[derive(Debug)]
-pub(crate) struct Tracked<S = TcpStream> {
+pub(crate) struct TrackedSocket<S = TcpStream> {
     stream: S,
     backlog: Backlog,
     input: Arc<InputAge>,
 }
 
-impl<S: AsRef<TcpStream>> Tracked<S> {
-    /// `arrival` is that of the connection.
+impl<S: AsRef<TcpStream>> TrackedSocket<S> {
+    /// `arrival` is the arrival time of the connection itself.
     pub(crate) fn new(stream: S, arrival: Arrival) -> Self {
         let input = Arc::new(InputAge {
             freezes: arrival.freezes.clone(),
@@ -95,32 +96,34 @@ impl<S: AsRef<TcpStream>> Tracked<S> {
 
     /// Also runs before each write, so that a request which follows a response counts as new.
     fn refresh(&mut self) {
-        // Right after a thaw, only the kernel knows: the runtime has not polled the socket yet.
+        // Ask the kernel directly, since the runtime may not have polled the socket since the freeze.
         self.backlog.refresh(|| ioctl_fionread(self.stream.as_ref()) == Ok(0));
     }
 }
 
-impl<S: AsRef<TcpStream> + AsyncRead + Unpin> AsyncRead for Tracked<S> {
+impl<S: AsRef<TcpStream> + AsyncRead + Unpin> AsyncRead for TrackedSocket<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.backlog.watch(context);
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if buffer.filled().len() > before && self.input.is_waiting.swap(false, Ordering::Relaxed) {
+        let len_before = buffer.filled().len();
+        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if buffer.filled().len() > len_before
+            && self.input.is_waiting.swap(false, Ordering::Relaxed)
+        {
             self.input.last_read.store(self.backlog.arrival.next_freeze, Ordering::Relaxed);
             if self.input.is_consumed.load(Ordering::Relaxed) {
                 self.input.renew();
             }
         }
         self.refresh();
-        read
+        result
     }
 }
 
-impl AsyncWrite for Tracked {
+impl AsyncWrite for TrackedSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -1,8 +1,8 @@
 use super::*;
 
 #[test]
-fn only_the_longest_freeze_since_the_arrival_counts() {
-    let freezes = Freezes::default();
+fn longest_freeze_since_arrival_applies() {
+    let freezes = FreezeDetector::default();
     let arrivals = [1, 9, 2, 3, 3].map(|seconds| {
         let arrival = freezes.arrival_now();
         freezes.record(Duration::from_secs(seconds));
@@ -16,8 +16,8 @@ fn only_the_longest_freeze_since_the_arrival_counts() {
 }
 
 #[test]
-fn a_write_notices_a_freeze_before_the_detector_does() {
+fn write_detects_freeze_before_detector_thread() {
     let heartbeat_ms = Some((now_ms() - 3000).into());
-    let freezes = Freezes(Arc::new(Shared { heartbeat_ms, ..Shared::default() }));
+    let freezes = FreezeDetector(Arc::new(Shared { heartbeat_ms, ..Shared::default() }));
     assert_eq!(freezes.arrival_now().check(Duration::from_secs(2)), Err(RequestError::Expired));
 }

@@ -1,4 +1,4 @@
-//! What `stator backup` reads of a node, and what `stator restore` needs beside objects.
+//! The routes that `stator backup` reads, and those that `stator restore` needs for data other than objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +21,9 @@ use stator_core::token::{Partition, PartitionCount};
 use stator_wire::proto;
 
 use crate::access::BackupStep;
-use crate::http::front::Shared;
+use crate::http::api_state::SharedApi;
 use crate::http::path::{self, Target};
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 use crate::http::{body, json};
 
@@ -48,34 +48,34 @@ pub(super) struct Document {
 }
 
 /// `/v1/backup`.
-pub(super) async fn settings(front: Shared, request: Request) -> Answer {
-    QueryParams::parse(Target::of(&request).query, &[])?;
+pub(super) async fn settings(api: SharedApi, request: Request) -> HandlerResult {
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
     match *request.method() {
         Method::GET | Method::HEAD => {
-            front.client.audit_backup(BackupStep::ReadUsers);
+            api.client.audit_backup(BackupStep::ReadUsers);
             let mut users = BytesMut::new();
-            proto::encode_access(&front.backend.view().access, &mut users);
-            let view = front.backend.view();
+            proto::encode_access(&api.backend.view().access, &mut users);
+            let view = api.backend.view();
             let drops = view.lifecycles.generations.iter();
             let drops = drops
-                .map(|(bucket, generation)| (path::shown_bucket(bucket.as_bytes()), generation.0))
+                .map(|(bucket, generation)| (path::encode_bucket(bucket.as_bytes()), generation.0))
                 .collect();
             let document =
                 Document { users: Some(STANDARD.encode(users)), versions_above: None, drops };
             Ok(json::response(StatusCode::OK, &document))
         }
-        Method::PUT => restore(front, request).await,
+        Method::PUT => restore(api, request).await,
         _ => Err(Problem::method_not_allowed(request.method(), "GET, HEAD, PUT")),
     }
 }
 
 /// `POST /v1/backup/complete`.
-pub(super) async fn complete(front: Shared, request: Request) -> Answer {
+pub(super) async fn complete(api: SharedApi, request: Request) -> HandlerResult {
     if request.method() != Method::POST {
         return Err(Problem::method_not_allowed(request.method(), "POST"));
     }
-    QueryParams::parse(Target::of(&request).query, &[])?;
-    front.backend.record_backup().await.map_err(|error| {
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
+    api.backend.record_backup().await.map_err(|error| {
         let detail =
             format!("the time of the backup can't be stored: {error}; check the node's disk");
         Problem::new(kind::INTERNAL, detail)
@@ -83,9 +83,9 @@ pub(super) async fn complete(front: Shared, request: Request) -> Answer {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-async fn restore(front: Shared, request: Request) -> Answer {
+async fn restore(api: SharedApi, request: Request) -> HandlerResult {
     let (parts, mut content) = request.into_parts();
-    let document = body::document(&front, &parts.headers, &mut content).await?;
+    let document = body::read_json(&api, &parts.headers, &mut content).await?;
     let malformed = |error: String| Problem::new(kind::BODY_MALFORMED, error);
     let document: Document = serde_json::from_value(Value::Object(document))
         .map_err(|error| malformed(error.to_string()))?;
@@ -94,55 +94,55 @@ async fn restore(front: Shared, request: Request) -> Answer {
         proto::decode_access(bytes.into()).map_err(|error| malformed(error.to_string()))
     });
     let users = users.transpose()?;
-    let highest = CollectRound::MAX_REQUESTED.0;
-    if document.versions_above.is_some_and(|version| version > highest) {
-        return Err(malformed(format!("versions_above can be at most {highest}")));
+    let max_version = CollectRound::MAX_REQUESTED.0;
+    if document.versions_above.is_some_and(|version| version > max_version) {
+        return Err(malformed(format!("versions_above can be at most {max_version}")));
     }
     if let Some(version) = document.versions_above
-        && !front.backend.query(Query::RaiseRounds(CollectRound(version))).await.is_complete()
+        && !api.backend.query(Query::RaiseRounds(CollectRound(version))).await.is_complete()
     {
         let detail = "the node is not ready, or its disk is slow: try again shortly";
         return Err(Problem::new(kind::OVERLOADED, detail));
     }
     if let Some(users) = users {
-        let asked = AdminRequest::MergeAccess(Box::new(users));
-        let done = front.backend.admin(asked, ADMIN_TIMEOUT).await;
-        done.map_err(|error| Problem::of_admin(&error))?;
+        let admin_request = AdminRequest::MergeAccess(Box::new(users));
+        let result = api.backend.admin(admin_request, ADMIN_TIMEOUT).await;
+        result.map_err(|error| Problem::from_admin(&error))?;
     }
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// `GET /v1/backup/{partition}`.
-pub(super) async fn replica(front: Shared, request: Request) -> Answer {
+pub(super) async fn replica(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
-    let target = Target::of(&request);
+    let target = Target::from_request(&request);
     let params = QueryParams::parse(target.query, PARAMS)?;
-    let partition = std::str::from_utf8(target.behind("/v1/backup/")).ok();
+    let partition = std::str::from_utf8(target.path_after("/v1/backup/")).ok();
     let partition: Option<u32> = partition.and_then(|partition| partition.parse().ok());
     let partition = partition.filter(|partition| *partition < PartitionCount::MAX);
     let Some(partition) = partition.map(Partition::new) else {
         let detail = "the path ends with the number of a partition, such as /v1/backup/0";
         return Err(Problem::new(kind::PATH_MALFORMED, detail));
     };
-    let ask = match params.get("leaves") {
+    let selection = match params.get("leaves") {
         None => CopyAsk::Leaves,
         Some(text) => CopyAsk::Objects {
-            leaves: leaves(text)?,
-            from: params.get("from").map(hex).transpose()?,
+            leaves: parse_leaves(text)?,
+            from: params.get("from").map(parse_hex).transpose()?,
         },
     };
     let round = CollectRound(
         params.number("round", 0..=CollectRound::MAX_REQUESTED.0)?.unwrap_or_default(),
     );
-    let query = Query::Copy(Box::new(CopyRequest::new(partition, round, ask)));
-    let Some(copied) = front.backend.query(query).await.into_copied() else {
+    let query = Query::Copy(Box::new(CopyRequest::new(partition, round, selection)));
+    let Some(copy_response) = api.backend.query(query).await.into_copied() else {
         let detail = "the node was too busy to answer: try again shortly";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };
     let mut bytes = BytesMut::new();
-    proto::encode_copy_response(&copied, &mut bytes);
+    proto::encode_copy_response(&copy_response, &mut bytes);
     let mut response = Response::new(Body::from(bytes.freeze()));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -150,14 +150,14 @@ pub(super) async fn replica(front: Shared, request: Request) -> Answer {
     Ok(response)
 }
 
-/// Reads numbers and ranges, such as `0-63,70`.
-fn leaves(text: &str) -> Result<BTreeSet<LeafIndex>, Problem> {
+/// Parses numbers and ranges, such as `0-63,70`.
+fn parse_leaves(text: &str) -> Result<BTreeSet<LeafIndex>, Problem> {
     let mut leaves = BTreeSet::new();
     let leaf = |text: &str| text.parse().ok().and_then(LeafIndex::new);
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let ends = leaf(first).zip(leaf(last)).filter(|(first, last)| first <= last);
-        let Some((first, last)) = ends else {
+        let bounds = leaf(first).zip(leaf(last)).filter(|(first, last)| first <= last);
+        let Some((first, last)) = bounds else {
             let detail = format!("leaves={text}: write numbers and ranges, such as 0-63,70");
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         };
@@ -170,11 +170,12 @@ fn leaves(text: &str) -> Result<BTreeSet<LeafIndex>, Problem> {
     Ok(leaves)
 }
 
-fn hex(text: &str) -> Result<Bytes, Problem> {
-    let wrong = || Problem::new(kind::QUERY_INVALID, "from has pairs of hexadecimal digits");
+fn parse_hex(text: &str) -> Result<Bytes, Problem> {
+    let invalid = || Problem::new(kind::QUERY_INVALID, "from has pairs of hexadecimal digits");
     if !text.is_ascii() || !text.len().is_multiple_of(2) {
-        return Err(wrong());
+        return Err(invalid());
     }
-    let byte = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).map_err(|_| wrong());
+    let byte =
+        |offset: usize| u8::from_str_radix(&text[offset..offset + 2], 16).map_err(|_| invalid());
     (0..text.len()).step_by(2).map(byte).collect()
 }

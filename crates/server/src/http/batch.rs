@@ -1,18 +1,16 @@
 //! Many gets, puts and deletes in one request. Each has its own outcome, and the outcomes are in the
 //! order of the request.
 //!
-//! A batch only transports operations; it is no transaction. Each operation is carried out as if it
-//! had come alone. Operations run at the same time, except that those on one object keep their order.
-//! If anything is malformed, the whole batch is refused before anything is written. So is a batch beyond a limit of requests. An operation that
-//! is well-formed but impossible (too large, an impossible quorum, a context of another key) fails
-//! alone.
+//! A batch is not a transaction: each operation executes as if it had been sent alone. Operations run
+//! concurrently, except that those on the same object keep their order. A batch that is malformed or exceeds
+//! a rate limit is refused before anything is written. A well-formed but invalid operation (too large, an
+//! impossible quorum, another key's context) fails individually.
 //!
-//! Outcomes are sent in order as they become ready. An operation starts at most [`SIDE_BY_SIDE`]
-//! places ahead of the next outcome to send. So a batch holds few answers in memory, however much it
-//! reads, and pauses when its client does. If the connection breaks, operations without an outcome
-//! may or may not have been carried out.
+//! Outcomes are streamed in order. An operation starts at most [`MAX_CONCURRENCY`] positions ahead of the
+//! next outcome to send, so a batch buffers few responses and pauses when its client stops reading. If the
+//! connection breaks, operations without an outcome may or may not have been executed.
 
-mod form;
+mod format;
 mod line;
 pub(super) mod operation;
 pub(super) mod outcome;
@@ -30,134 +28,142 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method};
 use tokio::sync::oneshot;
 
-use self::form::Form;
-use self::operation::Ordered;
-use crate::access::Counts;
+use self::format::BatchFormat;
+use self::operation::ParsedOperation;
+use crate::access::RequestCounts;
 use crate::clock;
-use crate::http::body::{self, Held};
-use crate::http::front::Shared;
+use crate::http::api_state::SharedApi;
+use crate::http::body::{self, BufferedBody};
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::{OBJECT_PARAMS, QueryParams};
-use crate::memory::{Reservation, keep_with};
+use crate::memory::{Reservation, with_guard};
 
 pub(super) const MAX_OPERATIONS: usize = 1000;
 
 /// How many operations of one batch run at the same time.
-const SIDE_BY_SIDE: usize = 32;
+const MAX_CONCURRENCY: usize = 32;
 
 /// `POST /v1/batch`.
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if request.method() != Method::POST {
         return Err(Problem::method_not_allowed(request.method(), "POST"));
     }
-    let params = QueryParams::parse(Target::of(&request).query, OBJECT_PARAMS)?;
+    let params = QueryParams::parse(Target::from_request(&request).query, OBJECT_PARAMS)?;
     let (parts, mut content) = request.into_parts();
-    let (operations, part) = read(&front, &params, &parts.headers, &mut content).await?;
-    front.admit(|| {
-        let mut counts = Counts::new();
-        for key in operations.iter().filter_map(Ordered::object) {
+    let (operations, reservation) =
+        parse_batch(&api, &params, &parts.headers, &mut content).await?;
+    api.admit(|| {
+        let mut counts = RequestCounts::new();
+        for key in operations.iter().filter_map(ParsedOperation::key) {
             *counts.entry(key.bucket().clone()).or_default() += 1;
         }
         counts
     })?;
-    Ok(respond(front, operations, part, Form::answered(&parts.headers)))
+    Ok(respond(api, operations, reservation, BatchFormat::for_response(&parts.headers)))
 }
 
-/// The operations of a request, and the memory reserved for them.
-async fn read(
-    front: &Shared,
+/// Parses a request's operations, and returns them with their memory reservation.
+async fn parse_batch(
+    api: &SharedApi,
     params: &QueryParams,
     headers: &HeaderMap,
     content: &mut Body,
-) -> Result<(Vec<Ordered>, Reservation), Problem> {
+) -> Result<(Vec<ParsedOperation>, Reservation), Problem> {
     // Errors in the request's own parameters are reported once, not for each operation.
     params.quorum()?;
-    let Held { bytes, part } = body::batch(front, headers, content).await?;
-    front.budget().spend(bytes.len()).await;
+    let BufferedBody { bytes, reservation } = body::read_batch(api, headers, content).await?;
+    api.budget().spend(bytes.len()).await;
     let text = bytes.strip_prefix(body::BYTE_ORDER_MARK).unwrap_or(&bytes);
     let text = std::str::from_utf8(text).map_err(|error| {
         Problem::new(kind::BATCH_MALFORMED, format!("the batch is not UTF-8: {error}"))
     })?;
-    let lines = Form::asked(headers).lines(text)?;
+    let lines = BatchFormat::for_request(headers).split(text)?;
     let mut operations = Vec::with_capacity(lines.len());
     for (index, line) in lines.into_iter().enumerate() {
-        let read = Ordered::read(front, params, line);
-        operations.push(read.map_err(|problem| problem.with_member("index", index.into()))?);
+        let result = ParsedOperation::parse(api, params, line);
+        operations.push(result.map_err(|problem| problem.with_member("index", index.into()))?);
     }
-    Ok((operations, part))
+    Ok((operations, reservation))
 }
 
-fn respond(front: Shared, operations: Vec<Ordered>, part: Reservation, form: Form) -> Response {
-    let outcomes = carried_out(front, operations, part);
-    let body = Body::from_stream(form.framed(outcomes).map(Ok::<_, std::convert::Infallible>));
+fn respond(
+    api: SharedApi,
+    operations: Vec<ParsedOperation>,
+    reservation: Reservation,
+    format: BatchFormat,
+) -> Response {
+    let outcomes = execute_all(api, operations, reservation);
+    let body = Body::from_stream(format.frame(outcomes).map(Ok::<_, std::convert::Infallible>));
     let mut response = Response::new(body);
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(form.content_type()));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(format.content_type()));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
 }
 
-/// Carries out the operations. Returns their outcomes in order, each as a line.
-fn carried_out(
-    front: Shared,
-    operations: Vec<Ordered>,
-    part: Reservation,
+/// Executes the operations, and streams their outcomes in order, one per line.
+fn execute_all(
+    api: SharedApi,
+    operations: Vec<ParsedOperation>,
+    reservation: Reservation,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
-    let ordered = in_order_of_objects(operations).into_iter().enumerate();
-    let sent = Arc::new(AtomicUsize::new(0));
-    let sent_before = Arc::clone(&sent);
-    let lines = stream::iter(ordered).map(move |(index, (ordered, turn))| {
-        // Only the oldest operation may take a turn. The lines of later ones would hold the memory that it needs.
-        let sent = Arc::clone(&sent_before);
-        let is_next = Box::new(move || sent.load(Ordering::Relaxed) >= index);
-        let line = front.execute(Some(is_next), move |front| {
+    let sequenced = assign_tickets(operations).into_iter().enumerate();
+    let sent_count = Arc::new(AtomicUsize::new(0));
+    let shared_count = Arc::clone(&sent_count);
+    let lines = stream::iter(sequenced).map(move |(index, (operation, ticket))| {
+        // Only the oldest operation may wait for a large memory grant. Otherwise, the buffered results of
+        // later ones could hold the memory that it needs.
+        let sent_count = Arc::clone(&shared_count);
+        let is_next = Box::new(move || sent_count.load(Ordering::Relaxed) >= index);
+        let line = api.execute(Some(is_next), move |api| {
             Box::pin(async move {
-                let outcome = turn.after(ordered.carry_out(&front)).await;
-                outcome.line(index, front.budget(), clock::now()).await
+                let outcome = ticket.run_in_order(operation.execute(&api)).await;
+                outcome.into_line(index, api.budget(), clock::now()).await
             })
         });
         async move {
             let (line, workspace) = line.await;
             workspace.finish(line.len());
-            keep_with(line, workspace)
+            with_guard(line, workspace)
         }
     });
-    lines.buffered(SIDE_BY_SIDE).inspect(move |_| {
+    lines.buffered(MAX_CONCURRENCY).inspect(move |_| {
         // The operations' bytes, and the memory reserved for them, are held until the last outcome.
-        let _held = &part;
-        sent.fetch_add(1, Ordering::Relaxed);
+        let _reservation = &reservation;
+        sent_count.fetch_add(1, Ordering::Relaxed);
     })
 }
 
-/// An operation's place among those on the same object.
-struct Turn {
-    before: Option<oneshot::Receiver<()>>,
+/// Orders an operation after the previous one on the same object.
+struct Ticket {
+    predecessor: Option<oneshot::Receiver<()>>,
     /// Dropped when the operation is done, so that the next one can start.
     _done: oneshot::Sender<()>,
 }
 
-impl Turn {
+impl Ticket {
     /// Runs `work` once the earlier operations on the object are done.
-    async fn after<T>(self, work: impl Future<Output = T>) -> T {
-        if let Some(before) = self.before {
+    async fn run_in_order<T>(self, work: impl Future<Output = T>) -> T {
+        if let Some(predecessor) = self.predecessor {
             // Nothing is ever sent here: this always ends with an error, when the sender is dropped.
-            let _ = before.await;
+            let _ = predecessor.await;
         }
         work.await
     }
 }
 
-/// Gives each operation its turn. An operation waits only for earlier ones, which
-/// [`StreamExt::buffered`] has started already, so none waits for ever.
-fn in_order_of_objects(operations: Vec<Ordered>) -> Vec<(Ordered, Turn)> {
-    let mut latest = HashMap::new();
+/// Gives each operation a ticket. An operation waits only for earlier ones, which [`StreamExt::buffered`] has
+/// already started, so this can't deadlock.
+fn assign_tickets(operations: Vec<ParsedOperation>) -> Vec<(ParsedOperation, Ticket)> {
+    let mut last_by_key = HashMap::new();
     operations
         .into_iter()
-        .map(|ordered| {
-            let (done, next) = oneshot::channel();
-            let before = ordered.object().and_then(|key| latest.insert(key.clone(), next));
-            (ordered, Turn { before, _done: done })
+        .map(|operation| {
+            let (done_tx, done_rx) = oneshot::channel();
+            let predecessor =
+                operation.key().and_then(|key| last_by_key.insert(key.clone(), done_rx));
+            (operation, Ticket { predecessor, _done: done_tx })
         })
         .collect()
 }

@@ -1,5 +1,4 @@
-//! Request bodies, with limits on their size, on their time, and on the memory of all of them
-//! together.
+//! Reads request bodies, limiting their size, their upload time and their combined memory.
 //!
 //! A body is read completely before anything is sent to the node, so an incomplete body writes
 //! nothing.
@@ -16,21 +15,21 @@ use serde_json::{Map, Value};
 use stator_db::SizeLimit;
 use tokio::time::{Instant, timeout_at};
 
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 use crate::http::problem::{Kind, Problem, kind};
 use crate::http::query::DbOptions;
-use crate::memory::{Memory, Reservation, Standing};
+use crate::memory::{Memory, Reservation, StallTracker};
 
-/// Bodies up to this size, in bytes, are never cut off because others need their memory.
-const LITTLE: usize = 64 * 1024;
+/// Bodies up to this size are never aborted to free memory for other requests.
+const SMALL_BODY_BYTES: usize = 64 * 1024;
 
-/// The minimum pace of a body, in bytes per second, after the time for its first piece. Otherwise a
-/// client could keep a request open for hours by sending a byte now and then.
-const PACE: u64 = 1024;
+/// The minimum upload rate, enforced after the initial timeout. Without it, a client could hold a request
+/// open for hours by trickling bytes.
+const MIN_BYTES_PER_SECOND: u64 = 1024;
 /// Some programs put this at the beginning of UTF-8 files.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The largest accepted JSON document, in bytes.
-const DOCUMENT_BYTES: usize = 256 * 1024;
+const MAX_DOCUMENT_BYTES: usize = 256 * 1024;
 
 pub(super) fn no_memory() -> Problem {
     let detail = "the bodies of other requests use all the memory reserved for them: try again \
@@ -40,122 +39,123 @@ pub(super) fn no_memory() -> Problem {
 
 /// A body that was read, and the memory reserved for it.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct BufferedBody {
     pub(super) bytes: Bytes,
-    pub(super) part: Reservation,
+    pub(super) reservation: Reservation,
 }
 
 /// The maximum size of a body, and the error if it is exceeded.
 #[derive(Clone, Copy, Debug)]
-struct Limit {
-    most: SizeLimit,
+struct BodyLimit {
+    max_size: SizeLimit,
     kind: Kind,
 }
 
-impl Limit {
+impl BodyLimit {
     fn exceeded(self) -> Problem {
-        let SizeLimit { bytes, name } = self.most;
+        let SizeLimit { bytes, name } = self.max_size;
         let detail = format!("the body has more than {bytes} bytes, which is {name}");
         Problem::new(self.kind, detail)
     }
 }
 
 /// Reads an object's bytes.
-pub(super) async fn object(
-    front: &Front,
+pub(super) async fn read_object(
+    api: &ApiState,
     headers: &HeaderMap,
     body: &mut Body,
-) -> Result<Held, Problem> {
-    let most = front.db(DbOptions::default()).size_limit();
-    read(front, headers, body, Limit { most, kind: kind::OBJECT_TOO_LARGE }).await
+) -> Result<BufferedBody, Problem> {
+    let max_size = api.db(DbOptions::default()).size_limit();
+    read(api, headers, body, BodyLimit { max_size, kind: kind::OBJECT_TOO_LARGE }).await
 }
 
 /// Reads a batch's document. Reserves memory for its decoded content as well.
-pub(super) async fn batch(
-    front: &Front,
+pub(super) async fn read_batch(
+    api: &ApiState,
     headers: &HeaderMap,
     body: &mut Body,
-) -> Result<Held, Problem> {
-    let most = SizeLimit::new(front.config.max_batch_bytes());
-    let limit = Limit { most, kind: kind::BATCH_TOO_LARGE };
-    let mut held = read(front, headers, body, limit).await?;
-    if !held.part.grow_to(2 * held.bytes.len()) {
+) -> Result<BufferedBody, Problem> {
+    let max_size = SizeLimit::new(api.config.max_batch_bytes());
+    let limit = BodyLimit { max_size, kind: kind::BATCH_TOO_LARGE };
+    let mut buffered = read(api, headers, body, limit).await?;
+    if !buffered.reservation.grow_to(2 * buffered.bytes.len()) {
         return Err(no_memory());
     }
-    Ok(held)
+    Ok(buffered)
 }
 
 /// Reads a JSON document, which must be an object. An empty body counts as an empty object.
-pub(super) async fn document(
-    front: &Front,
+pub(super) async fn read_json(
+    api: &ApiState,
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<Map<String, Value>, Problem> {
-    let limit = Limit { most: SizeLimit::new(DOCUMENT_BYTES), kind: kind::BODY_TOO_LARGE };
-    let held = read(front, headers, body, limit).await?;
-    if held.bytes.is_empty() {
+    let limit =
+        BodyLimit { max_size: SizeLimit::new(MAX_DOCUMENT_BYTES), kind: kind::BODY_TOO_LARGE };
+    let buffered = read(api, headers, body, limit).await?;
+    if buffered.bytes.is_empty() {
         return Ok(Map::new());
     }
-    let text = held.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&held.bytes);
+    let text = buffered.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&buffered.bytes);
     serde_json::from_slice(text).map_err(|error| {
         Problem::new(kind::BODY_MALFORMED, format!("the body is not a JSON object: {error}"))
     })
 }
 
-/// Reads a body. Memory is reserved as the body arrives, not when its length is announced: an
-/// announcement costs the client nothing.
+/// Reads a body. Memory is reserved as data arrives rather than from `Content-Length`, since a client can
+/// declare any length for free.
 async fn read(
-    front: &Front,
+    api: &ApiState,
     headers: &HeaderMap,
     body: &mut Body,
-    limit: Limit,
-) -> Result<Held, Problem> {
-    let declared = declared(headers);
-    if declared.is_some_and(|length| length > limit.most.bytes) {
+    limit: BodyLimit,
+) -> Result<BufferedBody, Problem> {
+    let content_length = content_length(headers);
+    if content_length.is_some_and(|length| length > limit.max_size.bytes) {
         return Err(limit.exceeded());
     }
-    let began = Instant::now();
-    let mut part = front.memory.take(0).ok_or_else(no_memory)?;
-    let mut gathered = Gathered::expecting(declared.unwrap_or(0));
-    let mut sender = Sender::default();
+    let started_at = Instant::now();
+    let mut reservation = api.memory.try_reserve(0).ok_or_else(no_memory)?;
+    let mut buffer = ChunkBuffer::new(content_length.unwrap_or(0));
+    let mut upload = UploadTracker::default();
     loop {
-        let until = wait(front.patience, began, gathered.len());
-        let piece = tokio::select! {
+        let deadline = chunk_deadline(api.body_timeout, started_at, buffer.len());
+        let chunk = tokio::select! {
             biased;
-            piece = next(body, until) => piece?,
-            () = sender.is_cut_off() => return Err(too_slow()),
+            chunk = next_chunk(body, deadline) => chunk?,
+            () = upload.evicted() => return Err(too_slow()),
         };
-        let Some(piece) = piece else { break };
-        let length = gathered.len() + piece.len();
-        if length > limit.most.bytes {
+        let Some(chunk) = chunk else { break };
+        let length = buffer.len() + chunk.len();
+        if length > limit.max_size.bytes {
             return Err(limit.exceeded());
         }
-        if !part.make_room_to(length).await {
+        if !reservation.grow_or_wait(length).await {
             return Err(no_memory());
         }
-        sender.has_sent(piece.len(), length, &front.memory);
-        gathered.add(piece);
+        upload.record_progress(chunk.len(), length, &api.memory);
+        buffer.push(chunk);
     }
-    Ok(Held { bytes: gathered.finish(), part })
+    Ok(BufferedBody { bytes: buffer.finish(), reservation })
 }
 
-/// The sender of a body. Once it has sent more than a little, it must not stall while others need its
-/// memory.
+/// Tracks an upload's progress. Beyond `SMALL_BODY_BYTES`, it is aborted if it stalls while other requests
+/// need its memory.
 #[derive(Default)]
-struct Sender(Option<Arc<Standing>>);
+struct UploadTracker(Option<Arc<StallTracker>>);
 
-impl Sender {
-    fn has_sent(&mut self, bytes: usize, all: usize, memory: &Memory) {
-        if all > LITTLE {
-            let standing = self.0.get_or_insert_with(|| Standing::known_to(memory));
-            standing.holds(true);
-            standing.moved(bytes);
+impl UploadTracker {
+    fn record_progress(&mut self, bytes: usize, total: usize, memory: &Memory) {
+        if total > SMALL_BODY_BYTES {
+            let holder = self.0.get_or_insert_with(|| StallTracker::register(memory));
+            holder.set_holding(true);
+            holder.record(bytes);
         }
     }
 
-    async fn is_cut_off(&self) {
+    async fn evicted(&self) {
         match &self.0 {
-            Some(standing) => standing.is_cut_off().await,
+            Some(holder) => holder.evicted().await,
             None => std::future::pending().await,
         }
     }
@@ -166,19 +166,19 @@ fn too_slow() -> Problem {
     Problem::new(kind::BODY_TIMEOUT, detail)
 }
 
-/// How long to wait for the next piece of a body that began at `began` and has `bytes` so far.
-fn wait(patience: Duration, began: Instant, bytes: usize) -> Instant {
-    let earned = Duration::from_millis(bytes as u64 * 1000 / PACE);
-    (Instant::now() + patience).min(began + patience + earned)
+/// The deadline for the next chunk of a body, of which `bytes` have arrived since `started_at`.
+fn chunk_deadline(timeout: Duration, started_at: Instant, bytes: usize) -> Instant {
+    let allowance = Duration::from_millis(bytes as u64 * 1000 / MIN_BYTES_PER_SECOND);
+    (Instant::now() + timeout).min(started_at + timeout + allowance)
 }
 
-fn declared(headers: &HeaderMap) -> Option<usize> {
+fn content_length(headers: &HeaderMap) -> Option<usize> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-async fn next(body: &mut Body, until: Instant) -> Result<Option<Bytes>, Problem> {
+async fn next_chunk(body: &mut Body, deadline: Instant) -> Result<Option<Bytes>, Problem> {
     loop {
-        let frame = timeout_at(until, body.frame()).await.map_err(|_| too_slow())?;
+        let frame = timeout_at(deadline, body.frame()).await.map_err(|_| too_slow())?;
         let Some(frame) = frame else { return Ok(None) };
         let frame = frame.map_err(|error| {
             let detail = format!("the body ended before it was complete: {error}");
@@ -190,33 +190,33 @@ async fn next(body: &mut Body, until: Instant) -> Result<Option<Bytes>, Problem>
     }
 }
 
-/// Joins the pieces of a body. A body of one piece is never copied.
+/// Concatenates the chunks of a body. A single-chunk body is never copied.
 #[derive(Debug)]
-struct Gathered {
-    expected: usize,
+struct ChunkBuffer {
+    expected_len: usize,
     first: Bytes,
     joined: BytesMut,
 }
 
-impl Gathered {
-    fn expecting(expected: usize) -> Self {
-        Self { expected, first: Bytes::new(), joined: BytesMut::new() }
+impl ChunkBuffer {
+    fn new(expected_len: usize) -> Self {
+        Self { expected_len, first: Bytes::new(), joined: BytesMut::new() }
     }
 
     fn len(&self) -> usize {
         self.first.len() + self.joined.len()
     }
 
-    fn add(&mut self, piece: Bytes) {
+    fn push(&mut self, chunk: Bytes) {
         if self.len() == 0 {
-            self.first = piece;
+            self.first = chunk;
             return;
         }
         if self.joined.is_empty() {
-            self.joined.reserve(self.expected.max(self.first.len() + piece.len()));
+            self.joined.reserve(self.expected_len.max(self.first.len() + chunk.len()));
             self.joined.extend_from_slice(&std::mem::take(&mut self.first));
         }
-        self.joined.extend_from_slice(&piece);
+        self.joined.extend_from_slice(&chunk);
     }
 
     fn finish(self) -> Bytes {

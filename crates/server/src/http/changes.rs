@@ -1,6 +1,6 @@
 //! `GET /v1/changes/{bucket}`: the change feed, as NDJSON or as server-sent events.
 //!
-//! A feed that can't continue ends with a problem document, and the connection is cut, as that of a listing is.
+//! If a feed fails, it sends a problem document and then aborts the connection, as a listing does.
 
 mod members;
 
@@ -23,12 +23,12 @@ use stator_core::object::ObjectKey;
 use stator_core::protocol::request::{GetResponse, RequestError};
 use stator_db::Error;
 
-use self::members::Pending;
+use self::members::PendingMembers;
 use crate::feed::Feed;
-use crate::http::front::Shared;
+use crate::http::api_state::SharedApi;
 use crate::http::kv::current::Current;
 use crate::http::path::{self, PREFIX, Target};
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 use crate::http::{accept, body, json};
 use crate::memory::Workspace;
@@ -36,9 +36,9 @@ use crate::memory::Workspace;
 pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow", "members"];
 
 /// Lines that are ready are sent together, up to about this many bytes.
-const SENT_AT: usize = 64 * 1024;
-/// Keeps nginx from holding lines back.
-const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+const FLUSH_BYTES: usize = 64 * 1024;
+/// Disables response buffering in nginx.
+const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// One event of a feed.
 #[derive(Debug, Serialize)]
@@ -75,24 +75,27 @@ pub(super) enum Line {
     },
 }
 
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
-    let mut changes = Changes::of(front, &request)?;
-    // The first event comes before the status, so that a position that is too old gets an ordinary error.
-    let first = changes.lines().await?;
-    let kind = if changes.is_sse { "text/event-stream" } else { "application/x-ndjson" };
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
+    let mut changes = ChangeStream::from_request(api, &request)?;
+    // Fetch the first event before sending the status, so that an expired position gets an ordinary error
+    // response.
+    let first = changes.next_lines().await?;
+    let content_type = if changes.is_sse { "text/event-stream" } else { "application/x-ndjson" };
     let rest = stream::unfold(changes, async |mut changes| Some((changes.next().await?, changes)));
     let mut response = Response::new(Body::from_stream(stream::iter([Ok(first)]).chain(rest)));
-    for (name, value) in [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store"), (BUFFERING, "no")] {
+    for (name, value) in
+        [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-store"), (X_ACCEL_BUFFERING, "no")]
+    {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     Ok(response)
 }
 
-/// A line, and the memory of its values.
+/// A line, and the memory reserved for its values.
 type Output = (Option<Line>, Option<Arc<Workspace>>);
 
-struct Changes {
-    front: Shared,
+struct ChangeStream {
+    api: SharedApi,
     feed: Feed,
     cluster: ClusterId,
     watched: FeedSpec,
@@ -100,8 +103,8 @@ struct Changes {
     follows: bool,
     /// Whether the client wants all collections member by member.
     by_member: bool,
-    /// The members that are sent before the next event.
-    pending: Option<Pending>,
+    /// Collection members to send before the next event.
+    pending: Option<PendingMembers>,
     stage: Stage,
 }
 
@@ -112,23 +115,23 @@ enum Stage {
     Failed,
 }
 
-impl Changes {
-    fn of(front: Shared, request: &Request) -> Result<Self, Problem> {
-        Problem::unless_read(request.method())?;
-        let target = Target::of(request);
-        let bucket = target.bucket_behind("/v1/changes/")?;
+impl ChangeStream {
+    fn from_request(api: SharedApi, request: &Request) -> Result<Self, Problem> {
+        Problem::require_read(request.method())?;
+        let target = Target::from_request(request);
+        let bucket = target.bucket_after("/v1/changes/")?;
         let params = QueryParams::parse(target.query, PARAMS)?;
-        let prefix = path::bytes_in(target.query, PREFIX)?.unwrap_or_default();
-        front.client.may_watch(&bucket, &prefix).map_err(|denied| Problem::from(&denied))?;
-        front.check_in_use(&bucket)?;
+        let prefix = path::query_bytes(target.query, PREFIX)?.unwrap_or_default();
+        api.client.authorize_watch(&bucket, &prefix).map_err(|denied| Problem::from(&denied))?;
+        api.check_not_replaced(&bucket)?;
         let follows = params.get("follow").map_or(Ok(true), str::parse).map_err(|_| {
             Problem::new(
                 kind::QUERY_INVALID,
                 "follow= is invalid: use true, or false to end once all changes are sent",
             )
         })?;
-        let view = front.backend.view();
-        let not_member = || Problem::of_request(RequestError::NotMember, Intent::Read);
+        let view = api.backend.view();
+        let not_member = || Problem::from_request(RequestError::NotMember, Intent::Read);
         let ring = view.ring_as_member().ok_or_else(not_member)?;
         let (cluster, watched) = (ring.cluster, FeedSpec { bucket, prefix, may_resume: true });
         // A browser that reconnects repeats the URL, and adds the header.
@@ -136,19 +139,19 @@ impl Changes {
         let since = match last_event.or(params.get("since")) {
             None | Some("") => FeedStart::Beginning,
             Some("now") => FeedStart::Now,
-            Some(text) => FeedStart::Position(position(text, cluster, &watched)?),
+            Some(text) => FeedStart::Position(parse_position(text, cluster, &watched)?),
         };
-        let wanted = |kind, subkind| accept::wanted(request.headers(), kind, subkind);
-        let is_sse = wanted("text", "event-stream") > wanted("application", "x-ndjson");
-        front.admit(|| [(watched.bucket.clone(), 1)].into())?;
-        let (backend, timeout) = (Arc::clone(&front.backend), front.config.request_timeout);
+        let quality = |kind, subkind| accept::preference(request.headers(), kind, subkind);
+        let is_sse = quality("text", "event-stream") > quality("application", "x-ndjson");
+        api.admit(|| [(watched.bucket.clone(), 1)].into())?;
+        let (backend, timeout) = (Arc::clone(&api.backend), api.config.request_timeout);
         let (mut feed, by_member) =
             (Feed::new(backend, (watched.clone(), since), ring, timeout), params.flag("members")?);
         if by_member {
-            feed.by_member();
+            feed.enable_member_events();
         }
         Ok(Self {
-            front,
+            api,
             feed,
             cluster,
             watched,
@@ -164,30 +167,33 @@ impl Changes {
         match self.stage {
             Stage::Complete => None,
             Stage::Failed => {
-                // The line with the problem must leave before the connection is cut.
+                // Let the error line be flushed before the connection is aborted.
                 tokio::task::yield_now().await;
                 Some(Err(io::Error::other("the feed could not continue")))
             }
-            Stage::Running => Some(Ok(self.lines().await.unwrap_or_else(|problem| {
+            Stage::Running => Some(Ok(self.next_lines().await.unwrap_or_else(|problem| {
                 self.stage = Stage::Failed;
                 let mut line = Vec::new();
-                self.write(&Failed::Error(problem.document(Intent::Read)), &mut line);
+                self.write(&ErrorEvent::Error(problem.document(Intent::Read)), &mut line);
                 line.into()
             }))),
         }
     }
 
     /// Waits for the next events.
-    async fn lines(&mut self) -> Result<Bytes, Problem> {
+    async fn next_lines(&mut self) -> Result<Bytes, Problem> {
         let mut lines = Vec::new();
-        while lines.len() < SENT_AT && self.stage == Stage::Running {
+        while lines.len() < FLUSH_BYTES && self.stage == Stage::Running {
             let (line, _memory) = if let Some(pending) = self.pending.take() {
-                self.members(pending).await?
+                self.members_line(pending).await?
             } else {
-                let event =
-                    if lines.is_empty() { Some(self.wait().await?) } else { self.feed.ready() };
+                let event = if lines.is_empty() {
+                    Some(self.next_event().await?)
+                } else {
+                    self.feed.try_next()
+                };
                 let Some(event) = event else { break };
-                self.line(event).await?
+                self.event_line(event).await?
             };
             let Some(line) = line else { continue };
             if let Line::Position { position, caught_up, .. } = &line {
@@ -200,56 +206,56 @@ impl Changes {
             }
             self.write(&line, &mut lines);
         }
-        let part = self.front.memory.make_room_for_answer(lines.len()).await;
-        Ok(part.ok_or_else(body::no_memory)?.until_gone(lines.into()))
+        let reservation = self.api.memory.reserve_response(lines.len()).await;
+        Ok(reservation.ok_or_else(body::no_memory)?.attach_to(lines.into()))
     }
 
-    async fn wait(&mut self) -> Result<FeedEvent, Problem> {
+    async fn next_event(&mut self) -> Result<FeedEvent, Problem> {
         tokio::select! {
         biased;
-        () = self.front.console.closed() => {
+        () = self.api.console.closed() => {
         let detail = "the node is stopping: continue from your last position on another node";
         Err(Problem::new(kind::NOT_READY, detail))
         }
-        event = self.feed.next() => event.map_err(problem),
+        event = self.feed.next() => event.map_err(to_problem),
         }
     }
 
-    /// The line with the next members of a collection.
-    async fn members(&mut self, pending: Pending) -> Result<Output, Problem> {
-        let read =
-            self.front.execute(None, |front| Box::pin(async move { pending.next(&front).await }));
-        let (read, workspace) = read.await;
+    /// Builds the line for a collection's next page of members.
+    async fn members_line(&mut self, pending: PendingMembers) -> Result<Output, Problem> {
+        let read = self.api.execute(None, |api| Box::pin(async move { pending.next(&api).await }));
+        let (result, workspace) = read.await;
         let line;
-        (line, self.pending) = read.map_err(Problem::of_read)?;
+        (line, self.pending) = result.map_err(Problem::from_read)?;
         Ok((line, Some(workspace)))
     }
 
-    async fn line(&mut self, event: FeedEvent) -> Result<Output, Problem> {
+    async fn event_line(&mut self, event: FeedEvent) -> Result<Output, Problem> {
         Ok(match event {
             FeedEvent::Members(key, head, names)
                 if let Some(kind) = members::kind_of(&key, &head) =>
             {
-                self.pending = Some(Pending::named(key, kind, names));
+                self.pending = Some(PendingMembers::with_names(key, kind, names));
                 (None, None)
             }
             FeedEvent::Changed(key, reply) | FeedEvent::Members(key, reply, _) => {
                 let (name, by_member) = (key.clone(), self.by_member);
-                let read = self.front.execute(None, |front| {
-                    Box::pin(async move { read(&front, &name, reply, by_member).await })
+                let read = self.api.execute(None, |api| {
+                    Box::pin(async move { read_current(&api, &name, reply, by_member).await })
                 });
-                let ((current, workspace), shown) = (read.await, path::shown(key.key().as_bytes()));
-                let line = match current.map_err(Problem::of_read)? {
-                    None => Line::Delete { key: shown },
+                let ((current, workspace), display_key) =
+                    (read.await, path::encode_key(key.key().as_bytes()));
+                let line = match current.map_err(Problem::from_read)? {
+                    None => Line::Delete { key: display_key },
                     Some(current) => {
-                        self.pending = current.paged.map(|kind| Pending::all(key, kind));
-                        Line::Put { key: shown, current }
+                        self.pending = current.paged.map(|kind| PendingMembers::all(key, kind));
+                        Line::Put { key: display_key, current }
                     }
                 };
                 (Some(line), Some(workspace))
             }
             FeedEvent::Position { position, is_caught_up, unreachable } => {
-                let view = self.front.backend.view();
+                let view = self.api.backend.view();
                 let name =
                     |node: &NodeId| Some(view.ring.as_ref()?.members.get(node)?.name.clone());
                 let names: Vec<String> = unreachable.iter().filter_map(name).collect();
@@ -264,8 +270,8 @@ impl Changes {
     }
 
     fn write(&self, line: &impl Serialize, out: &mut Vec<u8>) {
-        let (before, after) = if self.is_sse { ("data: ", "\n\n") } else { ("", "\n") };
-        for part in [before.as_bytes(), &json::text(line), after.as_bytes()] {
+        let (prefix, suffix) = if self.is_sse { ("data: ", "\n\n") } else { ("", "\n") };
+        for part in [prefix.as_bytes(), &json::to_vec(line), suffix.as_bytes()] {
             out.extend_from_slice(part);
         }
     }
@@ -274,26 +280,26 @@ impl Changes {
 /// A problem document as an event.
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
-enum Failed {
+enum ErrorEvent {
     Error(crate::http::problem::Document),
 }
 
-/// The values of a changed object.
-async fn read(
-    front: &Shared,
+/// Reads the current values of a changed object.
+async fn read_current(
+    api: &SharedApi,
     key: &ObjectKey,
     reply: GetResponse,
     by_member: bool,
 ) -> Result<Option<Current>, Error> {
     let options = DbOptions::default();
     if !by_member {
-        return Current::read(front, key, &reply, options).await;
+        return Current::read(api, key, &reply, options).await;
     }
     let current = Current::without_members(key, &reply);
-    Ok(if front.db(options).is_empty_collection(key, reply).await? { None } else { current })
+    Ok(if api.db(options).is_empty_collection(key, reply).await? { None } else { current })
 }
 
-fn position(text: &str, cluster: ClusterId, watched: &FeedSpec) -> Result<Position, Problem> {
+fn parse_position(text: &str, cluster: ClusterId, watched: &FeedSpec) -> Result<Position, Problem> {
     let bytes = URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_| InvalidPosition);
     bytes.and_then(|bytes| Position::decode(&bytes, cluster, watched)).map_err(|error| {
         let detail = format!(
@@ -303,13 +309,13 @@ fn position(text: &str, cluster: ClusterId, watched: &FeedSpec) -> Result<Positi
     })
 }
 
-fn problem(error: FeedError) -> Problem {
+fn to_problem(error: FeedError) -> Problem {
     match error {
         FeedError::Expired | FeedError::Dropped => {
             Problem::new(kind::POSITION_EXPIRED, error.to_string())
         }
         FeedError::Unreadable(error @ (RequestError::Denied(_) | RequestError::NotMember)) => {
-            Problem::of_request(error, Intent::Read)
+            Problem::from_request(error, Intent::Read)
         }
         _ => Problem::new(kind::NOT_ENOUGH_REPLICAS, error.to_string()),
     }

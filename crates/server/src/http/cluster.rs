@@ -20,80 +20,80 @@ use stator_core::membership::admin::{
 use stator_core::ring::RingVersion;
 use stator_core::ring::view::View;
 
-use crate::http::front::{Front, Shared};
+use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 use crate::http::{body, json};
 
 /// `GET /v1/cluster`.
-pub(super) async fn status(front: Shared, request: Request) -> Answer {
-    only(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
-    let timeout = timeout(&request)?;
-    let found = cluster_status(&front, timeout, Intent::Read).await?;
-    let own = status::Own::of(&front.backend.view(), &front.backend.inspect().await.total);
-    Ok(json::response(StatusCode::OK, &status::Document::of(&found, &own)))
+pub(super) async fn status(api: SharedApi, request: Request) -> HandlerResult {
+    require_method(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
+    let timeout = parse_timeout(&request)?;
+    let cluster = cluster_status(&api, timeout, Intent::Read).await?;
+    let local = status::LocalStatus::new(&api.backend.view(), &api.backend.inspect().await.total);
+    Ok(json::response(StatusCode::OK, &status::Document::new(&cluster, &local)))
 }
 
 /// `GET /v1/cluster/plan`.
-pub(super) async fn plan(front: Shared, request: Request) -> Answer {
-    only(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
-    let timeout = timeout(&request)?;
-    let AdminResponse::Plan(plan) = front.administer(AdminRequest::Plan, timeout).await? else {
-        return Err(Problem::mismatched(Intent::Read));
+pub(super) async fn plan(api: SharedApi, request: Request) -> HandlerResult {
+    require_method(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
+    let timeout = parse_timeout(&request)?;
+    let AdminResponse::Plan(plan) = api.administer(AdminRequest::Plan, timeout).await? else {
+        return Err(Problem::unexpected_response(Intent::Read));
     };
-    let (view, found) = (front.backend.view(), front.backend.inspect().await.total);
-    let own = status::Own::of(&view, &found);
-    let document = plan::document(&plan, &view, (own.replica_bytes, found.budget));
+    let (view, shards) = (api.backend.view(), api.backend.inspect().await.total);
+    let local = status::LocalStatus::new(&view, &shards);
+    let document = plan::document(&plan, &view, (local.replica_bytes, shards.budget));
     Ok(json::response(StatusCode::OK, &document))
 }
 
 /// `POST /v1/cluster/stage` with one change, or with several as `{"changes": […]}`. All are parsed
 /// before any is staged.
-pub(super) async fn stage(front: Shared, request: Request) -> Answer {
-    only(&request, &[Method::POST], "POST")?;
-    let timeout = timeout(&request)?;
-    let document = posted(&front, request).await?;
-    let known = cluster_status(&front, timeout, Intent::Write).await?;
-    let changes = change::read(&document, &known)?;
+pub(super) async fn stage(api: SharedApi, request: Request) -> HandlerResult {
+    require_method(&request, &[Method::POST], "POST")?;
+    let timeout = parse_timeout(&request)?;
+    let document = read_body(&api, request).await?;
+    let cluster = cluster_status(&api, timeout, Intent::Write).await?;
+    let changes = change::parse(&document, &cluster)?;
     for (staged, request) in changes.iter().cloned().enumerate() {
-        let done = front.administer(request, timeout).await;
-        match done.map_err(|problem| problem.with_member("staged", json!(staged)))? {
+        let response = api.administer(request, timeout).await;
+        match response.map_err(|problem| problem.with_member("staged", json!(staged)))? {
             AdminResponse::Staged | AdminResponse::DeclaredDead { .. } => {}
-            _ => return Err(Problem::mismatched(Intent::Write)),
+            _ => return Err(Problem::unexpected_response(Intent::Write)),
         }
     }
     Ok(json::response(StatusCode::OK, &Staged { staged: changes.len() }))
 }
 
-/// `POST /v1/cluster/commit` with the plan's version as `{"version": V}`, and with its `"digest"` if
-/// nothing else may be committed. If the plan loses data, `"give_up"` must name the nodes whose data
-/// is lost.
-pub(super) async fn commit(front: Shared, request: Request) -> Answer {
-    only(&request, &[Method::POST], "POST")?;
-    let timeout = timeout(&request)?;
-    let document = posted(&front, request).await?;
-    let known = ["version", "digest", "give_up"];
-    let stranger = document.keys().find(|name| !known.contains(&name.as_str()));
+/// `POST /v1/cluster/commit` with the plan's version as `{"version": V}`. An optional `"digest"` ensures that
+/// only the reviewed plan is committed. If the plan loses data, `"give_up"` must name the nodes whose data is
+/// lost.
+pub(super) async fn commit(api: SharedApi, request: Request) -> HandlerResult {
+    require_method(&request, &[Method::POST], "POST")?;
+    let timeout = parse_timeout(&request)?;
+    let document = read_body(&api, request).await?;
+    let known_fields = ["version", "digest", "give_up"];
+    let unknown_field = document.keys().find(|name| !known_fields.contains(&name.as_str()));
     let version = document.get("version").and_then(Value::as_u64);
-    let (None, Some(version)) = (stranger, version) else {
+    let (None, Some(version)) = (unknown_field, version) else {
         let detail = "a commit requires the version of the plan, such as {\"version\": 2}: `GET \
                       /v1/cluster/plan` shows it. The only other members are digest, from the same \
                       plan, and give_up, a list of nodes";
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     };
-    let give_up = change::gives_up(&document)?;
+    let give_up = change::parse_give_up(&document)?;
     let version = RingVersion(version);
-    let request = match reviewed(&document)? {
+    let request = match parse_digest(&document)? {
         Some(digest) => AdminRequest::CommitReviewed { version, digest, give_up },
         None => AdminRequest::Commit { version, give_up },
     };
-    let document = committed(front.administer(request, timeout).await?)?;
+    let document = commit_response(api.administer(request, timeout).await?)?;
     Ok(json::response(StatusCode::ACCEPTED, &document))
 }
 
-/// The digest of the plan that the operator has reviewed, if the commit names it.
-fn reviewed(document: &Map<String, Value>) -> Result<Option<PlanDigest>, Problem> {
+/// Parses the optional digest of the plan that the operator reviewed.
+fn parse_digest(document: &Map<String, Value>) -> Result<Option<PlanDigest>, Problem> {
     let Some(digest) = document.get("digest") else { return Ok(None) };
     let digest = digest.as_str().and_then(|digest| digest.parse().ok());
     digest.map(Some).ok_or_else(|| {
@@ -127,60 +127,60 @@ pub(super) enum Committed {
     },
 }
 
-/// The result of a commit. If the commit declared nodes dead, it did nothing else: the plan waits
-/// until the change under way is settled.
-fn committed(done: AdminResponse) -> Result<Committed, Problem> {
-    match done {
+/// Builds the response to a commit. A commit that declares nodes dead does nothing else: the plan waits until
+/// the ring change in progress has settled.
+fn commit_response(response: AdminResponse) -> Result<Committed, Problem> {
+    match response {
         AdminResponse::Committed(ring) => {
             Ok(Committed::Ring { ring_version: ring.version.0, members: ring.members.len() })
         }
         AdminResponse::DeclaredDead { names } => Ok(Committed::Dead { declared_dead: names }),
-        _ => Err(Problem::mismatched(Intent::Write)),
+        _ => Err(Problem::unexpected_response(Intent::Write)),
     }
 }
 
 /// `POST /v1/cluster/recover`. Without `{"force": true}` it does nothing.
-pub(super) async fn recover(front: Shared, request: Request) -> Answer {
-    only(&request, &[Method::POST], "POST")?;
-    let timeout = timeout(&request)?;
-    let document = posted(&front, request).await?;
+pub(super) async fn recover(api: SharedApi, request: Request) -> HandlerResult {
+    require_method(&request, &[Method::POST], "POST")?;
+    let timeout = parse_timeout(&request)?;
+    let document = read_body(&api, request).await?;
     if document.len() != 1 || document.get("force") != Some(&Value::Bool(true)) {
         let detail = "this removes a majority of the members from the ring: data that only they \
                       have is lost, and if they are still running, there will be two clusters; \
                       send {\"force\": true} if they are gone for good";
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     }
-    let document = committed(front.administer(AdminRequest::Recover, timeout).await?)?;
+    let document = commit_response(api.administer(AdminRequest::Recover, timeout).await?)?;
     Ok(json::response(StatusCode::ACCEPTED, &document))
 }
 
 /// `POST /v1/cluster/discard`.
-pub(super) async fn discard(front: Shared, request: Request) -> Answer {
-    only(&request, &[Method::POST], "POST")?;
-    let timeout = timeout(&request)?;
-    let AdminResponse::Discarded = front.administer(AdminRequest::Discard, timeout).await? else {
-        return Err(Problem::mismatched(Intent::Write));
+pub(super) async fn discard(api: SharedApi, request: Request) -> HandlerResult {
+    require_method(&request, &[Method::POST], "POST")?;
+    let timeout = parse_timeout(&request)?;
+    let AdminResponse::Discarded = api.administer(AdminRequest::Discard, timeout).await? else {
+        return Err(Problem::unexpected_response(Intent::Write));
     };
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     Ok(response)
 }
 
-impl Front {
-    /// Asks membership.
+impl ApiState {
+    /// Sends an admin request to the membership thread.
     pub(super) async fn administer(
         &self,
         request: AdminRequest,
         timeout: Duration,
     ) -> Result<AdminResponse, Problem> {
         let reply = self.backend.admin(request, timeout).await;
-        reply.map_err(|error| problem(&error, &self.backend.view()))
+        reply.map_err(|error| to_problem(&error, &self.backend.view()))
     }
 }
 
-/// The problem for an administrative error. A stale version comes with the current plan.
-fn problem(error: &AdminError, view: &View) -> Problem {
-    let problem = Problem::of_admin(error);
+/// Converts an admin error to a problem. For a stale version, includes the current plan.
+fn to_problem(error: &AdminError, view: &View) -> Problem {
+    let problem = Problem::from_admin(error);
     let AdminError::StaleVersion { current, .. } = error else { return problem };
     problem
         .with_member("version", json!(current.version().0))
@@ -189,28 +189,32 @@ fn problem(error: &AdminError, view: &View) -> Problem {
 }
 
 async fn cluster_status(
-    front: &Front,
+    api: &ApiState,
     timeout: Duration,
     intent: Intent,
 ) -> Result<ClusterStatus, Problem> {
-    match front.administer(AdminRequest::Status, timeout).await? {
-        AdminResponse::Status(found) => Ok(found),
-        _ => Err(Problem::mismatched(intent)),
+    match api.administer(AdminRequest::Status, timeout).await? {
+        AdminResponse::Status(status) => Ok(status),
+        _ => Err(Problem::unexpected_response(intent)),
     }
 }
 
-fn only(request: &Request, methods: &[Method], allowed: &'static str) -> Result<(), Problem> {
+fn require_method(
+    request: &Request,
+    methods: &[Method],
+    allowed: &'static str,
+) -> Result<(), Problem> {
     if methods.contains(request.method()) {
         return Ok(());
     }
     Err(Problem::method_not_allowed(request.method(), allowed))
 }
 
-fn timeout(request: &Request) -> Result<Duration, Problem> {
-    QueryParams::parse(Target::of(request).query, &["timeout"])?.timeout(ADMIN_TIMEOUT)
+fn parse_timeout(request: &Request) -> Result<Duration, Problem> {
+    QueryParams::parse(Target::from_request(request).query, &["timeout"])?.timeout(ADMIN_TIMEOUT)
 }
 
-async fn posted(front: &Front, request: Request) -> Result<Map<String, Value>, Problem> {
+async fn read_body(api: &ApiState, request: Request) -> Result<Map<String, Value>, Problem> {
     let (parts, mut content) = request.into_parts();
-    body::document(front, &parts.headers, &mut content).await
+    body::read_json(api, &parts.headers, &mut content).await
 }

@@ -1,15 +1,14 @@
-//! TCP connections: their number, the time for a request's head, the version of HTTP, and how they
-//! end.
+//! TCP connections: the connection limit, header timeouts, HTTP version detection and shutdown.
 //!
-//! A slow client costs its own connection and nothing else. Heads have limits on size and time, and
-//! so do bodies ([`crate::http::body`]). A client that accepts nothing of its answer is disconnected
-//! ([`outflow`]). Beyond the largest number of connections, further clients are refused.
+//! A slow client affects only its own connection. Request heads and bodies ([`crate::http::body`]) have size
+//! and time limits. A client that stops reading its response is disconnected ([`outbound`]). Clients beyond
+//! the connection limit are refused.
 
-mod answering;
-mod opening;
-mod outflow;
+mod outbound;
+mod preamble;
 mod prefixed;
-mod sent;
+mod service;
+mod tracked_body;
 mod upload;
 
 use std::future::poll_fn;
@@ -28,40 +27,40 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use self::answering::Answering;
-use self::opening::{Opening, Unopened, Version};
-use self::outflow::Outflow;
+use self::outbound::ResponseTracker;
+use self::preamble::{Preamble, PreambleError, Version};
 use self::prefixed::Prefixed;
+use self::service::ConnectionService;
 use crate::backend::Backend;
-use crate::freeze::Tracked;
-use crate::http::front::{Front, Shared};
+use crate::freeze::TrackedSocket;
+use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::sign_in::Peer;
 use crate::http::{HttpConfig, node, router};
 use crate::listener::{self, ConnectionLimits};
 use crate::socket::Socket;
-use crate::tls::Speaks;
+use crate::tls::AppProtocol;
 
-/// The largest head of a request, in bytes: a target of 65,534, all metadata of a value, and as much
-/// again. (Longer targets are put aside first: [`opening`].)
-const HEAD_BYTES: usize = 128 * 1024;
+/// The maximum size of a request head: a 65,534-byte target, a value's metadata, and generous headroom.
+/// Longer targets are extracted first ([`preamble`]).
+const MAX_HEAD_BYTES: usize = 128 * 1024;
 
 /// The largest head of an HTTP/2 request, in bytes. Its target can't be longer than 65,534 bytes.
-const HEADER_LIST_BYTES: u32 = 128 * 1024;
+const MAX_HEADER_LIST_BYTES: u32 = 128 * 1024;
 
-/// The most requests under way at a time on one HTTP/2 connection.
-const STREAMS: u32 = 128;
+/// The maximum number of concurrent requests per HTTP/2 connection.
+const MAX_STREAMS: u32 = 128;
 
-/// Answers to clients whose connections are not served.
-const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n\
+/// Canned responses for rejected connections.
+const SERVICE_UNAVAILABLE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\n\
     Content-Length: 0\r\nConnection: close\r\n\r\n";
-const TOO_LONG: &[u8] = b"HTTP/1.1 414 URI Too Long\r\nContent-Length: 0\r\n\
+const URI_TOO_LONG: &[u8] = b"HTTP/1.1 414 URI Too Long\r\nContent-Length: 0\r\n\
     Connection: close\r\n\r\n";
-const PLAIN: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
+const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Content-Length: 48\r\nConnection: close\r\n\r\n\
     This port requires TLS: use https:// in the URL\n";
 
-/// Serves HTTP until `shutdown` resolves, then lets requests under way finish. Clients that keep
-/// their connections learn with the next answer that it is the last; idle connections are closed.
+/// Serves HTTP until `shutdown` resolves, then lets in-flight requests finish. Active keep-alive connections
+/// close after their next response; idle ones are closed directly.
 pub async fn serve(
     listener: TcpListener,
     backend: impl Backend,
@@ -69,12 +68,12 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
     let (limits, shutdown) = (ConnectionLimits::default(), Box::pin(shutdown));
-    serve_within(limits, listener, Arc::new(backend), config, shutdown).await
+    serve_with_limits(limits, listener, Arc::new(backend), config, shutdown).await
 }
 
-/// [`serve`] with other limits. Boxed and without type parameters, so that it is compiled here and not
-/// again in each crate that serves.
-pub fn serve_within(
+/// Like [`serve`], but with custom limits. Boxed and non-generic, so that it is compiled once here rather
+/// than in every calling crate.
+pub fn serve_with_limits(
     limits: ConnectionLimits,
     listener: TcpListener,
     backend: Arc<dyn Backend>,
@@ -82,181 +81,189 @@ pub fn serve_within(
     shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, io::Result<()>> {
     Box::pin(async move {
-        let (open, closing) = watch::channel(());
-        let front = Front::new(backend, config, limits.body);
-        front.console.ends_with(closing.clone());
-        let setup = Arc::new(Setup::new(limits, &front));
+        let (closing_tx, closing) = watch::channel(());
+        let api = ApiState::new(backend, config, limits.body_timeout);
+        api.console.set_closing(closing.clone());
+        let server = Arc::new(Server::new(limits, &api));
         let mut connections = JoinSet::new();
-        let mut watching = JoinSet::new();
-        watching.spawn(Arc::clone(&setup).watch());
-        watching.spawn(node::history::keep(Arc::downgrade(&front)));
-        let serve = |stream| Arc::clone(&setup).serve(stream, closing.clone());
-        let runtime = || front.backend.runtime();
-        let source = (&listener, &front.config.freezes);
+        let mut background = JoinSet::new();
+        background.spawn(Arc::clone(&server).watch_stalls());
+        background.spawn(node::history::run_sampler(Arc::downgrade(&api)));
+        let serve = |stream| Arc::clone(&server).serve(stream, closing.clone());
+        let runtime = || api.backend.runtime();
+        let source = (&listener, &api.config.freezes);
         listener::accept(source, limits, &mut connections, shutdown, refuse, runtime, serve).await;
-        drop((listener, open, front));
+        drop((listener, closing_tx, api));
         listener::drain(connections, limits).await;
         Ok(())
     })
 }
 
-/// Tells a client that there is no room, if that is possible without waiting.
+/// Sends a 503 if that is possible without blocking.
 fn refuse(stream: &TcpStream) {
-    // A client that can't take these bytes at once only sees that the connection closes.
-    let _ = stream.try_write(FULL);
+    // If the write would block, the client just sees the connection close.
+    let _ = stream.try_write(SERVICE_UNAVAILABLE);
 }
 
-/// What all connections are served with.
-struct Setup {
+/// State shared by all connections.
+struct Server {
     limits: ConnectionLimits,
     router: Router,
-    front: Shared,
+    api: SharedApi,
     http1: http1::Builder,
     http2: http2::Builder<TokioExecutor>,
-    outflows: Mutex<Vec<Weak<Outflow>>>,
+    trackers: Mutex<Vec<Weak<ResponseTracker>>>,
 }
 
-impl Setup {
-    fn new(limits: ConnectionLimits, front: &Shared) -> Self {
+impl Server {
+    fn new(limits: ConnectionLimits, api: &SharedApi) -> Self {
         let mut http1 = http1::Builder::new();
-        http1.timer(TokioTimer::new()).header_read_timeout(limits.head).max_buf_size(HEAD_BYTES);
+        http1
+            .timer(TokioTimer::new())
+            .header_read_timeout(limits.head_timeout)
+            .max_buf_size(MAX_HEAD_BYTES);
         let mut http2 = http2::Builder::new(TokioExecutor::new());
         http2
             .timer(TokioTimer::new())
-            .max_concurrent_streams(STREAMS)
-            .max_header_list_size(HEADER_LIST_BYTES)
-            .keep_alive_interval(Some(limits.head))
-            .keep_alive_timeout(limits.head);
+            .max_concurrent_streams(MAX_STREAMS)
+            .max_header_list_size(MAX_HEADER_LIST_BYTES)
+            .keep_alive_interval(Some(limits.head_timeout))
+            .keep_alive_timeout(limits.head_timeout);
         Self {
             limits,
-            router: router::of(front),
-            front: Shared::clone(front),
+            router: router::build(api),
+            api: SharedApi::clone(api),
             http1,
             http2,
-            outflows: Mutex::default(),
+            trackers: Mutex::default(),
         }
     }
 
-    /// Checks all connections periodically for clients that accept nothing.
-    async fn watch(self: Arc<Self>) {
-        let outflows = || self.outflows.lock().unwrap_or_else(PoisonError::into_inner);
-        let pause = self.limits.reader / 4;
-        let mut looked = tokio::time::Instant::now();
+    /// Periodically disconnects clients that have stopped reading.
+    async fn watch_stalls(self: Arc<Self>) {
+        let trackers = || self.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        let interval = self.limits.write_timeout / 4;
+        let mut last_check = tokio::time::Instant::now();
         loop {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(interval).await;
             let now = tokio::time::Instant::now();
-            let stood_still = (now - looked).saturating_sub(pause);
-            looked = now;
-            outflows().retain(|outflow| {
-                let Some(outflow) = outflow.upgrade() else { return false };
-                outflow.stood_still(stood_still);
-                outflow.watch(now, self.limits.reader);
+            let frozen_for = (now - last_check).saturating_sub(interval);
+            last_check = now;
+            trackers().retain(|tracker| {
+                let Some(tracker) = tracker.upgrade() else { return false };
+                tracker.discount_freeze(frozen_for);
+                tracker.check_stalled(now, self.limits.write_timeout);
                 true
             });
         }
     }
 
-    fn outflow(&self, closing: watch::Receiver<()>) -> Arc<Outflow> {
-        let outflow = Arc::new(Outflow::new(closing));
-        self.front.memory.knows(&outflow);
-        let mut all = self.outflows.lock().unwrap_or_else(PoisonError::into_inner);
-        all.push(Arc::downgrade(&outflow));
-        outflow
+    fn new_tracker(&self, closing: watch::Receiver<()>) -> Arc<ResponseTracker> {
+        let tracker = Arc::new(ResponseTracker::new(closing));
+        self.api.memory.register(&tracker);
+        let mut trackers = self.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        trackers.push(Arc::downgrade(&tracker));
+        tracker
     }
 
-    async fn serve(self: Arc<Self>, stream: Tracked, mut closing: watch::Receiver<()>) {
-        // If this fails, small answers are only slower.
+    async fn serve(self: Arc<Self>, stream: TrackedSocket, mut closing: watch::Receiver<()>) {
+        // A failure only adds latency to small responses.
         let _ = stream.tcp().set_nodelay(true);
-        let head = self.limits.head;
-        let accepted = self.front.config.tls.accept(stream, Speaks::Http, head);
-        let accepted = listener::first(accepted, head, closing.clone(), PLAIN).await;
+        let head_timeout = self.limits.head_timeout;
+        let accepted = self.api.config.tls.accept(stream, AppProtocol::Http, head_timeout);
+        let accepted =
+            listener::handshake(accepted, head_timeout, closing.clone(), TLS_REQUIRED).await;
         let Some(mut stream) = accepted else { return };
         let peer = Peer {
             address: stream.tcp().peer_addr().ok().map(|address| address.ip().to_canonical()),
             is_encrypted: matches!(stream, Socket::Tls(_)),
         };
         stream.input().set_consumed(true);
-        let opening = Opening::read(&mut stream, &self.front.memory);
-        let opening = tokio::time::timeout(self.limits.head, opening);
-        let opened = tokio::select! {
+        let preamble = Preamble::read(&mut stream, &self.api.memory);
+        let preamble = tokio::time::timeout(self.limits.head_timeout, preamble);
+        let result = tokio::select! {
             biased;
-            opened = opening => opened,
-            // Nothing was requested yet, so a server that stops need not wait for long.
+            result = preamble => result,
+            // No request has arrived yet, so shutdown need not wait long.
             () = listener::closed(&mut closing, Instant::now()) => return,
         };
-        let opening = match opened {
-            Ok(Ok(opening)) => opening,
-            Ok(Err(Unopened::TooLong)) => return listener::leave(stream, TOO_LONG).await,
-            Ok(Err(Unopened::NoRoom)) => return listener::leave(stream, FULL).await,
-            Ok(Err(Unopened::Broken)) | Err(_) => return,
+        let preamble = match result {
+            Ok(Ok(preamble)) => preamble,
+            Ok(Err(PreambleError::TooLong)) => {
+                return listener::close_with(stream, URI_TOO_LONG).await;
+            }
+            Ok(Err(PreambleError::NoMemory)) => {
+                return listener::close_with(stream, SERVICE_UNAVAILABLE).await;
+            }
+            Ok(Err(PreambleError::Io)) | Err(_) => return,
         };
-        self.serve_opened(opening, (stream, peer), self.outflow(closing)).await;
+        self.serve_connection(preamble, (stream, peer), self.new_tracker(closing)).await;
     }
 
-    async fn serve_opened(
+    async fn serve_connection(
         &self,
-        opening: Opening,
+        preamble: Preamble,
         (stream, peer): (Socket, Peer),
-        outflow: Arc<Outflow>,
+        tracker: Arc<ResponseTracker>,
     ) {
-        let Opening { version, read, target, part: _part } = opening;
+        let Preamble { version, buffered, target, reservation: _reservation } = preamble;
         let input = Arc::clone(stream.input());
-        // The bytes of the opening are yet to be parsed.
+        // The preamble's bytes have not been parsed yet.
         input.set_consumed(false);
-        let io = TokioIo::new(Prefixed::new(read, stream));
+        let io = TokioIo::new(Prefixed::new(buffered, stream));
         let mut http1 = self.http1.clone();
-        // After a target that was put aside, the next request can't be told apart from the body.
+        // After an extracted long target, the next request can't be distinguished from the body.
         http1.keep_alive(target.is_none());
-        let service = Answering {
+        let service = ConnectionService {
             router: TowerToHyperService::new(self.router.clone()),
-            front: Shared::clone(&self.front),
-            outflow: Arc::clone(&outflow),
+            api: SharedApi::clone(&self.api),
+            tracker: Arc::clone(&tracker),
             target,
             peer,
             input: Arc::clone(&input),
         };
-        let served = async {
+        let serving = async {
             match version {
-                // HTTP/2 can tell clients at any time that the connection ends, and which requests
-                // were ignored.
+                // HTTP/2 can send GOAWAY at any time, which also tells the client which requests were
+                // ignored.
                 Version::Http2 => {
-                    until_ended(self.http2.serve_connection(io, service), outflow.closes()).await
+                    drive(self.http2.serve_connection(io, service), tracker.wait_closing()).await
                 }
                 Version::Http1 => {
                     let connection = http1.serve_connection(io, service);
-                    until_ended(connection, outflow.closes_and_is_quiet()).await
+                    drive(connection, tracker.wait_closing_and_idle()).await
                 }
             }
         };
-        let mut served = pin!(served);
-        let served = poll_fn(|context| {
-            let polled = served.as_mut().poll(context);
+        let mut serving = pin!(serving);
+        let serving = poll_fn(|context| {
+            let poll = serving.as_mut().poll(context);
             // Before it reads again, hyper has started all requests in its buffer.
             input.set_consumed(true);
-            polled
+            poll
         });
         tokio::select! {
             biased;
-            served = served => {
-                if let Err(error) = served {
+            result = serving => {
+                if let Err(error) = result {
                     tracing::debug!(%error, "a connection ended early");
                 }
             }
-            () = outflow.stalled() => tracing::debug!("a client read nothing and was disconnected"),
+            () = tracker.stalled() => tracing::debug!("a client read nothing and was disconnected"),
         }
     }
 }
 
-/// Serves a connection until it ends. Asks it to end once `is_to_end` resolves.
-async fn until_ended<C: GracefulConnection>(
+/// Drives a connection to completion, starting a graceful shutdown once `shutdown` resolves.
+async fn drive<C: GracefulConnection>(
     connection: C,
-    is_to_end: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()>,
 ) -> Result<(), C::Error> {
     let mut connection = pin!(connection);
     tokio::select! {
         biased;
-        ended = &mut connection => return ended,
-        () = is_to_end => {}
+        result = &mut connection => return result,
+        () = shutdown => {}
     }
     connection.as_mut().graceful_shutdown();
     connection.await

@@ -1,5 +1,4 @@
-//! What all pages of a node's console share: the number of streams, the last answers of the members,
-//! and the connections to them.
+//! State shared by all console pages: open streams, the cached survey, and clients for the other members.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
@@ -14,18 +13,18 @@ use tokio::sync::watch;
 use crate::tls::Tls;
 use tokio::time::Instant;
 
-/// How many pages of each [`Audience`] may be kept up to date at the same time, and how many of one user.
+/// The maximum number of live update streams per [`Audience`], and per user.
 const MAX_STREAMS: usize = 64;
 const MAX_STREAMS_PER_USER: usize = 32;
 
-/// Those who administer the cluster have streams of their own, which other users can't use up.
+/// Administrators have a separate stream quota, so other users can't exhaust it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Audience {
     Administrators,
     Others,
 }
 
-/// Who watches a page.
+/// The client that is viewing a live page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Viewer {
     pub(super) audience: Audience,
@@ -39,23 +38,23 @@ pub(super) struct StreamPermit {
 }
 
 pub(super) struct Survey {
-    pub(super) asked: Instant,
+    pub(super) fetched_at: Instant,
     /// The cluster as this node sees it.
     pub(super) cluster: ClusterDocument,
     /// In the order of the cluster's members.
-    pub(super) nodes: Vec<Surveyed>,
+    pub(super) nodes: Vec<SurveyEntry>,
     /// The ids of the members whose replacement or removal is staged. Known only while a member is down.
     pub(super) departing: Vec<String>,
 }
 
-pub(super) struct Surveyed {
+pub(super) struct SurveyEntry {
     pub(super) member: MemberStatus,
     /// The report, or why the node could not be queried.
-    pub(super) said: Result<Said, String>,
+    pub(super) report: Result<NodeReport, String>,
 }
 
 /// A node's own report.
-pub(super) struct Said {
+pub(super) struct NodeReport {
     pub(super) node: NodeDocument,
     /// None if the node stores in memory, or its version does not report it.
     pub(super) disk: Option<DiskDocument>,
@@ -67,7 +66,7 @@ pub(super) struct Said {
 pub(super) struct ConsoleState {
     closing: OnceLock<watch::Receiver<()>>,
     streams: Mutex<Vec<Weak<Viewer>>>,
-    /// Locked while members are asked. Other readers wait and then use the same answers.
+    /// Locked while members are queried, so that concurrent viewers wait and share the result.
     pub(super) survey: tokio::sync::Mutex<Option<Arc<Survey>>>,
     clients: Mutex<HashMap<String, Client>>,
     tls: Tls,
@@ -85,7 +84,7 @@ impl ConsoleState {
     }
 
     /// Streams end when the sender of `closing` is dropped, which happens when the node stops.
-    pub(super) fn ends_with(&self, closing: watch::Receiver<()>) {
+    pub(super) fn set_closing(&self, closing: watch::Receiver<()>) {
         // This is called only once.
         let _ = self.closing.set(closing);
     }
@@ -97,14 +96,14 @@ impl ConsoleState {
         let _ = closing.clone().changed().await;
     }
 
-    /// A place for one more stream, if there is one.
-    pub(super) fn stream(&self, viewer: Viewer) -> Option<StreamPermit> {
+    /// Acquires a permit for a new stream, unless a limit has been reached.
+    pub(super) fn try_acquire_stream(&self, viewer: Viewer) -> Option<StreamPermit> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         streams.retain(|stream| stream.strong_count() > 0);
         let open = || streams.iter().filter_map(Weak::upgrade);
-        let of_audience = open().filter(|other| other.audience == viewer.audience).count();
-        let of_user = open().filter(|other| other.user.is_some() && **other == viewer).count();
-        if of_audience >= MAX_STREAMS || of_user >= MAX_STREAMS_PER_USER {
+        let audience_streams = open().filter(|other| other.audience == viewer.audience).count();
+        let user_streams = open().filter(|other| other.user.is_some() && **other == viewer).count();
+        if audience_streams >= MAX_STREAMS || user_streams >= MAX_STREAMS_PER_USER {
             return None;
         }
         let viewer = Arc::new(viewer);
@@ -112,16 +111,16 @@ impl ConsoleState {
         Some(StreamPermit { _viewer: viewer })
     }
 
-    /// A client for the node at an HTTP address. Clients, and their connections, are kept.
+    /// Returns a cached client for the node at an HTTP address, so that connections are reused.
     pub(super) fn client(&self, address: &str) -> Result<Client, InvalidEndpoint> {
-        let endpoint = match self.tls.members() {
+        let endpoint = match self.tls.peer_config() {
             Some(tls) => format!("https://{address}").parse::<Endpoint>()?.with_tls(&tls),
             None => address.parse()?,
         };
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        // After a renewal, a client has another certificate.
-        let known = clients.get(address).filter(|client| *client.endpoint() == endpoint);
-        if let Some(client) = known {
+        // A cached client is stale after a certificate renewal.
+        let cached = clients.get(address).filter(|client| *client.endpoint() == endpoint);
+        if let Some(client) = cached {
             return Ok(client.clone());
         }
         let client = Client::new(endpoint);
@@ -130,7 +129,7 @@ impl ConsoleState {
     }
 
     /// Drops the clients of addresses that no member has any more.
-    pub(super) fn keep_clients(&self, is_member: impl Fn(&str) -> bool) {
+    pub(super) fn retain_clients(&self, is_member: impl Fn(&str) -> bool) {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         clients.retain(|address, _| is_member(address));
     }

@@ -1,5 +1,4 @@
-//! Whether the node is alive, and whether it is ready: for programs that restart nodes, and for load
-//! balancers. Anybody may ask.
+//! Liveness and readiness probes for supervisors and load balancers. Neither requires authentication.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -8,22 +7,22 @@ use http::HeaderValue;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use stator_node::Readiness;
 
-use crate::http::front::Shared;
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::api_state::SharedApi;
+use crate::http::problem::{HandlerResult, Problem, kind};
 
-/// A node that answers is alive.
-pub(super) async fn livez(_front: Shared, request: Request) -> Answer {
-    Problem::unless_read(request.method())?;
+/// `GET /livez`: succeeds whenever the node can respond.
+pub(super) async fn livez(_api: SharedApi, request: Request) -> HandlerResult {
+    Problem::require_read(request.method())?;
     Ok(text("alive\n"))
 }
 
-/// A node is ready when it can carry out a put and a get with default settings. Later failures of peers
-/// don't change that, but a disk that hangs does.
-pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
-    Problem::unless_read(request.method())?;
-    match front.backend.readiness() {
+/// `GET /readyz`: succeeds once the node can serve a put and a get with default settings. Later peer failures
+/// don't affect readiness, but a hung disk does.
+pub(super) async fn readyz(api: SharedApi, request: Request) -> HandlerResult {
+    Problem::require_read(request.method())?;
+    match api.backend.readiness() {
         Readiness::Ready => Ok(text("ready\n")),
-        Readiness::NotReady(missing) => Err(Problem::new(kind::NOT_READY, missing)),
+        Readiness::NotReady(reason) => Err(Problem::new(kind::NOT_READY, reason)),
     }
 }
 

@@ -1,9 +1,8 @@
-//! The node's last ten minutes, second by second, in a fixed amount of memory: for the console's
-//! plots, and for clients.
+//! A fixed-size history of the node's last ten minutes, sampled every second, for the console's plots and for
+//! clients.
 //!
-//! A sample has counts since the node's start, so the difference of any two samples says what
-//! happened between them. Longer periods are the business of a monitoring system, which reads the
-//! metrics.
+//! Samples hold cumulative counters, so the difference between two samples is the activity between them. For
+//! longer periods, scrape the metrics.
 
 mod events;
 
@@ -16,44 +15,44 @@ use stator_core::membership::admin::ClusterStatus;
 use stator_core::protocol::status::{BackgroundCounts, NodeStatus};
 use stator_node::NodeStats;
 
-use self::events::Seen;
+use self::events::EventDetector;
 use crate::clock;
 
 pub(super) use events::Event;
 
-/// The number of samples that are kept: one each second.
-pub(super) const KEPT: usize = 600;
+/// The number of samples retained, at one per second.
+pub(super) const MAX_SAMPLES: usize = 600;
 /// The number of samples in a step.
-pub(super) const STEP: usize = 5;
+pub(super) const SAMPLES_PER_STEP: usize = 5;
 /// Suspicion is recorded for at most this many peers.
-const PEERS: usize = 256;
+const MAX_PEERS: usize = 256;
 /// The number of recent events that are kept.
-const EVENTS: usize = 100;
+const MAX_EVENTS: usize = 100;
 
-/// The node's last ten minutes.
+/// Samples of the node's last ten minutes, and recent events.
 #[derive(Debug, Default)]
-pub(super) struct History(Mutex<Kept>);
+pub(super) struct History(Mutex<Inner>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Inner {
     samples: VecDeque<Sample>,
-    /// The number of samples that were dropped before those that are kept.
+    /// The number of samples evicted so far.
     dropped: u64,
     events: VecDeque<Event>,
-    seen: Seen,
+    detector: EventDetector,
 }
 
-/// The state of the node at one moment. Counts are since its start.
+/// A snapshot of the node. Counters are cumulative since startup.
 #[derive(Clone, Debug, Default)]
 struct Sample {
     stats: NodeStats,
-    upkeep: BackgroundCounts,
+    background: BackgroundCounts,
     hints_held: u64,
     phi: Vec<(NodeId, f32)>,
 }
 
-/// The statistics that steps need. All others are dropped, since many samples are kept.
-fn kept_of(stats: NodeStats) -> NodeStats {
+/// Keeps only the statistics that steps need, to save memory.
+fn trim_stats(stats: NodeStats) -> NodeStats {
     let NodeStats { gets, gets_failed, get_micros, hedged, .. } = stats;
     let NodeStats { puts, puts_refused, puts_indeterminate, put_micros, .. } = stats;
     NodeStats {
@@ -70,8 +69,8 @@ fn kept_of(stats: NodeStats) -> NodeStats {
 }
 
 impl History {
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        // A panic elsewhere leaves nothing half done here, since only copies are kept.
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        // Poisoning is harmless: the history only holds copies of other state.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -80,74 +79,75 @@ impl History {
         &self,
         me: (NodeId, &str),
         stats: NodeStats,
-        condition: &NodeStatus,
+        status: &NodeStatus,
         cluster: &ClusterStatus,
     ) {
-        let whole = &condition.total;
+        let totals = &status.total;
         let sample = Sample {
-            stats: kept_of(stats),
-            upkeep: whole.background,
-            hints_held: whole.hints.values().map(|held| held.objects).sum(),
-            phi: cluster.members.iter().take(PEERS).map(|m| (m.id, m.phi as f32)).collect(),
+            stats: trim_stats(stats),
+            background: totals.background,
+            hints_held: totals.hints.values().map(|hints| hints.objects).sum(),
+            phi: cluster.members.iter().take(MAX_PEERS).map(|m| (m.id, m.phi as f32)).collect(),
         };
-        // What a silent shard has would seem to be gone.
-        if condition.silent_shards > 0 {
+        // An unresponsive shard's data would appear to have vanished.
+        if status.silent_shards > 0 {
             return;
         }
-        let mut kept = self.lock();
-        kept.add(sample);
-        let events = kept.seen.compare(me, cluster, whole);
+        let mut inner = self.lock();
+        inner.add(sample);
+        let events = inner.detector.compare(me, cluster, totals);
         let at = clock::now();
-        kept.tell(events.into_iter().map(|text| Event { at, text }));
+        inner.push_events(events.into_iter().map(|text| Event { at, text }));
     }
 
     /// The last events, newest first.
-    pub(super) fn events(&self, most: usize) -> Vec<Event> {
-        self.lock().events.iter().rev().take(most).cloned().collect()
+    pub(super) fn events(&self, limit: usize) -> Vec<Event> {
+        self.lock().events.iter().rev().take(limit).cloned().collect()
     }
 
-    /// The suspicion of a peer, second by second, oldest first.
+    /// A peer's phi for each second, oldest first.
     pub(super) fn phi(&self, peer: NodeId) -> Vec<f64> {
-        let kept = self.lock();
-        let of_peer = |sample: &Sample| {
-            let found = sample.phi.iter().find(|(node, _)| *node == peer);
-            found.map(|(_, phi)| f64::from(*phi))
+        let inner = self.lock();
+        let peer_phi = |sample: &Sample| {
+            let entry = sample.phi.iter().find(|(node, _)| *node == peer);
+            entry.map(|(_, phi)| f64::from(*phi))
         };
-        kept.samples.iter().filter_map(of_peer).collect()
+        inner.samples.iter().filter_map(peer_phi).collect()
     }
 
-    /// All complete steps. They begin where the number of samples is a multiple of a step's, so that
-    /// a step never changes until it is forgotten.
+    /// Returns all complete steps. Boundaries are aligned to the total sample count, so a step never changes
+    /// until it is evicted.
     pub(super) fn steps(&self) -> Vec<StepDocument> {
-        let kept = self.lock();
-        let past_last_end = kept.dropped as usize % STEP;
-        let first = (STEP - past_last_end) % STEP;
-        let ends: Vec<&Sample> = kept.samples.iter().skip(first).step_by(STEP).collect();
+        let inner = self.lock();
+        let past_last_end = inner.dropped as usize % SAMPLES_PER_STEP;
+        let first = (SAMPLES_PER_STEP - past_last_end) % SAMPLES_PER_STEP;
+        let ends: Vec<&Sample> =
+            inner.samples.iter().skip(first).step_by(SAMPLES_PER_STEP).collect();
         ends.windows(2).map(|ends| step(ends[0], ends[1])).collect()
     }
 }
 
-impl Kept {
+impl Inner {
     fn add(&mut self, sample: Sample) {
-        if self.samples.len() == KEPT {
+        if self.samples.len() == MAX_SAMPLES {
             self.samples.pop_front();
             self.dropped += 1;
         }
         self.samples.push_back(sample);
     }
 
-    fn tell(&mut self, events: impl IntoIterator<Item = Event>) {
+    fn push_events(&mut self, events: impl IntoIterator<Item = Event>) {
         self.events.extend(events);
-        while self.events.len() > EVENTS {
+        while self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }
     }
 }
 
-/// What happened between two samples.
+/// Computes the activity between two samples.
 fn step(from: &Sample, to: &Sample) -> StepDocument {
     let (stats, before) = (&to.stats, &from.stats);
-    let (upkeep, upkeep_before) = (&to.upkeep, &from.upkeep);
+    let (background, background_before) = (&to.background, &from.background);
     StepDocument {
         gets: stats.gets.saturating_sub(before.gets),
         gets_failed: stats.gets_failed.saturating_sub(before.gets_failed),
@@ -156,12 +156,16 @@ fn step(from: &Sample, to: &Sample) -> StepDocument {
         puts_indeterminate: stats.puts_indeterminate.saturating_sub(before.puts_indeterminate),
         get_micros: stats.get_micros.since(&before.get_micros).nonempty_buckets(),
         put_micros: stats.put_micros.since(&before.put_micros).nonempty_buckets(),
-        read_repairs: upkeep.read_repairs.saturating_sub(upkeep_before.read_repairs),
+        read_repairs: background.read_repairs.saturating_sub(background_before.read_repairs),
         hedged: stats.hedged.saturating_sub(before.hedged),
-        hints_stored: upkeep.hints_stored.saturating_sub(upkeep_before.hints_stored),
-        hints_delivered: upkeep.hints_delivered.saturating_sub(upkeep_before.hints_delivered),
+        hints_stored: background.hints_stored.saturating_sub(background_before.hints_stored),
+        hints_delivered: background
+            .hints_delivered
+            .saturating_sub(background_before.hints_delivered),
         hints_held: to.hints_held,
-        exchanged_objects: upkeep.exchanged_objects.saturating_sub(upkeep_before.exchanged_objects),
+        exchanged_objects: background
+            .exchanged_objects
+            .saturating_sub(background_before.exchanged_objects),
     }
 }
 

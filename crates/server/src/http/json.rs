@@ -1,4 +1,4 @@
-//! JSON answers.
+//! JSON responses.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -6,13 +6,13 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 
-/// Serializes a document. This can't fail: the API's documents have only strings as names.
-pub(super) fn text(document: &impl Serialize) -> Vec<u8> {
+/// Serialises a document. Infallible, since all map keys in the API's documents are strings.
+pub(super) fn to_vec(document: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(document).expect("a document has texts for names and fails at nothing")
 }
 
 pub(super) fn response(status: StatusCode, document: &impl Serialize) -> Response {
-    let mut text = text(document);
+    let mut text = to_vec(document);
     text.push(b'\n');
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;

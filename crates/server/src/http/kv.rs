@@ -1,6 +1,7 @@
 //! Reads, stores and deletes single objects.
 
 pub(super) mod current;
+pub(super) mod documents;
 pub(super) mod get;
 pub(super) mod headers;
 pub(super) mod listing;
@@ -10,7 +11,6 @@ pub(super) mod prefix_delete;
 pub(super) mod put;
 mod siblings;
 pub(super) mod strong;
-pub(super) mod told;
 mod typed;
 
 use axum::body::Body;
@@ -22,53 +22,54 @@ use stator_core::access::Permission;
 use stator_core::protocol::request::{PutResponse, ReplicaCounts};
 use stator_db::MutationOutcome;
 
-use crate::http::front::Shared;
-use crate::http::path::{Named, Target};
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::api_state::SharedApi;
+use crate::http::path::{Resource, Target};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{GET_PARAMS, KEYED_PARAMS, QueryParams};
 
 const OBJECT_METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
 
 /// `/v1/kv/{bucket}/{key}`, or the listing of `/v1/kv/{bucket}`.
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
-    let target = Target::of(&request);
-    let key = match target.named("/v1/kv/", front.config.max_key_bytes) {
-        Ok(Named::Bucket(bucket)) if matches!(*request.method(), Method::GET | Method::HEAD) => {
-            return listing::answer(front, bucket, target, request.headers()).await;
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
+    let target = Target::from_request(&request);
+    let key = match target.resource("/v1/kv/", api.config.max_key_bytes) {
+        Ok(Resource::Bucket(bucket)) if matches!(*request.method(), Method::GET | Method::HEAD) => {
+            return listing::handle(api, bucket, target, request.headers()).await;
         }
-        Ok(Named::Bucket(bucket)) if request.method() == Method::DELETE => {
-            return Box::pin(prefix_delete::answer(front, bucket, target)).await;
+        Ok(Resource::Bucket(bucket)) if request.method() == Method::DELETE => {
+            return Box::pin(prefix_delete::handle(api, bucket, target)).await;
         }
-        Ok(Named::Bucket(_)) => return Err(no_key(request.method())),
-        Ok(Named::Object(key)) => Ok(key),
+        Ok(Resource::Bucket(_)) => return Err(no_key(request.method())),
+        Ok(Resource::Object(key)) => Ok(key),
         Err(problem) => Err(problem),
     };
     if let Ok(key) = &key {
-        front.may(rights(request.method()), key)?;
+        api.authorize(required_permissions(request.method()), key)?;
     }
     match *request.method() {
         Method::GET | Method::HEAD => {
             let params = QueryParams::parse(target.query, GET_PARAMS)?;
             match params.get("member") {
-                _ if members::is_asked(&params) => {
-                    Box::pin(members::answer(&front, key?, &params)).await
+                _ if members::is_requested(&params) => {
+                    Box::pin(members::handle(&api, key?, &params)).await
                 }
-                Some(name) => Box::pin(typed::member(&front, key?, &params, name)).await,
-                None => get::get(&front, key?, &params, request.headers()).await,
+                Some(name) => Box::pin(typed::member(&api, key?, &params, name)).await,
+                None => get::get(&api, key?, &params, request.headers()).await,
             }
         }
-        Method::PUT => put::put(&front, key?, request).await,
+        Method::PUT => put::put(&api, key?, request).await,
         Method::DELETE => {
             let params = QueryParams::parse(target.query, KEYED_PARAMS)?;
-            put::delete(&front, key?, &params, request.headers()).await
+            put::delete(&api, key?, &params, request.headers()).await
         }
-        Method::POST => Box::pin(post::post(&front, key?, request)).await,
+        Method::POST => Box::pin(post::post(&api, key?, request)).await,
         _ => Err(Problem::method_not_allowed(request.method(), OBJECT_METHODS)),
     }
 }
 
-/// What a method requires on its object. Conditions require more, which is checked with the whole request.
-fn rights(method: &Method) -> &'static [Permission] {
+/// The permissions that a method requires on its object. Conditional requests need more, which is checked
+/// once the request is parsed.
+fn required_permissions(method: &Method) -> &'static [Permission] {
     match *method {
         Method::GET | Method::HEAD => &[Permission::Read],
         Method::DELETE => &[Permission::Delete],
@@ -88,44 +89,44 @@ fn no_key(method: &Method) -> Problem {
         .with_header(ALLOW, HeaderValue::from_static(ALLOWED))
 }
 
-/// The answer to a write. `is_sum` says whether the client has asked for the new number.
-fn respond(written: MutationOutcome, is_sum: bool) -> Answer {
-    match written {
-        MutationOutcome::Object(reply) => Ok(acknowledged(&reply)),
-        MutationOutcome::Typed(updated) => Ok(typed::updated(&updated, is_sum)),
-        MutationOutcome::Strong(done) => strong::respond(&done, is_sum),
+/// Builds the response to a write. `returns_sum` is set if the client expects a counter's new value.
+fn respond(outcome: MutationOutcome, returns_sum: bool) -> HandlerResult {
+    match outcome {
+        MutationOutcome::Object(reply) => Ok(ack_response(&reply)),
+        MutationOutcome::Typed(updated) => Ok(typed::updated(&updated, returns_sum)),
+        MutationOutcome::Strong(result) => strong::respond(&result, returns_sum),
     }
 }
 
-fn acknowledged(reply: &PutResponse) -> Response {
+fn ack_response(reply: &PutResponse) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
     headers.insert(headers::CONTEXT, headers::context_value(&reply.context));
-    headers.insert(headers::REPLICAS, replicas(reply.replicas, Intent::Write));
+    headers.insert(headers::REPLICAS, replicas_header(reply.replicas, Intent::Write));
     headers.extend(reply.versions.and_then(headers::versions));
     response
 }
 
-/// The header `Stator-Replicas`: which replicas answered, and how many exist if that is fewer than
-/// the bucket should have.
-fn replicas(answered: ReplicaCounts, intent: Intent) -> HeaderValue {
-    let told = told::Replicas::of(answered, intent);
-    HeaderValue::from_str(&told.to_string()).expect("words and numbers are a header's value")
+/// Builds the `Stator-Replicas` header: the replicas that responded, and how many exist if that is fewer than
+/// the bucket's N.
+fn replicas_header(counts: ReplicaCounts, intent: Intent) -> HeaderValue {
+    let replicas = documents::Replicas::new(counts, intent);
+    HeaderValue::from_str(&replicas.to_string()).expect("words and numbers are a header's value")
 }
 
-/// Refuses conditions on writes, which must never be ignored. Replicas don't agree on an order of
-/// writes, so that none could tell whether the condition holds.
-fn no_conditions(headers: &http::HeaderMap, names: &[http::HeaderName]) -> Result<(), Problem> {
+/// Rejects unsupported preconditions rather than ignoring them. Replicas don't agree on an order of writes,
+/// so none of them can evaluate a condition.
+fn reject_conditions(headers: &http::HeaderMap, names: &[http::HeaderName]) -> Result<(), Problem> {
     let Some(name) = names.iter().find(|name| headers.contains_key(*name)) else { return Ok(()) };
     if *name == http::header::CONTENT_RANGE {
         let detail = "a put replaces the whole value: send all of it, without Content-Range";
-        return Err(Problem::new(kind::NOT_BUILT, detail));
+        return Err(Problem::new(kind::UNSUPPORTED, detail));
     }
     let detail = format!(
         "{name} is not supported for this method: leave it out. To overwrite only what you have \
          read, send the Stator-Context of that read. Buckets whose names begin with strong. \
          support If-Match and If-None-Match"
     );
-    Err(Problem::new(kind::NOT_BUILT, detail))
+    Err(Problem::new(kind::UNSUPPORTED, detail))
 }

@@ -1,12 +1,12 @@
 //! `GET /metrics`: the node's metrics for Prometheus.
 //!
-//! The rule: nothing is counted here. A scrape reads what the node counts anyway, so it costs only
-//! what it reads, and requests pay nothing for being observed. The number of labels is limited: they
-//! are fixed words, members, shards or a bounded set of buckets; never keys or clients. docs/metrics.md
-//! lists every metric, and a test compares it with what is served.
+//! Nothing is counted here. A scrape only reads counters that the node maintains anyway, so metrics add no
+//! cost to requests. Label cardinality is bounded: values are fixed words, members, shards or a limited set
+//! of buckets, never keys or clients. docs/metrics.md lists every metric, and a test checks it against the
+//! output.
 //!
 //! ```text
-//! reading    all data of a page, taken at one moment
+//! snapshot   the data for one scrape
 //! page       the three kinds of metrics, written by prometheus-client
 //! requests, replicas, staleness, cluster, store, process   the metrics themselves
 //! ```
@@ -14,9 +14,9 @@
 mod cluster;
 mod page;
 mod process;
-mod reading;
 mod replicas;
 mod requests;
+mod snapshot;
 mod staleness;
 mod store;
 
@@ -28,20 +28,20 @@ use http::{HeaderMap, HeaderValue, Method};
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 
-use self::reading::Reading;
-use crate::http::front::Shared;
-use crate::http::problem::{Answer, Intent, Problem};
+use self::snapshot::MetricsSnapshot;
+use crate::http::api_state::SharedApi;
+use crate::http::problem::{HandlerResult, Intent, Problem};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     /// The format that every version of Prometheus reads.
     Prometheus,
-    /// The standard that followed it, for clients that request it.
+    /// Its standardised successor, for clients that request it.
     OpenMetrics,
 }
 
 impl Format {
-    fn asked_for(headers: &HeaderMap) -> Self {
+    fn negotiate(headers: &HeaderMap) -> Self {
         let accepts = |value: &HeaderValue| {
             value.to_str().is_ok_and(|text| text.contains("application/openmetrics-text"))
         };
@@ -59,9 +59,9 @@ impl Format {
         }
     }
 
-    fn write(self, reading: Reading) -> Result<String, std::fmt::Error> {
+    fn write(self, snapshot: MetricsSnapshot) -> Result<String, std::fmt::Error> {
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(reading));
+        registry.register_collector(Box::new(snapshot));
         let mut page = String::new();
         match self {
             Self::Prometheus => prometheus_text::encode(&mut page, &registry)?,
@@ -72,13 +72,13 @@ impl Format {
 }
 
 /// `GET /metrics`.
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
-    let format = Format::asked_for(request.headers());
-    let reading = Reading::take(&front).await;
-    let page = format.write(reading).map_err(|_| Problem::mismatched(Intent::Read))?;
+    let format = Format::negotiate(request.headers());
+    let snapshot = MetricsSnapshot::take(&api).await;
+    let page = format.write(snapshot).map_err(|_| Problem::unexpected_response(Intent::Read))?;
     let mut response = Response::new(Body::from(page));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(format.content_type()));

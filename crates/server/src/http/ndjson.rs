@@ -1,10 +1,11 @@
 //! Streams a long response as lines of JSON.
 //!
-//! Nothing is read while the client is slow. If the work can't continue, the last line is a problem document and the
-//! connection is cut, so that no client takes a part for the whole.
+//! A slow client applies backpressure. On failure, the last line is a problem document and the connection is
+//! aborted, so that no client mistakes a partial response for a complete one.
 //!
-//! A proxy may turn a cut connection into a proper end. So a client can ask for an end mark, a last line that only a
-//! complete response has. It asks with a header, which older nodes ignore; they would refuse a query parameter.
+//! A proxy may turn an aborted connection into a clean end, so a client can request an end mark: a final line
+//! that only a complete response has. It uses a header, which older nodes ignore; they would reject an
+//! unknown query parameter.
 
 use std::io;
 
@@ -16,20 +17,20 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::http::json;
-use crate::http::problem::{Answer, Intent, Problem};
+use crate::http::problem::{HandlerResult, Intent, Problem};
 
 const MEDIA_TYPE: &str = "application/x-ndjson";
-/// Asks for the end mark in a request, and promises it in a response.
+/// Requests the end mark, or confirms in a response that it will be sent.
 const END_MARK: HeaderName = HeaderName::from_static("stator-end-mark");
 const END_LINE: &[u8] = b"{\"end\":true}\n";
 
-/// Work whose results are streamed.
+/// A producer of streamed lines.
 pub(super) trait Source: Send + 'static {
     const INTENT: Intent;
 
     fn is_done(&self) -> bool;
 
-    /// Does the next piece of work, and returns its lines, if any.
+    /// Performs the next step and returns its lines, if any.
     fn step(&mut self) -> impl Future<Output = Result<Bytes, Problem>> + Send;
 }
 
@@ -38,8 +39,9 @@ enum State<S> {
     Failed,
 }
 
-/// The first step comes before the status, so that a request that can't begin gets an ordinary error.
-pub(super) async fn respond<S: Source>(mut source: S) -> Answer {
+/// Streams `source`. The first step runs before the status is sent, so that an immediate failure gets an
+/// ordinary error response.
+pub(super) async fn respond<S: Source>(mut source: S) -> HandlerResult {
     let first = Some(source.step().await?).filter(|lines| !lines.is_empty());
     let rest = stream::unfold(State::Running(Box::new(source)), next);
     let mut response = Response::new(Body::from_stream(stream::iter(first.map(Ok)).chain(rest)));
@@ -51,7 +53,7 @@ pub(super) async fn respond<S: Source>(mut source: S) -> Answer {
 
 async fn next<S: Source>(state: State<S>) -> Option<(io::Result<Bytes>, State<S>)> {
     let State::Running(mut source) = state else {
-        // The line with the problem must leave before the connection is cut.
+        // Let the error line be flushed before the connection is aborted.
         tokio::task::yield_now().await;
         return Some((Err(io::Error::other("the response could not continue")), state));
     };
@@ -71,7 +73,7 @@ pub(super) fn wants_end_mark(headers: &HeaderMap) -> bool {
     headers.get(END_MARK).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
-/// Appends the end mark to a response in NDJSON. A body that fails is cut before it.
+/// Appends the end mark to an NDJSON response. A failing body is aborted before the mark.
 pub(super) fn with_end_mark(mut response: Response) -> Response {
     let is_ndjson = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == MEDIA_TYPE);
     // A stored value may have this type too, but its length is known.
@@ -84,7 +86,7 @@ pub(super) fn with_end_mark(mut response: Response) -> Response {
 }
 
 pub(super) fn line(document: &impl serde::Serialize) -> Vec<u8> {
-    let mut line = json::text(document);
+    let mut line = json::to_vec(document);
     line.push(b'\n');
     line
 }

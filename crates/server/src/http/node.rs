@@ -1,5 +1,5 @@
-//! This node's condition: its hints, its replicas, and its background work. Only the node itself
-//! knows them, so a client that wants to know about all nodes has to ask each one.
+//! This node's status: its hints, replicas and background work. These are local, so a client must query each
+//! node for a cluster-wide view.
 
 pub(super) mod history;
 
@@ -21,36 +21,36 @@ use stator_core::ring::view::View;
 use stator_core::time::WallTime;
 use stator_core::token::Partition;
 
-use crate::ages::Ages;
-use crate::endurance;
-use crate::http::front::{Front, Shared};
+use crate::ages::CheckAges;
+use crate::fault_tolerance;
+use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::json;
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 
-/// `GET /v1/node`. With `partitions=no`, the answer lacks the long list of partitions.
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
+/// `GET /v1/node`. `partitions=no` omits the long list of partitions.
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
-    let params = QueryParams::parse(Target::of(&request).query, &["partitions"])?;
-    let listed = match params.get("partitions") {
-        None | Some("yes") => Listed::Yes,
-        Some("no") => Listed::No,
+    let params = QueryParams::parse(Target::from_request(&request).query, &["partitions"])?;
+    let list_partitions = match params.get("partitions") {
+        None | Some("yes") => ListPartitions::Yes,
+        Some("no") => ListPartitions::No,
         Some(_) => {
             let detail = "partitions must be yes (the default) or no";
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         }
     };
-    let status = front.backend.inspect().await;
-    let mut node = document(&front, &status, listed);
-    let found = status.total.partitions.values().map(|partition| &partition.scrub_stats);
-    let replicas = std::mem::take(&mut node.partitions).into_iter().zip(found).map(Replica::of);
-    let partitions = (listed == Listed::Yes).then(|| replicas.collect());
-    let stats = front.backend.stats();
+    let status = api.backend.inspect().await;
+    let mut node = document(&api, &status, list_partitions);
+    let scans = status.total.partitions.values().map(|partition| &partition.scrub_stats);
+    let replicas = std::mem::take(&mut node.partitions).into_iter().zip(scans).map(Replica::new);
+    let partitions = (list_partitions == ListPartitions::Yes).then(|| replicas.collect());
+    let stats = api.backend.stats();
     let lagging_clocks =
-        front.backend.view().lagging_clocks().map(|member| member.name.clone()).collect();
+        api.backend.view().lagging_clocks().map(|member| member.name.clone()).collect();
     let (clock_offset_ms, disk_stalled) = (stats.clock_offset_millis, stats.is_disk_stalled);
     Ok(json::response(
         StatusCode::OK,
@@ -59,21 +59,21 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
             clock_offset_ms,
             lagging_clocks,
             disk_stalled,
-            disk: disk(&front),
+            disk: disk(&api),
             partitions,
         },
     ))
 }
 
-/// The condition of this node.
-pub(super) async fn told(front: &Front, listed: Listed) -> NodeDocument {
-    let status = front.backend.inspect().await;
-    document(front, &status, listed)
+/// Builds this node's status report.
+pub(super) async fn report(api: &ApiState, list_partitions: ListPartitions) -> NodeDocument {
+    let status = api.backend.inspect().await;
+    document(api, &status, list_partitions)
 }
 
 /// The space on this node's disk; none if the store is in memory.
-pub(super) fn disk(front: &Front) -> Option<DiskDocument> {
-    let space = front.backend.stats().disk?;
+pub(super) fn disk(api: &ApiState) -> Option<DiskDocument> {
+    let space = api.backend.stats().disk?;
     let mut disk = DiskDocument::default();
     disk.free_bytes = space.free_bytes;
     disk.size_bytes = space.total_bytes;
@@ -83,7 +83,7 @@ pub(super) fn disk(front: &Front) -> Option<DiskDocument> {
 
 /// Whether each partition is listed, or only their number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Listed {
+pub(super) enum ListPartitions {
     Yes,
     No,
 }
@@ -124,30 +124,30 @@ struct Replica {
 }
 
 impl Replica {
-    fn of((replica, found): (PartitionDocument, &ScrubStats)) -> Self {
+    fn new((replica, scan): (PartitionDocument, &ScrubStats)) -> Self {
         Self {
             replica,
-            tombstones: found.tombstones,
-            oldest_tombstone_unix_ms: found.oldest_tombstone.map(WallTime::as_millis),
-            longest_vector: found.longest_vector.into(),
+            tombstones: scan.tombstones,
+            oldest_tombstone_unix_ms: scan.oldest_tombstone.map(WallTime::as_millis),
+            longest_vector: scan.longest_vector.into(),
         }
     }
 }
 
-fn document(front: &Front, status: &NodeStatus, listed: Listed) -> NodeDocument {
-    let view = front.backend.view();
-    let (whole, stats) = (&status.total, front.backend.stats());
-    let those = |of: fn(&PartitionStatus) -> bool| {
-        whole.partitions.values().filter(|partition| of(partition)).count() as u64
+fn document(api: &ApiState, status: &NodeStatus, list_partitions: ListPartitions) -> NodeDocument {
+    let view = api.backend.view();
+    let (totals, stats) = (&status.total, api.backend.stats());
+    let count_where = |predicate: fn(&PartitionStatus) -> bool| {
+        totals.partitions.values().filter(|partition| predicate(partition)).count() as u64
     };
-    let ages = Ages::of(&whole.partitions, stats.uptime);
-    let each = || {
-        let replicas = whole.partitions.iter();
-        replicas.map(|(&of, status)| partition(of, status, whole, &view, stats.uptime)).collect()
+    let ages = CheckAges::new(&totals.partitions, stats.uptime);
+    let partition_documents = || {
+        let replicas = totals.partitions.iter();
+        replicas.map(|(&id, status)| partition(id, status, totals, &view, stats.uptime)).collect()
     };
     NodeDocument {
-        name: front.backend.name().to_owned(),
-        id: front.backend.me().to_string(),
+        name: api.backend.name().to_owned(),
+        id: api.backend.me().to_string(),
         removed: view.dead.contains(&view.me),
         ring_version: view.ring.as_ref().map_or(0, |ring| ring.version.0),
         ring_partitions: view.ring.as_ref().map_or(0, |ring| ring.partitions.get().into()),
@@ -155,35 +155,39 @@ fn document(front: &Front, status: &NodeStatus, listed: Listed) -> NodeDocument 
         uptime_seconds: stats.uptime.as_secs(),
         disk_bytes: stats.store.disk_bytes,
         store_moved_percent: stats.store.migrated_percent,
-        unencrypted: front.config.unencrypted.clone(),
+        unencrypted: api.config.unencrypted.clone(),
         open_to_all: if view.access.is_enforced() {
             Vec::new()
         } else {
-            front.config.exposed.clone()
+            api.config.exposed.clone()
         },
         approximate_objects: stats.store.approximate_objects,
         shards: status.shards.into(),
         silent_shards: status.silent_shards.into(),
         hints: hints(status, &view),
-        counting_hints: whole.counting_hints,
-        misplaced_hints: whole.misplaced_hints,
-        replicas: whole.partitions.len() as u64,
-        trees_building: those(|partition| partition.root.is_none()),
-        not_counting: those(|partition| !partition.is_readable),
-        set_aside: whole.partitions.values().map(|p| u64::from(p.quarantined)).sum(),
+        counting_hints: totals.counting_hints,
+        misplaced_hints: totals.misplaced_hints,
+        replicas: totals.partitions.len() as u64,
+        trees_building: count_where(|partition| partition.root.is_none()),
+        not_counting: count_where(|partition| !partition.is_readable),
+        set_aside: totals.partitions.values().map(|p| u64::from(p.quarantined)).sum(),
         compared_within_seconds: ages.comparison.as_secs(),
         comparisons_outstanding: ages.outstanding as u64,
         scrubbed_within_seconds: ages.scrub.as_secs(),
-        under_replicated: Some(under_replicated(whole, &view)),
-        disk_reserved: whole.disk_reserved,
-        since_start: since_start(&whole.background),
-        partitions: if listed == Listed::Yes { each() } else { Vec::new() },
+        under_replicated: Some(under_replicated(totals, &view)),
+        disk_reserved: totals.disk_reserved,
+        since_start: since_start(&totals.background),
+        partitions: if list_partitions == ListPartitions::Yes {
+            partition_documents()
+        } else {
+            Vec::new()
+        },
     }
 }
 
 fn under_replicated(shards: &ShardStatus, view: &View) -> Vec<UnderReplicatedDocument> {
     let Some(ring) = view.ring.as_deref() else { return Vec::new() };
-    let each = shards.partitions.keys().filter_map(|&partition| {
+    let documents = shards.partitions.keys().filter_map(|&partition| {
         let in_sync = in_sync(ring, view, shards, partition);
         let wanted = ring.table[partition.index()].len();
         (in_sync.len() < wanted).then(|| UnderReplicatedDocument {
@@ -192,31 +196,31 @@ fn under_replicated(shards: &ShardStatus, view: &View) -> Vec<UnderReplicatedDoc
             wanted: wanted as u64,
         })
     });
-    each.collect()
+    documents.collect()
 }
 
-/// The names of the nodes that have all of a partition.
+/// The names of the nodes with a complete copy of a partition.
 fn in_sync(ring: &Ring, view: &View, shards: &ShardStatus, partition: Partition) -> Vec<String> {
-    let nodes = endurance::in_sync(ring, view, shards, partition);
+    let nodes = fault_tolerance::in_sync_replicas(ring, view, shards, partition);
     let mut names: Vec<String> = nodes.into_iter().map(|node| name_of(view, node)).collect();
     names.sort_unstable();
     names
 }
 
-/// Hints, by the node that they are for.
+/// This node's hints, grouped by owner.
 fn hints(status: &NodeStatus, view: &View) -> Vec<HintsDocument> {
-    let each = status.total.hints.iter().map(|(&owner, held)| HintsDocument {
+    let documents = status.total.hints.iter().map(|(&owner, stats)| HintsDocument {
         owner: name_of(view, owner),
         id: owner.to_string(),
-        objects: held.objects,
-        bytes: held.bytes,
-        oldest_unix_ms: held.oldest.map(WallTime::as_millis),
+        objects: stats.objects,
+        bytes: stats.bytes,
+        oldest_unix_ms: stats.oldest.map(WallTime::as_millis),
     });
-    each.collect()
+    documents.collect()
 }
 
-/// The name of a member or of a node that the change in progress removes. The id of a node that is no
-/// longer a member.
+/// Returns the name of a member, including one that the current ring change removes. Falls back to the id for
+/// a former member.
 pub(super) fn name_of(view: &View, node: NodeId) -> String {
     let change = view.transition.as_ref().filter(|change| !change.is_marked_settled());
     let mut rings = view.ring.iter().chain(change.map(|change| change.from()));
@@ -236,7 +240,7 @@ fn partition(
         partition: partition.get(),
         in_sync: Some(ring.map_or_else(Vec::new, |ring| in_sync(ring, view, shards, partition))),
         wanted: ring.map_or(0, |ring| ring.table[partition.index()].len() as u64),
-        compared_ms: Some(Ages::since_compared(status, uptime).as_millis() as u64),
+        compared_ms: Some(CheckAges::comparison_age(status, uptime).as_millis() as u64),
         root: status.root.map(|root| root.to_string()),
         counts: status.is_readable,
         bytes: status.bytes,
@@ -247,7 +251,7 @@ fn partition(
 }
 
 fn since_start(counts: &BackgroundCounts) -> SinceStartDocument {
-    let more = [
+    let extra = [
         ("hints_stored", counts.hints_stored),
         ("hints_refused", counts.hints_refused),
         ("exchanges_failed", counts.exchanges_failed),
@@ -266,6 +270,6 @@ fn since_start(counts: &BackgroundCounts) -> SinceStartDocument {
         exchanged_bytes: counts.exchanged_bytes,
         damaged: counts.damaged,
         healed: counts.refilled_objects,
-        more: more.map(|(name, count)| (name.to_owned(), count)).into(),
+        more: extra.map(|(name, count)| (name.to_owned(), count)).into(),
     }
 }

@@ -19,10 +19,10 @@ use crate::http::problem::{Problem, kind};
 /// The query parameter with an object's key, if the path names only the bucket.
 pub(super) const KEY: &str = "key";
 
-/// The query parameter with the beginning of keys.
+/// The query parameter with a key prefix.
 pub(super) const PREFIX: &str = "prefix";
 
-/// The query parameter that repeats the name of a bucket to drop.
+/// The query parameter that confirms a drop by repeating the bucket's name.
 pub(super) const CONFIRM: &str = "confirm";
 
 /// The complete target of a request, if it is longer than the 65,534 bytes that an [`http::Uri`] can
@@ -38,32 +38,32 @@ pub(super) struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    pub(super) fn of<B>(request: &'a Request<B>) -> Self {
-        if let Some(LongTarget(whole)) = request.extensions().get() {
-            return Self::split(whole);
+    pub(super) fn from_request<B>(request: &'a Request<B>) -> Self {
+        if let Some(LongTarget(target)) = request.extensions().get() {
+            return Self::split(target);
         }
         let query = request.uri().query().unwrap_or_default().as_bytes();
         Self { path: request.uri().path().as_bytes(), query }
     }
 
-    fn split(whole: &'a [u8]) -> Self {
-        match whole.iter().position(|&byte| byte == b'?') {
-            Some(at) => Self { path: &whole[..at], query: &whole[at + 1..] },
-            None => Self { path: whole, query: b"" },
+    fn split(target: &'a [u8]) -> Self {
+        match target.iter().position(|&byte| byte == b'?') {
+            Some(index) => Self { path: &target[..index], query: &target[index + 1..] },
+            None => Self { path: target, query: b"" },
         }
     }
 
-    /// The path after `row`, the prefix that the router has matched.
-    pub(super) fn behind(self, row: &str) -> &'a [u8] {
-        self.path.strip_prefix(row.as_bytes()).unwrap_or_default()
+    /// The path after `route`, the prefix that the router matched.
+    pub(super) fn path_after(self, route: &str) -> &'a [u8] {
+        self.path.strip_prefix(route.as_bytes()).unwrap_or_default()
     }
 
-    /// The bucket that is all the rest of the path, for routes that take a prefix of keys in the query.
-    pub(super) fn bucket_behind(self, row: &str) -> Result<BucketName, Problem> {
-        let raw = self.behind(row);
+    /// Parses the rest of the path as a bucket name, for routes that take a key prefix in the query.
+    pub(super) fn bucket_after(self, route: &str) -> Result<BucketName, Problem> {
+        let raw = self.path_after(route);
         if raw.contains(&b'/') {
             let detail = format!(
-                "a bucket name ends at the first slash: use {row}BUCKET?prefix=PREFIX, and write a slash in the name as %2F"
+                "a bucket name ends at the first slash: use {route}BUCKET?prefix=PREFIX, and write a slash in the name as %2F"
             );
             return Err(Problem::new(kind::NO_SUCH_PATH, detail));
         }
@@ -71,32 +71,32 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Characters that need no escape within a segment of a path.
+/// Escapes everything except unreserved characters, for a single path segment.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The same with slashes, for keys whose segments no client changes.
-const PLAIN: &AsciiSet = &SEGMENT.remove(b'/');
+/// Like `SEGMENT`, but keeps slashes. Used for keys whose segments clients won't normalise.
+const PATH: &AsciiSet = &SEGMENT.remove(b'/');
 
 /// The two keys that no path can carry, and how they are printed.
-const DOTS: [(&[u8], &str); 2] = [(b".", "?key=%2E"), (b"..", "?key=%2E%2E")];
+const DOT_KEYS: [(&[u8], &str); 2] = [(b".", "?key=%2E"), (b"..", "?key=%2E%2E")];
 
-/// A key as it is printed: appended to `/v1/kv/BUCKET/`, it names the object for any client.
-pub(super) fn shown(key: &[u8]) -> String {
-    if let Some((_, text)) = DOTS.iter().find(|(dots, _)| *dots == key) {
+/// Encodes a key so that appending it to `/v1/kv/BUCKET/` addresses the object from any client.
+pub(super) fn encode_key(key: &[u8]) -> String {
+    if let Some((_, text)) = DOT_KEYS.iter().find(|(dots, _)| *dots == key) {
         return (*text).to_owned();
     }
-    let is_kept = |segment: &[u8]| !matches!(segment, b"" | b"." | b"..");
-    let set = if key.split(|&byte| byte == b'/').all(is_kept) { PLAIN } else { SEGMENT };
+    let is_safe = |segment: &[u8]| !matches!(segment, b"" | b"." | b"..");
+    let set = if key.split(|&byte| byte == b'/').all(is_safe) { PATH } else { SEGMENT };
     percent_encode(key, set).to_string()
 }
 
-/// The beginning of keys as it is printed, for the query parameter `prefix`.
-pub(super) fn shown_prefix(prefix: &[u8]) -> String {
-    percent_encode(prefix, PLAIN).to_string()
+/// Encodes a key prefix for the `prefix` query parameter.
+pub(super) fn encode_prefix(prefix: &[u8]) -> String {
+    percent_encode(prefix, PATH).to_string()
 }
 
-/// A bucket as it is printed, to be appended to `/v1/kv/`.
-pub(super) fn shown_bucket(bucket: &[u8]) -> String {
+/// Encodes a bucket name for appending to `/v1/kv/`.
+pub(super) fn encode_bucket(bucket: &[u8]) -> String {
     percent_encode(bucket, SEGMENT).to_string()
 }
 
@@ -110,10 +110,10 @@ pub(super) fn decode(raw: &[u8]) -> Result<Bytes, Problem> {
             decoded.push(byte);
             continue;
         }
-        let (Some(high), Some(low)) = (digit(rest.first()), digit(rest.get(1))) else {
-            let shown = String::from_utf8_lossy(&rest[..rest.len().min(2)]).into_owned();
+        let (Some(high), Some(low)) = (hex_digit(rest.first()), hex_digit(rest.get(1))) else {
+            let escape = String::from_utf8_lossy(&rest[..rest.len().min(2)]).into_owned();
             let detail = format!(
-                "%{shown} is not a valid escape: write two hexadecimal digits after a percent \
+                "%{escape} is not a valid escape: write two hexadecimal digits after a percent \
                  sign, and a percent sign itself as %25"
             );
             return Err(Problem::new(kind::PATH_MALFORMED, detail));
@@ -124,7 +124,7 @@ pub(super) fn decode(raw: &[u8]) -> Result<Bytes, Problem> {
     Ok(decoded.into())
 }
 
-fn digit(byte: Option<&u8>) -> Option<u8> {
+fn hex_digit(byte: Option<&u8>) -> Option<u8> {
     char::from(*byte?).to_digit(16).map(|digit| digit as u8)
 }
 
@@ -132,22 +132,22 @@ pub(super) fn bucket(raw: &[u8]) -> Result<BucketName, Problem> {
     Ok(BucketName::new(decode(raw)?)?)
 }
 
-/// What a path names: `bucket` or `bucket/key`.
+/// The resource that a path addresses: `bucket` or `bucket/key`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Named {
+pub(super) enum Resource {
     /// A bucket: the path has no slash.
     Bucket(BucketName),
     Object(ObjectKey),
 }
 
 impl Target<'_> {
-    /// What the target names after `row`: by its path alone, or also by the query parameter `key`.
-    pub(super) fn named(self, row: &str, max_key: usize) -> Result<Named, Problem> {
-        let raw = self.behind(row);
-        let Some(key) = bytes_in(self.query, KEY)? else { return named(raw, max_key) };
+    /// Parses the resource after `route`. The key may be in the path or in the `key` query parameter.
+    pub(super) fn resource(self, route: &str, max_key: usize) -> Result<Resource, Problem> {
+        let raw = self.path_after(route);
+        let Some(key) = query_bytes(self.query, KEY)? else { return parse_resource(raw, max_key) };
         match raw.strip_suffix(b"/").unwrap_or(raw) {
             raw_bucket if !raw_bucket.contains(&b'/') => {
-                object_of(bucket(raw_bucket)?, key, max_key).map(Named::Object)
+                object_key(bucket(raw_bucket)?, key, max_key).map(Resource::Object)
             }
             _ => {
                 let detail = "the key is both in the path and in the query: use only one of them";
@@ -157,14 +157,14 @@ impl Target<'_> {
     }
 }
 
-/// The key or the prefix in a raw query, if there is one. A plus means a space, as usual in queries.
-pub(super) fn bytes_in(raw: &[u8], name: &str) -> Result<Option<Bytes>, Problem> {
-    let mut given = raw.split(|&byte| byte == b'&').filter_map(|piece| {
-        let rest = piece.strip_prefix(name.as_bytes())?;
+/// Returns the decoded bytes of a query parameter, such as a key or prefix. `+` decodes to a space.
+pub(super) fn query_bytes(raw: &[u8], name: &str) -> Result<Option<Bytes>, Problem> {
+    let mut values = raw.split(|&byte| byte == b'&').filter_map(|pair| {
+        let rest = pair.strip_prefix(name.as_bytes())?;
         if rest.is_empty() { Some(rest) } else { rest.strip_prefix(b"=") }
     });
-    let Some(bytes) = given.next() else { return Ok(None) };
-    if given.next().is_some() {
+    let Some(bytes) = values.next() else { return Ok(None) };
+    if values.next().is_some() {
         let detail = format!("{name} is given twice: use it only once");
         return Err(Problem::new(kind::QUERY_INVALID, detail));
     }
@@ -173,31 +173,31 @@ pub(super) fn bytes_in(raw: &[u8], name: &str) -> Result<Option<Bytes>, Problem>
     decode(&spaced).map(Some)
 }
 
-/// Parses what follows a route's prefix. A key may have up to `max_key` bytes.
-pub(super) fn named(raw: &[u8], max_key: usize) -> Result<Named, Problem> {
+/// Parses the path after a route's prefix. A key may have up to `max_key` bytes.
+pub(super) fn parse_resource(raw: &[u8], max_key: usize) -> Result<Resource, Problem> {
     let Some(slash) = raw.iter().position(|&byte| byte == b'/') else {
-        return bucket(raw).map(Named::Bucket);
+        return bucket(raw).map(Resource::Bucket);
     };
-    object(&raw[..slash], &raw[slash + 1..], max_key).map(Named::Object)
+    parse_object_key(&raw[..slash], &raw[slash + 1..], max_key).map(Resource::Object)
 }
 
 /// Parses an object's name from the raw bytes of its bucket and its key, which may have up to
 /// `max_key` bytes. The key may also be in its printed form.
-pub(super) fn object(
+pub(super) fn parse_object_key(
     raw_bucket: &[u8],
     raw_key: &[u8],
     max_key: usize,
 ) -> Result<ObjectKey, Problem> {
     let bucket = bucket(raw_bucket)?;
-    let printed = DOTS.iter().find(|(_, text)| text.as_bytes() == raw_key);
-    let key = match printed {
+    let dot_key = DOT_KEYS.iter().find(|(_, text)| text.as_bytes() == raw_key);
+    let key = match dot_key {
         Some((dots, _)) => Bytes::from_static(dots),
         None => decode(raw_key)?,
     };
-    object_of(bucket, key, max_key)
+    object_key(bucket, key, max_key)
 }
 
-fn object_of(bucket: BucketName, bytes: Bytes, max_key: usize) -> Result<ObjectKey, Problem> {
+fn object_key(bucket: BucketName, bytes: Bytes, max_key: usize) -> Result<ObjectKey, Problem> {
     let max = max_key.min(Key::MAX_LEN);
     if bytes.len() > max {
         return Err(NameError::TooLong { kind: "key", len: bytes.len(), max }.into());

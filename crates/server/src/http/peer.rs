@@ -1,4 +1,4 @@
-//! Asks other nodes through their public API, at the address known from gossip. They must answer quickly.
+//! Queries other nodes through their public API, at their gossiped address and with a short timeout.
 
 use std::time::Duration;
 
@@ -8,36 +8,36 @@ use stator_core::membership::admin::{
 };
 use tokio::time::timeout;
 
-use crate::access::{Pass, Shown};
-use crate::http::front::Front;
+use crate::access::{Claims, PeerScope};
+use crate::http::api_state::ApiState;
 use crate::http::problem::{Intent, Problem};
 
-/// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How many nodes are asked at the same time.
-pub(super) const AT_ONCE: usize = 16;
+/// How long a node may take to respond.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of nodes queried concurrently.
+pub(super) const MAX_CONCURRENCY: usize = 16;
 
 /// The members, as this node sees them.
-pub(super) async fn cluster(front: &Front) -> Result<ClusterStatus, Problem> {
-    match front.unguarded.admin(AdminRequest::Status, PATIENCE).await {
-        Ok(AdminResponse::Status(found)) => Ok(found),
-        Ok(_) => Err(Problem::mismatched(Intent::Read)),
-        Err(error) => Err(Problem::of_admin(&error)),
+pub(super) async fn cluster(api: &ApiState) -> Result<ClusterStatus, Problem> {
+    match api.unguarded.admin(AdminRequest::Status, TIMEOUT).await {
+        Ok(AdminResponse::Status(status)) => Ok(status),
+        Ok(_) => Err(Problem::unexpected_response(Intent::Read)),
+        Err(error) => Err(Problem::from_admin(&error)),
     }
 }
 
-/// Whether a member can't answer.
-pub(super) const fn is_away(member: &MemberStatus) -> bool {
+/// Whether a member is down or removed.
+pub(super) const fn is_unavailable(member: &MemberStatus) -> bool {
     matches!(member.state, MemberState::Down | MemberState::Removed)
 }
 
-/// Sends a request to another node, whose answer must contain that node's id. Nodes that are considered down or were
-/// removed are not asked.
-pub(super) async fn ask<T>(
-    front: &Front,
+/// Sends a request to another node and verifies the node id in the response. Fails immediately for a node
+/// that is down or removed.
+pub(super) async fn call<T>(
+    api: &ApiState,
     member: &MemberStatus,
-    shown: Shown,
-    question: impl AsyncFnOnce(Client) -> Result<(String, T), ClientError>,
+    scope: PeerScope,
+    request: impl AsyncFnOnce(Client) -> Result<(String, T), ClientError>,
 ) -> Result<T, String> {
     let address = &member.addresses.http;
     match member.state {
@@ -48,13 +48,13 @@ pub(super) async fn ask<T>(
     if address.is_empty() {
         return Err("its HTTP address is not known".to_owned());
     }
-    let pass = front.config.access.sign(&front.backend.view().access, &Pass::Node(shown));
-    let client = front.console.client(address).map_err(|error| error.to_string())?;
+    let pass = api.config.access.sign(&api.backend.view().access, &Claims::Node(scope));
+    let client = api.console.client(address).map_err(|error| error.to_string())?;
     let client = client.or_token(pass);
-    match timeout(PATIENCE, question(client)).await {
-        Ok(Ok((id, said))) if id == member.id.to_string() => Ok(said),
+    match timeout(TIMEOUT, request(client)).await {
+        Ok(Ok((id, response))) if id == member.id.to_string() => Ok(response),
         Ok(Ok(_)) => Err(format!("another node answers at {address}")),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("it did not answer within {} s", PATIENCE.as_secs())),
+        Err(_) => Err(format!("it did not answer within {} s", TIMEOUT.as_secs())),
     }
 }

@@ -1,15 +1,14 @@
 //! All errors of the HTTP API, as RFC 9457 problem documents.
 //!
-//! The problem of a write says what is known of it: `refused` (no replica has it or will have it) or
-//! `indeterminate` (it may appear later). An indeterminate write is never called refused (rule 9,
-//! three outcomes): every 4xx and every 503 means that nothing was written, and an unknown outcome is
-//! a 504.
+//! A failed write reports its outcome: `refused` (no replica has it or ever will) or `indeterminate` (it may
+//! appear later). An indeterminate write is never reported as refused (rule 9, three outcomes): every 4xx and
+//! 503 means that nothing was written, and an unknown outcome is a 504.
 
 pub(super) mod kind;
 mod mapping;
 
 pub(super) use kind::Kind;
-pub(super) use mapping::schemes;
+pub(super) use mapping::auth_schemes;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -22,13 +21,13 @@ use stator_node::RequestTag;
 
 use crate::http::json;
 
-/// The answer of a route: a response or an error.
-pub(super) type Answer = Result<Response, Problem>;
+/// The result of a route handler.
+pub(super) type HandlerResult = Result<Response, Problem>;
 
 /// The prefix of problem types. These are only names; nothing is served there.
-const TYPES: &str = "https://stator.invalid/problems/";
+const TYPE_PREFIX: &str = "https://stator.invalid/problems/";
 
-/// Whether a request may change something.
+/// Whether a request reads or writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Intent {
     Read,
@@ -37,7 +36,7 @@ pub(super) enum Intent {
 
 impl Intent {
     /// The intent of a method, as HTTP defines it.
-    pub(super) fn of(method: &Method) -> Self {
+    pub(super) fn from_method(method: &Method) -> Self {
         if method.is_safe() { Self::Read } else { Self::Write }
     }
 }
@@ -68,7 +67,7 @@ pub(super) struct Document {
     members: Map<String, Value>,
 }
 
-/// An error of a request.
+/// An API error.
 #[derive(Clone, Debug)]
 pub(super) struct Problem {
     kind: Kind,
@@ -79,7 +78,7 @@ pub(super) struct Problem {
 }
 
 impl Problem {
-    /// A problem of this kind; `detail` says what happened this time and what to do about it.
+    /// Creates a problem. `detail` describes this occurrence and how to fix it.
     pub(super) fn new(kind: Kind, detail: impl Into<String>) -> Self {
         Self {
             kind,
@@ -97,16 +96,16 @@ impl Problem {
             .with_header(ALLOW, HeaderValue::from_static(allowed))
     }
 
-    /// Refuses all methods but those of a path that can only be read.
-    pub(super) fn unless_read(method: &Method) -> Result<(), Self> {
+    /// Rejects all methods except `GET` and `HEAD`.
+    pub(super) fn require_read(method: &Method) -> Result<(), Self> {
         match *method {
             Method::GET | Method::HEAD => Ok(()),
             _ => Err(Self::method_not_allowed(method, "GET, HEAD")),
         }
     }
 
-    /// The error for a node that answered a different request: a bug, and never the client's fault.
-    pub(super) fn mismatched(intent: Intent) -> Self {
+    /// The error for a response of the wrong type from the node. This is always a bug.
+    pub(super) fn unexpected_response(intent: Intent) -> Self {
         let detail = "the node answered a different request: this is a bug, please report it";
         let problem = Self::new(kind::INTERNAL, detail);
         match intent {
@@ -139,19 +138,19 @@ impl Problem {
         self.kind.title
     }
 
-    /// What happened this time, and what to do about it.
+    /// A description of this occurrence and how to fix it.
     pub(super) fn detail(&self) -> &str {
         &self.detail
     }
 
-    /// What is known of the write that failed.
+    /// The outcome of the failed write.
     pub(super) fn outcome(&self) -> Outcome {
         self.outcome
     }
 
-    /// Whether the node is to blame, and not the request.
-    pub(super) fn is_the_nodes(&self) -> bool {
-        self.kind.status >= 500 && self.kind != kind::NOT_BUILT
+    /// Whether the node is at fault rather than the request.
+    pub(super) fn is_server_error(&self) -> bool {
+        self.kind.status >= 500 && self.kind != kind::UNSUPPORTED
     }
 
     /// The document for a request with this intent.
@@ -161,7 +160,7 @@ impl Problem {
             Outcome::Indeterminate => "indeterminate",
         };
         Document {
-            r#type: format!("{TYPES}{}", self.kind.slug),
+            r#type: format!("{TYPE_PREFIX}{}", self.kind.slug),
             title: self.kind.title,
             status: self.kind.status,
             detail: self.detail.clone(),
@@ -171,14 +170,15 @@ impl Problem {
         }
     }
 
-    /// The document for a request with this intent and this id.
-    pub(super) fn document_of(&self, intent: Intent, tag: RequestTag) -> Document {
+    /// Like [`Self::document`], but includes the request id.
+    pub(super) fn document_with_id(&self, intent: Intent, tag: RequestTag) -> Document {
         Document { request_id: Some(tag.to_string()), ..self.document(intent) }
     }
 
-    /// The response to a request with this intent and this id.
-    pub(super) fn response(self, intent: Intent, tag: RequestTag) -> Response {
-        let mut response = Response::new(Body::from(json::text(&self.document_of(intent, tag))));
+    /// Converts the problem into an HTTP response.
+    pub(super) fn into_response(self, intent: Intent, tag: RequestTag) -> Response {
+        let mut response =
+            Response::new(Body::from(json::to_vec(&self.document_with_id(intent, tag))));
         let status = StatusCode::from_u16(self.kind.status);
         *response.status_mut() = status.expect("the table of kinds names statuses that exist");
         let headers = response.headers_mut();

@@ -51,51 +51,52 @@ pub(super) const ADMIN_TIMEOUT: Duration = Deadline::MAX_TIMEOUT;
 /// The parameters of a query. Each is known and appears at most once.
 #[derive(Clone, Debug, Default)]
 pub(super) struct QueryParams {
-    found: Vec<(&'static str, String)>,
+    pairs: Vec<(&'static str, String)>,
 }
 
-/// The parameters that every request for data takes.
+/// Parameters common to all data requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DbOptions {
     pub(super) quorum: QuorumOptions,
-    /// For the whole request. Without it, each step gets the node's default.
+    /// The timeout for the whole request. If unset, each step gets the node's default.
     pub(super) timeout: Option<Duration>,
 }
 
 impl QueryParams {
     pub(super) fn parse(raw: &[u8], known: &'static [&'static str]) -> Result<Self, Problem> {
         let mut params = Self::default();
-        for piece in raw.split(|&byte| byte == b'&').filter(|piece| !piece.is_empty()) {
-            let equals = piece.iter().position(|&byte| byte == b'=').unwrap_or(piece.len());
-            let name = text(&piece[..equals])?;
-            // These need not be text, so `path::bytes_in` parses them.
+        for pair in raw.split(|&byte| byte == b'&').filter(|pair| !pair.is_empty()) {
+            let equals = pair.iter().position(|&byte| byte == b'=').unwrap_or(pair.len());
+            let name = decode_text(&pair[..equals])?;
+            // These need not be text, so `path::query_bytes` parses them.
             if [KEY, PREFIX, CONFIRM].contains(&&*name) && known.contains(&&*name) {
                 continue;
             }
-            let value = text(piece.get(equals + 1..).unwrap_or_default())?;
-            let Some(name) = known.iter().find(|word| **word == name) else {
-                return Err(unknown(&name, known));
+            let value = decode_text(pair.get(equals + 1..).unwrap_or_default())?;
+            let Some(name) = known.iter().find(|param| **param == name) else {
+                return Err(unknown_param(&name, known));
             };
             if params.get(name).is_some() {
                 let detail = format!("{name} is given twice: use it only once");
                 return Err(Problem::new(kind::QUERY_INVALID, detail));
             }
-            params.found.push((name, value));
+            params.pairs.push((name, value));
         }
         Ok(params)
     }
 
-    /// Parameters that were not given in a query. Missing ones are taken from `otherwise`.
-    pub(super) fn said(mut found: Vec<(&'static str, String)>, otherwise: &Self) -> Self {
-        let open = |name: &str| found.iter().all(|(said, _)| *said != name);
-        let rest: Vec<_> = otherwise.found.iter().filter(|(name, _)| open(name)).cloned().collect();
-        found.extend(rest);
-        Self { found }
+    /// Builds parameters from explicit pairs, filling in missing ones from `defaults`.
+    pub(super) fn with_defaults(mut pairs: Vec<(&'static str, String)>, defaults: &Self) -> Self {
+        let is_unset = |name: &str| pairs.iter().all(|(param, _)| *param != name);
+        let rest: Vec<_> =
+            defaults.pairs.iter().filter(|(name, _)| is_unset(name)).cloned().collect();
+        pairs.extend(rest);
+        Self { pairs }
     }
 
     /// The value of a parameter, if it was given.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.found.iter().find(|(word, _)| *word == name).map(|(_, value)| value.as_str())
+        self.pairs.iter().find(|(param, _)| *param == name).map(|(_, value)| value.as_str())
     }
 
     /// The value of a parameter that must be a number within these bounds.
@@ -107,23 +108,23 @@ impl QueryParams {
         let Some(value) = self.get(name) else { return Ok(None) };
         let number = value.parse().ok().filter(|number| bounds.contains(number));
         if number.is_none() {
-            let (least, most) = (bounds.start(), bounds.end());
-            let detail = format!("{name}={value}: write a whole number from {least} to {most}");
+            let (min, max) = (bounds.start(), bounds.end());
+            let detail = format!("{name}={value}: write a whole number from {min} to {max}");
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         }
         Ok(number)
     }
 
-    /// The value of a parameter that must be one of some words, as its place among them.
-    pub(super) fn choice(&self, name: &str, words: &[&str]) -> Result<Option<usize>, Problem> {
+    /// Returns the index of a parameter's value in `choices`.
+    pub(super) fn choice(&self, name: &str, choices: &[&str]) -> Result<Option<usize>, Problem> {
         let Some(value) = self.get(name) else { return Ok(None) };
-        let place = words.iter().position(|word| *word == value).ok_or_else(|| {
+        let index = choices.iter().position(|choice| *choice == value).ok_or_else(|| {
             Problem::new(
                 kind::QUERY_INVALID,
-                format!("{name}={value}: write {}", words.join(" or ")),
+                format!("{name}={value}: write {}", choices.join(" or ")),
             )
         })?;
-        Ok(Some(place))
+        Ok(Some(index))
     }
 
     /// Whether a parameter is `true`; it is `false` by default.
@@ -131,15 +132,15 @@ impl QueryParams {
         Ok(self.choice(name, &["true", "false"])? == Some(0))
     }
 
-    /// The time limit: milliseconds, or a time with its unit.
+    /// Parses `timeout`: milliseconds, or a duration with a unit.
     pub(super) fn timeout(&self, default: Duration) -> Result<Duration, Problem> {
         let Some(value) = self.get("timeout") else { return Ok(default) };
-        let given = human::duration(value, Duration::from_millis);
+        let parsed = human::duration(value, Duration::from_millis);
         let bounds = Duration::from_millis(1)..=Deadline::MAX_TIMEOUT;
-        given.filter(|timeout| bounds.contains(timeout)).ok_or_else(|| {
-            let most = Deadline::MAX_TIMEOUT.as_millis();
+        parsed.filter(|timeout| bounds.contains(timeout)).ok_or_else(|| {
+            let max = Deadline::MAX_TIMEOUT.as_millis();
             let detail = format!(
-                "timeout={value}: write milliseconds from 1 to {most}, or a time such as 250ms or 2s"
+                "timeout={value}: write milliseconds from 1 to {max}, or a time such as 250ms or 2s"
             );
             Problem::new(kind::QUERY_INVALID, detail)
         })
@@ -185,11 +186,11 @@ pub(super) fn mode(text: &str) -> Option<QuorumMode> {
     }
 }
 
-/// Parses a number of replicas, or a word for one. A number above that of any bucket's replicas is an
-/// impossible quorum, not a malformed one.
+/// Parses a replica count or a named level. A count above 255 is reported as an impossible quorum rather than
+/// as malformed.
 pub(super) fn level(malformed: Kind, name: &str, text: &str) -> Result<Level, Problem> {
-    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    if digits && u8::from_str(text).is_err() {
+    let is_numeric = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if is_numeric && u8::from_str(text).is_err() {
         let detail = format!("{name}={text} can't be met: no bucket keeps more than 255 replicas");
         return Err(Problem::new(kind::IMPOSSIBLE_QUORUM, detail));
     }
@@ -204,22 +205,22 @@ pub(super) fn level(malformed: Kind, name: &str, text: &str) -> Result<Level, Pr
     }
 }
 
-fn text(raw: &[u8]) -> Result<String, Problem> {
+fn decode_text(raw: &[u8]) -> Result<String, Problem> {
     let decoded = path::decode(raw).ok().map(|bytes| bytes.to_vec());
     decoded.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| {
-        let shown = String::from_utf8_lossy(raw).into_owned();
-        let detail = format!("{shown} in the query is not percent-encoded UTF-8");
+        let lossy = String::from_utf8_lossy(raw).into_owned();
+        let detail = format!("{lossy} in the query is not percent-encoded UTF-8");
         Problem::new(kind::QUERY_INVALID, detail)
     })
 }
 
-fn unknown(name: &str, known: &[&str]) -> Problem {
+fn unknown_param(name: &str, known: &[&str]) -> Problem {
     let detail = if known.is_empty() {
         format!("unknown query parameter \"{name}\": this path takes none")
     } else {
-        let meant = human::did_you_mean(name, known.iter().copied());
+        let suggestion = human::did_you_mean(name, known.iter().copied());
         let known = known.join(", ");
-        format!("unknown query parameter \"{name}\"{meant}; this path takes: {known}")
+        format!("unknown query parameter \"{name}\"{suggestion}; this path takes: {known}")
     };
     Problem::new(kind::QUERY_UNKNOWN, detail)
 }

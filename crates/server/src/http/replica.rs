@@ -1,9 +1,7 @@
-//! This node's own copy of an object, without asking other nodes. A client that asks all owners can
-//! compare their replicas: which versions there are, and which writes each replica has seen (the
-//! paper, 4.4).
+//! Returns this node's local copy of an object. By querying all owners, a client can compare their replicas:
+//! the versions they hold and the writes they have seen (the paper, 4.4).
 //!
-//! This changes nothing and repairs nothing. It is not the way to read objects, since a single
-//! replica may be outdated.
+//! This triggers no repair. Don't use it for ordinary reads, since a single replica may be stale.
 
 use axum::extract::Request;
 use base64::Engine;
@@ -18,58 +16,58 @@ use stator_core::protocol::query::Query;
 use stator_core::protocol::status::OwnCopy;
 use stator_core::version::Dot;
 
-use crate::http::front::{Front, Shared};
-use crate::http::path::{Named, Target};
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::api_state::{ApiState, SharedApi};
+use crate::http::path::{Resource, Target};
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::{NAME_PARAMS, QueryParams};
-use crate::http::{json, node, when};
+use crate::http::{json, node, timestamp};
 
 /// How many bytes of each value are returned. For the whole value, read the object.
-pub(super) const SHOWN_BYTES: usize = 1024;
+pub(super) const MAX_VALUE_BYTES: usize = 1024;
 /// How many versions are returned.
-const SHOWN_SIBLINGS: usize = 20;
+const MAX_SIBLINGS: usize = 20;
 
 /// `GET /v1/replica/{bucket}/{key}`.
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
-    let target = Target::of(&request);
+    let target = Target::from_request(&request);
     QueryParams::parse(target.query, NAME_PARAMS)?;
-    let named = target.named("/v1/replica/", front.config.max_key_bytes)?;
-    let Named::Object(key) = named else {
+    let resource = target.resource("/v1/replica/", api.config.max_key_bytes)?;
+    let Resource::Object(key) = resource else {
         let detail = "the URL names no key: use /v1/replica/BUCKET/KEY";
         return Err(Problem::new(kind::KEY_EMPTY, detail));
     };
-    front.may(&[Permission::Read], &key)?;
-    Ok(json::response(StatusCode::OK, &told(&front, key).await?))
+    api.authorize(&[Permission::Read], &key)?;
+    Ok(json::response(StatusCode::OK, &report(&api, key).await?))
 }
 
-/// This node's own copy of an object.
-pub(super) async fn told(front: &Front, key: ObjectKey) -> Result<ReplicaDocument, Problem> {
-    if front.backend.view().ring.is_none() {
+/// Builds the report of this node's local copy of an object.
+pub(super) async fn report(api: &ApiState, key: ObjectKey) -> Result<ReplicaDocument, Problem> {
+    if api.backend.view().ring.is_none() {
         let detail = "the node doesn't know the ring yet: commit its join, or ask another node";
         return Err(Problem::new(kind::NOT_MEMBER, detail));
     }
-    let Some(copy) = front.backend.query(Query::OwnCopy(key)).await.into_own_copy() else {
+    let Some(copy) = api.backend.query(Query::OwnCopy(key)).await.into_own_copy() else {
         let detail = "the node was too busy to look up its copy: try again shortly";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };
-    Ok(document(front, copy))
+    Ok(document(api, copy))
 }
 
-fn document(front: &Front, copy: OwnCopy) -> ReplicaDocument {
-    let view = front.backend.view();
-    let state = copy.state.and_then(|found| found.as_ref().map(state_of).transpose());
+fn document(api: &ApiState, copy: OwnCopy) -> ReplicaDocument {
+    let view = api.backend.view();
+    let state = copy.state.and_then(|encoded| encoded.as_ref().map(state_document).transpose());
     let hint = |(owner, encoded): (NodeId, EncodedState)| {
         let (owner, id) = (node::name_of(&view, owner), owner.to_string());
-        state_of(&encoded).map(|state| HintDocument { owner, id, state })
+        state_document(&encoded).map(|state| HintDocument { owner, id, state })
     };
-    let hints = copy.hints.and_then(|held| held.into_iter().map(hint).collect::<Result<_, _>>());
+    let hints = copy.hints.and_then(|hints| hints.into_iter().map(hint).collect::<Result<_, _>>());
     let unreadable = state.as_ref().err().or(hints.as_ref().err()).cloned();
     ReplicaDocument {
-        name: front.backend.name().to_owned(),
-        id: front.backend.me().to_string(),
+        name: api.backend.name().to_owned(),
+        id: api.backend.me().to_string(),
         partition: copy.partition.get(),
         is_replica: copy.is_replica,
         counts: copy.is_readable,
@@ -80,9 +78,9 @@ fn document(front: &Front, copy: OwnCopy) -> ReplicaDocument {
     }
 }
 
-fn state_of(encoded: &EncodedState) -> Result<StateDocument, String> {
+fn state_document(encoded: &EncodedState) -> Result<StateDocument, String> {
     let state = stator_db::outline(encoded.decode().map_err(|error| error.to_string())?, false);
-    let entry = |&(actor, counter): &_| entry_of(Dot { actor, counter });
+    let entry = |&(actor, counter): &_| entry_document(Dot { actor, counter });
     Ok(StateDocument {
         digest: encoded.digest().to_string(),
         bytes: encoded.as_bytes().len() as u64,
@@ -91,31 +89,32 @@ fn state_of(encoded: &EncodedState) -> Result<StateDocument, String> {
             ConflictRule::LastWriteWins => "lww".to_owned(),
         },
         vector: state.vector().entries().iter().map(entry).collect(),
-        siblings: state.siblings().iter().take(SHOWN_SIBLINGS).map(version_of).collect(),
+        siblings: state.siblings().iter().take(MAX_SIBLINGS).map(version_document).collect(),
         siblings_count: state.siblings().len() as u64,
     })
 }
 
-fn entry_of(dot: Dot) -> EntryDocument {
+fn entry_document(dot: Dot) -> EntryDocument {
     EntryDocument { actor: dot.actor.to_string(), counter: dot.counter }
 }
 
-fn version_of(sibling: &Sibling) -> VersionDocument {
-    let told = VersionDocument {
-        dot: entry_of(sibling.dot),
-        written_at: when::rfc3339(sibling.stamp.wall()),
+fn version_document(sibling: &Sibling) -> VersionDocument {
+    let base = VersionDocument {
+        dot: entry_document(sibling.dot),
+        written_at: timestamp::rfc3339(sibling.stamp.wall()),
         deleted: true,
         ..VersionDocument::default()
     };
-    let Content::Value(value) = &sibling.content else { return told };
-    let kind = &value.metadata.content_type;
-    let shown = &value.bytes[..value.bytes.len().min(SHOWN_BYTES)];
+    let Content::Value(value) = &sibling.content else { return base };
+    let content_type = &value.metadata.content_type;
+    let preview = &value.bytes[..value.bytes.len().min(MAX_VALUE_BYTES)];
     VersionDocument {
         deleted: false,
-        expires_at: value.metadata.expires_at.map(when::rfc3339),
-        content_type: (!kind.is_empty()).then(|| String::from_utf8_lossy(kind).into_owned()),
+        expires_at: value.metadata.expires_at.map(timestamp::rfc3339),
+        content_type: (!content_type.is_empty())
+            .then(|| String::from_utf8_lossy(content_type).into_owned()),
         bytes: value.bytes.len() as u64,
-        value: Some(STANDARD.encode(shown)),
-        ..told
+        value: Some(STANDARD.encode(preview)),
+        ..base
     }
 }

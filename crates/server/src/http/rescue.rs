@@ -10,31 +10,34 @@ use stator_core::object::{ObjectKey, ObjectState};
 use stator_core::types::Seen;
 use stator_db::{DoubtfulPolicy, RescueOutcome};
 
-use crate::http::front::Shared;
+use crate::http::api_state::SharedApi;
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 use crate::http::{body, json};
 
-/// The memory of a row while it is merged, for each byte of the request: entries grow when they are decoded, and
-/// the merge and the write take copies.
+/// Memory reserved per request byte: entries expand when decoded, and both the merge and the write make
+/// copies.
 const MEMORY_PER_BYTE: usize = 16;
 
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if request.method() != Method::POST {
         return Err(Problem::method_not_allowed(request.method(), "POST"));
     }
-    QueryParams::parse(Target::of(&request).query, &[])?;
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
     let (parts, mut content) = request.into_parts();
-    let held = body::batch(&front, &parts.headers, &mut content).await?;
-    front.budget().spend(held.bytes.len()).await;
-    front.budget().reserve(MEMORY_PER_BYTE * held.bytes.len()).await.map_err(Problem::of_write)?;
-    let (key, row, if_doubtful) = parse(&held.bytes).map_err(|cause| {
+    let buffered = body::read_batch(&api, &parts.headers, &mut content).await?;
+    api.budget().spend(buffered.bytes.len()).await;
+    api.budget()
+        .reserve(MEMORY_PER_BYTE * buffered.bytes.len())
+        .await
+        .map_err(Problem::from_write)?;
+    let (key, row, if_doubtful) = parse(&buffered.bytes).map_err(|cause| {
         let detail = format!("the body is not a row from `stator cluster rescue`: {cause}");
         Problem::new(kind::BODY_MALFORMED, detail)
     })?;
-    let rescued = front.db(DbOptions::default()).rescue(&key, &row, if_doubtful).await;
-    let response = match rescued.map_err(Problem::of_write)? {
+    let result = api.db(DbOptions::default()).rescue(&key, &row, if_doubtful).await;
+    let response = match result.map_err(Problem::from_write)? {
         RescueOutcome::Known => RescueResponse::Known,
         RescueOutcome::Doubtful => RescueResponse::Doubtful,
         RescueOutcome::MayBeCounted => RescueResponse::MayBeCounted,

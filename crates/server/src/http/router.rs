@@ -14,45 +14,45 @@ use futures_util::future::BoxFuture;
 use stator_core::access;
 use stator_db::Resources;
 
-use crate::access::{Caller, Needs};
+use crate::access::{Caller, Requirement};
 use crate::freeze::Arrival;
-use crate::http::front::Shared;
+use crate::http::api_state::SharedApi;
 use crate::http::guard::{self, RouteClass};
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::sign_in::Peer;
 use crate::http::{
     backup, batch, body, bucket, changes, cluster, console, health, kv, locate, metrics, ndjson,
     node, openapi, replica, rescue, sign_in, staleness, stored, top, users,
 };
-use crate::memory::{Charged, Workspace};
+use crate::memory::{ResponseMemory, Workspace};
 use crate::workers;
 
-pub(super) fn of(front: &Shared) -> Router {
+pub(super) fn build(api: &SharedApi) -> Router {
     let mut router = Router::new();
     for (patterns, rule, handler) in routes() {
         for pattern in patterns {
             router = router.route(pattern, route(rule, Arc::clone(&handler)));
         }
     }
-    let everybody = front.of(Caller::Anonymous, None);
-    router.fallback(route(USE, inline(no_such_path))).with_state(everybody)
+    let anonymous = api.for_caller(Caller::Anonymous, None);
+    router.fallback(route(SIGNED_IN, inline(no_such_path))).with_state(anonymous)
 }
 
-/// The routes: patterns of paths, who may send requests, and what answers them. A test requires a description of
-/// each ([`crate::http::openapi`]).
-fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
+/// The route table: path patterns, access rule and handler. A test checks that each route is described in
+/// [`crate::http::openapi`].
+fn routes() -> Vec<(&'static [&'static str], AccessRule, Handler)> {
     vec![
-        (&["/v1/kv/", "/v1/kv/{*name}"], USE, inline(kv::answer)),
-        (&["/v1/batch"], USE, offloaded(batch::answer)),
-        (&["/v1/buckets"], USE, offloaded(bucket::list::answer)),
-        (&["/v1/buckets/", "/v1/buckets/{*bucket}"], BUCKETS, offloaded(bucket::answer)),
-        (&["/v1/changes/", "/v1/changes/{*bucket}"], USE, inline(changes::answer)),
-        (&["/v1/stored"], USE, offloaded(stored::buckets)),
-        (&["/v1/stored/", "/v1/stored/{*bucket}"], USE, offloaded(stored::level)),
-        (&["/v1/locate/", "/v1/locate/{*name}"], USE, offloaded(locate::answer)),
-        (&["/v1/members"], USE, offloaded(cluster::members::answer)),
-        (&["/v1/users"], CLUSTER, offloaded(users::all)),
-        (&["/v1/users/{name}"], CLUSTER, offloaded(users::one)),
+        (&["/v1/kv/", "/v1/kv/{*name}"], SIGNED_IN, inline(kv::handle)),
+        (&["/v1/batch"], SIGNED_IN, offloaded(batch::handle)),
+        (&["/v1/buckets"], SIGNED_IN, offloaded(bucket::list::handle)),
+        (&["/v1/buckets/", "/v1/buckets/{*bucket}"], BUCKETS, offloaded(bucket::handle)),
+        (&["/v1/changes/", "/v1/changes/{*bucket}"], SIGNED_IN, inline(changes::handle)),
+        (&["/v1/stored"], SIGNED_IN, offloaded(stored::buckets)),
+        (&["/v1/stored/", "/v1/stored/{*bucket}"], SIGNED_IN, offloaded(stored::level)),
+        (&["/v1/locate/", "/v1/locate/{*name}"], SIGNED_IN, offloaded(locate::handle)),
+        (&["/v1/members"], SIGNED_IN, offloaded(cluster::members::handle)),
+        (&["/v1/users"], CLUSTER, offloaded(users::handle_users)),
+        (&["/v1/users/{name}"], CLUSTER, offloaded(users::handle_user)),
         (&["/v1/backup"], BACKUP_OR_RESTORE, offloaded(backup::settings)),
         (&["/v1/backup/complete"], BACKUP, offloaded(backup::complete)),
         (&["/v1/backup/{partition}"], BACKUP, offloaded(backup::replica)),
@@ -63,122 +63,131 @@ fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
         (&["/v1/cluster/discard"], CLUSTER, offloaded(cluster::discard)),
         (&["/v1/cluster/recover"], CLUSTER, offloaded(cluster::recover)),
         (&["/v1/cluster/make-strong"], CLUSTER, offloaded(bucket::make_strong)),
-        (&["/v1/cluster/rescue"], CLUSTER, offloaded(rescue::answer)),
-        (&["/v1/cluster/top"], CLUSTER, offloaded(top::answer)),
-        (&["/v1/cluster/staleness"], MONITOR, offloaded(staleness::answer)),
-        (&["/v1/node"], MONITOR, offloaded(node::answer)),
-        (&["/v1/node/history"], MONITOR, offloaded(node::history::answer)),
-        (&["/v1/node/stored"], USE, offloaded(stored::part)),
-        (&["/v1/replica/", "/v1/replica/{*name}"], USE, offloaded(replica::answer)),
-        (&["/livez"], ANYBODY, inline(health::livez)),
-        (&["/readyz"], ANYBODY, inline(health::readyz)),
-        (&["/metrics"], MONITOR, offloaded(metrics::answer)),
-        (&["/openapi.json"], USE, offloaded(openapi::answer)),
+        (&["/v1/cluster/rescue"], CLUSTER, offloaded(rescue::handle)),
+        (&["/v1/cluster/top"], CLUSTER, offloaded(top::handle)),
+        (&["/v1/cluster/staleness"], MONITOR, offloaded(staleness::handle)),
+        (&["/v1/node"], MONITOR, offloaded(node::handle)),
+        (&["/v1/node/history"], MONITOR, offloaded(node::history::handle)),
+        (&["/v1/node/stored"], SIGNED_IN, offloaded(stored::part)),
+        (&["/v1/replica/", "/v1/replica/{*name}"], SIGNED_IN, offloaded(replica::handle)),
+        (&["/livez"], PUBLIC, inline(health::livez)),
+        (&["/readyz"], PUBLIC, inline(health::readyz)),
+        (&["/metrics"], MONITOR, offloaded(metrics::handle)),
+        (&["/openapi.json"], SIGNED_IN, offloaded(openapi::handle)),
         (&["/"], PAGES, offloaded(console::home)),
-        (&["/console", "/console/", "/console/{*page}"], PAGES, offloaded(console::answer)),
+        (&["/console", "/console/", "/console/{*page}"], PAGES, offloaded(console::handle)),
     ]
 }
 
-/// Who may send requests to a route.
+/// The access rule of a route.
 #[derive(Clone, Copy, Debug)]
-struct Rule {
-    /// For a request that reads, and for one that changes something.
+struct AccessRule {
+    /// The route class for reads and for writes.
     class: [RouteClass; 2],
-    /// What users need for the same two. What depends on a key is checked where the key is known.
-    needs: [Needs; 2],
+    /// The permissions required for reads and for writes. Handlers check per-key permissions.
+    needs: [Requirement; 2],
 }
 
-const USE: Rule = Rule { class: [RouteClass::Data, RouteClass::Data], needs: [Needs::User; 2] };
-/// Pages lead those who have not signed in to the page where they can.
-const PAGES: Rule = Rule { needs: [Needs::Nothing; 2], ..USE };
-const ANYBODY: Rule =
-    Rule { class: [RouteClass::Probe, RouteClass::Probe], needs: [Needs::Nothing; 2] };
+const SIGNED_IN: AccessRule =
+    AccessRule { class: [RouteClass::Data, RouteClass::Data], needs: [Requirement::User; 2] };
+/// Console pages redirect anonymous users to the sign-in page themselves.
+const PAGES: AccessRule = AccessRule { needs: [Requirement::None; 2], ..SIGNED_IN };
+const PUBLIC: AccessRule =
+    AccessRule { class: [RouteClass::Probe, RouteClass::Probe], needs: [Requirement::None; 2] };
 /// Reading the cluster's state is ordinary use; changing the cluster is administration.
-const BUCKETS: Rule =
-    Rule { class: [RouteClass::Data, RouteClass::Admin], needs: [Needs::User; 2] };
-const MONITOR: Rule = Rule { needs: [Needs::Cluster(access::Permission::Monitor); 2], ..BUCKETS };
-const CLUSTER: Rule = Rule { needs: [Needs::Cluster(access::Permission::Cluster); 2], ..BUCKETS };
-/// Without users, whoever may take a backup may also report it.
-const BACKUP: Rule = Rule { needs: [Needs::Cluster(access::Permission::Backup); 2], ..USE };
-const BACKUP_OR_RESTORE: Rule = Rule { needs: [BACKUP.needs[0], CLUSTER.needs[1]], ..CLUSTER };
+const BUCKETS: AccessRule =
+    AccessRule { class: [RouteClass::Data, RouteClass::Admin], needs: [Requirement::User; 2] };
+const MONITOR: AccessRule =
+    AccessRule { needs: [Requirement::Cluster(access::Permission::Monitor); 2], ..BUCKETS };
+const CLUSTER: AccessRule =
+    AccessRule { needs: [Requirement::Cluster(access::Permission::Cluster); 2], ..BUCKETS };
+/// In a cluster without users, reporting a backup needs no more privileges than taking one.
+const BACKUP: AccessRule =
+    AccessRule { needs: [Requirement::Cluster(access::Permission::Backup); 2], ..SIGNED_IN };
+const BACKUP_OR_RESTORE: AccessRule =
+    AccessRule { needs: [BACKUP.needs[0], CLUSTER.needs[1]], ..CLUSTER };
 
-/// What answers the requests of a route. It has the same type for all routes, so that everything around it
-/// is compiled once.
-type Handler =
-    Arc<dyn Fn(Shared, Request) -> BoxFuture<'static, (Answer, Arc<Workspace>)> + Send + Sync>;
+/// A type-erased route handler, so that the surrounding code is compiled only once.
+type Handler = Arc<
+    dyn Fn(SharedApi, Request) -> BoxFuture<'static, (HandlerResult, Arc<Workspace>)> + Send + Sync,
+>;
 
-/// Runs an answer on the thread of its connection, until its work turns out to be long.
-fn inline<F>(answer: fn(Shared, Request) -> F) -> Handler
+/// Runs a handler on its connection's thread, unless its work turns out to be long.
+fn inline<F>(handler: fn(SharedApi, Request) -> F) -> Handler
 where
-    F: Future<Output = Answer> + Send + 'static,
+    F: Future<Output = HandlerResult> + Send + 'static,
 {
-    Arc::new(move |front, mut request| {
+    Arc::new(move |api, mut request| {
         let arrival = request.extensions_mut().remove::<Arrival>();
-        Box::pin(front.execute_since(arrival, None, move |front| Box::pin(answer(front, request))))
+        Box::pin(api.execute_since(arrival, None, move |api| Box::pin(handler(api, request))))
     })
 }
 
-/// The same on the API's own runtime.
-fn offloaded<F>(answer: fn(Shared, Request) -> F) -> Handler
+/// Like [`inline`], but runs on the API's own runtime.
+fn offloaded<F>(handler: fn(SharedApi, Request) -> F) -> Handler
 where
-    F: Future<Output = Answer> + Send + 'static,
+    F: Future<Output = HandlerResult> + Send + 'static,
 {
-    let inline = inline(answer);
-    Arc::new(move |front, request| {
-        let (runtime, work) = (front.runtime.clone(), inline(front, request));
+    let inline = inline(handler);
+    Arc::new(move |api, request| {
+        let (runtime, work) = (api.runtime.clone(), inline(api, request));
         Box::pin(async move { workers::run_on(&runtime, work).await })
     })
 }
 
-/// Handles a request to a route: checks whether it is allowed, answers it, and describes errors in
-/// the terms of a read or of a write. All of this happens under the request's id.
-fn route(rule: Rule, handler: Handler) -> MethodRouter<Shared> {
-    any(async move |State(everybody): State<Shared>, request: Request| -> Response {
+/// Wraps a handler with access checks and converts its errors to read or write problems, all within the
+/// request id's scope.
+fn route(rule: AccessRule, handler: Handler) -> MethodRouter<SharedApi> {
+    any(async move |State(anonymous): State<SharedApi>, request: Request| -> Response {
         let method = request.method().clone();
-        let tag = everybody.requests.tag(request.headers());
-        let answered = tag.scope(async {
+        let tag = anonymous.requests.tag(request.headers());
+        let work = tag.scope(async {
             guard::check_one_host(&request)?;
-            let index = usize::from(Intent::of(&method) != Intent::Read);
+            let index = usize::from(Intent::from_method(&method) != Intent::Read);
             let (class, needs) = (rule.class[index], rule.needs[index]);
-            let is_enforced = everybody.backend.view().access.is_enforced();
-            guard::check(&everybody.config, &request, (class, is_enforced))?;
+            let is_enforced = anonymous.backend.view().access.is_enforced();
+            guard::check(&anonymous.config, &request, (class, is_enforced))?;
             let peer = request.extensions().get::<Peer>().copied();
-            let said = (request.uri().path(), request.headers());
+            let head = (request.uri().path(), request.headers());
             // A probe that still sends an old token must not report a healthy node as failed.
-            let front = match class {
-                RouteClass::Probe => Shared::clone(&everybody),
-                _ => sign_in::front_of(&everybody, peer, said).await?,
+            let api = match class {
+                RouteClass::Probe => SharedApi::clone(&anonymous),
+                _ => sign_in::authenticate(&anonymous, peer, head).await?,
             };
-            front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
-            check_abandoned(&front, class, &request)?;
+            api.client.require(needs).map_err(|denied| Problem::from(&denied))?;
+            check_abandoned(&api, class, &request)?;
             let wants_end_mark = ndjson::wants_end_mark(request.headers());
-            let (answer, workspace) = handler(front, request).await;
-            let answer = if wants_end_mark { answer.map(ndjson::with_end_mark) } else { answer };
-            charged(answer?, workspace, Intent::of(&method)).await
+            let (result, workspace) = handler(api, request).await;
+            let result = if wants_end_mark { result.map(ndjson::with_end_mark) } else { result };
+            reserve_for_response(result?, workspace, Intent::from_method(&method)).await
         });
-        let answered = answered.await;
-        everybody.requests.close(tag, &method, answered)
+        let result = work.await;
+        anonymous.requests.finish(tag, &method, result)
     })
 }
 
-/// Refuses an administrative change, such as a drop, that has waited through a freeze. Writes of objects are checked one by
-/// one, against their own timeouts.
-fn check_abandoned(front: &Shared, class: RouteClass, request: &Request) -> Result<(), Problem> {
+/// Refuses an admin change, such as a drop, that was queued during a process freeze. Object writes are
+/// checked individually, against their own timeouts.
+fn check_abandoned(api: &SharedApi, class: RouteClass, request: &Request) -> Result<(), Problem> {
     let is_form = !request.method().is_safe() && request.uri().path().starts_with("/console");
     if (class == RouteClass::Admin || is_form)
         && let Some(arrival) = request.extensions().get::<Arrival>()
     {
-        arrival.check(front.config.request_timeout).map_err(Problem::of_write)?;
+        arrival.check(api.config.request_timeout).map_err(Problem::from_write)?;
     }
     Ok(())
 }
 
-/// Keeps the memory of a response until the client has received it. (A response of unknown length reserves memory as it is
-/// made.)
-async fn charged(mut answer: Response, workspace: Arc<Workspace>, intent: Intent) -> Answer {
-    let length = answer.body().size_hint().exact();
+/// Keeps a response's memory reserved until the client has received it. A streamed response reserves memory
+/// as it is produced.
+async fn reserve_for_response(
+    mut response: Response,
+    workspace: Arc<Workspace>,
+    intent: Intent,
+) -> HandlerResult {
+    let length = response.body().size_hint().exact();
     let bytes = length.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
-    // A write has reserved before it wrote: afterwards, its response must not fail.
+    // Writes reserve memory up front, since the response must not fail after the write has happened.
     if bytes > 0
         && intent == Intent::Read
         && !workspace.try_grow(bytes)
@@ -188,16 +197,16 @@ async fn charged(mut answer: Response, workspace: Arc<Workspace>, intent: Intent
     }
     workspace.finish(bytes);
     if bytes > 0 && workspace.holds_memory() {
-        answer.extensions_mut().insert(Charged { _workspace: workspace });
+        response.extensions_mut().insert(ResponseMemory { _workspace: workspace });
     }
-    Ok(answer)
+    Ok(response)
 }
 
-async fn no_such_path(_front: Shared, request: Request) -> Answer {
+async fn no_such_path(_api: SharedApi, request: Request) -> HandlerResult {
     let path = request.uri().path();
-    let shown: String = path.chars().take(100).collect();
+    let truncated: String = path.chars().take(100).collect();
     let detail = format!(
-        "there is nothing at {shown}: objects are at /v1/kv/BUCKET/KEY, and there are \
+        "there is nothing at {truncated}: objects are at /v1/kv/BUCKET/KEY, and there are \
          /v1/kv/BUCKET, /v1/changes/BUCKET, /v1/buckets, /v1/buckets/BUCKET, /v1/stored, /v1/stored/BUCKET, /v1/members, /v1/users, /v1/locate/BUCKET/KEY, /v1/cluster \
          (stage, plan, commit, discard), /v1/batch, /v1/node, /metrics, /livez and /readyz; GET \
          /openapi.json describes them. The console for browsers is at /console"
@@ -208,13 +217,13 @@ async fn no_such_path(_front: Shared, request: Request) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::openapi::generator::described;
+    use crate::http::openapi::generator::path_items;
 
     #[test]
-    fn every_route_has_a_description() {
-        let described: Vec<&str> = described().into_iter().map(|(path, _)| path).collect();
+    fn every_route_is_in_openapi() {
+        let documented: Vec<&str> = path_items().into_iter().map(|(path, _)| path).collect();
         for (patterns, ..) in routes() {
-            let leads = |path: &str| {
+            let is_match = |path: &str| {
                 patterns.iter().any(|pattern| match pattern.split_once("{*") {
                     Some((start, _)) => {
                         path.strip_prefix(start).is_some_and(|rest| !rest.is_empty())
@@ -222,8 +231,11 @@ mod tests {
                     None => path == *pattern,
                 })
             };
-            // This one only leads to the console.
-            assert!(patterns == ["/"] || described.iter().any(|path| leads(path)), "{patterns:?}");
+            // `/` only redirects to the console.
+            assert!(
+                patterns == ["/"] || documented.iter().any(|path| is_match(path)),
+                "{patterns:?}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How stale reads may be of writes that this node coordinates, as it estimates from its own writes
+//! Estimates read staleness for the writes that this node coordinates, from their measured delays
 //! ([`stator_core::staleness`]).
 
 use std::sync::Arc;
@@ -16,27 +16,26 @@ use stator_core::staleness::{
 };
 use tokio::time::Instant;
 
-use crate::http::front::{Front, Shared};
+use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::json;
 use crate::http::node::name_of;
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 
 /// Query parameters of an estimate.
 pub(super) const PARAMS: &[&str] = &["n", "r", "w", "dw", "after_ms"];
 
-/// The simulation takes the more time, the more replicas there are.
-const MOST_REPLICAS: u64 = 32;
+/// Bounds the simulation time, which grows with the number of replicas.
+const MAX_REPLICAS: u64 = 32;
 
 /// The default times between a write's acknowledgement and the read, in milliseconds.
-const AFTER_MS: [f64; 5] = [0.0, 1.0, 5.0, 10.0, 50.0];
-/// The most times in one request, and the longest of them.
-const MOST_TIMES: usize = 16;
-const LONGEST_MS: f64 = 60_000.0;
-/// How long an estimate is used again: it takes a core some milliseconds, and its data changes
-/// slowly.
-const GOOD_FOR: Duration = Duration::from_secs(5);
+const DEFAULT_AFTER_MS: [f64; 5] = [0.0, 1.0, 5.0, 10.0, 50.0];
+/// The maximum number of `after_ms` values in a request, and the maximum of each.
+const MAX_DELAYS: usize = 16;
+const MAX_DELAY_MS: f64 = 60_000.0;
+/// How long an estimate is cached. It costs several milliseconds of CPU, and its inputs change slowly.
+const CACHE_TTL: Duration = Duration::from_secs(5);
 
 /// How stale reads may be.
 #[derive(Debug, Serialize)]
@@ -50,114 +49,125 @@ pub(super) struct Document<'a> {
 }
 
 impl<'a> Document<'a> {
-    const fn of(estimates: &'a StalenessDocument) -> Self {
+    const fn new(estimates: &'a StalenessDocument) -> Self {
         Self { estimates, scope: "node" }
     }
 }
 
 /// `GET /v1/cluster/staleness`.
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
-    let params = QueryParams::parse(Target::of(&request).query, PARAMS)?;
-    if PARAMS.iter().all(|word| params.get(word).is_none()) {
-        return Ok(json::response(StatusCode::OK, &Document::of(&*told(&front).await)));
+    let params = QueryParams::parse(Target::from_request(&request).query, PARAMS)?;
+    if PARAMS.iter().all(|name| params.get(name).is_none()) {
+        return Ok(json::response(StatusCode::OK, &Document::new(&*report(&api).await)));
     }
-    let asked = asked(&front, &params)?;
+    let query = parse_query(&api, &params)?;
     // Only one estimate is calculated at a time.
-    let _drawing = front.staleness.lock().await;
-    Ok(json::response(StatusCode::OK, &Document::of(&document(&front, asked).await)))
+    let _guard = api.staleness.lock().await;
+    Ok(json::response(StatusCode::OK, &Document::new(&document(&api, query).await)))
 }
 
-/// The settings and times of an estimate.
-struct Asked {
+/// The quorum settings and read delays to estimate.
+struct EstimateQuery {
     settings: Vec<QuorumSetting>,
     after_ms: Vec<f64>,
 }
 
-fn asked(front: &Front, params: &QueryParams) -> Result<Asked, Problem> {
-    let n = params.number("n", 1..=MOST_REPLICAS)?.and_then(|n| u8::try_from(n).ok());
-    let n = n.unwrap_or_else(|| copies(front));
-    let after_ms = params.get("after_ms").map_or_else(|| Ok(AFTER_MS.to_vec()), times)?;
-    if ["r", "w", "dw"].iter().all(|word| params.get(word).is_none()) {
-        return Ok(Asked { settings: QuorumSetting::common(n), after_ms });
+fn parse_query(api: &ApiState, params: &QueryParams) -> Result<EstimateQuery, Problem> {
+    let n = params.number("n", 1..=MAX_REPLICAS)?.and_then(|n| u8::try_from(n).ok());
+    let n = n.unwrap_or_else(|| default_n(api));
+    let after_ms =
+        params.get("after_ms").map_or_else(|| Ok(DEFAULT_AFTER_MS.to_vec()), parse_delays)?;
+    if ["r", "w", "dw"].iter().all(|name| params.get(name).is_none()) {
+        return Ok(EstimateQuery { settings: QuorumSetting::common(n), after_ms });
     }
     let setting = QuorumSetting::from_options(n, &params.quorum()?)
-        .map_err(|impossible| Problem::new(kind::IMPOSSIBLE_QUORUM, impossible.to_string()))?;
-    Ok(Asked { settings: vec![setting], after_ms })
+        .map_err(|error| Problem::new(kind::IMPOSSIBLE_QUORUM, error.to_string()))?;
+    Ok(EstimateQuery { settings: vec![setting], after_ms })
 }
 
 /// Parses times in milliseconds, separated by commas.
-fn times(text: &str) -> Result<Vec<f64>, Problem> {
-    let time = |text: &str| text.parse().ok().filter(|time| (0.0..=LONGEST_MS).contains(time));
+fn parse_delays(text: &str) -> Result<Vec<f64>, Problem> {
+    let time = |text: &str| text.parse().ok().filter(|time| (0.0..=MAX_DELAY_MS).contains(time));
     let times: Option<Vec<f64>> = text.split(',').map(time).collect();
-    times.filter(|times| times.len() <= MOST_TIMES).ok_or_else(|| {
+    times.filter(|times| times.len() <= MAX_DELAYS).ok_or_else(|| {
         let detail = format!(
-            "after_ms={text}: write at most {MOST_TIMES} numbers of milliseconds from 0 to \
-             {LONGEST_MS}, separated by commas"
+            "after_ms={text}: write at most {MAX_DELAYS} numbers of milliseconds from 0 to \
+             {MAX_DELAY_MS}, separated by commas"
         );
         Problem::new(kind::QUERY_INVALID, detail)
     })
 }
 
-/// The estimate for the common settings.
-pub(super) async fn told(front: &Front) -> Arc<StalenessDocument> {
-    let mut last = front.staleness.lock().await;
-    if let Some((at, document)) = last.as_ref()
-        && at.elapsed() < GOOD_FOR
+/// Returns the cached estimate for common quorum settings, refreshing it if it has expired.
+pub(super) async fn report(api: &ApiState) -> Arc<StalenessDocument> {
+    let mut cached = api.staleness.lock().await;
+    if let Some((at, document)) = cached.as_ref()
+        && at.elapsed() < CACHE_TTL
     {
         return Arc::clone(document);
     }
-    let asked =
-        Asked { settings: QuorumSetting::common(copies(front)), after_ms: AFTER_MS.to_vec() };
-    let document = Arc::new(document(front, asked).await);
-    *last = Some((Instant::now(), Arc::clone(&document)));
+    let query = EstimateQuery {
+        settings: QuorumSetting::common(default_n(api)),
+        after_ms: DEFAULT_AFTER_MS.to_vec(),
+    };
+    let document = Arc::new(document(api, query).await);
+    *cached = Some((Instant::now(), Arc::clone(&document)));
     document
 }
 
 /// The default number of replicas, or the number of nodes if there are fewer.
-fn copies(front: &Front) -> u8 {
-    let view = front.backend.view();
+fn default_n(api: &ApiState) -> u8 {
+    let view = api.backend.view();
     let Some(ring) = &view.ring else { return 1 };
     u8::try_from(ring.members.len()).map_or(ring.replicas, |members| members.min(ring.replicas))
 }
 
-async fn document(front: &Front, asked: Asked) -> StalenessDocument {
-    let (view, seen) = (front.backend.view(), front.backend.inspect().await.total.writes);
+async fn document(api: &ApiState, query: EstimateQuery) -> StalenessDocument {
+    let (view, write_delays) = (api.backend.view(), api.backend.inspect().await.total.writes);
     let members = view.ring.as_ref().map_or(1, |ring| ring.members.len());
-    let own_sync = spread(&seen.own_syncs);
-    let replicas = seen.replicas.iter().filter_map(|(&node, delays)| {
-        let (trip, sync) = (spread(&delays.round_trips)?, spread(&delays.syncs)?);
+    let own_sync = percentiles(&write_delays.own_syncs);
+    let replicas = write_delays.replicas.iter().filter_map(|(&node, delays)| {
+        let (trip, sync) = (percentiles(&delays.round_trips)?, percentiles(&delays.syncs)?);
         Some(ReplicaDelaysDocument { node: name_of(&view, node), trip, sync })
     });
     StalenessDocument {
-        node: front.backend.name().to_owned(),
-        id: front.backend.me().to_string(),
-        watched_puts: seen.own_syncs.count(),
+        node: api.backend.name().to_owned(),
+        id: api.backend.me().to_string(),
+        watched_puts: write_delays.own_syncs.count(),
         own_sync,
         replicas: replicas.collect(),
-        estimates: estimates(seen, members, asked).await,
+        estimates: estimates(write_delays, members, query).await,
     }
 }
 
-/// Runs the simulation on a thread where it delays nothing else.
-async fn estimates(seen: WriteDelays, members: usize, asked: Asked) -> Vec<EstimateDocument> {
-    let drawn = tokio::task::spawn_blocking(move || {
-        let Some(laws) = StalenessModel::from_delays(&seen) else { return Vec::new() };
-        // The seed never changes, so figures change only if the measurements do.
+/// Runs the simulation on a blocking thread.
+async fn estimates(
+    write_delays: WriteDelays,
+    members: usize,
+    query: EstimateQuery,
+) -> Vec<EstimateDocument> {
+    let task = tokio::task::spawn_blocking(move || {
+        let Some(model) = StalenessModel::from_delays(&write_delays) else { return Vec::new() };
+        // A fixed seed makes the results change only when the measurements do.
         let mut random = Random::from_seed([0; 32]);
-        let each = |setting| {
-            let estimate = laws.estimate(setting, members, &mut random);
-            estimated(setting, &estimate, &asked.after_ms)
+        let simulate = |setting| {
+            let estimate = model.estimate(setting, members, &mut random);
+            estimate_document(setting, &estimate, &query.after_ms)
         };
-        asked.settings.into_iter().map(each).collect()
+        query.settings.into_iter().map(simulate).collect()
     });
     // The task does not panic, and is dropped only when the node stops.
-    drawn.await.unwrap_or_default()
+    task.await.unwrap_or_default()
 }
 
-fn estimated(setting: QuorumSetting, estimate: &Estimate, after_ms: &[f64]) -> EstimateDocument {
+fn estimate_document(
+    setting: QuorumSetting,
+    estimate: &Estimate,
+    after_ms: &[f64],
+) -> EstimateDocument {
     let stale = |&after_ms: &f64| StaleDocument {
         after_ms,
         probability: estimate.stale_probability(Duration::from_secs_f64(after_ms / 1e3)),
@@ -173,9 +183,13 @@ fn estimated(setting: QuorumSetting, estimate: &Estimate, after_ms: &[f64]) -> E
     }
 }
 
-fn spread(delays: &DelayHistogram) -> Option<SpreadDocument> {
-    let of = |share| delays.quantile(share).map(millis);
-    Some(SpreadDocument { p50_ms: of(0.5)?, p99_ms: of(0.99)?, p999_ms: of(0.999)? })
+fn percentiles(delays: &DelayHistogram) -> Option<SpreadDocument> {
+    let quantile = |fraction| delays.quantile(fraction).map(millis);
+    Some(SpreadDocument {
+        p50_ms: quantile(0.5)?,
+        p99_ms: quantile(0.99)?,
+        p999_ms: quantile(0.999)?,
+    })
 }
 
 /// Rounded down to microseconds, since nothing is measured more precisely.

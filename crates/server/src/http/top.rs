@@ -1,21 +1,21 @@
-//! The keys that this node gets most requests for.
+//! This node's most frequently requested keys.
 
 use axum::extract::Request;
 use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_node::TopKey;
 
-use crate::http::front::Shared;
+use crate::http::api_state::SharedApi;
 use crate::http::json;
 use crate::http::path::{self, Target};
-use crate::http::problem::{Answer, Problem};
+use crate::http::problem::{HandlerResult, Problem};
 use crate::http::query::QueryParams;
 
 /// Query parameters of a request for the busiest keys.
 pub(super) const PARAMS: &[&str] = &["limit"];
 
 /// The default number of keys in a list.
-const LISTED: usize = 20;
+const DEFAULT_LIMIT: usize = 20;
 
 /// The busiest keys of a node.
 #[derive(Clone, Debug, Serialize)]
@@ -58,32 +58,32 @@ struct Busy {
 }
 
 /// `GET /v1/cluster/top`.
-pub(super) async fn answer(front: Shared, request: Request) -> Answer {
+pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
-    let params = QueryParams::parse(Target::of(&request).query, PARAMS)?;
-    let most = params.number("limit", 1..=u64::MAX)?;
-    let most = most.map_or(LISTED, |most| usize::try_from(most).unwrap_or(usize::MAX));
-    let found = front.backend.top(most);
-    let told = |keys: Vec<TopKey>| keys.into_iter().map(Busy::of).collect();
+    let params = QueryParams::parse(Target::from_request(&request).query, PARAMS)?;
+    let limit = params.number("limit", 1..=u64::MAX)?;
+    let limit = limit.map_or(DEFAULT_LIMIT, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
+    let top = api.backend.top_keys(limit);
+    let convert = |keys: Vec<TopKey>| keys.into_iter().map(Busy::new).collect();
     let document = Document {
-        node: front.backend.name().to_owned(),
+        node: api.backend.name().to_owned(),
         scope: "node",
-        span_seconds: found.period.as_secs(),
-        reads: told(found.reads),
-        writes: told(found.writes),
-        bytes: told(found.bytes),
-        siblings: told(found.siblings),
+        span_seconds: top.period.as_secs(),
+        reads: convert(top.reads),
+        writes: convert(top.writes),
+        bytes: convert(top.bytes),
+        siblings: convert(top.siblings),
     };
     Ok(json::response(StatusCode::OK, &document))
 }
 
 impl Busy {
-    fn of(key: TopKey) -> Self {
+    fn new(key: TopKey) -> Self {
         Self {
-            bucket: path::shown_bucket(&key.bucket),
-            key: path::shown(&key.key),
+            bucket: path::encode_bucket(&key.bucket),
+            key: path::encode_key(&key.key),
             is_cut: key.is_truncated,
             token: key.token.to_string(),
             count: key.count,

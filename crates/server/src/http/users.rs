@@ -1,4 +1,4 @@
-//! The users of the cluster. All of this requires the right `cluster`.
+//! User management. Every route requires the `cluster` permission.
 
 use std::time::Duration;
 
@@ -18,59 +18,59 @@ use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::time::Stamp;
 use tokio::time::{Instant, sleep};
 
-use crate::access::{hashed, random, token_digest};
+use crate::access::{hash_password, random, token_digest};
 use crate::clock;
-use crate::http::front::{Front, Shared};
+use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::path::{self, Target};
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
-use crate::http::{body, json, when};
+use crate::http::{body, json, timestamp};
 
-/// How long, and how often, the first user waits until all members have said that they know users.
-const PATIENCE: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(100);
+/// How long, and at what interval, creating the first user is retried until all members have announced
+/// support for users.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-const ONE: &str = "GET, HEAD, POST, PATCH, DELETE";
+const USER_METHODS: &str = "GET, HEAD, POST, PATCH, DELETE";
 
 /// `/v1/users`.
-pub(super) async fn all(front: Shared, request: Request) -> Answer {
-    QueryParams::parse(Target::of(&request).query, &[])?;
+pub(super) async fn handle_users(api: SharedApi, request: Request) -> HandlerResult {
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
     match *request.method() {
         Method::GET | Method::HEAD => {
-            let access = &front.backend.view().access;
+            let access = &api.backend.view().access;
             let mut users: Vec<UserDocument> =
                 access.users().map(|(name, user)| document(name, user)).collect();
-            if let Some(native) = usual_native(access) {
+            if let Some(native) = default_native(access) {
                 users.push(native);
-                users.sort_by(|one, other| one.name.cmp(&other.name));
+                users.sort_by(|a, b| a.name.cmp(&b.name));
             }
             let document = UsersDocument { enforced: access.is_enforced(), users };
             Ok(json::response(StatusCode::OK, &document))
         }
         Method::DELETE => {
-            front.administer(AdminRequest::ResetAccess, ADMIN_TIMEOUT).await?;
-            Ok(nothing())
+            api.administer(AdminRequest::ResetAccess, ADMIN_TIMEOUT).await?;
+            Ok(no_content())
         }
         _ => Err(Problem::method_not_allowed(request.method(), "GET, HEAD, DELETE")),
     }
 }
 
-/// `native` as long as nobody has changed or removed it.
-fn usual_native(access: &Access) -> Option<UserDocument> {
-    let usual =
-        |right: Permission| Grant { permission: right, scope: Scope::Everything }.to_string();
+/// The built-in `native` user, unless it has been changed or removed.
+fn default_native(access: &Access) -> Option<UserDocument> {
+    let grant = |permission: Permission| Grant { permission, scope: Scope::Everything }.to_string();
     (access.is_enforced() && access.has_default_native()).then(|| UserDocument {
         name: UserName::native().to_string(),
-        grants: Access::DEFAULT_NATIVE_PERMISSIONS.map(usual).into(),
+        grants: Access::DEFAULT_NATIVE_PERMISSIONS.map(grant).into(),
         ..UserDocument::default()
     })
 }
 
 /// `/v1/users/{name}`.
-pub(super) async fn one(front: Shared, request: Request) -> Answer {
-    let target = Target::of(&request);
+pub(super) async fn handle_user(api: SharedApi, request: Request) -> HandlerResult {
+    let target = Target::from_request(&request);
     QueryParams::parse(target.query, &[])?;
-    let name = path::decode(target.behind("/v1/users/"))?;
+    let name = path::decode(target.path_after("/v1/users/"))?;
     let name: UserName = String::from_utf8_lossy(&name)
         .parse()
         .map_err(|error| Problem::new(kind::USER_INVALID, format!("{error}")))?;
@@ -81,29 +81,30 @@ pub(super) async fn one(front: Shared, request: Request) -> Answer {
     }
     match *request.method() {
         Method::GET | Method::HEAD => {
-            let view = front.backend.view();
-            let known = view.access.user(&name).map(|user| document(&name, user));
-            let usual = || usual_native(&view.access).filter(|native| native.name == name.as_str());
-            let Some(user) = known.or_else(usual) else {
+            let view = api.backend.view();
+            let existing = view.access.user(&name).map(|user| document(&name, user));
+            let builtin =
+                || default_native(&view.access).filter(|native| native.name == name.as_str());
+            let Some(user) = existing.or_else(builtin) else {
                 let detail = format!("there is no user {name}: GET /v1/users shows all");
                 return Err(Problem::new(kind::USER_UNKNOWN, detail));
             };
             Ok(json::response(StatusCode::OK, &user))
         }
-        Method::POST => change(front, name, true, request).await,
-        Method::PATCH => change(front, name, false, request).await,
+        Method::POST => change(api, name, true, request).await,
+        Method::PATCH => change(api, name, false, request).await,
         Method::DELETE => {
-            let asked = AdminRequest::RemoveUser(name.clone());
-            let after = |access: &Access| access.removal_facts(&name, next(access, &front));
-            somebody_can_administer(&front, after)?;
-            administer(&front, asked).await?;
-            Ok(nothing())
+            let removal = AdminRequest::RemoveUser(name.clone());
+            let apply = |access: &Access| access.removal_facts(&name, next_version(access, &api));
+            check_not_locked_out(&api, apply)?;
+            administer(&api, removal).await?;
+            Ok(no_content())
         }
-        _ => Err(Problem::method_not_allowed(request.method(), ONE)),
+        _ => Err(Problem::method_not_allowed(request.method(), USER_METHODS)),
     }
 }
 
-fn nothing() -> Response {
+fn no_content() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
@@ -115,7 +116,7 @@ fn document(name: &UserName, user: &User) -> UserDocument {
             Secret::Password(_) => "password",
             Secret::Token(_) => "token",
         };
-        let created = when::rfc3339(id.created_at());
+        let created = timestamp::rfc3339(id.created_at());
         Some(SecretDocument { id: id.to_string(), kind: kind.to_owned(), created })
     };
     UserDocument {
@@ -128,33 +129,33 @@ fn document(name: &UserName, user: &User) -> UserDocument {
     }
 }
 
-async fn change(front: Shared, name: UserName, is_new: bool, request: Request) -> Answer {
+async fn change(api: SharedApi, name: UserName, is_new: bool, request: Request) -> HandlerResult {
     let (parts, mut content) = request.into_parts();
-    let document = body::document(&front, &parts.headers, &mut content).await?;
-    let asked: UserChanges = serde_json::from_value(Value::Object(document))
+    let document = body::read_json(&api, &parts.headers, &mut content).await?;
+    let changes: UserChanges = serde_json::from_value(Value::Object(document))
         .map_err(|error| Problem::new(kind::BODY_MALFORMED, error.to_string()))?;
-    let known = front.backend.view().access.user(&name).cloned();
-    let (secret, token) = secret(&name, known.as_ref(), &asked).await?;
+    let existing = api.backend.view().access.user(&name).cloned();
+    let (secret, token) = create_secret(&name, existing.as_ref(), &changes).await?;
     let change = UserChange {
         is_new,
-        revoked_secrets: revoked(&asked)?,
-        added_grants: grants(&asked.grant)?,
-        revoked_grants: grants(&asked.revoke)?,
-        limits: limits(known.as_ref(), &asked),
+        revoked_secrets: revoked_secrets(&changes)?,
+        added_grants: grants(&changes.grant)?,
+        revoked_grants: grants(&changes.revoke)?,
+        limits: limits(existing.as_ref(), &changes),
         secret,
         name: name.clone(),
     };
-    somebody_can_administer(&front, |access| access.change_facts(&change, next(access, &front)))?;
-    let done = administer(&front, AdminRequest::ChangeUser(Box::new(change))).await?;
-    let AdminResponse::UserChanged(user) = done else {
-        return Err(Problem::mismatched(Intent::Write));
+    check_not_locked_out(&api, |access| access.change_facts(&change, next_version(access, &api)))?;
+    let response = administer(&api, AdminRequest::ChangeUser(Box::new(change))).await?;
+    let AdminResponse::UserChanged(user) = response else {
+        return Err(Problem::unexpected_response(Intent::Write));
     };
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok(json::response(status, &UserDocument { token, ..self::document(&name, &user) }))
 }
 
-fn next(access: &Access, front: &Front) -> (Stamp, stator_core::identity::NodeId) {
-    (Stamp::mint(clock::now(), access.stamps()), front.backend.me())
+fn next_version(access: &Access, api: &ApiState) -> (Stamp, stator_core::identity::NodeId) {
+    (Stamp::mint(clock::now(), access.stamps()), api.backend.me())
 }
 
 fn invalid(detail: impl Into<String>) -> Problem {
@@ -167,46 +168,46 @@ fn grants(texts: &[String]) -> Result<Vec<Grant>, Problem> {
     Ok(grants.map_err(|error| invalid(error.to_string()))?.concat())
 }
 
-fn revoked(asked: &UserChanges) -> Result<Revocation, Problem> {
-    if !asked.remove_secrets.is_empty() {
-        if asked.password.is_some() && !asked.keep_passwords {
+fn revoked_secrets(changes: &UserChanges) -> Result<Revocation, Problem> {
+    if !changes.remove_secrets.is_empty() {
+        if changes.password.is_some() && !changes.keep_passwords {
             return Err(invalid(
                 "a new password ends all old ones: set keep_passwords to remove only some of them",
             ));
         }
         let ids: Result<Vec<SecretId>, _> =
-            asked.remove_secrets.iter().map(|id| id.parse()).collect();
+            changes.remove_secrets.iter().map(|id| id.parse()).collect();
         let ids =
             ids.map_err(|_| invalid("the id of a password or a token has 16 hexadecimal digits"))?;
         return Ok(Revocation::Ids(ids));
     }
-    let ends_old = asked.password.is_some() && !asked.keep_passwords;
-    Ok(if ends_old { Revocation::Passwords } else { Revocation::None })
+    let replaces_passwords = changes.password.is_some() && !changes.keep_passwords;
+    Ok(if replaces_passwords { Revocation::Passwords } else { Revocation::None })
 }
 
-fn limits(known: Option<&User>, asked: &UserChanges) -> Option<Limits> {
-    if asked.requests_per_second.is_none() && asked.max_object_bytes.is_none() {
+fn limits(existing: Option<&User>, changes: &UserChanges) -> Option<Limits> {
+    if changes.requests_per_second.is_none() && changes.max_object_bytes.is_none() {
         return None;
     }
-    let now = known.map_or_else(Limits::default, |user| user.limits.0);
+    let current = existing.map_or_else(Limits::default, |user| user.limits.0);
     Some(Limits {
-        requests: asked
+        requests: changes
             .requests_per_second
-            .map_or(now.requests, |most| Some(most).filter(|most| *most > 0)),
-        object_bytes: asked
+            .map_or(current.requests, |max| Some(max).filter(|max| *max > 0)),
+        object_bytes: changes
             .max_object_bytes
-            .map_or(now.object_bytes, |most| Some(most).filter(|most| *most > 0)),
-        ..now
+            .map_or(current.object_bytes, |max| Some(max).filter(|max| *max > 0)),
+        ..current
     })
 }
 
-/// The new password or token, and the token's text, which is shown only now.
-async fn secret(
+/// Creates the requested password or token. Also returns a token's plaintext, which is shown only once.
+async fn create_secret(
     name: &UserName,
-    known: Option<&User>,
-    asked: &UserChanges,
+    existing: Option<&User>,
+    changes: &UserChanges,
 ) -> Result<(Option<(SecretId, Secret)>, Option<String>), Problem> {
-    if name.is_reserved() && (asked.password.is_some() || asked.token) {
+    if name.is_reserved() && (changes.password.is_some() || changes.token) {
         let detail = format!(
             "{name} has no password or token: clients are native if they have the client key, anonymous if \
              they don't sign in, and operator if they have the cluster's secret"
@@ -214,29 +215,30 @@ async fn secret(
         return Err(invalid(detail));
     }
     let id = || {
-        let is_free = |id: &SecretId| known.is_none_or(|user| !user.secrets.contains_key(id));
+        let is_free = |id: &SecretId| existing.is_none_or(|user| !user.secrets.contains_key(id));
         let mut ids =
             std::iter::repeat_with(|| SecretId::new(clock::now(), u32::from_be_bytes(random())));
         ids.find(is_free)
     };
     let id = id().unwrap_or(SecretId(0));
-    match &asked.password {
-        Some(_) if asked.token => {
+    match &changes.password {
+        Some(_) if changes.token => {
             Err(invalid("create either a password or a token, one after the other"))
         }
         Some(password) if password.is_empty() => Err(invalid("the password is empty")),
         Some(password) => {
-            // All passwords of a user have one salt, so that checking one costs only one hash.
+            // A user's passwords share one salt, so that a sign-in costs only one hash.
             let salt =
-                known.into_iter().flat_map(|user| user.secrets.values()).find_map(|secret| {
+                existing.into_iter().flat_map(|user| user.secrets.values()).find_map(|secret| {
                     if let Some(Secret::Password(hash)) = secret { Some(hash.salt) } else { None }
                 });
             let (password, salt) = (password.clone(), salt.unwrap_or_else(random));
-            let hash = tokio::task::spawn_blocking(move || hashed(password.as_bytes(), salt)).await;
-            let hash = hash.map_err(|_| Problem::mismatched(Intent::Read))?;
+            let hash =
+                tokio::task::spawn_blocking(move || hash_password(password.as_bytes(), salt)).await;
+            let hash = hash.map_err(|_| Problem::unexpected_response(Intent::Read))?;
             Ok((Some((id, Secret::Password(hash))), None))
         }
-        None if asked.token => {
+        None if changes.token => {
             let text = format!("stator_{}", URL_SAFE_NO_PAD.encode(random::<32>()));
             Ok((Some((id, Secret::Token(token_digest(text.as_bytes())))), Some(text)))
         }
@@ -244,25 +246,25 @@ async fn secret(
     }
 }
 
-/// Refuses a change after which nobody could administer the cluster.
-fn somebody_can_administer<E>(
-    front: &Front,
-    after: impl FnOnce(&Access) -> Result<Access, E>,
+/// Refuses a change that would leave the cluster without an administrator.
+fn check_not_locked_out<E>(
+    api: &ApiState,
+    apply: impl FnOnce(&Access) -> Result<Access, E>,
 ) -> Result<(), Problem> {
-    if front.config.access.has_operator() {
+    if api.config.access.has_operator() {
         return Ok(());
     }
-    let mut access = Access::clone(&front.backend.view().access);
-    // What can't be changed is refused with the reason later.
-    let Ok(news) = after(&access) else { return Ok(()) };
-    access.merge(&news);
-    let can = |(name, user): (&UserName, &User)| {
-        // Nobody is `native` without a cluster secret.
+    let mut access = Access::clone(&api.backend.view().access);
+    // An invalid change is rejected later, with its own error.
+    let Ok(delta) = apply(&access) else { return Ok(()) };
+    access.merge(&delta);
+    let is_admin = |(name, user): (&UserName, &User)| {
+        // `native` doesn't count: signing in as it requires a cluster secret.
         let has_secret =
             user.secrets.values().any(Option::is_some) || *name == UserName::anonymous();
         has_secret && access.allows_on_cluster(name, Permission::Cluster)
     };
-    if access.users().any(can) {
+    if access.users().any(is_admin) {
         return Ok(());
     }
     let detail = "nobody could administer this cluster afterwards, since it has no secret: first create a user \
@@ -270,13 +272,15 @@ fn somebody_can_administer<E>(
     Err(Problem::new(kind::LOCKED_OUT, detail))
 }
 
-/// Repeats a request for a moment, since members may not have been heard yet.
-async fn administer(front: &Front, request: AdminRequest) -> Result<AdminResponse, Problem> {
-    let until = Instant::now() + PATIENCE;
+/// Sends an admin request, retrying briefly while some members' capabilities are still unknown.
+async fn administer(api: &ApiState, request: AdminRequest) -> Result<AdminResponse, Problem> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        match front.backend.admin(request.clone(), ADMIN_TIMEOUT).await {
-            Err(AdminError::VersionUnknown { .. }) if Instant::now() < until => sleep(PAUSE).await,
-            reply => return reply.map_err(|error| Problem::of_admin(&error)),
+        match api.backend.admin(request.clone(), ADMIN_TIMEOUT).await {
+            Err(AdminError::VersionUnknown { .. }) if Instant::now() < deadline => {
+                sleep(RETRY_INTERVAL).await
+            }
+            reply => return reply.map_err(|error| Problem::from_admin(&error)),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! How much one user has in flight at the shards.
+//! Limits the work that one user has in flight at the shards.
 //!
-//! A shard serves operations in the order of their arrival. Behind a hundred writes of 8 MiB, everybody else's would time out.
-//! So large operations wait here, where they delay only their own user.
+//! A shard serves operations in arrival order, so a hundred 8 MiB writes would make other users' operations
+//! time out. Large operations queue here instead, where they delay only their own user.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -12,12 +12,13 @@ use stator_db::response_bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-/// A small operation costs one unit.
-const UNITS: u32 = 1024;
-/// The bytes that take all units: of a user, and of a cluster without users, where only memory is at stake.
+/// The throttle's capacity. A small operation costs one unit.
+const MAX_UNITS: u32 = 1024;
+/// The in-flight bytes that fill the throttle: per user, and for a cluster without users, where only memory
+/// matters.
 const USER_BYTES: usize = 8 << 20;
 const NODE_BYTES: usize = 64 << 20;
-/// The work for a row grows with the square of its edits. A thousand take all units.
+/// The work for a row is quadratic in its edits. About a thousand edits fill the throttle.
 const SQUARED_EDITS_PER_UNIT: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,10 +33,10 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    pub(super) fn new(is_of_user: bool) -> Self {
-        let units = Semaphore::new(UNITS as usize);
-        let unit_bytes = if is_of_user { USER_BYTES } else { NODE_BYTES } / UNITS as usize;
-        Self { units, read_units: AtomicU32::new(0), base_units: is_of_user.into(), unit_bytes }
+    pub(super) fn new(is_per_user: bool) -> Self {
+        let units = Semaphore::new(MAX_UNITS as usize);
+        let unit_bytes = if is_per_user { USER_BYTES } else { NODE_BYTES } / MAX_UNITS as usize;
+        Self { units, read_units: AtomicU32::new(0), base_units: is_per_user.into(), unit_bytes }
     }
 
     pub(crate) fn cost(&self, operation: &Operation) -> u32 {
@@ -57,7 +58,7 @@ impl Throttle {
         large.max(self.base_units)
     }
 
-    pub(crate) async fn enter(
+    pub(crate) async fn acquire(
         &self,
         cost: u32,
     ) -> Result<Option<SemaphorePermit<'_>>, RequestError> {
@@ -68,11 +69,11 @@ impl Throttle {
         permit.map(Result::ok).map_err(|_| RequestError::Overloaded)
     }
 
-    /// Learns from a response. The prediction falls by an eighth with each smaller one.
-    pub(crate) fn record(&self, done: &Response) {
+    /// Updates the predicted read cost, which decays by an eighth with each smaller response.
+    pub(crate) fn record(&self, response: &Response) {
         let (old, new) = (
             self.read_units.load(Ordering::Relaxed),
-            units(response_bytes(done) / self.unit_bytes),
+            units(response_bytes(response) / self.unit_bytes),
         );
         if old > 0 || new > 0 {
             self.read_units.store(new.max(old - old.div_ceil(8)), Ordering::Relaxed);
@@ -81,7 +82,7 @@ impl Throttle {
 }
 
 fn units(count: usize) -> u32 {
-    u32::try_from(count).unwrap_or(UNITS).min(UNITS)
+    u32::try_from(count).unwrap_or(MAX_UNITS).min(MAX_UNITS)
 }
 
 #[cfg(test)]
@@ -107,13 +108,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_user_waits_for_its_own_large_operations() {
+    async fn large_operations_throttle_their_user() {
         let throttle = Throttle::new(true);
         let (half, small) = (throttle.cost(&put(USER_BYTES / 2)), throttle.cost(&put(10)));
-        let in_flight = [throttle.enter(half).await, throttle.enter(half).await];
+        let in_flight = [throttle.acquire(half).await, throttle.acquire(half).await];
         assert!(in_flight.iter().all(Result::is_ok));
-        assert_eq!(throttle.enter(small).await.err(), Some(RequestError::Overloaded));
+        assert_eq!(throttle.acquire(small).await.err(), Some(RequestError::Overloaded));
         drop(in_flight);
-        assert!(throttle.enter(small).await.is_ok());
+        assert!(throttle.acquire(small).await.is_ok());
     }
 }

@@ -1,8 +1,9 @@
-//! The memory and the thread of one request, as its [`RequestBudget`] asks for them.
+//! Provides one request with memory and a thread, as its [`RequestBudget`] demands.
 //!
-//! A request learns its size step by step, and holds memory while it waits for more. If all did so without a rule, forty
-//! reads of one large hash would each get a part, and none would finish. So large requests share only a part of the memory.
-//! When that is used up, one request at a time may grow beyond it, and users take turns.
+//! A request discovers its size incrementally, and holds memory while it waits for more. Unchecked, this
+//! deadlocks: forty reads of one large hash would each get a part, and none would finish. So large requests
+//! share only part of the memory. Once that is exhausted, an overflow permit lets one request at a time grow
+//! beyond it, rotating between users.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,37 +12,38 @@ use futures_util::future::BoxFuture;
 use stator_db::{RequestBudget, Resources};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Memory, POLL_INTERVAL, Permits, Reservation, WAITS, kib};
+use super::{Memory, POLL_INTERVAL, Permits, RESERVE_TIMEOUT, Reservation, kib};
 use crate::workers::Placement;
 
 /// Requests up to this size never wait for larger ones.
 const MEDIUM_BYTES: usize = 1 << 20;
-/// How long a large request waits for its turn.
-const TURN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a large request waits for the overflow permit.
+const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a request may ask for a turn now.
+/// Returns whether a request may queue for the overflow permit now.
 pub(crate) type IsNext = Box<dyn Fn() -> bool + Send + Sync>;
 
 pub(crate) struct Workspace {
     memory: Memory,
     placement: Placement,
     is_next: Option<IsNext>,
-    held: Mutex<Held>,
+    state: Mutex<State>,
 }
 
 #[derive(Default)]
-struct Held {
+struct State {
     reservation: Option<Reservation>,
-    /// Its part of what large requests share.
+    /// Permits from the pool that large requests share.
     shared: Option<Permits>,
-    turn: Option<Permits>,
-    /// The rest is paced by the client, so it must not take a turn.
+    overflow: Option<Permits>,
+    /// Set while the response is being sent. The client controls that pace, so the request must not take the
+    /// overflow permit.
     is_sending: bool,
 }
 
 impl Workspace {
     pub(crate) fn new(memory: Memory, placement: Placement, is_next: Option<IsNext>) -> Arc<Self> {
-        Arc::new(Self { memory, placement, is_next, held: Mutex::default() })
+        Arc::new(Self { memory, placement, is_next, state: Mutex::default() })
     }
 
     pub(crate) fn budget(self: &Arc<Self>) -> RequestBudget {
@@ -53,54 +55,56 @@ impl Workspace {
         self.placement.run(request).await
     }
 
-    /// Ends the request's turn. Its response keeps at most `bytes`, until the workspace is dropped.
+    /// Releases the overflow permit and shrinks the reservation to `bytes`, which the response keeps until
+    /// the workspace is dropped.
     pub(crate) fn finish(&self, bytes: usize) {
-        let mut held = self.held();
-        (held.turn, held.is_sending) = (None, true);
-        if let Some(reservation) = &mut held.reservation {
+        let mut state = self.state();
+        (state.overflow, state.is_sending) = (None, true);
+        if let Some(reservation) = &mut state.reservation {
             reservation.permits.shrink_to(kib(bytes));
         }
-        if let Some(shared) = &mut held.shared {
+        if let Some(shared) = &mut state.shared {
             shared.shrink_to(kib(bytes));
         }
     }
 
     pub(crate) fn holds_memory(&self) -> bool {
-        self.held().reservation.is_some()
+        self.state().reservation.is_some()
     }
 
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the request may have this size beside other large ones.
-    fn admit(&self, held: &mut Held, total: usize) -> bool {
-        if total <= MEDIUM_BYTES || held.turn.is_some() {
+    /// Tries to admit the request at size `total` alongside other large requests.
+    fn admit(&self, state: &mut State, total: usize) -> bool {
+        if total <= MEDIUM_BYTES || state.overflow.is_some() {
             return true;
         }
-        let missing = kib(total).saturating_sub(held.shared.as_ref().map_or(0, Permits::count));
-        let Some(more) = self.memory.try_acquire(missing, |pools| [&pools.shared]) else {
+        let missing = kib(total).saturating_sub(state.shared.as_ref().map_or(0, Permits::count));
+        let Some(extra) = self.memory.try_acquire(missing, |pools| [&pools.shared]) else {
             return false;
         };
-        match &mut held.shared {
-            Some(shared) => shared.merge(more),
-            None => held.shared = Some(more),
+        match &mut state.shared {
+            Some(shared) => shared.merge(extra),
+            None => state.shared = Some(extra),
         }
         true
     }
 
     async fn wait_for_admission(&self, total: usize) -> bool {
-        let (until, mut turn) = (Instant::now() + TURN_TIMEOUT, Box::pin(self.memory.turn()));
-        while !self.admit(&mut self.held(), total) {
-            if Instant::now() >= until {
+        let (deadline, mut overflow) =
+            (Instant::now() + OVERFLOW_TIMEOUT, Box::pin(self.memory.acquire_overflow()));
+        while !self.admit(&mut self.state(), total) {
+            if Instant::now() >= deadline {
                 return false;
             }
-            if self.held().is_sending || self.is_next.as_ref().is_some_and(|is_next| !is_next()) {
-                self.memory.cut_off_the_slowest();
+            if self.state().is_sending || self.is_next.as_ref().is_some_and(|is_next| !is_next()) {
+                self.memory.evict_slowest();
                 sleep(POLL_INTERVAL).await;
-            } else if let Ok(turn) = timeout(POLL_INTERVAL, &mut turn).await {
-                let mut held = self.held();
-                (held.turn, held.shared) = (Some(turn), None);
+            } else if let Ok(permit) = timeout(POLL_INTERVAL, &mut overflow).await {
+                let mut state = self.state();
+                (state.overflow, state.shared) = (Some(permit), None);
             }
         }
         true
@@ -109,28 +113,29 @@ impl Workspace {
 
 impl Resources for Workspace {
     fn try_grow(&self, total: usize) -> bool {
-        let mut held = self.held();
-        if held.reservation.as_ref().is_some_and(|reservation| reservation.bytes() >= total) {
+        let mut state = self.state();
+        if state.reservation.as_ref().is_some_and(|reservation| reservation.bytes() >= total) {
             return true;
         }
-        if !self.admit(&mut held, total) {
+        if !self.admit(&mut state, total) {
             return false;
         }
-        if let Some(reservation) = &mut held.reservation {
+        if let Some(reservation) = &mut state.reservation {
             return reservation.grow_to(total);
         }
-        held.reservation = self.memory.take_for_response(total);
-        held.reservation.is_some()
+        state.reservation = self.memory.try_reserve_response(total);
+        state.reservation.is_some()
     }
 
     fn grow(&self, total: usize) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let until =
-                async { self.wait_for_admission(total).await.then(|| Instant::now() + WAITS) };
-            let Some(until) = until.await else { return false };
+            let deadline = async {
+                self.wait_for_admission(total).await.then(|| Instant::now() + RESERVE_TIMEOUT)
+            };
+            let Some(deadline) = deadline.await else { return false };
             while !self.try_grow(total) {
-                self.memory.cut_off_the_slowest();
-                if Instant::now() >= until {
+                self.memory.evict_slowest();
+                if Instant::now() >= deadline {
                     return false;
                 }
                 sleep(POLL_INTERVAL).await;
@@ -139,15 +144,15 @@ impl Resources for Workspace {
         })
     }
 
-    fn pause(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.placement.leave())
+    fn yield_now(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.placement.move_to_worker())
     }
 }
 
 impl std::fmt::Debug for Workspace {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Workspace")
-            .field("reservation", &self.held().reservation)
+            .field("reservation", &self.state().reservation)
             .finish_non_exhaustive()
     }
 }
@@ -165,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_that_grow_together_all_finish() {
+    async fn concurrently_growing_requests_all_finish() {
         let memory = Memory::default();
         let read = async |_| {
             let budget = workspace(&memory).budget();
@@ -179,21 +184,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_user_who_takes_all_it_can_leaves_memory_to_others() {
+    async fn greedy_user_leaves_memory_for_others() {
         let memory = Memory::default();
-        let (greedy, mut held) = (memory.of_user(Some("ann")), Vec::new());
+        let (greedy, mut workspaces) = (memory.for_user(Some("ann")), Vec::new());
         for bytes in [256 * MIB, 8 * MIB, MIB, 16 << 10] {
             loop {
-                held.push(workspace(&greedy));
-                if !held[held.len() - 1].grow(bytes).await {
+                workspaces.push(workspace(&greedy));
+                if !workspaces[workspaces.len() - 1].grow(bytes).await {
                     break;
                 }
             }
         }
-        let bodies: Vec<_> = std::iter::from_fn(|| greedy.take(MIB)).collect();
-        assert!(!bodies.is_empty() && held.len() > 1000);
-        let other = memory.of_user(Some("bob"));
+        let bodies: Vec<_> = std::iter::from_fn(|| greedy.try_reserve(MIB)).collect();
+        assert!(!bodies.is_empty() && workspaces.len() > 1000);
+        let other = memory.for_user(Some("bob"));
         assert!(workspace(&other).try_grow(32 * MIB) && workspace(&other).try_grow(5000));
-        assert!(other.take(32 * MIB).is_some());
+        assert!(other.try_reserve(32 * MIB).is_some());
     }
 }

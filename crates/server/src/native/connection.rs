@@ -1,8 +1,8 @@
-//! One client's connection: calls are read, carried out at the same time, and answered as soon as
-//! each answer is ready.
+//! A native client's connection. Calls execute concurrently, and each response is sent as soon as it is
+//! ready.
 
-mod reading;
-mod writing;
+mod reader;
+mod writer;
 
 use std::io;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 
-use self::reading::{Heard, Reading};
-use self::writing::{Outgoing, Writing};
+use self::reader::{IncomingFrame, Reader};
+use self::writer::{Outgoing, Writer};
 use super::NativeConfig;
+use super::api_state::{ApiState, SharedApi};
 use super::call::Call;
-use super::front::{Front, Shared};
-use crate::access::Guarded;
+use crate::access::GuardedBackend;
 use crate::backend::Backend;
-use crate::freeze::Tracked;
+use crate::freeze::TrackedSocket;
 use crate::listener::{self, ConnectionLimits};
 
-/// Serves native clients until `shutdown` resolves, then lets calls under way finish.
+/// Serves native clients until `shutdown` resolves, then lets in-flight calls finish.
 pub async fn serve(
     clients: mpsc::Receiver<ClientConnection>,
     backend: impl Backend,
@@ -37,12 +37,12 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
     let (limits, shutdown) = (ConnectionLimits::default(), Box::pin(shutdown));
-    serve_within(limits, clients, Arc::new(backend), config, shutdown).await
+    serve_with_limits(limits, clients, Arc::new(backend), config, shutdown).await
 }
 
-/// [`serve`] with other limits. Boxed and without type parameters, so that it is compiled here and not
-/// again in each crate that serves.
-pub fn serve_within(
+/// Like [`serve`], but with custom limits. Boxed and non-generic, so that it is compiled once here rather
+/// than in every calling crate.
+pub fn serve_with_limits(
     limits: ConnectionLimits,
     mut clients: mpsc::Receiver<ClientConnection>,
     backend: Arc<dyn Backend>,
@@ -50,9 +50,9 @@ pub fn serve_within(
     shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, io::Result<()>> {
     Box::pin(async move {
-        let front = Front::new(backend, config, limits);
+        let api = ApiState::new(backend, config, limits);
         let mut connections = JoinSet::new();
-        let (open, closing) = watch::channel(());
+        let (closing_tx, closing) = watch::channel(());
         let mut shutdown = std::pin::pin!(shutdown);
         loop {
             let client = tokio::select! {
@@ -62,170 +62,174 @@ pub fn serve_within(
                 client = clients.recv() => client,
             };
             let Some(client) = client else { break };
-            let is_full = connections.len() >= limits.connections;
-            let (front, closing) = (Arc::clone(&front), closing.clone());
-            let runtime = front.backend.runtime();
-            let served = async move {
+            let is_full = connections.len() >= limits.max_connections;
+            let (api, closing) = (Arc::clone(&api), closing.clone());
+            let runtime = api.backend.runtime();
+            let task = async move {
                 let (name, from) = (client.name.clone(), client.remote_addr);
-                let served = if is_full {
-                    send_away(client, &front).await
+                let result = if is_full {
+                    reject(client, &api).await
                 } else {
-                    converse(client, front, closing).await
+                    serve_connection(client, api, closing).await
                 };
-                if let Err(error) = served {
+                if let Err(error) = result {
                     tracing::debug!(client = %name, %from, %error, "a native client's connection ended early");
                 }
             };
             match runtime {
-                None => drop(connections.spawn(served)),
-                Some(runtime) => drop(connections.spawn_on(served, &runtime)),
+                None => drop(connections.spawn(task)),
+                Some(runtime) => drop(connections.spawn_on(task, &runtime)),
             }
         }
-        // Clients that still wait to be served learn that nothing was accepted, and go elsewhere.
+        // Tell queued clients that no call was accepted, so that they try another node.
         clients.close();
         while let Ok(client) = clients.try_recv() {
-            let front = Arc::clone(&front);
+            let api = Arc::clone(&api);
             connections.spawn(async move {
-                let _ = send_away(client, &front).await;
+                let _ = reject(client, &api).await;
             });
         }
-        drop((clients, open));
+        drop((clients, closing_tx));
         listener::drain(connections, limits).await;
         Ok(())
     })
 }
 
-/// Refuses a client because there is no room.
-async fn send_away(client: ClientConnection, front: &Shared) -> io::Result<()> {
+/// Refuses a client because the connection limit is reached.
+async fn reject(client: ClientConnection, api: &SharedApi) -> io::Result<()> {
     let (_, write) = TcpStream::from_std(client.stream)?.into_split();
     let text = "the node has reached its limit of connections: ask another node".to_owned();
-    close(write, client.transport.sealer, front, text).await
+    close(write, client.transport.sealer, api, text).await
 }
 
 async fn close(
     write: OwnedWriteHalf,
     sealer: Sealer,
-    front: &Shared,
+    api: &SharedApi,
     text: String,
 ) -> io::Result<()> {
-    let (answers, receiver) = mpsc::channel(1);
-    let _ = answers.try_send(Outgoing::closing(front.ring(), 0, text));
-    drop(answers);
-    Writing::new(write, sealer, (front.limits.head, &front.memory)).run(receiver).await
+    let (responses, receiver) = mpsc::channel(1);
+    let _ = responses.try_send(Outgoing::closing(api.ring(), 0, text));
+    drop(responses);
+    Writer::new(write, sealer, (api.limits.head_timeout, &api.memory)).run(receiver).await
 }
 
-async fn converse(
+async fn serve_connection(
     client: ClientConnection,
-    front: Shared,
+    api: SharedApi,
     closing: watch::Receiver<()>,
 ) -> io::Result<()> {
     let (read, write) = TcpStream::from_std(client.stream)?.into_split();
-    let read = Tracked::new(read, front.config.freezes.arrival_after(client.welcomed_at));
-    let (answers, receiver) = mpsc::channel(MAX_CALLS + 1);
-    let bounds = (front.limits.head, &front.memory);
-    let writing = Writing::new(write, client.transport.sealer, bounds);
-    let mut writer = tokio::spawn(writing.run(receiver));
-    let reading = Reading::new(
-        read,
-        client.transport.opener,
-        (client.raw, client.plaintext),
-        &front,
-        closing,
-    );
-    let access = front.config.access.clone();
-    let client_is = (access.of_native_connection(), Some(client.remote_addr.ip().to_canonical()));
-    let node = Guarded::new(Arc::clone(&front.backend), access, client_is);
-    let conversation = Conversation {
-        front,
+    let read = TrackedSocket::new(read, api.config.freezes.arrival_after(client.welcomed_at));
+    let (responses, receiver) = mpsc::channel(MAX_CALLS + 1);
+    let limits = (api.limits.head_timeout, &api.memory);
+    let frame_writer = Writer::new(write, client.transport.sealer, limits);
+    let mut writer = tokio::spawn(frame_writer.run(receiver));
+    let reader =
+        Reader::new(read, client.transport.opener, (client.raw, client.plaintext), &api, closing);
+    let access = api.config.access.clone();
+    let identity = (access.native_caller(), Some(client.remote_addr.ip().to_canonical()));
+    let node = GuardedBackend::new(Arc::clone(&api.backend), access, identity);
+    let connection = Connection {
+        api,
         node: Arc::new(node),
-        knows_users: client.protocol >= CLIENT_PROTOCOL_WITH_USERS,
-        answers,
-        room: Arc::new(Semaphore::new(MAX_CALLS)),
+        supports_users: client.protocol >= CLIENT_PROTOCOL_WITH_USERS,
+        responses,
+        call_permits: Arc::new(Semaphore::new(MAX_CALLS)),
     };
-    let heard = tokio::select! {
-        // The client accepts no more answers, so its remaining calls are dropped.
-        written = &mut writer => return written.map_err(io::Error::other)?,
-        heard = conversation.listen(reading) => heard,
+    let result = tokio::select! {
+        // The client has stopped reading, so its remaining calls are dropped.
+        result = &mut writer => return result.map_err(io::Error::other)?,
+        result = connection.run(reader) => result,
     };
-    // All answers were handed over or given up. The writer ends once it has sent them.
+    // All responses are queued or abandoned. The writer exits once it has sent them.
     writer.await.map_err(io::Error::other)??;
-    heard
+    result
 }
 
-/// Why a connection ends whose client has done nothing wrong.
-const NO_MORE: &str = "the node is stopping, or the connection was idle too long: connect again";
+/// The reason sent when a connection is closed without an error.
+const CLOSE_REASON: &str =
+    "the node is stopping, or the connection was idle too long: connect again";
 
-struct Conversation {
-    front: Shared,
-    /// The node, as this client may use it.
-    node: Arc<Guarded>,
-    /// Whether the client understands that it was denied something.
-    knows_users: bool,
-    answers: mpsc::Sender<Outgoing>,
-    room: Arc<Semaphore>,
+struct Connection {
+    api: SharedApi,
+    /// The node, with this client's permissions.
+    node: Arc<GuardedBackend>,
+    /// Whether the client's protocol version has `Denied` errors.
+    supports_users: bool,
+    responses: mpsc::Sender<Outgoing>,
+    call_permits: Arc<Semaphore>,
 }
 
-impl Conversation {
-    /// Accepts calls until the client closes the connection, falls silent, or sends something else
-    /// than a call. Then waits for the calls under way, and tells the client why the connection ends
-    /// and which calls were read.
-    async fn listen(self, mut reading: Reading) -> io::Result<()> {
-        let (mut calls, mut taken) = (JoinSet::new(), 0);
-        let ended = loop {
+impl Connection {
+    /// Reads calls until the client disconnects, times out, or sends an invalid frame. Then waits for
+    /// in-flight calls, and sends the close reason and the id of the last call read.
+    async fn run(self, mut reader: Reader) -> io::Result<()> {
+        let (mut calls, mut last_id) = (JoinSet::new(), 0);
+        let result = loop {
             while calls.try_join_next().is_some() {}
-            // Reads no more calls than may be under way.
-            let Ok(place) = Arc::clone(&self.room).acquire_owned().await else { break Ok(()) };
-            let Heard { frame, arrival, part } = match reading.next().await {
-                Ok(Some(heard)) => heard,
+            // Backpressure: stop reading at the in-flight limit.
+            let Ok(permit) = Arc::clone(&self.call_permits).acquire_owned().await else {
+                break Ok(());
+            };
+            let IncomingFrame { frame, arrival, reservation } = match reader.next().await {
+                Ok(Some(incoming)) => incoming,
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(error),
             };
             let call = match proto::decode_call(frame) {
                 Ok(call) => call,
                 Err(CallDecodeError { id: Some(id), error }) => {
-                    taken = id.max(taken);
+                    last_id = id.max(last_id);
                     let error = CallError::Unsupported { text: error.to_string() };
-                    self.say(Outgoing::of(self.answer(id, Err(error)))).await;
+                    self.send(Outgoing::new(self.response(id, Err(error)))).await;
                     continue;
                 }
                 Err(CallDecodeError { id: None, error }) => {
-                    break Err(io::Error::new(io::ErrorKind::InvalidData, no_call(&error)));
+                    break Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        invalid_call_message(&error),
+                    ));
                 }
             };
-            taken = call.id.max(taken);
-            let (front, answers) = (Arc::clone(&self.front), self.answers.clone());
-            let call = Call::new((front, Arc::clone(&self.node)), call, arrival);
-            let knows_users = self.knows_users;
+            last_id = call.id.max(last_id);
+            let (api, responses) = (Arc::clone(&self.api), self.responses.clone());
+            let call = Call::new((api, Arc::clone(&self.node)), call, arrival);
+            let supports_users = self.supports_users;
             calls.spawn(async move {
-                let (id, ring, outcome) = call.carry_out().await;
-                drop(part);
-                let (outcome, part) = outcome;
-                let outcome = if knows_users { outcome } else { outcome.map_err(for_old_clients) };
-                let answer = NodeResponse { id, ring, outcome };
-                let _ = answers.send(Outgoing { answer, _part: part, _place: Some(place) }).await;
+                let (id, ring, outcome) = call.execute().await;
+                drop(reservation);
+                let (outcome, workspace) = outcome;
+                let outcome =
+                    if supports_users { outcome } else { outcome.map_err(for_old_clients) };
+                let response = NodeResponse { id, ring, outcome };
+                let _ = responses
+                    .send(Outgoing { response, _workspace: workspace, _permit: Some(permit) })
+                    .await;
             });
         };
         while calls.join_next().await.is_some() {}
-        let why = ended.as_ref().err().map_or_else(|| NO_MORE.to_owned(), ToString::to_string);
-        self.say(Outgoing::closing(self.front.ring(), taken, why)).await;
-        ended
+        let reason =
+            result.as_ref().err().map_or_else(|| CLOSE_REASON.to_owned(), ToString::to_string);
+        self.send(Outgoing::closing(self.api.ring(), last_id, reason)).await;
+        result
     }
 
-    fn answer(
+    fn response(
         &self,
         id: u64,
         outcome: Result<stator_wire::client::CallResponse, CallError>,
     ) -> NodeResponse {
-        let ring: RingVersion = self.front.ring();
+        let ring: RingVersion = self.api.ring();
         NodeResponse { id, ring, outcome }
     }
 
-    async fn say(&self, outgoing: Outgoing) {
-        let _ = self.answers.send(outgoing).await;
+    async fn send(&self, outgoing: Outgoing) {
+        let _ = self.responses.send(outgoing).await;
     }
 }
 
-/// What clients of the first release show to people.
+/// Clients of the first release don't know `Denied`, so use an error whose text they display.
 fn for_old_clients(error: CallError) -> CallError {
     match error {
         CallError::Denied { text, .. } => RequestError::Damaged(text).into(),
@@ -233,7 +237,7 @@ fn for_old_clients(error: CallError) -> CallError {
     }
 }
 
-fn no_call(error: &impl std::fmt::Display) -> String {
+fn invalid_call_message(error: &impl std::fmt::Display) -> String {
     format!(
         "this is not a client call ({error}): with a client key, you can get, put and delete \
          objects and ask for buckets and the ring, but not send messages between nodes"

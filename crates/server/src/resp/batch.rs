@@ -1,7 +1,7 @@
-//! Pipelined commands that run at the same time. Their replies are sent in the order of the commands.
+//! Runs pipelined commands concurrently and returns their replies in order.
 //!
-//! The rule: to a client, its commands seem to run one after another. So two commands run at the same
-//! time only if neither writes a key that the other touches.
+//! To the client, commands must appear to run sequentially. So two commands run concurrently only if neither
+//! writes a key that the other accesses.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasher;
@@ -17,46 +17,46 @@ use stator_redis::{Access, Command, CommandResult};
 
 use crate::memory::Workspace;
 
-/// The most commands that one connection may run at a time.
-const MOST_COMMANDS: usize = 64;
-/// The most bytes that their arguments may have together; further commands wait.
-const MOST_BYTES: usize = 1024 * 1024;
+/// The maximum number of concurrent commands per connection.
+const MAX_COMMANDS: usize = 64;
+/// The maximum total size of their arguments. Further commands wait.
+const MAX_BYTES: usize = 1024 * 1024;
 
 /// A command that is being executed.
 pub(super) type InFlight = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// The result of a command, and the memory that it holds until it is sent.
 pub(super) struct Response {
-    pub(super) answer: CommandResult,
+    pub(super) result: CommandResult,
     pub(super) memory: Option<Arc<Workspace>>,
 }
 
 impl From<CommandResult> for Response {
-    fn from(answer: CommandResult) -> Self {
-        Self { answer, memory: None }
+    fn from(result: CommandResult) -> Self {
+        Self { result, memory: None }
     }
 }
 
-const fn is_of_all(access: Access) -> bool {
+const fn touches_all_keys(access: Access) -> bool {
     matches!(access, Access::Scans | Access::Clears)
 }
 
 /// The keys that a command accesses.
 #[derive(Clone, Debug)]
-pub(super) struct Touched {
+pub(super) struct Footprint {
     access: Access,
-    /// Their hashes. A collision only makes a command wait.
+    /// The key hashes. A collision only makes a command wait unnecessarily.
     keys: SmallVec<[u64; 2]>,
     bytes: usize,
 }
 
-impl Touched {
+impl Footprint {
     /// For a command that runs alone.
-    pub(super) const fn everything() -> Self {
+    pub(super) const fn exclusive() -> Self {
         Self { access: Access::Clears, keys: SmallVec::new_const(), bytes: 0 }
     }
 
-    pub(super) fn by(command: &Command, database: u8, arguments: &[Bytes]) -> Self {
+    pub(super) fn for_command(command: &Command, database: u8, arguments: &[Bytes]) -> Self {
         let mut keys = SmallVec::new();
         let qualified = command.keys.qualified(database, arguments);
         qualified.for_each(|key| keys.push(FixedState::default().hash_one(key)));
@@ -64,98 +64,98 @@ impl Touched {
     }
 }
 
-/// Commands that run at the same time, in the order of their replies.
+/// Concurrently running commands, in reply order.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// The only command, as is usual: it can't conflict with others, and its reply needs no order.
-    alone: Option<(Touched, InFlight)>,
-    under_way: FuturesOrdered<InFlight>,
-    /// Answers that came while the connection waited for its client.
-    answered: VecDeque<Response>,
+    /// Fast path for a single command, which needs neither conflict checks nor ordering.
+    single: Option<(Footprint, InFlight)>,
+    in_flight: FuturesOrdered<InFlight>,
+    /// Responses that completed while the connection was waiting for its client.
+    completed: VecDeque<Response>,
     /// The keys that these commands access, and whether they are written.
     keys: HashMap<u64, Access, RandomState>,
-    scans: bool,
+    has_exclusive: bool,
     bytes: usize,
 }
 
 impl Batch {
     pub(super) fn is_empty(&self) -> bool {
-        self.alone.is_none() && self.under_way.is_empty() && self.answered.is_empty()
+        self.single.is_none() && self.in_flight.is_empty() && self.completed.is_empty()
     }
 
     /// Whether a command may start while the others are running.
-    pub(super) fn has_room_for(&mut self, touched: &Touched) -> bool {
+    pub(super) fn can_start(&mut self, footprint: &Footprint) -> bool {
         if self.is_empty() {
             return true;
         }
-        self.take_in_the_first();
-        let is_in_the_way = |key| match self.keys.get(key) {
+        self.spill_single();
+        let conflicts = |key| match self.keys.get(key) {
             None => false,
-            Some(Access::Reads) => touched.access == Access::Writes,
+            Some(Access::Reads) => footprint.access == Access::Writes,
             Some(_) => true,
         };
-        !self.scans
-            && !is_of_all(touched.access)
-            && self.under_way.len() < MOST_COMMANDS
-            && self.bytes + touched.bytes <= MOST_BYTES
-            && !touched.keys.iter().any(is_in_the_way)
+        !self.has_exclusive
+            && !touches_all_keys(footprint.access)
+            && self.in_flight.len() < MAX_COMMANDS
+            && self.bytes + footprint.bytes <= MAX_BYTES
+            && !footprint.keys.iter().any(conflicts)
     }
 
-    pub(super) fn add(&mut self, touched: Touched, command: InFlight) {
+    pub(super) fn add(&mut self, footprint: Footprint, command: InFlight) {
         if self.is_empty() {
-            self.alone = Some((touched, command));
+            self.single = Some((footprint, command));
             return;
         }
-        self.take_in_the_first();
-        self.push(touched, command);
+        self.spill_single();
+        self.push(footprint, command);
     }
 
-    fn take_in_the_first(&mut self) {
-        if let Some((touched, command)) = self.alone.take() {
-            self.push(touched, command);
+    fn spill_single(&mut self) {
+        if let Some((footprint, command)) = self.single.take() {
+            self.push(footprint, command);
         }
     }
 
-    fn push(&mut self, touched: Touched, command: InFlight) {
-        self.scans |= is_of_all(touched.access);
-        self.bytes += touched.bytes;
-        for key in touched.keys {
-            self.keys.insert(key, touched.access);
+    fn push(&mut self, footprint: Footprint, command: InFlight) {
+        self.has_exclusive |= touches_all_keys(footprint.access);
+        self.bytes += footprint.bytes;
+        for key in footprint.keys {
+            self.keys.insert(key, footprint.access);
         }
-        self.under_way.push_back(command);
+        self.in_flight.push_back(command);
     }
 
-    /// Waits for the next command's answer; none if all were answered.
+    /// Polls for the next response. Returns `None` once the batch is empty.
     pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Response>> {
-        if let Some((_, command)) = &mut self.alone {
-            let answer = ready!(command.as_mut().poll(context));
-            self.alone = None;
-            return Poll::Ready(Some(answer));
+        if let Some((_, command)) = &mut self.single {
+            let response = ready!(command.as_mut().poll(context));
+            self.single = None;
+            return Poll::Ready(Some(response));
         }
-        let answer = match self.answered.pop_front() {
-            None => ready!(self.under_way.poll_next_unpin(context)),
-            answered => answered,
+        let response = match self.completed.pop_front() {
+            None => ready!(self.in_flight.poll_next_unpin(context)),
+            completed => completed,
         };
         if self.is_empty() {
             self.keys.clear();
-            (self.scans, self.bytes) = (false, 0);
+            (self.has_exclusive, self.bytes) = (false, 0);
         }
-        Poll::Ready(answer)
+        Poll::Ready(response)
     }
 
     pub(super) fn next(&mut self) -> impl Future<Output = Option<Response>> {
         std::future::poll_fn(|context| self.poll_next(context))
     }
 
-    /// Waits for something else while the commands go on, and keeps their answers.
-    pub(super) async fn go_on_until<T>(&mut self, other: impl Future<Output = T>) -> T {
-        self.take_in_the_first();
+    /// Drives the commands until `other` completes, buffering their responses.
+    pub(super) async fn drive_until<T>(&mut self, other: impl Future<Output = T>) -> T {
+        self.spill_single();
         let mut other = std::pin::pin!(other);
         loop {
             tokio::select! {
                 biased;
-                done = &mut other => return done,
-                Some(answer) = self.under_way.next() => self.answered.push_back(answer),
+                output = &mut other => return output,
+                Some(response) = self.in_flight.next() => self.completed.push_back(response),
             }
         }
     }

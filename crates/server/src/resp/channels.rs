@@ -16,11 +16,11 @@ use tokio::sync::Notify;
 const MAX_CHANNEL_BYTES: usize = 1024;
 /// How far one subscriber may be behind.
 const MAX_QUEUE_BYTES: usize = 32 << 20;
-/// The same for all together. A message that several of them wait for counts once.
+/// The limit for all queues together. A message in several queues counts once.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
-/// The memory of a message beside its text, and of its entry in a queue.
+/// The approximate memory overhead of a message, and of a queue entry.
 const OVERHEAD: usize = 128;
-/// About how much a connection takes from its queue at a time.
+/// The approximate amount that a connection dequeues at a time.
 const BATCH_BYTES: usize = 64 * 1024;
 
 /// Permissions and rate limits treat channels as the keys of this bucket. Nothing is stored in it.
@@ -37,12 +37,12 @@ pub(super) fn key(channel: &Bytes) -> Result<ObjectKey, Failure> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum SubscriptionKind {
     Channel,
     Pattern,
 }
 
-/// By the subscriber's id.
+/// Inboxes by subscriber id.
 type Inboxes = BTreeMap<u64, Arc<Inbox>>;
 
 #[derive(Default)]
@@ -54,7 +54,7 @@ pub(super) struct Channels {
 
 #[derive(Default)]
 struct Registry {
-    all: Inboxes,
+    inboxes: Inboxes,
     channels: BTreeMap<Bytes, Inboxes>,
     /// Copied on write, so that matching holds no lock.
     patterns: Arc<BTreeMap<Bytes, Inboxes>>,
@@ -63,7 +63,7 @@ struct Registry {
 #[derive(Default)]
 struct Inbox {
     queue: Mutex<Queue>,
-    filled: Notify,
+    ready: Notify,
 }
 
 #[derive(Default)]
@@ -108,13 +108,13 @@ pub(super) struct Subscriber {
     channels: Arc<Channels>,
     id: u64,
     inbox: Arc<Inbox>,
-    names: BTreeSet<(Kind, Bytes)>,
+    names: BTreeSet<(SubscriptionKind, Bytes)>,
 }
 
 impl Channels {
     pub(super) fn subscriber(self: &Arc<Self>) -> Subscriber {
         let (id, inbox) = (self.next_id.fetch_add(1, Ordering::Relaxed), Arc::default());
-        lock(&self.registry).all.insert(id, Arc::clone(&inbox));
+        lock(&self.registry).inboxes.insert(id, Arc::clone(&inbox));
         Subscriber { channels: Arc::clone(self), id, inbox, names: BTreeSet::new() }
     }
 
@@ -136,7 +136,7 @@ impl Channels {
     fn evict(&self) {
         while self.queued_bytes.load(Ordering::Relaxed) > MAX_TOTAL_BYTES {
             let registry = lock(&self.registry);
-            let sizes = registry.all.values().map(|inbox| (lock(&inbox.queue).bytes, inbox));
+            let sizes = registry.inboxes.values().map(|inbox| (lock(&inbox.queue).bytes, inbox));
             let Some((1.., slowest)) = sizes.max_by_key(|(bytes, _)| *bytes) else { return };
             slowest.overflow();
         }
@@ -177,14 +177,14 @@ impl Subscribers for Channels {
 }
 
 impl Registry {
-    fn names(&mut self, kind: Kind) -> &mut BTreeMap<Bytes, Inboxes> {
+    fn names(&mut self, kind: SubscriptionKind) -> &mut BTreeMap<Bytes, Inboxes> {
         match kind {
-            Kind::Channel => &mut self.channels,
-            Kind::Pattern => Arc::make_mut(&mut self.patterns),
+            SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::Pattern => Arc::make_mut(&mut self.patterns),
         }
     }
 
-    fn remove(&mut self, kind: Kind, name: &[u8], id: u64) {
+    fn remove(&mut self, kind: SubscriptionKind, name: &[u8], id: u64) {
         let names = self.names(kind);
         let Some(inboxes) = names.get_mut(name) else { return };
         inboxes.remove(&id);
@@ -206,17 +206,17 @@ impl Inbox {
             return self.overflow();
         }
         queue.entries.push_back(entry);
-        self.filled.notify_one();
+        self.ready.notify_one();
     }
 
     fn overflow(&self) {
         *lock(&self.queue) = Queue { has_overflowed: true, ..Queue::default() };
-        self.filled.notify_one();
+        self.ready.notify_one();
     }
 }
 
 impl Subscriber {
-    pub(super) fn add(&mut self, kind: Kind, name: &[u8]) {
+    pub(super) fn add(&mut self, kind: SubscriptionKind, name: &[u8]) {
         let name = Bytes::copy_from_slice(name);
         let mut registry = lock(&self.channels.registry);
         let inboxes = registry.names(kind).entry(name.clone()).or_default();
@@ -224,20 +224,20 @@ impl Subscriber {
         self.names.insert((kind, name));
     }
 
-    pub(super) fn remove(&mut self, kind: Kind, name: &Bytes) {
+    pub(super) fn remove(&mut self, kind: SubscriptionKind, name: &Bytes) {
         if self.names.remove(&(kind, name.clone())) {
             lock(&self.channels.registry).remove(kind, name, self.id);
         }
     }
 
-    /// Waits for messages. None is lost if the future is dropped.
+    /// Waits for messages. Cancel-safe.
     pub(super) async fn next(&self) -> Result<Vec<Delivery>, Lagged> {
         loop {
             let deliveries = self.take()?;
             if !deliveries.is_empty() {
                 return Ok(deliveries);
             }
-            self.inbox.filled.notified().await;
+            self.inbox.ready.notified().await;
         }
     }
 
@@ -252,9 +252,12 @@ impl Subscriber {
         {
             queue.bytes -= message.charge.bytes;
             let (channel, payload) = (message.channel.clone(), message.payload.clone());
-            let name = pattern.clone().map(|pattern| (Kind::Pattern, pattern));
+            let name = pattern.clone().map(|pattern| (SubscriptionKind::Pattern, pattern));
             // The client may have unsubscribed meanwhile.
-            if self.names.contains(&name.unwrap_or_else(|| (Kind::Channel, channel.clone()))) {
+            if self
+                .names
+                .contains(&name.unwrap_or_else(|| (SubscriptionKind::Channel, channel.clone())))
+            {
                 bytes += message.charge.bytes;
                 deliveries.push(Delivery { pattern, channel, payload });
             }
@@ -269,7 +272,7 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         let mut registry = lock(&self.channels.registry);
-        registry.all.remove(&self.id);
+        registry.inboxes.remove(&self.id);
         for (kind, name) in &self.names {
             registry.remove(*kind, name, self.id);
         }

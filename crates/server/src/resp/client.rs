@@ -1,4 +1,4 @@
-//! What a connection has chosen so far.
+//! Per-connection client state.
 
 use std::sync::Arc;
 
@@ -6,17 +6,17 @@ use bytes::Bytes;
 use stator_redis::{ExecPlan, Protocol, Transaction};
 
 use super::subscriptions::Subscriptions;
-use crate::access::Guarded;
+use crate::access::GuardedBackend;
 
 /// The state of a client's connection.
 pub(super) struct Client {
-    /// Its number, unique until the node stops.
+    /// The client id, unique until the node restarts.
     pub(super) id: u64,
     pub(super) protocol: Protocol,
     /// 0 to 31. From 16 on, keys are strong.
     pub(super) database: u8,
-    /// The node, as this client may use it.
-    pub(super) node: Arc<Guarded>,
+    /// The node, with this client's permissions.
+    pub(super) node: Arc<GuardedBackend>,
     /// The name that the client gave; empty if it gave none.
     pub(super) name: Bytes,
     pub(super) transaction: Transaction,
@@ -24,11 +24,11 @@ pub(super) struct Client {
     pub(super) next: Option<ExecPlan>,
     pub(super) subscriptions: Subscriptions,
     /// Whether the connection ends after the reply to this command.
-    pub(super) leaves: bool,
+    pub(super) should_close: bool,
 }
 
 impl Client {
-    pub(super) fn new(id: u64, node: Arc<Guarded>) -> Self {
+    pub(super) fn new(id: u64, node: Arc<GuardedBackend>) -> Self {
         Self {
             id,
             node,
@@ -38,12 +38,12 @@ impl Client {
             transaction: Transaction::default(),
             next: None,
             subscriptions: Subscriptions::default(),
-            leaves: false,
+            should_close: false,
         }
     }
 
-    /// Whether it has subscribed in RESP2, where messages look like replies.
-    pub(super) fn only_listens(&self) -> bool {
+    /// Whether the client is in RESP2 subscriber mode, where messages are indistinguishable from replies.
+    pub(super) fn is_subscriber_mode(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.count() > 0
     }
 }

@@ -1,7 +1,7 @@
-//! The commands that are about a connection or its node. Their rows are in [`stator_redis`], with all other commands.
+//! Connection and server commands. Like all commands, they are listed in the table in [`stator_redis`].
 
-mod about;
 mod connection;
+mod info;
 mod publish;
 mod script;
 mod sentinel;
@@ -11,17 +11,17 @@ use bytes::Bytes;
 use stator_redis::{CommandResult, ExecPlan, Failure, Reply, SessionCommand, Transaction};
 
 pub(super) use self::connection::credentials;
-pub(super) use self::subscribe::answer_subscriber;
+pub(super) use self::subscribe::subscriber_mode_reply;
+use super::api_state::ApiState;
 use super::client::Client;
-use super::front::Front;
 
-/// Each argument may ask for a description, which is built without a reservation.
+/// Bounds unreserved memory: each argument may add a description to the reply.
 const MAX_ARGUMENTS: usize = 1024;
 
-/// An upper bound for the work of [`answer`], as far as a client can choose it.
+/// An upper bound on the client-controlled work of [`execute`].
 pub(super) fn max_steps(
     session: SessionCommand,
-    front: &Front,
+    api: &ApiState,
     client: &Client,
     arguments: &[Bytes],
 ) -> usize {
@@ -30,7 +30,7 @@ pub(super) fn max_steps(
         // Each name is compared with the channels of all databases, and each pattern with all settings.
         SessionCommand::Subscribe => 1024 * bytes,
         SessionCommand::Config | SessionCommand::Command | SessionCommand::Info => 256 * bytes,
-        SessionCommand::Publish => bytes + front.channels.max_steps(&arguments[1]),
+        SessionCommand::Publish => bytes + api.channels.max_steps(&arguments[1]),
         SessionCommand::Script => 64 * bytes,
         SessionCommand::Exec => client.transaction.bytes(),
         SessionCommand::Unsubscribe => 128 * client.subscriptions.count(),
@@ -38,40 +38,40 @@ pub(super) fn max_steps(
     }
 }
 
-pub(super) async fn answer(
+pub(super) async fn execute(
     session: SessionCommand,
-    front: &Front,
+    api: &ApiState,
     client: &mut Client,
     arguments: &[Bytes],
 ) -> CommandResult {
-    let database = front.database(client.database);
-    let names_channels = matches!(session, SessionCommand::Subscribe | SessionCommand::Unsubscribe);
-    if arguments.len() > MAX_ARGUMENTS && !names_channels && session != SessionCommand::Watch {
+    let database = api.database(client.database);
+    let takes_channels = matches!(session, SessionCommand::Subscribe | SessionCommand::Unsubscribe);
+    if arguments.len() > MAX_ARGUMENTS && !takes_channels && session != SessionCommand::Watch {
         return Err(Failure::err(format!("this command takes at most {MAX_ARGUMENTS} arguments")));
     }
     match session {
-        SessionCommand::Acl => connection::acl(front, client, arguments),
+        SessionCommand::Acl => connection::acl(api, client, arguments),
         SessionCommand::Auth => connection::auth(client, arguments),
         SessionCommand::Client => connection::client(client, arguments),
-        SessionCommand::Command => about::command(arguments),
-        SessionCommand::Config => about::config(front, arguments),
+        SessionCommand::Command => info::command(arguments),
+        SessionCommand::Config => info::config(api, arguments),
         SessionCommand::Hello => connection::hello(client, arguments),
-        SessionCommand::Info => Ok(about::info(front, arguments)),
-        SessionCommand::Locate => about::locate(front, arguments),
-        SessionCommand::Publish => publish::publish(front, client, arguments).await,
-        SessionCommand::PubSub => publish::pubsub(front, client, arguments).await,
+        SessionCommand::Info => Ok(info::info(api, arguments)),
+        SessionCommand::Locate => info::locate(api, arguments),
+        SessionCommand::Publish => publish::publish(api, client, arguments).await,
+        SessionCommand::PubSub => publish::pubsub(api, client, arguments).await,
         SessionCommand::Quit => Ok(connection::quit(client)),
         SessionCommand::Reset => Ok(connection::reset(client)),
         SessionCommand::Role => Ok(sentinel::role()),
-        SessionCommand::Sentinel => sentinel::sentinel(front, arguments).await,
-        SessionCommand::Script => script::script(front, arguments),
+        SessionCommand::Sentinel => sentinel::sentinel(api, arguments).await,
+        SessionCommand::Script => script::script(api, arguments),
         SessionCommand::Select => connection::select(client, arguments),
-        SessionCommand::Subscribe => subscribe::subscribe(front, client, arguments),
+        SessionCommand::Subscribe => subscribe::subscribe(api, client, arguments),
         SessionCommand::Unsubscribe => Ok(subscribe::unsubscribe(client, arguments)),
         SessionCommand::Multi => client.transaction.begin(),
         SessionCommand::Discard => client.transaction.discard(),
         SessionCommand::Unwatch => {
-            // Within a transaction it waits for `EXEC`, so none is open here.
+            // Inside a transaction `UNWATCH` is queued, so no transaction is open here.
             client.transaction = Transaction::default();
             Ok(Reply::OK)
         }
@@ -82,7 +82,7 @@ pub(super) async fn answer(
         }
         SessionCommand::Exec => {
             let plan =
-                client.transaction.execute(client.database, |number| front.database(number))?;
+                client.transaction.execute(client.database, |number| api.database(number))?;
             Ok(match client.next.insert(plan) {
                 ExecPlan::Atomic(_) | ExecPlan::Mixed(_) => Reply::Deferred,
                 ExecPlan::Sequential(queued) => Reply::ArrayHeader(queued.len()),

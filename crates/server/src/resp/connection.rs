@@ -1,13 +1,12 @@
-//! A TCP connection: reads commands, carries them out, and writes the replies.
+//! A TCP connection: reads commands, executes them, and writes the replies.
 //!
-//! One task serves a connection. It takes the commands that have arrived, and runs those at the same
-//! time that don't conflict on a key ([`super::batch`]). Meanwhile it reads nothing more, so a client
-//! that sends faster than it is answered waits on its own socket.
+//! One task serves each connection. It takes the commands that have arrived and runs non-conflicting ones
+//! concurrently ([`super::batch`]). It reads nothing more until they finish, so TCP backpressure slows a
+//! client that sends too fast.
 //!
-//! Many clients send a whole pipeline before they read the first reply. So commands are carried out
-//! while replies wait to be accepted. Once too many replies wait, further commands are only read and
-//! stored, within limits, and only while others don't need the memory. Beyond that the client waits
-//! on its own socket.
+//! Many clients send a whole pipeline before reading any reply, so commands keep executing while replies are
+//! unread. Once too many are unread, further commands are only buffered, within limits and while memory is
+//! available. Beyond that, TCP backpressure applies.
 
 mod long_writes;
 mod stream;
@@ -31,39 +30,39 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
-use self::stream::{Moved, Stream, Waits};
+use self::stream::{IoEvent, ReadMode, Stream};
 use super::RespConfig;
-use super::batch::{Batch, Response, Touched};
+use super::api_state::{ApiState, SharedApi};
+use super::batch::{Batch, Footprint, Response};
 use super::client::Client;
 use super::executor::Executor;
-use super::front::{Front, Shared};
-use super::request::{Parser, Request, Taken};
-use super::subscriptions::Received;
-use super::{commands, rates, rights};
-use crate::access::{Caller, Guarded, Needs};
+use super::request::{ParseOutcome, Parser, Request};
+use super::subscriptions::SubscriptionEvent;
+use super::{commands, permissions, rates};
+use crate::access::{Caller, GuardedBackend, Requirement};
 use crate::backend::Backend;
 use crate::listener::{self, ConnectionLimits};
-use crate::memory::{Reservation, Standing};
+use crate::memory::{Reservation, StallTracker};
 use crate::socket::Socket;
-use crate::tls::Speaks;
+use crate::tls::AppProtocol;
 
-/// Replies are collected until they have this many bytes, or until there is nothing left to do.
-const SENT_AT: usize = 64 * 1024;
+/// Replies are buffered up to this size, or until there is no more work.
+const FLUSH_BYTES: usize = 64 * 1024;
 
-/// How long a client hears nothing while there are replies and other commands are still under way.
-const HELD_BACK: Duration = Duration::from_millis(50);
+/// How long buffered replies may be delayed by commands that are still in flight.
+const MAX_FLUSH_DELAY: Duration = Duration::from_millis(50);
 
-/// How much a connection may hold of requests without a reservation of memory.
-const FREE_BYTES: usize = 16 * 1024;
+/// The request bytes that a connection may buffer without reserving memory.
+const MAX_UNRESERVED_BYTES: usize = 16 * 1024;
 
-/// The work for an argument or an element of a reply, beside its bytes.
+/// The fixed work per argument or reply element, in addition to its bytes.
 const ARGUMENT_STEPS: usize = 64;
 
-/// The answer to a client without TLS where TLS is required.
-const PLAIN: &[u8] =
+/// The reply to a plaintext client on a TLS-only port.
+const TLS_REQUIRED: &[u8] =
     b"-ERR this port requires TLS: connect with `redis-cli --tls` or to a rediss:// URL\r\n";
 
-/// Serves the Redis protocol until `shutdown` resolves, then lets commands under way finish.
+/// Serves the Redis protocol until `shutdown` resolves, then lets in-flight commands finish.
 pub async fn serve(
     listener: TcpListener,
     backend: impl Backend,
@@ -71,12 +70,12 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
     let (limits, shutdown) = (ConnectionLimits::default(), Box::pin(shutdown));
-    serve_within(limits, listener, Arc::new(backend), config, shutdown).await
+    serve_with_limits(limits, listener, Arc::new(backend), config, shutdown).await
 }
 
-/// [`serve`] with other limits. Boxed and without type parameters, so that it is compiled here and not
-/// again in each crate that serves.
-pub fn serve_within(
+/// Like [`serve`], but with custom limits. Boxed and non-generic, so that it is compiled once here rather
+/// than in every calling crate.
+pub fn serve_with_limits(
     limits: ConnectionLimits,
     listener: TcpListener,
     backend: Arc<dyn Backend>,
@@ -84,174 +83,181 @@ pub fn serve_within(
     shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, io::Result<()>> {
     Box::pin(async move {
-        let front = Front::new(backend, config, limits, listener.local_addr()?.ip())?;
+        let api = ApiState::new(backend, config, limits, listener.local_addr()?.ip())?;
         let mut connections = JoinSet::new();
-        let (open, closing) = watch::channel(());
+        let (closing_tx, closing) = watch::channel(());
         let serve = |stream| {
-            let (front, closing) = (Arc::clone(&front), closing.clone());
+            let (api, closing) = (Arc::clone(&api), closing.clone());
             async move {
-                let accepted = front.config.tls.accept(stream, Speaks::Redis, limits.head);
-                let Some(stream) =
-                    listener::first(accepted, limits.idle, closing.clone(), PLAIN).await
+                let accepted =
+                    api.config.tls.accept(stream, AppProtocol::Redis, limits.head_timeout);
+                let Some(stream) = listener::handshake(
+                    accepted,
+                    limits.idle_timeout,
+                    closing.clone(),
+                    TLS_REQUIRED,
+                )
+                .await
                 else {
                     return;
                 };
-                let connection = Connection::new(front, stream, closing);
+                let connection = Connection::new(api, stream, closing);
                 let placement = connection.executor.placement.clone();
                 if let Err(error) = placement.run(Box::pin(connection.serve())).await {
                     tracing::debug!(%error, "a connection of the Redis protocol ended early");
                 }
             }
         };
-        let runtime = || front.backend.runtime();
-        let source = (&listener, &front.config.freezes);
+        let runtime = || api.backend.runtime();
+        let source = (&listener, &api.config.freezes);
         listener::accept(source, limits, &mut connections, shutdown, refuse, runtime, serve).await;
-        drop((listener, open));
+        drop((listener, closing_tx));
         listener::drain(connections, limits).await;
         Ok(())
     })
 }
 
-/// Tells a client that there is no room, if that is possible without waiting.
+/// Sends the connection limit error if that is possible without blocking.
 fn refuse(stream: &TcpStream) {
-    // A client that can't take these bytes at once only sees that the connection closes.
+    // If the write would block, the client just sees the connection close.
     let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Goes {
-    On,
-    Away,
+enum Flow {
+    Continue,
+    Close,
 }
 
 struct Connection {
-    front: Shared,
+    api: SharedApi,
     stream: Stream,
     client: Client,
     parser: Parser,
     /// Received but not parsed yet.
-    read: BytesMut,
-    written: BytesMut,
+    read_buf: BytesMut,
+    write_buf: BytesMut,
     batch: Batch,
     executor: Arc<Executor>,
-    /// The memory reserved for requests that were read and replies that were not accepted.
-    part: Option<Reservation>,
-    standing: Arc<Standing>,
-    _presence: Arc<()>,
-    /// Whether the client sends no more.
-    has_ended: bool,
-    /// Whether a command was answered since the node last waited for one.
-    has_answered: bool,
-    /// The work since it last gave up its thread.
+    /// The memory reserved for buffered requests and unsent replies.
+    reservation: Option<Reservation>,
+    stall_tracker: Arc<StallTracker>,
+    _connection_token: Arc<()>,
+    /// Whether the client's input has ended.
+    is_eof: bool,
+    /// Whether a reply was produced since the node last waited for a command.
+    has_replied: bool,
+    /// The work done since the task last yielded.
     steps: usize,
 }
 
 impl Connection {
-    fn new(front: Shared, stream: Socket, closing: watch::Receiver<()>) -> Self {
-        let standing = Standing::known_to(&front.memory);
+    fn new(api: SharedApi, stream: Socket, closing: watch::Receiver<()>) -> Self {
+        let stall_tracker = StallTracker::register(&api.memory);
         let from = stream.tcp().peer_addr().ok().map(|address| address.ip().to_canonical());
-        let access = front.config.access.clone();
-        let node = Guarded::new(Arc::clone(&front.backend), access, (Caller::Anonymous, from));
+        let access = api.config.access.clone();
+        let node = GuardedBackend::new(Arc::clone(&api.backend), access, (Caller::Anonymous, from));
         let node = Arc::new(node);
         let input = Arc::clone(stream.input());
         Self {
-            stream: Stream::new(stream, front.limits, closing, Arc::clone(&standing)),
-            standing,
-            executor: Arc::new(Executor::new(Arc::clone(&front), Arc::clone(&node), input)),
-            client: Client::new(front.next_client(), node),
-            parser: Parser::new(front.request_limits()),
-            read: BytesMut::new(),
-            written: BytesMut::new(),
+            stream: Stream::new(stream, api.limits, closing, Arc::clone(&stall_tracker)),
+            stall_tracker,
+            executor: Arc::new(Executor::new(Arc::clone(&api), Arc::clone(&node), input)),
+            client: Client::new(api.next_client_id(), node),
+            parser: Parser::new(api.request_limits()),
+            read_buf: BytesMut::new(),
+            write_buf: BytesMut::new(),
             batch: Batch::default(),
-            part: None,
-            _presence: front.presence(),
-            has_ended: false,
-            has_answered: false,
+            reservation: None,
+            _connection_token: api.connection_token(),
+            is_eof: false,
+            has_replied: false,
             steps: 0,
-            front,
+            api,
         }
     }
 
     async fn serve(mut self) -> io::Result<()> {
-        let mut is_last = false;
+        let mut is_draining = false;
         loop {
-            if !is_last && self.stream.is_closing() {
-                is_last = true;
-                self.stream.hold_back();
+            if !is_draining && self.stream.is_closing() {
+                is_draining = true;
+                self.stream.cork();
             }
-            if self.turn().await? == Goes::Away {
+            if self.process_input().await? == Flow::Close {
                 self.stream.close().await;
                 return Ok(());
             }
-            // The next command may have begun: a client that imports much has always begun one.
-            if self.has_ended || is_last && self.has_answered {
-                return self.end().await;
+            // Close even if the next command is partly received: during a bulk import, one always is.
+            if self.is_eof || is_draining && self.has_replied {
+                return self.close().await;
             }
-            if !self.has_memory() {
-                self.send_all().await?;
-                if !self.has_memory() && !self.finds_memory().await {
-                    return self.leave(RequestError::NoMemory.into()).await;
+            if !self.try_reserve() {
+                self.flush().await?;
+                if !self.try_reserve() && !self.reserve().await {
+                    return self.close_with_error(RequestError::NoMemory.into()).await;
                 }
                 // Meanwhile more may have arrived.
                 continue;
             }
-            if self.written.is_empty() {
-                if self.read.is_empty() && self.beyond() == 0 {
-                    self.rest();
+            if self.write_buf.is_empty() {
+                if self.read_buf.is_empty() && self.excess_bytes() == 0 {
+                    self.release_memory();
                 }
-                if self.parser.held() == 0 && !self.client.transaction.is_open() {
-                    self.executor.placement.come_back();
+                if self.parser.buffered_bytes() == 0 && !self.client.transaction.is_open() {
+                    self.executor.placement.move_back();
                 }
-                let is_between = !self.parser.is_under_way() && self.read.is_empty();
-                if self.has_answered {
+                let is_idle = !self.parser.is_mid_request() && self.read_buf.is_empty();
+                if self.has_replied {
                     self.executor.input.renew();
                 }
-                self.executor.input.set_waiting(!is_between);
-                let waits = if is_between { Waits::ForACommand } else { Waits::ForTheRest };
-                if is_between && self.client.subscriptions.count() > 0 {
-                    if self.listen().await? == Goes::Away {
+                self.executor.input.set_waiting(!is_idle);
+                let mode = if is_idle { ReadMode::Idle } else { ReadMode::MidCommand };
+                if is_idle && self.client.subscriptions.count() > 0 {
+                    if self.listen().await? == Flow::Close {
                         return Ok(());
                     }
-                } else if self.stream.read(&mut self.read, waits).await? == 0 {
+                } else if self.stream.read(&mut self.read_buf, mode).await? == 0 {
                     return Ok(());
                 }
-                self.has_answered = false;
+                self.has_replied = false;
             } else {
-                // Clients that send many commands before they read the first reply are served, too.
-                self.exchange(&mut Bytes::new()).await?;
+                // Keep reading while writing, for clients that pipeline many commands before reading.
+                self.transfer(&mut Bytes::new()).await?;
             }
         }
     }
 
     /// Waits for a subscriber's next command or messages.
-    async fn listen(&mut self) -> io::Result<Goes> {
+    async fn listen(&mut self) -> io::Result<Flow> {
         let received = tokio::select! {
             biased;
-            read = self.stream.read(&mut self.read, Waits::AsSubscriber) => {
-                return Ok(if read? == 0 { Goes::Away } else { Goes::On });
+            read = self.stream.read(&mut self.read_buf, ReadMode::Subscriber) => {
+                return Ok(if read? == 0 { Flow::Close } else { Flow::Continue });
             }
             received = self.client.subscriptions.next(&self.client.node) => received,
         };
         let notifications = match received {
-            Ok(Received::Notifications(notifications)) => notifications,
-            Ok(Received::Messages(messages)) => {
+            Ok(SubscriptionEvent::Notifications(notifications)) => notifications,
+            Ok(SubscriptionEvent::Messages(messages)) => {
                 self.spend(0).await;
-                return self.answer(Ok(messages)).await.map(|()| Goes::On);
+                return self.reply(Ok(messages)).await.map(|()| Flow::Continue);
             }
-            Err(failure) => return self.leave(failure).await.map(|()| Goes::Away),
+            Err(failure) => return self.close_with_error(failure).await.map(|()| Flow::Close),
         };
         for notification in notifications {
             self.spend(self.client.subscriptions.max_steps(&notification)).await;
-            self.answer(Ok(self.client.subscriptions.messages(&notification))).await?;
+            self.reply(Ok(self.client.subscriptions.messages(&notification))).await?;
         }
-        Ok(Goes::On)
+        Ok(Flow::Continue)
     }
 
-    /// Announces the connection's own work. Many small steps only yield the thread; a large one moves to a worker.
+    /// Accounts for the connection's own work. Accumulated small steps yield the thread; one large step moves
+    /// the task to a worker.
     async fn spend(&mut self, steps: usize) {
         self.steps += steps;
         if steps >= STEPS_PER_YIELD {
-            self.executor.placement.leave().await;
+            self.executor.placement.move_to_worker().await;
         } else if self.steps >= STEPS_PER_YIELD {
             tokio::task::yield_now().await;
         } else {
@@ -261,79 +267,78 @@ impl Connection {
     }
 
     /// Frees the memory that a large request or many replies needed. Both buffers are empty.
-    fn rest(&mut self) {
-        if self.part.take().is_some() {
-            self.standing.holds(false);
-            (self.read, self.written) = (BytesMut::new(), BytesMut::new());
+    fn release_memory(&mut self) {
+        if self.reservation.take().is_some() {
+            self.stall_tracker.set_holding(false);
+            (self.read_buf, self.write_buf) = (BytesMut::new(), BytesMut::new());
         }
-        // Only much traffic can have made them large.
-        if self.stream.take_traffic(FREE_BYTES) {
-            shrink(&mut self.read, SENT_AT);
-            shrink(&mut self.written, 2 * SENT_AT);
+        // The buffers can only have grown after significant traffic.
+        if self.stream.take_traffic(MAX_UNRESERVED_BYTES) {
+            shrink(&mut self.read_buf, FLUSH_BYTES);
+            shrink(&mut self.write_buf, 2 * FLUSH_BYTES);
         }
     }
 
-    /// Carries out all commands that have arrived, and sends their replies.
-    async fn turn(&mut self) -> io::Result<Goes> {
+    /// Executes all buffered commands and sends their replies.
+    async fn process_input(&mut self) -> io::Result<Flow> {
         self.executor.input.set_consumed(false);
         loop {
-            match self.parser.next(&mut self.read) {
-                Ok(Some(Taken::Request(request))) => self.take(request).await?,
-                Ok(Some(Taken::Excess(excess))) => {
+            match self.parser.next(&mut self.read_buf) {
+                Ok(Some(ParseOutcome::Request(request))) => self.dispatch(request).await?,
+                Ok(Some(ParseOutcome::TooLarge(excess))) => {
                     self.client.transaction.refuse();
-                    self.settle().await?;
-                    self.answer(Err(Failure::err(excess))).await?;
+                    self.drain_batch().await?;
+                    self.reply(Err(Failure::err(excess))).await?;
                 }
                 // More commands may arrive while a large reply is sent.
-                Ok(None) if !self.batch.is_empty() => self.settle().await?,
+                Ok(None) if !self.batch.is_empty() => self.drain_batch().await?,
                 Ok(None) => break,
                 Err(error) => {
-                    self.settle().await?;
-                    self.leave(Failure::err(error)).await?;
-                    return Ok(Goes::Away);
+                    self.drain_batch().await?;
+                    self.close_with_error(Failure::err(error)).await?;
+                    return Ok(Flow::Close);
                 }
             }
-            if self.client.leaves {
-                self.send_all().await?;
-                return Ok(Goes::Away);
+            if self.client.should_close {
+                self.flush().await?;
+                return Ok(Flow::Close);
             }
-            // Within a transaction, the client still waits for the answer to `EXEC`.
-            self.has_answered |= !self.client.transaction.is_open();
+            // Inside a transaction, the client is still waiting for the reply to `EXEC`.
+            self.has_replied |= !self.client.transaction.is_open();
         }
-        self.stream.write_at_once(&mut self.written)?;
-        Ok(Goes::On)
+        self.stream.try_write(&mut self.write_buf)?;
+        Ok(Flow::Continue)
     }
 
-    /// Starts a command, unless it belongs to a transaction: those wait for `EXEC`, and then for each
-    /// other.
-    async fn take(&mut self, request: Request) -> io::Result<()> {
-        self.front.count_command();
+    /// Starts a command, or queues it until `EXEC` if a transaction is open.
+    async fn dispatch(&mut self, request: Request) -> io::Result<()> {
+        self.api.count_command();
         let Request { arguments } = request;
         self.spend(arguments.iter().map(|argument| ARGUMENT_STEPS + argument.len() / 8).sum())
             .await;
-        let database = self.database_of_the_next();
+        let database = self.effective_database();
         let command = match self.admit(database, &arguments) {
             Ok(command) => command,
-            Err(answer) => {
+            Err(result) => {
                 self.client.transaction.refuse();
-                return self.answer_in_turn(answer, &arguments).await;
+                return self.reply_in_order(result, &arguments).await;
             }
         };
         if self.client.transaction.should_queue(command) {
-            let max_bytes = self.front.request_limits().request_bytes;
-            let answer =
+            let max_bytes = self.api.request_limits().max_request_bytes;
+            let result =
                 self.client.transaction.enqueue(QueuedCommand { command, arguments }, max_bytes);
-            return self.answer(answer).await;
+            return self.reply(result).await;
         }
-        if let Err(denied) = rates::count(&self.front, &mut self.client, command, &arguments) {
-            return self.answer_in_turn(Err(denied.into()), &arguments).await;
+        if let Err(denied) = rates::count(&self.api, &mut self.client, command, &arguments) {
+            return self.reply_in_order(Err(denied.into()), &arguments).await;
         }
         self.start(command, arguments).await?;
         match self.client.next.take() {
             Some(ExecPlan::Atomic(step)) => {
-                // No other command runs meanwhile, whichever key this is about.
+                // Runs exclusively, regardless of its keys.
                 let step = Arc::clone(&self.executor).run(database, step);
-                self.batch.add(Touched::everything(), step);
+                self.batch.add(Footprint::exclusive(), step);
             }
             Some(ExecPlan::Mixed(plan)) => Box::pin(self.execute_mixed(database, *plan)).await?,
             Some(ExecPlan::Sequential(queued)) => self.execute_in_order(queued).await?,
@@ -342,97 +347,96 @@ impl Connection {
         Ok(())
     }
 
-    /// The command of a request, or the answer if it is not executed.
+    /// Looks up and authorises a command. The error holds the reply to send instead of executing it.
     fn admit(&self, database: u8, arguments: &[Bytes]) -> Result<&'static Command, CommandResult> {
         let command = Command::lookup(arguments).map_err(Err)?;
-        if let Some(answer) = commands::answer_subscriber(&self.client, command, arguments) {
-            return Err(answer);
+        if let Some(result) = commands::subscriber_mode_reply(&self.client, command, arguments) {
+            return Err(result);
         }
-        // A command that the database lacks requires no rights beside being signed in.
+        // Any signed-in user may learn that a command is unsupported in this database.
         if let Err(unsupported) = command.check_supported(database) {
             return Err(Err(self
                 .client
                 .node
-                .may(Needs::User)
+                .require(Requirement::User)
                 .map_or_else(Failure::from, |()| unsupported)));
         }
-        rights::check(&self.client.node, command, database, arguments)
+        permissions::check(&self.client.node, command, database, arguments)
             .map_err(|denied| Err(denied.into()))?;
         Ok(command)
     }
 
-    /// Starts a command: at once, or after those that it must not overtake.
+    /// Starts a command, first waiting for earlier commands if it conflicts with them.
     async fn start(&mut self, command: &'static Command, arguments: Vec<Bytes>) -> io::Result<()> {
         if let Some(session) = command.session() {
             return Box::pin(self.execute_session(session, command, &arguments)).await;
         }
-        let database = self.front.database(self.client.database);
+        let database = self.api.database(self.client.database);
         if long_writes::is_long(command, &arguments) {
             return Box::pin(self.execute_long(database, command, arguments)).await;
         }
-        let is_alone = self.batch.is_empty() && self.read.is_empty();
-        let touched = if is_alone {
-            Touched::everything()
+        let is_alone = self.batch.is_empty() && self.read_buf.is_empty();
+        let footprint = if is_alone {
+            Footprint::exclusive()
         } else {
-            Touched::by(command, database, &arguments)
+            Footprint::for_command(command, database, &arguments)
         };
-        if !self.batch.has_room_for(&touched) {
-            self.settle().await?;
+        if !self.batch.can_start(&footprint) {
+            self.drain_batch().await?;
         }
-        self.batch.add(touched, Arc::clone(&self.executor).execute(database, command, arguments));
+        self.batch.add(footprint, Arc::clone(&self.executor).execute(database, command, arguments));
         Ok(())
     }
 
-    /// Executes a command that is about the connection, after all earlier ones.
+    /// Executes a connection or server command, after all earlier commands have finished.
     async fn execute_session(
         &mut self,
         session: SessionCommand,
         command: &Command,
         arguments: &[Bytes],
     ) -> io::Result<()> {
-        self.settle().await?;
+        self.drain_batch().await?;
         let node = Arc::clone(&self.client.node);
         if let Err(failure) = sign_in(&node, command, arguments).await {
-            return self.answer(Err(failure)).await;
+            return self.reply(Err(failure)).await;
         }
-        // The message may announce a write that was refused.
+        // After a freeze, refuse `PUBLISH` too: the message may announce a write that was refused.
         if session == SessionCommand::Publish
-            && let Err(error) =
-                self.executor.input.arrival().check(self.front.config.request_timeout)
+            && let Err(error) = self.executor.input.arrival().check(self.api.config.request_timeout)
         {
-            return self.answer(Err(error.into())).await;
+            return self.reply(Err(error.into())).await;
         }
-        self.spend(commands::max_steps(session, &self.front, &self.client, arguments)).await;
-        let answer = commands::answer(session, &self.front, &mut self.client, arguments).await;
-        self.client.subscriptions.begun().await;
-        self.answer(answer).await
+        self.spend(commands::max_steps(session, &self.api, &self.client, arguments)).await;
+        let result = commands::execute(session, &self.api, &mut self.client, arguments).await;
+        self.client.subscriptions.wait_started().await;
+        self.reply(result).await
     }
 
-    /// The database of the next command, which a `SELECT` may have chosen that waits for `EXEC`.
-    fn database_of_the_next(&self) -> u8 {
-        let chosen = self.client.transaction.database();
-        self.front.database(chosen.unwrap_or(self.client.database))
+    /// The database for the next command, taking a queued `SELECT` into account.
+    fn effective_database(&self) -> u8 {
+        let selected = self.client.transaction.database();
+        self.api.database(selected.unwrap_or(self.client.database))
     }
 
-    /// Replies to a command that is not carried out, after the replies to earlier ones.
-    async fn answer_in_turn(
+    /// Replies to a command that isn't executed, after the replies to earlier ones.
+    async fn reply_in_order(
         &mut self,
-        answer: CommandResult,
+        result: CommandResult,
         arguments: &[Bytes],
     ) -> io::Result<()> {
-        self.settle().await?;
-        // A web page can make a browser send a form to this port, and its head must not be taken for
-        // commands. Redis closes the connection on these two words as well.
+        self.drain_batch().await?;
+        // Blocks cross-protocol attacks: a web page can POST a form to this port, which must not be parsed as
+        // commands. Redis closes the connection on the same two words.
         let first = arguments.first().map(|name| &name[..]).unwrap_or_default();
         if first.eq_ignore_ascii_case(b"POST") || first.eq_ignore_ascii_case(b"HOST:") {
             tracing::warn!("closing a connection that sent HTTP to the port of the Redis protocol");
-            self.client.leaves = true;
+            self.client.should_close = true;
         }
-        self.answer(answer).await
+        self.reply(result).await
     }
 
-    /// Waits for all commands under way, and adds their replies to the buffer.
-    async fn settle(&mut self) -> io::Result<()> {
+    /// Waits for all in-flight commands and buffers their replies.
+    async fn drain_batch(&mut self) -> io::Result<()> {
         while !self.batch.is_empty() {
             let response = match self.ready_response().await {
                 Poll::Ready(response) => response,
@@ -440,7 +444,7 @@ impl Connection {
             };
             let Some(response) = response else { break };
             self.send(response).await?;
-            self.executor.has_answered();
+            self.executor.record_reply();
         }
         Ok(())
     }
@@ -448,177 +452,183 @@ impl Connection {
     /// Waits for the next command in flight, unless that would hold back other replies.
     fn ready_response(&mut self) -> impl Future<Output = Poll<Option<Response>>> {
         poll_fn(|context| match self.batch.poll_next(context) {
-            Poll::Pending if self.written.is_empty() => Poll::Pending,
-            polled => Poll::Ready(polled),
+            Poll::Pending if self.write_buf.is_empty() => Poll::Pending,
+            poll => Poll::Ready(poll),
         })
     }
 
-    /// Waits for the next command in flight. If that takes long, the replies before its own are sent.
+    /// Waits for the next in-flight command, flushing earlier replies if it takes long.
     async fn slow_response(&mut self) -> io::Result<Option<Response>> {
         tokio::select! {
             biased;
             response = self.batch.next() => return Ok(response),
-            () = sleep_until(self.stream.moved() + HELD_BACK) => {
-                self.stream.write_at_once(&mut self.written)?;
+            () = sleep_until(self.stream.last_activity() + MAX_FLUSH_DELAY) => {
+                self.stream.try_write(&mut self.write_buf)?;
             }
         }
         Ok(self.batch.next().await)
     }
 
-    async fn answer(&mut self, answer: CommandResult) -> io::Result<()> {
-        self.send(answer.into()).await
+    async fn reply(&mut self, result: CommandResult) -> io::Result<()> {
+        self.send(result.into()).await
     }
 
-    /// Adds a reply to the buffer piece by piece, and sends the buffer whenever it is large. Until the end the reply keeps
-    /// its memory.
-    async fn send(&mut self, Response { answer, memory }: Response) -> io::Result<()> {
-        let (mut next, mut open) = (Some(answer.unwrap_or_else(Failure::into_reply)), Vec::new());
+    /// Encodes a reply incrementally, flushing whenever the buffer is large. The reply's memory stays
+    /// reserved until it is complete.
+    async fn send(&mut self, Response { result, memory }: Response) -> io::Result<()> {
+        let (mut next, mut stack) = (Some(result.unwrap_or_else(Failure::into_reply)), Vec::new());
         while let Some(reply) = next {
             match reply {
                 // A large value is sent without copying it.
                 Reply::Bulk(mut bytes)
-                    if bytes.len() >= SENT_AT && (memory.is_some() || !open.is_empty()) =>
+                    if bytes.len() >= FLUSH_BYTES && (memory.is_some() || !stack.is_empty()) =>
                 {
-                    Reply::write_bulk_header(bytes.len(), &mut self.written);
-                    self.standing.holds(true);
+                    Reply::write_bulk_header(bytes.len(), &mut self.write_buf);
+                    self.stall_tracker.set_holding(true);
                     while bytes.has_remaining() {
                         let before = bytes.len();
-                        self.exchange(&mut bytes).await?;
-                        self.spend((before - bytes.len()).min(SENT_AT)).await;
+                        self.transfer(&mut bytes).await?;
+                        self.spend((before - bytes.len()).min(FLUSH_BYTES)).await;
                     }
-                    Reply::write_bulk_end(&mut self.written);
+                    Reply::write_bulk_end(&mut self.write_buf);
                 }
                 reply => {
-                    let before = self.written.len();
-                    open.extend(reply.write_header(self.client.protocol, &mut self.written));
-                    self.steps += ARGUMENT_STEPS + self.written.len() - before;
+                    let before = self.write_buf.len();
+                    stack.extend(reply.write_header(self.client.protocol, &mut self.write_buf));
+                    self.steps += ARGUMENT_STEPS + self.write_buf.len() - before;
                 }
             }
-            if self.written.len() >= SENT_AT {
+            if self.write_buf.len() >= FLUSH_BYTES {
                 self.spend(0).await;
-                self.stream.write_at_once(&mut self.written)?;
-                if self.written.len() > self.front.config.max_unread_bytes || !self.has_memory() {
-                    self.standing.holds(memory.is_some() || self.part.is_some());
-                    self.send_all().await?;
+                self.stream.try_write(&mut self.write_buf)?;
+                if self.write_buf.len() > self.api.config.max_unread_bytes || !self.try_reserve() {
+                    self.stall_tracker.set_holding(memory.is_some() || self.reservation.is_some());
+                    self.flush().await?;
                 }
             }
-            next = next_element(&mut open);
+            next = next_element(&mut stack);
         }
-        self.standing.holds(self.part.is_some());
+        self.stall_tracker.set_holding(self.reservation.is_some());
         Ok(())
     }
 
-    async fn send_all(&mut self) -> io::Result<()> {
-        while !self.written.is_empty() {
-            self.exchange(&mut Bytes::new()).await?;
+    async fn flush(&mut self) -> io::Result<()> {
+        while !self.write_buf.is_empty() {
+            self.transfer(&mut Bytes::new()).await?;
         }
-        shrink(&mut self.written, 2 * SENT_AT);
+        shrink(&mut self.write_buf, 2 * FLUSH_BYTES);
         Ok(())
     }
 
-    /// Waits until the client accepts some of its replies and of the value that follows them, or sends
-    /// more. Commands under way go on, so that they don't keep their places at the node from others.
-    async fn exchange(&mut self, value: &mut Bytes) -> io::Result<()> {
-        let ahead = self.reads_ahead().then_some(&mut self.read);
-        let mut out = Buf::chain(&mut self.written, value);
-        let exchange = self.stream.exchange(&mut out, ahead);
-        let moved = self.executor.window.close_until(self.batch.go_on_until(exchange)).await?;
-        self.has_ended |= moved == Moved::Ended;
+    /// Waits until part of the buffered replies and `value` is written, or more input arrives. Keeps driving
+    /// in-flight commands, so that they release their permits.
+    async fn transfer(&mut self, value: &mut Bytes) -> io::Result<()> {
+        let read_ahead = self.can_read_ahead().then_some(&mut self.read_buf);
+        let mut out = Buf::chain(&mut self.write_buf, value);
+        let transfer = self.stream.transfer(&mut out, read_ahead);
+        let event = self.executor.window.close_until(self.batch.drive_until(transfer)).await?;
+        self.is_eof |= event == IoEvent::Eof;
         Ok(())
     }
 
-    /// Whether to read more from a client that has not accepted its replies.
-    fn reads_ahead(&mut self) -> bool {
-        !self.has_ended
+    /// Whether to keep reading from a client that has unread replies.
+    fn can_read_ahead(&mut self) -> bool {
+        !self.is_eof
             && !self.stream.is_closing()
-            && self.arrived() < self.front.config.max_unread_bytes
-            && self.has_memory()
+            && self.buffered_input() < self.api.config.max_unread_bytes
+            && self.try_reserve()
     }
 
-    /// Sends an error and ends the connection in such a way that the client can read it.
-    async fn leave(&mut self, failure: Failure) -> io::Result<()> {
-        failure.into_reply().write(self.client.protocol, &mut self.written);
-        self.has_ended = true;
-        self.end().await
+    /// Sends an error and closes the connection gracefully, so that the client receives it.
+    async fn close_with_error(&mut self, failure: Failure) -> io::Result<()> {
+        failure.into_reply().write(self.client.protocol, &mut self.write_buf);
+        self.is_eof = true;
+        self.close().await
     }
 
-    /// Sends the last replies, and gives back all memory before the rest of the input is discarded.
-    async fn end(&mut self) -> io::Result<()> {
-        self.send_all().await?;
-        (self.parser, self.read) = (Parser::new(self.front.request_limits()), BytesMut::new());
+    /// Flushes the last replies and releases all memory, then drains the remaining input.
+    async fn close(&mut self) -> io::Result<()> {
+        self.flush().await?;
+        (self.parser, self.read_buf) = (Parser::new(self.api.request_limits()), BytesMut::new());
         self.client = Client::new(self.client.id, Arc::clone(&self.client.node));
-        self.rest();
-        self.stream.throw_away_the_rest().await;
+        self.release_memory();
+        self.stream.shutdown_and_drain().await;
         Ok(())
     }
 
-    /// How much has arrived of requests that were not taken yet.
-    fn arrived(&self) -> usize {
-        self.parser.held() + self.read.len()
+    /// The bytes of received requests that haven't been dispatched yet.
+    fn buffered_input(&self) -> usize {
+        self.parser.buffered_bytes() + self.read_buf.len()
     }
 
-    /// How much requests and replies take beyond what every connection may use. An argument counts
-    /// before it arrives: if there were memory for a part of each, no client could send all of its own.
-    fn beyond(&self) -> usize {
-        let next = self.arrived().max(self.parser.announced());
+    /// The bytes of requests and replies above the per-connection allowance. An argument counts in full as
+    /// soon as it is announced: with partial reservations, no client might be able to finish.
+    fn excess_bytes(&self) -> usize {
+        let next = self.buffered_input().max(self.parser.expected_bytes());
         let requests = self.client.transaction.bytes() + next;
-        requests.saturating_sub(FREE_BYTES) + self.written.len().saturating_sub(2 * SENT_AT)
+        requests.saturating_sub(MAX_UNRESERVED_BYTES)
+            + self.write_buf.len().saturating_sub(2 * FLUSH_BYTES)
     }
 
     /// Reserves memory for requests and replies. Returns whether there is enough.
-    fn has_memory(&mut self) -> bool {
-        let beyond = self.beyond();
-        if beyond == 0 {
+    fn try_reserve(&mut self) -> bool {
+        let excess = self.excess_bytes();
+        if excess == 0 {
             return true;
         }
-        if let Some(part) = &mut self.part {
-            return part.grow_to(beyond);
+        if let Some(reservation) = &mut self.reservation {
+            return reservation.grow_to(excess);
         }
-        self.part = self.client.node.share_of(&self.front.memory).take(beyond);
-        if self.part.is_some() {
-            self.standing.holds(true);
+        self.reservation = self.client.node.memory_share(&self.api.memory).try_reserve(excess);
+        if self.reservation.is_some() {
+            self.stall_tracker.set_holding(true);
         }
-        self.part.is_some()
+        self.reservation.is_some()
     }
 
-    /// The same, but waits for memory if necessary. A connection that waits gives back what it has, so that nobody
-    /// waits for others that wait, too.
-    async fn finds_memory(&mut self) -> bool {
-        self.part = None;
-        self.standing.holds(false);
-        let arrived = self.client.transaction.bytes() + self.arrived();
-        let memory = self.client.node.share_of(&self.front.memory);
-        let room = memory.make_room(arrived.saturating_sub(FREE_BYTES), self.beyond());
-        self.part = timeout(self.front.limits.head, room).await.ok().flatten();
-        self.standing.holds(self.part.is_some());
-        self.part.is_some()
+    /// Like [`Self::try_reserve`], but waits for memory. Releases the current reservation first, so that
+    /// waiting connections can't deadlock.
+    async fn reserve(&mut self) -> bool {
+        self.reservation = None;
+        self.stall_tracker.set_holding(false);
+        let buffered = self.client.transaction.bytes() + self.buffered_input();
+        let memory = self.client.node.memory_share(&self.api.memory);
+        let reserve =
+            memory.reserve(buffered.saturating_sub(MAX_UNRESERVED_BYTES), self.excess_bytes());
+        self.reservation = timeout(self.api.limits.head_timeout, reserve).await.ok().flatten();
+        self.stall_tracker.set_holding(self.reservation.is_some());
+        self.reservation.is_some()
     }
 }
 
 /// Signs the client in if the command has a password or a token, and the cluster has users.
-async fn sign_in(node: &Guarded, command: &Command, arguments: &[Bytes]) -> Result<(), Failure> {
+async fn sign_in(
+    node: &GuardedBackend,
+    command: &Command,
+    arguments: &[Bytes],
+) -> Result<(), Failure> {
     match commands::credentials(command.name, arguments) {
-        Some(given) if node.is_enforced() => {
-            node.sign_in(given).await.map_err(|_| Failure::wrong_password())
+        Some(credentials) if node.is_enforced() => {
+            node.sign_in(credentials).await.map_err(|_| Failure::wrong_password())
         }
         _ => Ok(()),
     }
 }
 
 /// The next element of the innermost array that has one.
-fn next_element(open: &mut Vec<Elements>) -> Option<Reply> {
+fn next_element(stack: &mut Vec<Elements>) -> Option<Reply> {
     loop {
-        if let Some(element) = open.last_mut()?.next() {
+        if let Some(element) = stack.last_mut()?.next() {
             return Some(element);
         }
-        open.pop();
+        stack.pop();
     }
 }
 
-/// Frees an empty buffer if it is larger than this.
-fn shrink(buffer: &mut BytesMut, most: usize) {
-    // The capacity would leave out what was consumed, which is still allocated.
-    if buffer.is_empty() && buffer.try_reclaim(most + 1) {
+/// Frees an empty buffer whose allocation exceeds `max_bytes`.
+fn shrink(buffer: &mut BytesMut, max_bytes: usize) {
+    // `capacity()` would exclude consumed bytes, which are still allocated.
+    if buffer.is_empty() && buffer.try_reclaim(max_bytes + 1) {
         *buffer = BytesMut::new();
     }
 }

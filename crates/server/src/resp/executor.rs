@@ -1,4 +1,5 @@
-//! The node and the host of one connection's commands ([`stator_redis`]), within the API's limits of concurrency and memory.
+//! Implements [`stator_redis`]'s host and node for one connection, within the API's concurrency and memory
+//! limits.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -19,10 +20,10 @@ use stator_redis::{
     AtomicStep, Client, Command, CommandResult, Failure, Host, Reply, Script, ScriptCommands,
 };
 
+use super::api_state::SharedApi;
 use super::batch::{InFlight, Response};
-use super::front::Shared;
 use super::window::Window;
-use crate::access::{Admission, Guarded, On};
+use crate::access::{Admission, GuardedBackend, Resource};
 use crate::freeze::InputAge;
 use crate::local::LocalNode;
 use crate::memory::Workspace;
@@ -32,16 +33,16 @@ use crate::workers::Placement;
 const SLICED_BYTES: usize = 8 << 20;
 
 pub(super) struct Executor {
-    front: Shared,
-    client: Arc<Guarded>,
+    api: SharedApi,
+    client: Arc<GuardedBackend>,
     local: LocalNode,
     /// Changes only while no command is in flight.
     pub(super) input: Arc<InputAge>,
     pub(super) window: Window,
-    /// Of the connection with all its commands.
+    /// The thread placement of the connection and all its commands.
     pub(super) placement: Placement,
     started: AtomicU64,
-    answered: AtomicU64,
+    replied: AtomicU64,
 }
 
 /// The node for one command.
@@ -54,15 +55,15 @@ struct CommandNode<'a> {
 struct CommandResources {
     executor: Arc<Executor>,
     /// The command's position among those of its connection.
-    number: u64,
+    sequence: u64,
     workspace: OnceLock<Arc<Workspace>>,
 }
 
 impl Executor {
-    pub(super) fn new(front: Shared, client: Arc<Guarded>, input: Arc<InputAge>) -> Self {
-        let (placement, started, answered) = Default::default();
-        let local = LocalNode::Own(Arc::<Guarded>::clone(&client));
-        Self { front, client, local, input, window: Window::new(), placement, started, answered }
+    pub(super) fn new(api: SharedApi, client: Arc<GuardedBackend>, input: Arc<InputAge>) -> Self {
+        let (placement, started, replied) = Default::default();
+        let local = LocalNode::Internal(Arc::<GuardedBackend>::clone(&client));
+        Self { api, client, local, input, window: Window::new(), placement, started, replied }
     }
 
     pub(super) fn execute(
@@ -71,71 +72,72 @@ impl Executor {
         command: &'static Command,
         arguments: Vec<Bytes>,
     ) -> InFlight {
-        let meter = self.begin();
+        let meter = self.new_meter();
         Box::pin(async move {
             let host = &*meter.resources().executor;
             let (node, budget) = (host.node(), meter.budget());
             let db = host.db(&node).with_budget(&budget);
-            let answer = Client { db: &db, host, database }.execute(command, &arguments).await;
-            meter.resources().response(answer)
+            let result = Client { db: &db, host, database }.execute(command, &arguments).await;
+            meter.resources().response(result)
         })
     }
 
     pub(super) fn run(self: Arc<Self>, database: u8, step: AtomicStep) -> InFlight {
-        let meter = self.begin();
+        let meter = self.new_meter();
         Box::pin(async move {
             let host = &*meter.resources().executor;
             let (node, budget) = (host.node(), meter.budget());
             let db = host.db(&node).with_budget(&budget);
-            let answer = step.run(Client { db: &db, host, database }).await;
-            meter.resources().response(answer)
+            let result = step.run(Client { db: &db, host, database }).await;
+            meter.resources().response(result)
         })
     }
 
-    /// Records that the reply to the oldest command was passed on.
-    pub(super) fn has_answered(&self) {
-        self.answered.fetch_add(1, Ordering::Relaxed);
+    /// Records that the oldest command's reply was buffered or sent.
+    pub(super) fn record_reply(&self) {
+        self.replied.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn begin(self: Arc<Self>) -> Arc<Meter<CommandResources>> {
-        let number = self.started.fetch_add(1, Ordering::Relaxed);
-        Meter::new(CommandResources { executor: self, number, workspace: OnceLock::new() })
+    fn new_meter(self: Arc<Self>) -> Arc<Meter<CommandResources>> {
+        let sequence = self.started.fetch_add(1, Ordering::Relaxed);
+        Meter::new(CommandResources { executor: self, sequence, workspace: OnceLock::new() })
     }
 
     fn node(&self) -> CommandNode<'_> {
         CommandNode {
             executor: self,
-            admission: Admission::counted(&self.client, &self.front.memory, self.input.arrival()),
+            admission: Admission::in_batch(&self.client, &self.api.memory, self.input.arrival()),
         }
     }
 
     fn db<'a>(&self, node: &'a CommandNode<'a>) -> Db<'a> {
-        Db::new(node, self.front.config.request_timeout, self.front.config.max_object_bytes)
+        Db::new(node, self.api.config.request_timeout, self.api.config.max_object_bytes)
     }
 }
 
 impl CommandResources {
     fn workspace(&self) -> &Workspace {
         self.workspace.get_or_init(|| {
-            let (executor, number) = (Arc::clone(&self.executor), self.number);
-            let memory = executor.client.share_of(&executor.front.memory);
+            let (executor, sequence) = (Arc::clone(&self.executor), self.sequence);
+            let memory = executor.client.memory_share(&executor.api.memory);
             let placement = executor.placement.clone();
-            // Only the oldest command may take a turn. The replies of later ones would hold the memory that it needs.
-            let is_next = move || executor.answered.load(Ordering::Relaxed) >= number;
+            // Only the oldest command may take the overflow permit. Otherwise later replies could hold the
+            // memory that it needs.
+            let is_next = move || executor.replied.load(Ordering::Relaxed) >= sequence;
             Workspace::new(memory, placement, Some(Box::new(is_next)))
         })
     }
 
-    fn response(&self, answer: CommandResult) -> Response {
-        let Some(workspace) = self.workspace.get() else { return answer.into() };
-        let bytes = match &answer {
+    fn response(&self, result: CommandResult) -> Response {
+        let Some(workspace) = self.workspace.get() else { return result.into() };
+        let bytes = match &result {
             Err(_) | Ok(Reply::Simple(_) | Reply::Integer(_) | Reply::Null) => {
-                return answer.into();
+                return result.into();
             }
             Ok(reply) => reply.bytes(),
         };
         workspace.finish(bytes.saturating_add(SLICED_BYTES));
-        Response { answer, memory: workspace.holds_memory().then(|| Arc::clone(workspace)) }
+        Response { result, memory: workspace.holds_memory().then(|| Arc::clone(workspace)) }
     }
 }
 
@@ -148,24 +150,25 @@ impl Resources for CommandResources {
         self.workspace().grow(total)
     }
 
-    fn pause(&self) -> BoxFuture<'_, ()> {
-        self.workspace().pause()
+    fn yield_now(&self) -> BoxFuture<'_, ()> {
+        self.workspace().yield_now()
     }
 }
 
-/// How an operation waits for room.
+/// The limits that an operation waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Queue {
-    /// In the connection's window, and among the reads.
+    /// The connection's window and the read limit.
     Read,
-    /// In the connection's window.
+    /// The connection's window.
     Other,
-    /// Only in the API's limit: the rows of a typed object are small, and an update must not pause between them.
+    /// Only the API's overall limit: the rows of a typed object are small, and an update must not pause
+    /// between them.
     Row,
 }
 
 impl Queue {
-    fn of(operation: &Operation) -> Self {
+    fn for_operation(operation: &Operation) -> Self {
         match operation {
             Operation::Get { key, .. } if key.is_member() => Self::Row,
             Operation::Put(put) if matches!(put.value, NewValue::Typed(_)) => Self::Row,
@@ -179,19 +182,20 @@ impl Queue {
 
 impl Node for CommandNode<'_> {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
-        let (queue, Executor { front, window, .. }) = (Queue::of(&operation), self.executor);
+        let (queue, Executor { api, window, .. }) =
+            (Queue::for_operation(&operation), self.executor);
         Box::pin(async move {
-            let place = if queue == Queue::Row { None } else { Some(window.enter().await) };
-            let _reading = if queue == Queue::Read {
-                Some(front.reads.enter(window.expects()).await)
+            let permit = if queue == Queue::Row { None } else { Some(window.acquire().await) };
+            let _read_permit = if queue == Queue::Read {
+                Some(api.reads.acquire(window.expected_size()).await)
             } else {
                 None
             };
-            let _in_flight = front.under_way.acquire().await;
+            let _in_flight = api.in_flight.acquire().await;
             let reply = self.admission.request(operation, timeout).await;
             match (&reply, queue) {
-                (Ok(done), Queue::Read) => window.answered(place, response_bytes(done)),
-                (Ok(_), Queue::Other) => window.answered(place, 0),
+                (Ok(response), Queue::Read) => window.on_reply(permit, response_bytes(response)),
+                (Ok(_), Queue::Other) => window.on_reply(permit, 0),
                 _ => {}
             }
             reply
@@ -199,7 +203,7 @@ impl Node for CommandNode<'_> {
     }
 
     fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
-        Some(Box::new(LocalNode::Own(self.executor.client.unguarded())))
+        Some(Box::new(LocalNode::Internal(self.executor.client.unguarded())))
     }
 
     fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
@@ -222,8 +226,8 @@ impl Node for CommandNode<'_> {
         self.executor.local.view()
     }
 
-    fn wall(&self) -> WallTime {
-        self.executor.local.wall()
+    fn wall_time(&self) -> WallTime {
+        self.executor.local.wall_time()
     }
 
     fn instant(&self) -> Instant {
@@ -233,7 +237,7 @@ impl Node for CommandNode<'_> {
 
 impl Host for Executor {
     fn max_key_bytes(&self) -> usize {
-        self.front.config.max_key_bytes
+        self.api.config.max_key_bytes
     }
 
     fn random(&self) -> u64 {
@@ -241,19 +245,19 @@ impl Host for Executor {
     }
 
     fn check(&self, right: Permission, key: &ObjectKey) -> Result<(), Denied> {
-        self.client.peek(right, On::Key(key))
+        self.client.authorize_unaudited(right, Resource::Key(key))
     }
 
-    fn keep_script(&self, source: &Bytes) -> Result<(), Failure> {
-        self.front.scripts.keep(source).map(drop)
+    fn cache_script(&self, source: &Bytes) -> Result<(), Failure> {
+        self.api.scripts.insert(source).map(drop)
     }
 
     fn find_script(&self, digest: &[u8]) -> Option<Bytes> {
-        self.front.scripts.find(digest)
+        self.api.scripts.get(digest)
     }
 
     fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, CommandResult> {
-        let timeout = self.front.config.request_timeout;
-        self.front.scripts.run(&self.client, script, commands, timeout).boxed()
+        let timeout = self.api.config.request_timeout;
+        self.api.scripts.run(&self.client, script, commands, timeout).boxed()
     }
 }

@@ -23,11 +23,11 @@ use crate::clock;
 use crate::feed::Feed;
 use crate::local::LocalNode;
 
-/// The events that there are.
+/// The supported events.
 pub(super) const EVENTS: [&str; 4] = ["set", "expire", "del", "expired"];
-/// How many notifications a subscriber may be behind, beside those in its socket.
+/// How many notifications a subscriber may lag behind, not counting its socket buffer.
 const BACKLOG: usize = 8192;
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
 pub(super) struct Notification {
@@ -52,7 +52,7 @@ pub(super) struct Follower {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
-    /// For the database to exist.
+    /// Waiting for the database to exist.
     Waiting,
     Starting,
     Following,
@@ -66,7 +66,7 @@ impl Stage {
     }
 }
 
-/// What the task of a [`Follower`] works with.
+/// The state of a [`Follower`]'s task.
 struct Database {
     backend: Arc<dyn Backend>,
     timeout: Duration,
@@ -87,12 +87,12 @@ impl Notifier {
         self.sender.subscribe()
     }
 
-    /// A pattern may match all databases, of which most are never used. Unless a database `is_named`, it is followed
-    /// only once it exists.
-    pub(super) fn follow(&self, bucket: BucketName, is_named: bool) -> Arc<Follower> {
+    /// Starts following a database, or joins its follower. A pattern may match all databases, most of them
+    /// unused, so unless `is_explicit`, following starts only once the database exists.
+    pub(super) fn follow(&self, bucket: BucketName, is_explicit: bool) -> Arc<Follower> {
         let mut followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(follower) = followers.get(&bucket).and_then(Weak::upgrade) {
-            if is_named {
+            if is_explicit {
                 follower.stage.send_if_modified(|stage| stage.advance_to(Stage::Starting));
             }
             return follower;
@@ -105,8 +105,11 @@ impl Notifier {
             expiries: Mutex::new(Expiries::unknown_from(clock::now())),
         };
         let exists = self.backend.view().buckets.contains_key(&bucket);
-        let stage =
-            watch::Sender::new(if is_named || exists { Stage::Starting } else { Stage::Waiting });
+        let stage = watch::Sender::new(if is_explicit || exists {
+            Stage::Starting
+        } else {
+            Stage::Waiting
+        });
         let mut task = JoinSet::new();
         task.spawn_on(database.run(stage.clone()), &self.runtime);
         let follower = Arc::new(Follower { bucket: bucket.clone(), stage, _task: task });
@@ -116,8 +119,8 @@ impl Notifier {
 }
 
 impl Follower {
-    /// Waits until all further changes will be noticed.
-    pub(super) async fn begun(&self) {
+    /// Waits until the follower is sure to see all later changes.
+    pub(super) async fn wait_started(&self) {
         // This fails only without a sender.
         let _ = self.stage.subscribe().wait_for(|stage| *stage != Stage::Starting).await;
     }
@@ -130,7 +133,7 @@ impl Database {
             && !self.backend.view().buckets.contains_key(&self.bucket)
         {
             since = FeedStart::Beginning;
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         let learn = async {
             let _ = stage.subscribe().wait_for(|stage| *stage == Stage::Following).await;
@@ -143,15 +146,15 @@ impl Database {
         let watched =
             FeedSpec { bucket: self.bucket.clone(), prefix: Bytes::new(), may_resume: false };
         while let Some(ring) = self.backend.view().ring.clone() {
-            let asked = (watched.clone(), since.clone());
-            let mut feed = Feed::new(Arc::clone(&self.backend), asked, &ring, self.timeout);
+            let subscription = (watched.clone(), since.clone());
+            let mut feed = Feed::new(Arc::clone(&self.backend), subscription, &ring, self.timeout);
             let error = loop {
                 let event = feed.next().await;
                 stage.send_if_modified(|stage| stage.advance_to(Stage::Following));
                 match event {
                     Ok(FeedEvent::Changed(key, reply) | FeedEvent::Members(key, reply, _)) => {
                         let is_emptied = self.is_emptied(&key, &reply).await;
-                        self.changed(&key, &outline(reply.state, is_emptied));
+                        self.on_change(&key, &outline(reply.state, is_emptied));
                     }
                     Ok(FeedEvent::Position { position, .. }) => {
                         since = FeedStart::Position(position)
@@ -166,23 +169,23 @@ impl Database {
                 }
                 _ => {}
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Whether a set or a map has lost its last member. A failed read is repeated, since it tells neither.
+    /// Whether a set or map has lost its last member. Retries while replicas are unavailable.
     async fn is_emptied(&self, key: &ObjectKey, head: &GetResponse) -> bool {
-        let node = LocalNode::Own(Arc::clone(&self.backend));
+        let node = LocalNode::Internal(Arc::clone(&self.backend));
         while !head.state.entries().is_empty() {
             match node.reader(self.timeout).is_empty_collection(key, head.clone()).await {
-                Err(error) if error.is_unavailable() => sleep(PAUSE).await,
+                Err(error) if error.is_unavailable() => sleep(POLL_INTERVAL).await,
                 is_emptied => return is_emptied == Ok(true),
             }
         }
         false
     }
 
-    fn changed(&self, key: &ObjectKey, state: &ObjectState) {
+    fn on_change(&self, key: &ObjectKey, state: &ObjectState) {
         let (expiry, now) = (expiry(state), clock::now());
         let due = self.expiries().set(key, expiry).filter(|at| *at <= now);
         let was_announced = self.expiries().announced.remove(key.key()).is_some();
@@ -195,7 +198,7 @@ impl Database {
             // Replicas delete or strip a key that has expired.
             _ if was_due => self.notify(key, "expired"),
             Some(Content::Tombstone) if !was_announced => self.notify(key, "del"),
-            // It was stripped or collected after its own event.
+            // The key was stripped or collected, and its event has already been sent.
             _ => {}
         }
         if expiry.is_some() {
@@ -209,13 +212,14 @@ impl Database {
     }
 }
 
-/// None if there is no version, or it was stripped.
+/// The newest version's content, or `None` if there is none or it was stripped.
 fn newest(state: &ObjectState) -> Option<&Content> {
-    let newest = state.siblings().iter().max_by_key(|it| (it.stamp, it.dot));
-    newest.filter(|it| !it.is_stripped()).map(|it| &it.content)
+    let newest = state.siblings().iter().max_by_key(|sibling| (sibling.stamp, sibling.dot));
+    newest.filter(|sibling| !sibling.is_stripped()).map(|sibling| &sibling.content)
 }
 
-/// Whether a key got its value after this time, so that an earlier one has expired then. A renewal is no new value.
+/// Whether the key's value was written at or after `time`, which means that the previous value did expire. A
+/// renewal doesn't count as a write.
 fn is_written_after(state: &ObjectState, time: WallTime) -> bool {
     matches!(newest(state), Some(Content::Value(_))) && state.newest_stamp().wall() >= time
 }

@@ -1,40 +1,40 @@
-//! How commands count against limits of requests a second: once for each key that they name, and at least once if they use
-//! a database. A transaction is counted as a whole, at `EXEC`.
+//! Counts commands against rate limits: once per key, and at least once if they use a database. A transaction
+//! is counted as a whole, at `EXEC`.
 
 use bytes::Bytes;
 use stator_core::access::Denied;
 use stator_core::object::BucketName;
 use stator_redis::{Access, Command, KeySpec, SessionCommand, Transaction, database};
 
+use super::api_state::ApiState;
 use super::channels;
 use super::client::Client;
-use super::front::Front;
-use crate::access::Counts;
+use crate::access::RequestCounts;
 
-/// Counts a command that is about to start. A transaction that is refused has ended.
+/// Counts a command that is about to start. A refused `EXEC` discards its transaction.
 pub(super) fn count(
-    front: &Front,
+    api: &ApiState,
     client: &mut Client,
     command: &Command,
     arguments: &[Bytes],
 ) -> Result<(), Denied> {
     let is_exec = command.session() == Some(SessionCommand::Exec);
-    let counted = client.node.count(|| {
-        let (mut counts, mut number) = (Counts::new(), client.database);
-        add(&mut counts, front.database(number), command, arguments);
+    let result = client.node.charge_requests(|| {
+        let (mut counts, mut number) = (RequestCounts::new(), client.database);
+        add(&mut counts, api.database(number), command, arguments);
         for queued in client.transaction.commands().iter().filter(|_| is_exec) {
             number = queued.selected_database().unwrap_or(number);
-            add(&mut counts, front.database(number), queued.command, &queued.arguments);
+            add(&mut counts, api.database(number), queued.command, &queued.arguments);
         }
         counts
     });
-    if counted.is_err() && is_exec {
+    if result.is_err() && is_exec {
         client.transaction = Transaction::default();
     }
-    counted
+    result
 }
 
-fn add(counts: &mut Counts, number: u8, command: &Command, arguments: &[Bytes]) {
+fn add(counts: &mut RequestCounts, number: u8, command: &Command, arguments: &[Bytes]) {
     let bucket = match (command.session(), command.keys) {
         (Some(SessionCommand::Publish | SessionCommand::PubSub), _) => Some(channels::bucket()),
         // Other session commands don't count. A `WATCH` is counted by its `EXEC`.

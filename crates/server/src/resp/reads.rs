@@ -1,45 +1,44 @@
-//! How many reads of all connections are under way at the node at a time.
+//! Limits the reads in flight across all connections.
 //!
-//! The rule: the memory that the node needs for the reads of this API is limited, although the size
-//! of a value is unknown until it is read. So there are never more reads than the API's memory has
-//! room for values of the largest size. Reads that may be large, because the connection's last answer
-//! was large or because there was none yet, get only a quarter of these places, so that small reads
-//! can always go on.
+//! A value's size is unknown until it is read, so memory is bounded by allowing only as many reads as there
+//! is memory for values of the maximum size. A read may be large if the connection's last reply was large, or
+//! if it has had none. Such reads get only a quarter of the permits, so that small reads always make
+//! progress.
 
 use super::RespConfig;
 use super::semaphore::{Permit, Semaphore};
-use super::window::Expected;
+use super::window::ExpectedSize;
 
-/// The most reads, however small the values are.
-const MOST: usize = 64;
+/// The upper limit on concurrent reads, regardless of value size.
+const MAX_READS: usize = 64;
 /// One read in this many may be large.
-const SMALL_FOR_A_LARGE: usize = 4;
+const LARGE_READ_DIVISOR: usize = 4;
 
 #[derive(Debug)]
-pub(super) struct Reads {
-    all: Semaphore,
+pub(super) struct ReadLimiter {
+    total: Semaphore,
     large: Semaphore,
 }
 
-/// The places that a read holds until it ends.
-pub(super) struct Reading<'a> {
+/// The permits that a read holds until it completes.
+pub(super) struct ReadPermit<'a> {
     _large: Option<Permit<'a>>,
-    _any: Permit<'a>,
+    _total: Permit<'a>,
 }
 
-impl Reads {
+impl ReadLimiter {
     pub(super) fn new(config: &RespConfig) -> Self {
-        let all = (config.memory.bytes() / config.max_object_bytes.max(1)).clamp(1, MOST);
-        let large = (all / SMALL_FOR_A_LARGE).max(1);
-        Self { all: Semaphore::new(all), large: Semaphore::new(large) }
+        let total = (config.memory.bytes() / config.max_object_bytes.max(1)).clamp(1, MAX_READS);
+        let large = (total / LARGE_READ_DIVISOR).max(1);
+        Self { total: Semaphore::new(total), large: Semaphore::new(large) }
     }
 
-    /// Waits for a place.
-    pub(super) async fn enter(&self, expected: Expected) -> Reading<'_> {
+    /// Waits for a permit.
+    pub(super) async fn acquire(&self, expected: ExpectedSize) -> ReadPermit<'_> {
         let large = match expected {
-            Expected::Small => None,
-            Expected::Unknown | Expected::Large(_) => Some(self.large.acquire().await),
+            ExpectedSize::Small => None,
+            ExpectedSize::Unknown | ExpectedSize::Large(_) => Some(self.large.acquire().await),
         };
-        Reading { _large: large, _any: self.all.acquire().await }
+        ReadPermit { _large: large, _total: self.total.acquire().await }
     }
 }

@@ -1,11 +1,11 @@
 //! Parses requests from the bytes of a connection as they arrive: arrays of bulk strings, and inline
 //! commands.
 //!
-//! The rule: only the first 4 KiB of a request are ever scanned twice, and a declared length
-//! allocates nothing: only received bytes are stored. An argument above its limit is skipped instead
-//! of stored, so that the connection stays in step and the client learns which limit it exceeded.
+//! Only the first 4 KiB of a request are ever scanned twice. A declared length allocates nothing: only
+//! received bytes are stored. An oversized argument is skipped, so that the connection stays in sync and the
+//! client learns which limit it exceeded.
 //!
-//! Why this is no external crate: `docs/internals/decisions/0008-requests-of-the-redis-protocol.md`.
+//! See `docs/internals/decisions/0008-requests-of-the-redis-protocol.md` for why no external crate is used.
 
 mod inline;
 
@@ -17,23 +17,23 @@ use smallvec::SmallVec;
 use stator_redis::parse_integer;
 
 /// The longest line that declares a count or a length, as in Redis.
-const HEAD_BYTES: usize = 64 * 1024;
+const MAX_HEAD_BYTES: usize = 64 * 1024;
 /// The longest inline command, as in Redis.
-const INLINE_BYTES: usize = 64 * 1024;
+const MAX_INLINE_BYTES: usize = 64 * 1024;
 /// The longest argument that may be declared at all, as in Redis. An argument between the configured
 /// limit and this one is skipped; a longer one ends the connection.
-const DECLARED_BYTES: usize = 512 * 1024 * 1024;
+const MAX_DECLARED_BYTES: usize = 512 * 1024 * 1024;
 /// Arguments up to this size are copied out of the connection's buffer, so that a small value never
 /// keeps a large buffer alive. Larger ones share the buffer.
-const COPIED_BYTES: usize = 4096;
+const COPY_THRESHOLD: usize = 4096;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequestLimits {
-    /// The most arguments, including the command's name.
-    pub(super) arguments: usize,
-    /// The longest argument.
-    pub(super) argument_bytes: usize,
-    pub(super) request_bytes: usize,
+    /// The maximum number of arguments, including the command name.
+    pub(super) max_arguments: usize,
+    /// The maximum size of one argument.
+    pub(super) max_argument_bytes: usize,
+    pub(super) max_request_bytes: usize,
 }
 
 /// One request: the command's name and its arguments; never empty.
@@ -42,24 +42,24 @@ pub(super) struct Request {
     pub(super) arguments: Vec<Bytes>,
 }
 
-/// What the parser took from the front of a connection's bytes.
+/// One item parsed from the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Taken {
+pub(super) enum ParseOutcome {
     Request(Request),
     /// A request above a limit, which was skipped.
-    Excess(Excess),
+    TooLarge(LimitError),
 }
 
 /// The limit that a skipped request exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Excess {
-    #[error("an argument has {bytes} bytes: at most {most} are allowed")]
-    Argument { bytes: usize, most: usize },
-    #[error("the arguments have more than {most} bytes together: send fewer at a time")]
-    Request { most: usize },
+pub(super) enum LimitError {
+    #[error("an argument has {bytes} bytes: at most {max} are allowed")]
+    Argument { bytes: usize, max: usize },
+    #[error("the arguments have more than {max} bytes together: send fewer at a time")]
+    Request { max: usize },
 }
 
-/// Bytes that are no request. The parser can't know where the next request begins.
+/// Malformed input. Fatal, since the parser can't find the start of the next request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ProtocolError {
     #[error("Protocol error: too big mbulk count string")]
@@ -69,7 +69,7 @@ pub(super) enum ProtocolError {
     #[error("Protocol error: too big bulk count string")]
     LongLength,
     #[error("Protocol error: expected '$', got '{}'", .0.escape_ascii())]
-    NoBulk(u8),
+    ExpectedBulk(u8),
     #[error("Protocol error: invalid bulk length")]
     Length,
     #[error("Protocol error: a bulk string does not end where its length says")]
@@ -80,98 +80,102 @@ pub(super) enum ProtocolError {
     Quotes,
 }
 
-/// Takes requests from the front of a connection's bytes.
+/// An incremental request parser.
 #[derive(Debug)]
 pub(super) struct Parser {
     limits: RequestLimits,
-    under_way: Option<UnderWay>,
+    partial: Option<PartialRequest>,
 }
 
 /// An incomplete request whose number of arguments is known.
 #[derive(Debug)]
-struct UnderWay {
-    /// Arguments that are still to come.
-    missing: usize,
+struct PartialRequest {
+    /// The number of arguments still to be read.
+    remaining: usize,
     arguments: Vec<Bytes>,
     /// The size of the arguments that have arrived.
     bytes: usize,
     /// The declared length of the next argument.
-    coming: Option<usize>,
-    /// How many bytes are left to skip of an argument that is not stored.
-    skipping: usize,
-    excess: Option<Excess>,
+    next_len: Option<usize>,
+    /// The bytes left to skip in an oversized argument.
+    skip_bytes: usize,
+    limit_error: Option<LimitError>,
 }
 
 impl Parser {
     pub(super) fn new(limits: RequestLimits) -> Self {
-        Self { limits, under_way: None }
+        Self { limits, partial: None }
     }
 
-    /// The size of the arguments that an incomplete request has so far.
-    pub(super) fn held(&self) -> usize {
-        self.under_way.as_ref().map_or(0, |request| request.bytes)
+    /// The total size of a partial request's arguments so far.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.partial.as_ref().map_or(0, |request| request.bytes)
     }
 
-    /// The same once the next argument has arrived, as far as its length is known.
-    pub(super) fn announced(&self) -> usize {
-        let next = self.under_way.as_ref().and_then(|request| request.coming);
-        self.held() + next.map_or(0, |length| length + 2)
+    /// Like [`Self::buffered_bytes`], plus the next argument if its length is known.
+    pub(super) fn expected_bytes(&self) -> usize {
+        let next = self.partial.as_ref().and_then(|request| request.next_len);
+        self.buffered_bytes() + next.map_or(0, |length| length + 2)
     }
 
     /// Whether a request has begun but is not complete.
-    pub(super) fn is_under_way(&self) -> bool {
-        self.under_way.is_some()
+    pub(super) fn is_mid_request(&self) -> bool {
+        self.partial.is_some()
     }
 
     #[inline]
-    pub(super) fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Taken>, ProtocolError> {
-        if buffer.is_empty() && self.under_way.is_none() { Ok(None) } else { self.parse(buffer) }
+    pub(super) fn next(
+        &mut self,
+        buffer: &mut BytesMut,
+    ) -> Result<Option<ParseOutcome>, ProtocolError> {
+        if buffer.is_empty() && self.partial.is_none() { Ok(None) } else { self.parse(buffer) }
     }
 
-    fn parse(&mut self, buffer: &mut BytesMut) -> Result<Option<Taken>, ProtocolError> {
+    fn parse(&mut self, buffer: &mut BytesMut) -> Result<Option<ParseOutcome>, ProtocolError> {
         loop {
-            if let Some(request) = &mut self.under_way {
+            if let Some(request) = &mut self.partial {
                 if !request.advance(buffer, self.limits)? {
                     return Ok(None);
                 }
-                return Ok(self.under_way.take().map(UnderWay::finish));
+                return Ok(self.partial.take().map(PartialRequest::finish));
             }
             let Some(&first) = buffer.first() else { return Ok(None) };
             if first != b'*' {
-                match self.inline(buffer)? {
+                match self.parse_inline(buffer)? {
                     Some(arguments) if arguments.is_empty() => continue,
                     arguments => {
-                        let request = |arguments| Taken::Request(Request { arguments });
+                        let request = |arguments| ParseOutcome::Request(Request { arguments });
                         return Ok(arguments.map(request));
                     }
                 }
             }
-            if let Some(arguments) = self.small(buffer) {
-                return Ok(Some(Taken::Request(Request { arguments })));
+            if let Some(arguments) = self.parse_small(buffer) {
+                return Ok(Some(ParseOutcome::Request(Request { arguments })));
             }
-            let count = match head(buffer) {
+            let count = match parse_head(buffer) {
                 Head::Incomplete => return Ok(None),
                 Head::TooLong => return Err(ProtocolError::LongCount),
                 Head::Number(number) => number.ok_or(ProtocolError::Count)?,
             };
-            // An empty array requests nothing, and neither does a negative count, as in Redis.
+            // As in Redis, an empty array or a negative count is ignored.
             let Some(count) = usize::try_from(count).ok().filter(|&count| count > 0) else {
                 continue;
             };
-            if count > self.limits.arguments {
+            if count > self.limits.max_arguments {
                 return Err(ProtocolError::Count);
             }
-            self.under_way = Some(UnderWay::new(count));
+            self.partial = Some(PartialRequest::new(count));
         }
     }
 
-    /// Takes a small, valid request that has arrived whole, as most do. Its arguments share one copy.
-    fn small(&self, buffer: &mut BytesMut) -> Option<Vec<Bytes>> {
-        let RequestLimits { arguments, argument_bytes, request_bytes } = self.limits;
-        let bytes =
-            &buffer[..buffer.len().min(COPIED_BYTES.min(argument_bytes).min(request_bytes))];
+    /// Fast path for the common case: a small, valid, fully buffered request. Its arguments share one
+    /// allocation.
+    fn parse_small(&self, buffer: &mut BytesMut) -> Option<Vec<Bytes>> {
+        let RequestLimits { max_arguments, max_argument_bytes, max_request_bytes } = self.limits;
+        let bytes = &buffer
+            [..buffer.len().min(COPY_THRESHOLD.min(max_argument_bytes).min(max_request_bytes))];
         let (count, mut rest) =
-            short_head(b'*', bytes).filter(|(count, _)| (1..=arguments).contains(count))?;
+            short_head(b'*', bytes).filter(|(count, _)| (1..=max_arguments).contains(count))?;
         let mut ranges = SmallVec::<[Range<usize>; 8]>::new();
         for _ in 0..count {
             let (length, argument) = short_head(b'$', rest)?;
@@ -188,113 +192,114 @@ impl Parser {
         Some(ranges.iter().map(|range| copy.slice(range.clone())).collect())
     }
 
-    fn inline(&self, buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
-        let Some(end) = line_end(buffer, INLINE_BYTES) else {
-            let is_too_long = buffer.len() >= INLINE_BYTES;
+    fn parse_inline(&self, buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+        let Some(end) = line_end(buffer, MAX_INLINE_BYTES) else {
+            let is_too_long = buffer.len() >= MAX_INLINE_BYTES;
             return if is_too_long { Err(ProtocolError::LongInline) } else { Ok(None) };
         };
         let arguments = inline::split(&buffer[..end]).ok_or(ProtocolError::Quotes)?;
         buffer.advance(end + 1);
-        if arguments.len() > self.limits.arguments {
+        if arguments.len() > self.limits.max_arguments {
             return Err(ProtocolError::Count);
         }
         Ok(Some(arguments))
     }
 }
 
-impl UnderWay {
+impl PartialRequest {
     fn new(count: usize) -> Self {
         Self {
-            missing: count,
-            // Enough for most commands; there is more room once more arguments arrive.
+            remaining: count,
+            // Enough for most commands. The declared count isn't trusted for allocation.
             arguments: Vec::with_capacity(count.min(4)),
             bytes: 0,
-            coming: None,
-            skipping: 0,
-            excess: None,
+            next_len: None,
+            skip_bytes: 0,
+            limit_error: None,
         }
     }
 
-    fn finish(self) -> Taken {
-        match self.excess {
-            Some(excess) => Taken::Excess(excess),
-            None => Taken::Request(Request { arguments: self.arguments }),
+    fn finish(self) -> ParseOutcome {
+        match self.limit_error {
+            Some(limit_error) => ParseOutcome::TooLarge(limit_error),
+            None => ParseOutcome::Request(Request { arguments: self.arguments }),
         }
     }
 
-    /// Takes what has arrived. Returns whether the request is complete.
+    /// Consumes the available input. Returns whether the request is complete.
     fn advance(
         &mut self,
         buffer: &mut BytesMut,
         limits: RequestLimits,
     ) -> Result<bool, ProtocolError> {
-        while self.missing > 0 {
-            if self.skipping > 0 {
-                let skipped = self.skipping.min(buffer.len());
+        while self.remaining > 0 {
+            if self.skip_bytes > 0 {
+                let skipped = self.skip_bytes.min(buffer.len());
                 buffer.advance(skipped);
-                self.skipping -= skipped;
-                if self.skipping > 0 {
+                self.skip_bytes -= skipped;
+                if self.skip_bytes > 0 {
                     return Ok(false);
                 }
-                self.missing -= 1;
+                self.remaining -= 1;
                 continue;
             }
-            let Some(length) = self.length(buffer)? else { return Ok(false) };
-            self.bound(length, limits);
-            if self.excess.is_some() {
-                self.coming = None;
-                self.skipping = length + 2;
+            let Some(length) = self.read_length(buffer)? else { return Ok(false) };
+            self.check_limits(length, limits);
+            if self.limit_error.is_some() {
+                self.next_len = None;
+                self.skip_bytes = length + 2;
                 continue;
             }
             if buffer.len() < length + 2 {
                 return Ok(false);
             }
-            self.take(length, buffer)?;
+            self.take_argument(length, buffer)?;
         }
         Ok(true)
     }
 
     /// The declared length of the next argument, if it has arrived.
-    fn length(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, ProtocolError> {
-        if self.coming.is_some() {
-            return Ok(self.coming);
+    fn read_length(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, ProtocolError> {
+        if self.next_len.is_some() {
+            return Ok(self.next_len);
         }
         let Some(&first) = buffer.first() else { return Ok(None) };
         if first != b'$' {
-            return Err(ProtocolError::NoBulk(first));
+            return Err(ProtocolError::ExpectedBulk(first));
         }
-        let length = match head(buffer) {
+        let length = match parse_head(buffer) {
             Head::Incomplete => return Ok(None),
             Head::TooLong => return Err(ProtocolError::LongLength),
             Head::Number(number) => number.and_then(|length| usize::try_from(length).ok()),
         };
-        let length = length.filter(|&length| length <= DECLARED_BYTES);
-        self.coming = Some(length.ok_or(ProtocolError::Length)?);
-        Ok(self.coming)
+        let length = length.filter(|&length| length <= MAX_DECLARED_BYTES);
+        self.next_len = Some(length.ok_or(ProtocolError::Length)?);
+        Ok(self.next_len)
     }
 
     /// Checks an argument of this length against the limits. If it exceeds one, all arguments are
     /// dropped.
-    fn bound(&mut self, length: usize, limits: RequestLimits) {
-        if self.excess.is_some() {
+    fn check_limits(&mut self, length: usize, limits: RequestLimits) {
+        if self.limit_error.is_some() {
             return;
         }
-        if length > limits.argument_bytes {
-            self.excess = Some(Excess::Argument { bytes: length, most: limits.argument_bytes });
-        } else if self.bytes + length > limits.request_bytes {
-            self.excess = Some(Excess::Request { most: limits.request_bytes });
+        if length > limits.max_argument_bytes {
+            self.limit_error =
+                Some(LimitError::Argument { bytes: length, max: limits.max_argument_bytes });
+        } else if self.bytes + length > limits.max_request_bytes {
+            self.limit_error = Some(LimitError::Request { max: limits.max_request_bytes });
         }
-        if self.excess.is_some() {
+        if self.limit_error.is_some() {
             self.arguments = Vec::new();
             self.bytes = 0;
         }
     }
 
-    fn take(&mut self, length: usize, buffer: &mut BytesMut) -> Result<(), ProtocolError> {
+    fn take_argument(&mut self, length: usize, buffer: &mut BytesMut) -> Result<(), ProtocolError> {
         if &buffer[length..length + 2] != b"\r\n" {
             return Err(ProtocolError::Unterminated);
         }
-        let argument = if length <= COPIED_BYTES {
+        let argument = if length <= COPY_THRESHOLD {
             let copied = Bytes::copy_from_slice(&buffer[..length]);
             buffer.advance(length);
             copied
@@ -304,8 +309,8 @@ impl UnderWay {
         buffer.advance(2);
         self.arguments.push(argument);
         self.bytes += length;
-        self.missing -= 1;
-        self.coming = None;
+        self.remaining -= 1;
+        self.next_len = None;
         Ok(())
     }
 }
@@ -319,10 +324,10 @@ enum Head {
     Number(Option<i64>),
 }
 
-/// Takes such a line from the front of the buffer, if it is complete.
-fn head(buffer: &mut BytesMut) -> Head {
-    let Some(end) = line_end(buffer, HEAD_BYTES) else {
-        return if buffer.len() >= HEAD_BYTES { Head::TooLong } else { Head::Incomplete };
+/// Consumes a count or length line from the buffer, if it is complete.
+fn parse_head(buffer: &mut BytesMut) -> Head {
+    let Some(end) = line_end(buffer, MAX_HEAD_BYTES) else {
+        return if buffer.len() >= MAX_HEAD_BYTES { Head::TooLong } else { Head::Incomplete };
     };
     let line = buffer[..end].get(1..).unwrap_or_default();
     let number = parse_integer(line.strip_suffix(b"\r").unwrap_or(line));
@@ -330,7 +335,7 @@ fn head(buffer: &mut BytesMut) -> Head {
     Head::Number(number)
 }
 
-/// The number in a line of this kind with up to four digits, and the bytes after the line.
+/// Parses a line with the marker `kind` and up to four digits. Returns the number and the remaining bytes.
 #[inline]
 fn short_head(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (mut number, mut rest) = match bytes {
@@ -339,15 +344,15 @@ fn short_head(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
         }
         _ => return None,
     };
-    while let (1..1000, [digit @ b'0'..=b'9', more @ ..]) = (number, rest) {
-        (number, rest) = (number * 10 + usize::from(digit - b'0'), more);
+    while let (1..1000, [digit @ b'0'..=b'9', tail @ ..]) = (number, rest) {
+        (number, rest) = (number * 10 + usize::from(digit - b'0'), tail);
     }
     Some((number, rest.strip_prefix(b"\r\n")?))
 }
 
-/// Where the first line ends, if it ends within this many bytes.
-fn line_end(buffer: &[u8], most: usize) -> Option<usize> {
-    memchr(b'\n', &buffer[..buffer.len().min(most)])
+/// The position of the first newline within `max` bytes.
+fn line_end(buffer: &[u8], max: usize) -> Option<usize> {
+    memchr(b'\n', &buffer[..buffer.len().min(max)])
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The scripts that clients have sent, and the threads that run them.
+//! The script cache, and the threads that run scripts.
 
 mod threads;
 
@@ -11,12 +11,12 @@ use stator_redis::{CommandResult, Failure, Script, ScriptCommands};
 use stator_script::MAX_SOURCE_BYTES;
 
 use self::threads::{Owner, Priority, Threads};
-use crate::access::Guarded;
+use crate::access::GuardedBackend;
 
 /// How many bytes of scripts are kept.
 const MAX_CACHE_BYTES: usize = 16 << 20;
-/// What a script takes in the cache beside its text: its digest, its slot, and their allocations.
-const ENTRY_BYTES: usize = 256;
+/// The cache overhead per script: its digest, its slot and their allocations.
+const ENTRY_OVERHEAD: usize = 256;
 
 pub(super) struct Scripts {
     cache: Mutex<Cache>,
@@ -38,28 +38,28 @@ impl Scripts {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps a script, and returns its name. If there is no room, all others are dropped: clients send them again.
-    pub(super) fn keep(&self, script: &Bytes) -> Result<String, Failure> {
+    /// Caches a script and returns its digest. A full cache is cleared, since clients resend missing scripts.
+    pub(super) fn insert(&self, script: &Bytes) -> Result<String, Failure> {
         if script.len() > MAX_SOURCE_BYTES {
             return Err(Failure::err(format!(
                 "the script has {} bytes: at most {MAX_SOURCE_BYTES} are allowed",
                 script.len()
             )));
         }
-        let (digest, bytes) = (stator_script::digest(script), script.len() + ENTRY_BYTES);
+        let (digest, bytes) = (stator_script::digest(script), script.len() + ENTRY_OVERHEAD);
         let mut cache = self.cache();
         if !cache.by_digest.contains_key(&digest) {
             if cache.bytes + bytes > MAX_CACHE_BYTES {
                 *cache = Cache::default();
             }
             cache.bytes += bytes;
-            // The request that brought it may be much larger.
+            // Copy the script, so that it doesn't keep a larger request buffer alive.
             cache.by_digest.insert(digest.clone(), Bytes::copy_from_slice(script));
         }
         Ok(digest)
     }
 
-    pub(super) fn find(&self, digest: &[u8]) -> Option<Bytes> {
+    pub(super) fn get(&self, digest: &[u8]) -> Option<Bytes> {
         let digest: &[u8; 40] = digest.try_into().ok()?;
         let digest = std::str::from_utf8(digest).ok()?.to_ascii_lowercase();
         self.cache().by_digest.get(&digest).cloned()
@@ -68,7 +68,7 @@ impl Scripts {
     /// Runs a script on a thread of its own.
     pub(super) async fn run(
         &self,
-        client: &Guarded,
+        client: &GuardedBackend,
         script: Script,
         commands: ScriptCommands,
         timeout: Duration,
@@ -83,7 +83,7 @@ impl Scripts {
         self.threads.run(owner, priority, execute).await?
     }
 
-    pub(super) fn forget_all(&self) {
+    pub(super) fn clear(&self) {
         *self.cache() = Cache::default();
     }
 }
@@ -93,14 +93,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_scripts_fill_the_cache_too() {
+    fn entry_overhead_counts_towards_cache_limit() {
         let scripts = Scripts::new();
-        let keep = |number: usize| scripts.keep(&number.to_string().into()).expect("it is short");
-        let first = keep(0);
-        assert!(scripts.find(first.as_bytes()).is_some());
+        let insert =
+            |number: usize| scripts.insert(&number.to_string().into()).expect("it is short");
+        let first = insert(0);
+        assert!(scripts.get(first.as_bytes()).is_some());
         for number in 1..=65_536 {
-            keep(number);
+            insert(number);
         }
-        assert_eq!(scripts.find(first.as_bytes()), None);
+        assert_eq!(scripts.get(first.as_bytes()), None);
     }
 }

@@ -1,5 +1,5 @@
-//! A fair semaphore that is only a counter until somebody has to wait. Tokio's takes a lock for each release, and every
-//! operation passes three semaphores.
+//! A fair semaphore that is just an atomic counter while uncontended. Tokio's takes a lock on every release,
+//! and each operation acquires three semaphores.
 
 use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::{AcqRel, Acquire};
@@ -60,7 +60,7 @@ impl Semaphore {
 }
 
 impl Permit<'_> {
-    /// Removes the permit for good.
+    /// Drops the permit without returning it to the semaphore.
     pub(super) const fn forget(self) {
         std::mem::forget(self);
     }
@@ -75,7 +75,7 @@ impl Drop for Permit<'_> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let Semaphore { balance, handoff } = self.0;
-        let withdrawn = balance.fetch_update(AcqRel, Acquire, |it| (it < 0).then_some(it + 1));
+        let withdrawn = balance.fetch_update(AcqRel, Acquire, |n| (n < 0).then_some(n + 1));
         // Otherwise a permit was released to this waiter. If it has not arrived yet, the next waiter gets it.
         if withdrawn.is_err()
             && let Ok(permit) = handoff.try_acquire()
@@ -97,7 +97,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn permits_go_to_waiters_in_order_and_none_is_lost(
+        fn permits_are_fifo_and_never_lost(
             steps in prop::collection::vec((0..4_u8, any::<prop::sample::Index>()), 0..60),
         ) {
             const PERMITS: usize = 2;
@@ -115,7 +115,7 @@ mod tests {
                     1 => drop(held.pop()),
                     2 if !waiting.is_empty() => drop(waiting.remove(index.index(waiting.len()))),
                     _ => {
-                        let next = waiting.front_mut().and_then(|it| it.as_mut().now_or_never());
+                        let next = waiting.front_mut().and_then(|waiter| waiter.as_mut().now_or_never());
                         prop_assert!(next.is_some() || waiting.is_empty() || held.len() == PERMITS);
                         if let Some(permit) = next {
                             waiting.pop_front();

@@ -10,41 +10,42 @@ use stator_redis::{Failure, Reply, glob};
 use tokio::sync::broadcast::Receiver;
 use tokio::time::timeout;
 
-use super::channels::{self, Channels, Delivery, Kind, Lagged, Subscriber};
+use super::channels::{self, Channels, Delivery, Lagged, Subscriber, SubscriptionKind};
 use super::notifications::{EVENTS, Follower, Notification, Notifier};
-use crate::access::{Guarded, On, WATCH};
+use crate::access::{GuardedBackend, Resource, WATCH_PERMISSIONS};
 
-/// How many bytes the subscriptions of one connection may take, and how many each takes beside its name.
-const MOST_BYTES: usize = 1 << 20;
-const BYTES_EACH: usize = 100;
-/// Each notification is compared with every pattern, and may make a message for each.
-const MOST_PATTERNS: usize = 128;
-/// About how many messages are sent at a time.
-const AT_ONCE: usize = 256;
-/// How often a subscriber's rights are checked while nothing happens.
-const RIGHTS_EVERY: Duration = Duration::from_secs(1);
+/// The memory limit for one connection's subscriptions, and the overhead per subscription.
+const MAX_BYTES: usize = 1 << 20;
+const ENTRY_OVERHEAD: usize = 100;
+/// Each notification is matched against every pattern, and may produce a message for each.
+const MAX_PATTERNS: usize = 128;
+/// The approximate number of messages sent at a time.
+const BATCH_SIZE: usize = 256;
+/// How often an idle subscriber's permissions are rechecked.
+const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How much of a pattern is searched for the part that names a database.
-const HEAD: usize = 64;
+const MAX_PREFIX_LEN: usize = 64;
 
-pub(super) enum Received {
+pub(super) enum SubscriptionEvent {
     Notifications(Vec<Notification>),
     /// Published messages, ready to be sent.
     Messages(Reply),
 }
 
-impl Kind {
-    /// Whether a subscription with this name may get notifications of a database.
-    pub(super) fn concerns(self, name: &[u8], database: u8) -> bool {
-        let keys = channel("keyspace", database, b"");
+impl SubscriptionKind {
+    /// Whether a subscription to `name` can match a database's notifications.
+    pub(super) fn matches_database(self, name: &[u8], database: u8) -> bool {
+        let keyspace = channel("keyspace", database, b"");
         match self {
             Self::Channel => {
-                name.starts_with(&keys) || name.starts_with(&channel("keyevent", database, b""))
+                name.starts_with(&keyspace) || name.starts_with(&channel("keyevent", database, b""))
             }
             Self::Pattern => {
                 let mut events =
-                    EVENTS.iter().map(|it| channel("keyevent", database, it.as_bytes()));
+                    EVENTS.iter().map(|event| channel("keyevent", database, event.as_bytes()));
                 events.any(|event| glob::matches(name, &event))
-                    || (1..=name.len().min(HEAD)).any(|end| glob::matches(&name[..end], &keys))
+                    || (1..=name.len().min(MAX_PREFIX_LEN))
+                        .any(|end| glob::matches(&name[..end], &keyspace))
             }
         }
     }
@@ -59,10 +60,10 @@ pub(super) struct Subscriptions {
     channels: BTreeSet<Bytes>,
     patterns: BTreeSet<Bytes>,
     bytes: usize,
-    /// By the number under which the client knows each database.
+    /// Keyed by the database number that the client uses.
     followers: BTreeMap<u8, Arc<Follower>>,
     receiver: Option<Receiver<Notification>>,
-    /// For those of the names that get published messages.
+    /// Set once any subscription receives published messages.
     subscriber: Option<Subscriber>,
 }
 
@@ -71,23 +72,28 @@ impl Subscriptions {
         self.channels.len() + self.patterns.len()
     }
 
-    pub(super) fn names(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
+    pub(super) fn names(&mut self, kind: SubscriptionKind) -> &mut BTreeSet<Bytes> {
         match kind {
-            Kind::Channel => &mut self.channels,
-            Kind::Pattern => &mut self.patterns,
+            SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::Pattern => &mut self.patterns,
         }
     }
 
-    pub(super) fn check_room_for(&self, kind: Kind, names: &[Bytes]) -> Result<(), Failure> {
-        if kind == Kind::Pattern {
+    pub(super) fn check_limits(
+        &self,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+    ) -> Result<(), Failure> {
+        if kind == SubscriptionKind::Pattern {
             names.iter().try_for_each(|name| glob::check(name))?;
         }
-        if kind == Kind::Pattern && self.patterns.len() + names.len() > MOST_PATTERNS {
+        if kind == SubscriptionKind::Pattern && self.patterns.len() + names.len() > MAX_PATTERNS {
             return Err(Failure::err(format!(
-                "a connection may subscribe to {MOST_PATTERNS} patterns: use wider ones"
+                "a connection may subscribe to {MAX_PATTERNS} patterns: use wider ones"
             )));
         }
-        if self.bytes + names.iter().map(|name| BYTES_EACH + name.len()).sum::<usize>() > MOST_BYTES
+        if self.bytes + names.iter().map(|name| ENTRY_OVERHEAD + name.len()).sum::<usize>()
+            > MAX_BYTES
         {
             return Err(Failure::err("this connection has too many subscriptions: use a pattern"));
         }
@@ -101,43 +107,52 @@ impl Subscriptions {
         }
     }
 
-    /// Lets a subscription get published messages.
-    pub(super) fn register(&mut self, channels: &Arc<Channels>, kind: Kind, name: &[u8]) {
+    /// Registers a subscription for published messages.
+    pub(super) fn register(
+        &mut self,
+        channels: &Arc<Channels>,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) {
         self.subscriber.get_or_insert_with(|| channels.subscriber()).add(kind, name);
     }
 
-    pub(super) fn add(&mut self, kind: Kind, name: &[u8]) {
+    pub(super) fn add(&mut self, kind: SubscriptionKind, name: &[u8]) {
         if self.names(kind).insert(Bytes::copy_from_slice(name)) {
-            self.bytes += BYTES_EACH + name.len();
+            self.bytes += ENTRY_OVERHEAD + name.len();
         }
     }
 
-    pub(super) fn remove(&mut self, kind: Kind, name: &Bytes) {
+    pub(super) fn remove(&mut self, kind: SubscriptionKind, name: &Bytes) {
         if let Some(subscriber) = &mut self.subscriber {
             subscriber.remove(kind, name);
         }
         if self.names(kind).remove(name) {
-            self.bytes -= BYTES_EACH + name.len();
+            self.bytes -= ENTRY_OVERHEAD + name.len();
         }
         if self.count() == 0 {
             *self = Self::default();
         }
     }
 
-    /// Waits until all further changes will be noticed.
-    pub(super) async fn begun(&self) {
+    /// Waits until all followers are sure to see later changes.
+    pub(super) async fn wait_started(&self) {
         for follower in self.followers.values() {
-            follower.begun().await;
+            follower.wait_started().await;
         }
     }
 
     /// Waits for messages or notifications, and returns those that the client may see, which may be none.
-    pub(super) async fn next(&mut self, node: &Guarded) -> Result<Received, Failure> {
-        // A client that has lost its rights must not take the silence for a quiet database.
+    pub(super) async fn next(
+        &mut self,
+        node: &GuardedBackend,
+    ) -> Result<SubscriptionEvent, Failure> {
+        // Fail if permission was revoked, so that the client doesn't mistake the silence for an idle
+        // database.
         for follower in self.followers.values() {
-            node.may_all(WATCH, On::Some(&follower.bucket))?;
+            node.authorize(WATCH_PERMISSIONS, Resource::AnyKey(&follower.bucket))?;
         }
-        let batch = AT_ONCE / self.patterns.len().max(1);
+        let batch = BATCH_SIZE / self.patterns.len().max(1);
         // Not biased, so that neither kind starves the other.
         tokio::select! {
             messages = next_messages(self.subscriber.as_ref(), node) => messages,
@@ -147,7 +162,7 @@ impl Subscriptions {
 
     /// An upper bound for the work of [`Self::messages`].
     pub(super) fn max_steps(&self, notification: &Notification) -> usize {
-        let bytes = HEAD + notification.key.key().as_bytes().len();
+        let bytes = MAX_PREFIX_LEN + notification.key.key().as_bytes().len();
         bytes + self.patterns.iter().map(|pattern| glob::max_steps(pattern, bytes)).sum::<usize>()
     }
 
@@ -158,14 +173,18 @@ impl Subscriptions {
             let parts = parts.iter().map(|&part| Reply::Bulk(part.clone()));
             messages.push(Reply::Push([Reply::text(kind)].into_iter().chain(parts).collect()));
         };
-        for (&database, _) in self.followers.iter().filter(|(_, it)| it.bucket == *key.bucket()) {
+        for (&database, _) in
+            self.followers.iter().filter(|(_, follower)| follower.bucket == *key.bucket())
+        {
             for (family, subject, message) in [("keyspace", name, event), ("keyevent", event, name)]
             {
                 let channel = channel(family, database, subject);
                 if self.channels.contains(&channel) {
                     push("message", &[&channel, message]);
                 }
-                for pattern in self.patterns.iter().filter(|it| glob::matches(it, &channel)) {
+                for pattern in
+                    self.patterns.iter().filter(|pattern| glob::matches(pattern, &channel))
+                {
                     push("pmessage", &[pattern, &channel, message]);
                 }
             }
@@ -177,41 +196,43 @@ impl Subscriptions {
 async fn next_notifications(
     receiver: Option<&mut Receiver<Notification>>,
     batch: usize,
-    node: &Guarded,
-) -> Result<Received, Failure> {
+    node: &GuardedBackend,
+) -> Result<SubscriptionEvent, Failure> {
     let Some(receiver) = receiver else { return std::future::pending().await };
-    let Ok(first) = timeout(RIGHTS_EVERY, receiver.recv()).await else {
-        return Ok(Received::Notifications(Vec::new()));
+    let Ok(first) = timeout(PERMISSION_CHECK_INTERVAL, receiver.recv()).await else {
+        return Ok(SubscriptionEvent::Notifications(Vec::new()));
     };
     let mut notifications = vec![first.map_err(|_| lagged())?];
     for _ in 0..receiver.len().min(batch) {
         notifications.push(receiver.try_recv().map_err(|_| lagged())?);
     }
-    notifications.retain(|notification| node.allows(WATCH, On::Key(&notification.key)));
-    Ok(Received::Notifications(notifications))
+    notifications
+        .retain(|notification| node.allows(WATCH_PERMISSIONS, Resource::Key(&notification.key)));
+    Ok(SubscriptionEvent::Notifications(notifications))
 }
 
 async fn next_messages(
     subscriber: Option<&Subscriber>,
-    node: &Guarded,
-) -> Result<Received, Failure> {
+    node: &GuardedBackend,
+) -> Result<SubscriptionEvent, Failure> {
     let Some(subscriber) = subscriber else { return std::future::pending().await };
     let mut messages = Vec::new();
     for Delivery { pattern, channel, payload } in
         subscriber.next().await.map_err(|Lagged| lagged())?
     {
         let key = channels::key(&channel)?;
-        // A pattern may match channels of others. A client that has lost what it subscribed with is closed.
-        if pattern.is_some() && !node.allows(&[Permission::Read], On::Key(&key)) {
-            node.may_all(&[Permission::Read], On::Some(key.bucket()))?;
+        // Skip matching channels that the user may not read. If the permission needed to subscribe was
+        // revoked, close the connection.
+        if pattern.is_some() && !node.allows(&[Permission::Read], Resource::Key(&key)) {
+            node.authorize(&[Permission::Read], Resource::AnyKey(key.bucket()))?;
             continue;
         }
-        node.may_all(&[Permission::Read], On::Key(&key))?;
+        node.authorize(&[Permission::Read], Resource::Key(&key))?;
         let kind = Reply::text(if pattern.is_some() { "pmessage" } else { "message" });
         let parts = pattern.into_iter().chain([channel, payload]).map(Reply::Bulk);
         messages.push(Reply::Push([kind].into_iter().chain(parts).collect()));
     }
-    Ok(Received::Messages(Reply::Sequence(messages)))
+    Ok(SubscriptionEvent::Messages(Reply::Sequence(messages)))
 }
 
 fn lagged() -> Failure {

@@ -1,10 +1,10 @@
-//! How many operations of one connection are under way at the node at a time.
+//! An adaptive limit on one connection's in-flight operations.
 //!
-//! The rule: a connection has about one large value on its way. The size of an answer is known only
-//! when it arrives. So a connection starts with one operation, gets one more for each small answer,
-//! and is back at one after the first large answer. Pipelined small commands reach the full width
-//! after a few replies. A client that requests large values faster than it accepts them slows down
-//! only itself: while it has to accept a reply, no operation begins, and those under way end.
+//! The goal is about one large value in flight per connection, but a reply's size is known only when it
+//! arrives. So the window starts at one, grows by one per small reply, and drops back to one after a large
+//! reply. Small pipelined commands reach the full width after a few replies. A client that requests large
+//! values faster than it reads them slows only itself: while a reply is blocked on the client, in-flight
+//! operations finish and no new ones start.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -12,28 +12,28 @@ use tokio::sync::Notify;
 
 use super::semaphore::{Permit, Semaphore};
 
-const WIDEST: usize = 32;
-/// Answers up to this size are small.
+const MAX_WIDTH: usize = 32;
+/// Replies up to this size widen the window.
 const SMALL_BYTES: usize = 16 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Window {
-    room: Semaphore,
+    permits: Semaphore,
     width: AtomicUsize,
-    /// The size of the last answer; [`UNKNOWN`] before the first one.
-    last: AtomicUsize,
-    /// Whether the client has to accept a reply before more operations begin.
+    /// The size of the last reply; [`UNKNOWN`] before the first.
+    last_size: AtomicUsize,
+    /// Set while new operations must wait for the client to read a reply.
     is_closed: AtomicBool,
-    opens: Notify,
+    reopened: Notify,
 }
 
-/// The size before the first answer.
+/// The sentinel size before the first reply.
 const UNKNOWN: usize = usize::MAX;
 
-/// The likely size of the next answer.
+/// The predicted size of the next reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expected {
-    /// There was no answer yet.
+pub(super) enum ExpectedSize {
+    /// There has been no reply yet.
     Unknown,
     Small,
     /// About this many bytes.
@@ -43,60 +43,60 @@ pub(super) enum Expected {
 impl Window {
     pub(super) fn new() -> Self {
         Self {
-            room: Semaphore::new(1),
+            permits: Semaphore::new(1),
             width: AtomicUsize::new(1),
-            last: AtomicUsize::new(UNKNOWN),
+            last_size: AtomicUsize::new(UNKNOWN),
             is_closed: AtomicBool::new(false),
-            opens: Notify::new(),
+            reopened: Notify::new(),
         }
     }
 
-    /// Waits for a place, which is free again once the result is dropped.
-    pub(super) async fn enter(&self) -> Permit<'_> {
-        let place = self.room.acquire().await;
+    /// Waits for a permit and for the window to be open.
+    pub(super) async fn acquire(&self) -> Permit<'_> {
+        let permit = self.permits.acquire().await;
         while self.is_closed.load(Ordering::Relaxed) {
-            Box::pin(self.opens.notified()).await;
+            Box::pin(self.reopened.notified()).await;
         }
-        place
+        permit
     }
 
-    /// Lets no operation begin until `done` ends. One task serves a connection and all its operations,
-    /// so nobody misses that the window opens.
-    pub(super) async fn close_until<T>(&self, done: impl Future<Output = T>) -> T {
+    /// Blocks new operations until `future` completes. A connection and its operations run on one task, so no
+    /// waiter can miss the wake-up.
+    pub(super) async fn close_until<T>(&self, future: impl Future<Output = T>) -> T {
         self.is_closed.store(true, Ordering::Relaxed);
-        let done = done.await;
+        let output = future.await;
         self.is_closed.store(false, Ordering::Relaxed);
-        self.opens.notify_waiters();
-        done
+        self.reopened.notify_waiters();
+        output
     }
 
-    /// The likely size of the next answer, which is that of the last one.
-    pub(super) fn expects(&self) -> Expected {
-        match self.last.load(Ordering::Relaxed) {
-            UNKNOWN => Expected::Unknown,
-            bytes if bytes > SMALL_BYTES => Expected::Large(bytes),
-            _ => Expected::Small,
+    /// Predicts the size of the next reply from the last one.
+    pub(super) fn expected_size(&self) -> ExpectedSize {
+        match self.last_size.load(Ordering::Relaxed) {
+            UNKNOWN => ExpectedSize::Unknown,
+            bytes if bytes > SMALL_BYTES => ExpectedSize::Large(bytes),
+            _ => ExpectedSize::Small,
         }
     }
 
-    /// Adapts the number of places to the size of an answer, whose operation had this place.
-    pub(super) fn answered(&self, place: Option<Permit<'_>>, bytes: usize) {
+    /// Adapts the width to the size of a reply. `permit` belongs to that reply's operation.
+    pub(super) fn on_reply(&self, permit: Option<Permit<'_>>, bytes: usize) {
         let width = self.width.load(Ordering::Relaxed);
-        self.last.store(bytes, Ordering::Relaxed);
+        self.last_size.store(bytes, Ordering::Relaxed);
         if bytes > SMALL_BYTES {
-            // Other places in use can't be removed here; their own large answers remove them.
-            let mut lost = self.room.forget_permits(width.saturating_sub(1));
-            if lost + 1 < width
-                && let Some(place) = place
+            // Permits in use can't be removed here; their own large replies remove them.
+            let mut removed = self.permits.forget_permits(width.saturating_sub(1));
+            if removed + 1 < width
+                && let Some(permit) = permit
             {
-                // If it were freed, an operation that waits would get it.
-                place.forget();
-                lost += 1;
+                // Releasing it would pass it to a waiting operation.
+                permit.forget();
+                removed += 1;
             }
-            self.width.fetch_sub(lost, Ordering::Relaxed);
-        } else if width < WIDEST {
+            self.width.fetch_sub(removed, Ordering::Relaxed);
+        } else if width < MAX_WIDTH {
             self.width.fetch_add(1, Ordering::Relaxed);
-            self.room.add_permit();
+            self.permits.add_permit();
         }
     }
 }

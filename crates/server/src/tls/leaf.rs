@@ -1,4 +1,4 @@
-//! What a node's certificate says to clients.
+//! Checks a node's certificate as a client would.
 
 use std::time::Duration;
 
@@ -9,58 +9,59 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 /// The node's own certificate, the first of its chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Leaf {
-    /// From when until when it is valid, in seconds since 1970.
-    from: i64,
-    pub(super) until: i64,
-    /// Why some clients never accept it.
-    flaw: Option<&'static str>,
+    /// The validity period, in Unix seconds.
+    not_before: i64,
+    pub(super) not_after: i64,
+    /// A defect that makes some clients always reject the certificate.
+    defect: Option<&'static str>,
 }
 
 impl Leaf {
-    /// None if it is damaged.
-    pub(super) fn read(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let (_, read) = X509Certificate::from_der(certificate).ok()?;
-        let has_names = read.subject_alternative_name().is_ok_and(|names| names.is_some());
-        let flaw = if read.version() != X509Version::V3 || !has_names {
+    /// Parses a certificate. Returns `None` if it is malformed.
+    pub(super) fn parse(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let (_, x509) = X509Certificate::from_der(certificate).ok()?;
+        let has_names = x509.subject_alternative_name().is_ok_and(|names| names.is_some());
+        let defect = if x509.version() != X509Version::V3 || !has_names {
             Some("it names no host: a certificate for nodes has a subjectAltName")
-        } else if read.is_ca() {
+        } else if x509.is_ca() {
             Some(
                 "it is an authority's, which can only sign others: create another one with CA:FALSE",
             )
         } else {
             None
         };
-        let validity = read.validity();
-        let (from, until) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-        Some(Self { from, until, flaw })
+        let validity = x509.validity();
+        let (not_before, not_after) =
+            (validity.not_before.timestamp(), validity.not_after.timestamp());
+        Some(Self { not_before, not_after, defect })
     }
 
-    /// Why clients refuse it now.
-    pub(super) fn objection(&self, now: WallTime) -> Option<String> {
-        self.flaw.or_else(|| self.untimely(now)).map(str::to_owned)
+    /// The reason why clients would reject the certificate at `now`, if any.
+    pub(super) fn rejection_reason(&self, now: WallTime) -> Option<String> {
+        self.defect.or_else(|| self.validity_error(now)).map(str::to_owned)
     }
 
-    /// Why it must not replace the certificate in use, if clients that accept that one now would refuse it.
+    /// The reason not to replace `in_use`, if clients that currently accept it would reject this certificate.
     pub(super) fn worse_than(&self, in_use: &Self, now: WallTime) -> Option<String> {
-        let flaw = self.flaw.filter(|_| in_use.flaw.is_none());
-        let cause = flaw.or_else(|| self.untimely(now));
-        cause.filter(|_| in_use.untimely(now).is_none()).map(str::to_owned)
+        let defect = self.defect.filter(|_| in_use.defect.is_none());
+        let cause = defect.or_else(|| self.validity_error(now));
+        cause.filter(|_| in_use.validity_error(now).is_none()).map(str::to_owned)
     }
 
-    fn untimely(&self, now: WallTime) -> Option<&'static str> {
+    fn validity_error(&self, now: WallTime) -> Option<&'static str> {
         let now = seconds(now);
-        if now > self.until {
+        if now > self.not_after {
             Some("it has expired")
-        } else if now < self.from {
+        } else if now < self.not_before {
             Some("it is not valid yet: check the clock")
         } else {
             None
         }
     }
 
-    /// How long it remains valid.
-    pub(super) fn left(&self, now: WallTime) -> Duration {
-        Duration::from_secs(u64::try_from(self.until - seconds(now)).unwrap_or_default())
+    /// The time until the certificate expires.
+    pub(super) fn remaining(&self, now: WallTime) -> Duration {
+        Duration::from_secs(u64::try_from(self.not_after - seconds(now)).unwrap_or_default())
     }
 }
 

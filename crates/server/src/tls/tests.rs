@@ -6,21 +6,21 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::freeze::Freezes;
+use crate::freeze::FreezeDetector;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Writes a certificate that signs itself, and returns it.
+/// Writes a self-signed certificate and returns it.
 fn write(files: &TlsFiles) -> CertificateDer<'static> {
     write_valid(files, 2000, 4000)
 }
 
-/// The same that is valid in these years.
-fn write_valid(files: &TlsFiles, first: i32, last: i32) -> CertificateDer<'static> {
+/// Writes a self-signed certificate that is valid in the given years.
+fn write_valid(files: &TlsFiles, first_year: i32, last_year: i32) -> CertificateDer<'static> {
     let key = KeyPair::generate().expect("randomness");
     let mut params = CertificateParams::new(["localhost".to_owned()]).expect("a host");
-    params.not_before = rcgen::date_time_ymd(first, 1, 1);
-    params.not_after = rcgen::date_time_ymd(last, 12, 31);
+    params.not_before = rcgen::date_time_ymd(first_year, 1, 1);
+    params.not_after = rcgen::date_time_ymd(last_year, 12, 31);
     let certificate = params.self_signed(&key).expect("a certificate");
     fs::write(&files.certificate, certificate.pem()).expect("writable");
     fs::write(&files.key, key.serialize_pem()).expect("writable");
@@ -40,7 +40,7 @@ async fn connect(
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let stream = TcpStream::connect(listener.local_addr()?).await?;
     let (accepted, _) = listener.accept().await?;
-    let accepted = Tracked::new(accepted, Freezes::default().arrival_now());
+    let accepted = TrackedSocket::new(accepted, FreezeDetector::default().arrival_now());
     let mut roots = RootCertStore::empty();
     roots.add(trusted).expect("a certificate");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -51,17 +51,17 @@ async fn connect(
         .with_no_client_auth();
     let name = "localhost".try_into().expect("a name");
     let client = TlsConnector::from(Arc::new(config)).connect(name, stream);
-    let (client, socket) = tokio::join!(client, tls.accept(accepted, Speaks::Redis, PATIENCE));
+    let (client, socket) = tokio::join!(client, tls.accept(accepted, AppProtocol::Redis, TIMEOUT));
     Ok((client?, socket.expect("the handshake has ended")))
 }
 
 #[tokio::test]
-async fn what_is_written_at_once_arrives() {
+async fn read_flushes_data_buffered_by_try_write() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let trusted = write(&files(&dir));
     let tls = Tls::Required(Identity::read(files(&dir)).expect("usable"));
     let (mut client, mut socket) = connect(&tls, trusted).await.expect("they agree");
-    // More than the connection takes at once, and then more than the client ever asked for.
+    // Too large for one write, so some of it stays in the TLS buffer.
     let value = vec![7; 300_000];
     let write = async {
         let mut rest = &value[..];
@@ -74,62 +74,62 @@ async fn what_is_written_at_once_arrives() {
                 }
             }
         }
-        // Waiting for the client sends the rest.
+        // Reading flushes the rest.
         socket.read_u8().await
     };
     let read = async {
-        let mut got = vec![0; value.len()];
-        client.read_exact(&mut got).await.expect("all of it");
-        assert_eq!(got, value);
+        let mut received = vec![0; value.len()];
+        client.read_exact(&mut received).await.expect("all of it");
+        assert_eq!(received, value);
         client.write_all(b"!").await.expect("open");
     };
-    let (last, ()) = tokio::join!(write, read);
-    assert_eq!(last.expect("an answer"), b'!');
+    let (ack, ()) = tokio::join!(write, read);
+    assert_eq!(ack.expect("an answer"), b'!');
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
+async fn reload_accepts_renewed_and_rejects_broken_certificate() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let first = write(&files(&dir));
     let identity = Identity::read(files(&dir)).expect("usable");
     let tls = Tls::Required(Arc::clone(&identity));
-    assert!(!identity.read_again().expect("usable"), "nothing has changed");
+    assert!(!identity.refresh().expect("usable"), "nothing has changed");
 
     fs::write(&files(&dir).certificate, "half of it").expect("writable");
-    let error = identity.read_again().expect_err("unusable").to_string();
+    let error = identity.refresh().expect_err("unusable").to_string();
     assert!(error.contains("no certificate in PEM format"), "{error}");
     connect(&tls, first.clone()).await.expect("the first one is still in use");
 
     write_valid(&files(&dir), 2000, 2020);
-    let error = identity.read_again().expect_err("nobody would accept it").to_string();
+    let error = identity.refresh().expect_err("nobody would accept it").to_string();
     assert!(error.contains("has expired"), "{error}");
     connect(&tls, first.clone()).await.expect("the first one is still in use");
 
     let second = write(&files(&dir));
-    assert!(identity.read_again().expect("usable"), "it is another one");
+    assert!(identity.refresh().expect("usable"), "it is another one");
     connect(&tls, second).await.expect("the second one is in use");
     assert!(connect(&tls, first).await.is_err(), "the first one no longer is");
 }
 
 #[test]
-fn a_renewed_certificate_is_used_once_it_is_valid() {
+fn renewed_certificate_is_used_once_valid() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     write(&files(&dir));
     let identity = Identity::read(files(&dir)).expect("usable");
-    let expires = || identity.configs.load().leaf.until;
+    let expires = || identity.configs.load().leaf.not_after;
     let first = expires();
     write_valid(&files(&dir), 3000, 3001);
     let valid_from = rcgen::date_time_ymd(3000, 1, 1).unix_timestamp().unsigned_abs() * 1000;
 
-    let error = identity.read_at(WallTime::from_millis(valid_from - 1)).expect_err("too early");
+    let error = identity.refresh_at(WallTime::from_millis(valid_from - 1)).expect_err("too early");
     assert!(error.to_string().contains("not valid yet"), "{error}");
     assert_eq!(expires(), first);
-    assert!(identity.read_at(WallTime::from_millis(valid_from)).expect("valid by now"));
+    assert!(identity.refresh_at(WallTime::from_millis(valid_from)).expect("valid by now"));
     assert_ne!(expires(), first);
 }
 
 #[tokio::test]
-async fn files_are_read_as_windows_saves_them() {
+async fn reads_pem_with_bom_crlf_and_utf16() {
     for is_utf16 in [false, true] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let files = files(&dir);

@@ -1,23 +1,24 @@
-//! Requests whose clients may have given up. A test shares its thread with the API, which is frozen until the test waits.
+//! Requests whose clients may have given up. The API shares the test's thread, so it is effectively frozen
+//! until the test awaits.
 
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::protocol::request::Operation;
-use stator_server::{ConnectionLimits, Freezes, HttpConfig};
+use stator_server::{ConnectionLimits, FreezeDetector, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{Answer, Api, PATIENCE, read_all};
+use crate::client::{Api, RawResponse, TIMEOUT, read_all};
 use crate::fake::Fake;
 
 pub(crate) const FREEZE: Duration = Duration::from_secs(6);
 
-async fn open() -> (Api, Arc<Fake>, Freezes) {
+async fn open() -> (Api, Arc<Fake>, FreezeDetector) {
     let (fake, config) = (Fake::new(), HttpConfig::default());
     let freezes = config.freezes.clone();
-    (Api::with(fake.clone(), config, ConnectionLimits::default()).await, fake, freezes)
+    (Api::with_config(fake.clone(), config, ConnectionLimits::default()).await, fake, freezes)
 }
 
 /// Sends a request on a connection that stays in the listener's backlog.
@@ -39,14 +40,16 @@ async fn send_put(stream: &mut TcpStream) {
 
 async fn read_status(stream: &mut TcpStream) -> u16 {
     let mut bytes = Vec::new();
-    while !(bytes.windows(4).any(|end| end == b"\r\n\r\n") && Answer::parse(&bytes).whole) {
+    while !(bytes.windows(4).any(|end| end == b"\r\n\r\n")
+        && RawResponse::parse(&bytes).is_complete)
+    {
         assert_ne!(stream.read_buf(&mut bytes).await.expect("the API is open"), 0);
     }
-    Answer::parse(&bytes).status
+    RawResponse::parse(&bytes).status
 }
 
 #[tokio::test]
-async fn writes_that_waited_in_the_backlog_are_refused() {
+async fn backlogged_writes_are_refused_after_freeze() {
     let (api, fake, freezes) = open().await;
     let streams = [
         ("PUT /v1/kv/b/k", "v"),
@@ -58,16 +61,16 @@ async fn writes_that_waited_in_the_backlog_are_refused() {
     .map(|(line, body)| send_unaccepted(&api, line, body));
     freezes.record(FREEZE);
     for mut stream in streams {
-        let answer = read_all(&mut stream).await;
-        let text = answer.text();
+        let response = read_all(&mut stream).await;
+        let text = response.text();
         assert!(text.contains("/expired") && text.contains("refused"), "{text}");
     }
-    assert!(fake.operations().is_empty() && fake.orders().is_empty());
+    assert!(fake.operations().is_empty() && fake.admin_requests().is_empty());
     assert_eq!(api.put("/v1/kv/b/k", b"v").await.status, 204);
 }
 
 #[tokio::test]
-async fn reads_and_writes_with_a_longer_timeout_outlast_a_freeze() {
+async fn reads_and_long_timeout_writes_survive_freeze() {
     let (api, _, freezes) = open().await;
     let mut get = send_unaccepted(&api, "GET /v1/kv/b/k", "");
     let mut put = send_unaccepted(&api, "PUT /v1/kv/b/k?timeout=10s", "v");
@@ -76,7 +79,7 @@ async fn reads_and_writes_with_a_longer_timeout_outlast_a_freeze() {
 }
 
 #[tokio::test]
-async fn a_freeze_refuses_only_the_waiting_writes_of_open_connections() {
+async fn freeze_refuses_only_pending_writes() {
     let (api, _, freezes) = open().await;
     let mut unused = api.connect().await;
     let (mut busy, mut idle) = (api.connect().await, api.connect().await);
@@ -95,15 +98,15 @@ async fn a_freeze_refuses_only_the_waiting_writes_of_open_connections() {
 }
 
 #[tokio::test]
-async fn a_deletion_by_prefix_stops_when_its_client_leaves() {
+async fn prefix_delete_stops_on_disconnect() {
     let fake = Fake::new().gated(|operation| matches!(operation, Operation::Keys(_)));
     let api = Api::open(fake.clone()).await;
     let mut stream = send_unaccepted(&api, "DELETE /v1/kv/b?prefix=k", "");
-    fake.gate.asked(1).await;
+    fake.gate.wait_for_in_flight(1).await;
     stream.shutdown().await.expect("it is open");
-    let closed = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+    let closed = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     assert!(closed.is_ok(), "the API drops the connection");
-    fake.gate.let_in(1000);
+    fake.gate.release(1000);
     assert_eq!(api.put("/v1/kv/b/k", b"new").await.status, 204);
     assert!(matches!(fake.operations()[..], [Operation::Put(_)]));
 }

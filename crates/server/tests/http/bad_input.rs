@@ -1,4 +1,4 @@
-//! What must be refused: each with its status, its kind and its outcome, and with nothing written.
+//! Invalid requests: each must get the right status, problem kind and outcome, and write nothing.
 
 use stator_server::{ConnectionLimits, HttpConfig};
 use tokio::io::AsyncWriteExt;
@@ -6,7 +6,7 @@ use tokio::io::AsyncWriteExt;
 use crate::client::{Api, read_all};
 use crate::fake::{Fake, SEALED};
 
-struct Bad {
+struct BadRequest {
     line: String,
     headers: Vec<(&'static str, String)>,
     body: Vec<u8>,
@@ -14,18 +14,18 @@ struct Bad {
     slug: &'static str,
 }
 
-fn bad(line: &str, status: u16, slug: &'static str) -> Bad {
-    Bad { line: line.to_owned(), headers: Vec::new(), body: b"v".to_vec(), status, slug }
+fn bad(line: &str, status: u16, slug: &'static str) -> BadRequest {
+    BadRequest { line: line.to_owned(), headers: Vec::new(), body: b"v".to_vec(), status, slug }
 }
 
-fn with(name: &'static str, value: &str, status: u16, slug: &'static str) -> Bad {
+fn bad_header(name: &'static str, value: &str, status: u16, slug: &'static str) -> BadRequest {
     let headers = vec![(name, value.to_owned())];
-    Bad { headers, ..bad("PUT /v1/kv/b/k", status, slug) }
+    BadRequest { headers, ..bad("PUT /v1/kv/b/k", status, slug) }
 }
 
-fn bad_puts() -> Vec<Bad> {
+fn bad_puts() -> Vec<BadRequest> {
     let long = |length: usize| "k".repeat(length);
-    let mut all = vec![
+    let mut cases = vec![
         bad("PUT /v1/kv/b/", 400, "key-empty"),
         bad("PUT /v1/kv//k", 400, "bucket-empty"),
         bad("PUT /v1/kv/", 400, "bucket-empty"),
@@ -53,57 +53,61 @@ fn bad_puts() -> Vec<Bad> {
         bad("PATCH /v1/kv/b/k", 405, "method-not-allowed"),
         bad("PUT /v2/kv/b/k", 404, "no-such-path"),
         bad("PUT /", 404, "no-such-path"),
-        with("Stator-Context", "not base64!", 400, "context-invalid"),
-        with("Stator-Context", "", 400, "context-invalid"),
-        with("Stator-Context", "A", 400, "context-invalid"),
-        with("Stator-TTL", "soon", 400, "ttl-invalid"),
-        with("Stator-TTL", "0", 400, "ttl-invalid"),
-        with("Stator-Expires", "soon", 400, "ttl-invalid"),
-        with("Stator-Expires", "2001-01-01T00:00:00Z", 400, "ttl-invalid"),
-        with("Stator-TTL", "-5", 400, "ttl-invalid"),
-        with("Stator-TTL", "+5", 400, "ttl-invalid"),
-        with("Stator-TTL", "1.5", 400, "ttl-invalid"),
-        with("Stator-TTL", "18446744073709551616", 400, "ttl-invalid"),
-        with("Stator-Meta-", "nameless", 400, "metadata-invalid"),
-        with("Stator-Meta-Big", &long(16 * 1024), 431, "metadata-too-large"),
-        with("Content-Type", &long(16 * 1024 + 1), 431, "metadata-too-large"),
-        with("Content-Encoding", "gzip", 415, "coding-unsupported"),
-        with("If-Match", "\"x\"", 501, "not-built"),
-        with("If-None-Match", "*", 501, "not-built"),
-        with("If-Unmodified-Since", "Sun, 06 Nov 1994 08:49:37 GMT", 501, "not-built"),
-        with("Content-Range", "bytes 0-0/2", 501, "not-built"),
+        bad_header("Stator-Context", "not base64!", 400, "context-invalid"),
+        bad_header("Stator-Context", "", 400, "context-invalid"),
+        bad_header("Stator-Context", "A", 400, "context-invalid"),
+        bad_header("Stator-TTL", "soon", 400, "ttl-invalid"),
+        bad_header("Stator-TTL", "0", 400, "ttl-invalid"),
+        bad_header("Stator-Expires", "soon", 400, "ttl-invalid"),
+        bad_header("Stator-Expires", "2001-01-01T00:00:00Z", 400, "ttl-invalid"),
+        bad_header("Stator-TTL", "-5", 400, "ttl-invalid"),
+        bad_header("Stator-TTL", "+5", 400, "ttl-invalid"),
+        bad_header("Stator-TTL", "1.5", 400, "ttl-invalid"),
+        bad_header("Stator-TTL", "18446744073709551616", 400, "ttl-invalid"),
+        bad_header("Stator-Meta-", "nameless", 400, "metadata-invalid"),
+        bad_header("Stator-Meta-Big", &long(16 * 1024), 431, "metadata-too-large"),
+        bad_header("Content-Type", &long(16 * 1024 + 1), 431, "metadata-too-large"),
+        bad_header("Content-Encoding", "gzip", 415, "coding-unsupported"),
+        bad_header("If-Match", "\"x\"", 501, "not-built"),
+        bad_header("If-None-Match", "*", 501, "not-built"),
+        bad_header("If-Unmodified-Since", "Sun, 06 Nov 1994 08:49:37 GMT", 501, "not-built"),
+        bad_header("Content-Range", "bytes 0-0/2", 501, "not-built"),
     ];
-    for doubled in ["Stator-Context", "Stator-TTL", "Content-Type"] {
-        let slug = match doubled {
+    for header in ["Stator-Context", "Stator-TTL", "Content-Type"] {
+        let slug = match header {
             "Stator-Context" => "context-invalid",
             "Stator-TTL" => "ttl-invalid",
             _ => "metadata-invalid",
         };
-        let mut twice = with(doubled, SEALED, 400, slug);
-        twice.headers.push((doubled, SEALED.to_owned()));
-        all.push(twice);
+        let mut duplicated = bad_header(header, SEALED, 400, slug);
+        duplicated.headers.push((header, SEALED.to_owned()));
+        cases.push(duplicated);
     }
-    all
+    cases
 }
 
 #[tokio::test]
-async fn a_bad_put_is_refused_and_writes_nothing() {
+async fn invalid_put_writes_nothing() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     for case in bad_puts() {
-        let shown = format!("{:.80} {:.80?}", case.line, case.headers);
+        let label = format!("{:.80} {:.80?}", case.line, case.headers);
         let headers: Vec<_> =
             case.headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let answer = api.send(&case.line, &headers, &case.body).await;
-        assert_eq!((answer.status, answer.slug().as_str()), (case.status, case.slug), "{shown}");
-        assert_eq!(answer.outcome().as_deref(), Some("refused"), "{shown}");
-        assert!(answer.detail().len() > 10, "{shown}");
-        assert!(fake.operations().is_empty() && fake.orders().is_empty(), "{shown}");
+        let response = api.send(&case.line, &headers, &case.body).await;
+        assert_eq!(
+            (response.status, response.slug().as_str()),
+            (case.status, case.slug),
+            "{label}"
+        );
+        assert_eq!(response.outcome().as_deref(), Some("refused"), "{label}");
+        assert!(response.detail().len() > 10, "{label}");
+        assert!(fake.operations().is_empty() && fake.admin_requests().is_empty(), "{label}");
     }
 }
 
 #[tokio::test]
-async fn a_bad_delete_is_refused_and_deletes_nothing() {
+async fn invalid_delete_deletes_nothing() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     for (line, header, status, slug) in [
@@ -116,15 +120,15 @@ async fn a_bad_delete_is_refused_and_deletes_nothing() {
         ("DELETE /v1/kv/b/k", Some(("If-Match", "\"x\"")), 501, "not-built"),
     ] {
         let headers: Vec<_> = header.into_iter().collect();
-        let answer = api.send(line, &headers, b"").await;
-        assert_eq!((answer.status, answer.slug().as_str()), (status, slug), "{line}");
-        assert_eq!(answer.outcome().as_deref(), Some("refused"), "{line}");
+        let response = api.send(line, &headers, b"").await;
+        assert_eq!((response.status, response.slug().as_str()), (status, slug), "{line}");
+        assert_eq!(response.outcome().as_deref(), Some("refused"), "{line}");
         assert!(fake.operations().is_empty(), "{line}");
     }
 }
 
 #[tokio::test]
-async fn a_bad_read_is_refused_without_an_outcome() {
+async fn invalid_read_is_rejected_without_outcome() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     for (path, status, slug) in [
@@ -164,15 +168,15 @@ async fn a_bad_read_is_refused_without_an_outcome() {
         ("/v1/cluster/staleness?n=3&w=1&dw=2", 422, "impossible-quorum"),
         ("/v1/cluster/top?by=reads", 400, "query-unknown"),
     ] {
-        let answer = api.get(path).await;
-        assert_eq!((answer.status, answer.slug().as_str()), (status, slug), "{path}");
-        assert_eq!(answer.outcome(), None, "{path}");
+        let response = api.get(path).await;
+        assert_eq!((response.status, response.slug().as_str()), (status, slug), "{path}");
+        assert_eq!(response.outcome(), None, "{path}");
         assert!(fake.operations().is_empty(), "{path}");
     }
 }
 
 #[tokio::test]
-async fn a_method_that_means_nothing_is_told_which_do() {
+async fn wrong_method_lists_allowed_methods() {
     let api = Api::open(Fake::new()).await;
     for (line, allowed) in [
         ("PATCH /v1/kv/b/k", "GET, HEAD, PUT, POST, DELETE"),
@@ -182,43 +186,43 @@ async fn a_method_that_means_nothing_is_told_which_do() {
         ("PUT /v1/cluster", "GET, HEAD"),
         ("GET /v1/cluster/commit", "POST"),
     ] {
-        let answer = api.send(line, &[], b"").await;
-        assert_eq!((answer.status, answer.header("allow")), (405, Some(allowed)), "{line}");
+        let response = api.send(line, &[], b"").await;
+        assert_eq!((response.status, response.header("allow")), (405, Some(allowed)), "{line}");
     }
 }
 
 #[tokio::test]
-async fn an_unknown_word_is_named_with_the_known_ones() {
-    let answer = Api::open(Fake::new()).await.put("/v1/kv/b/k?durable=3", b"v").await;
-    let detail = answer.detail();
+async fn unknown_param_error_lists_known_params() {
+    let response = Api::open(Fake::new()).await.put("/v1/kv/b/k?durable=3", b"v").await;
+    let detail = response.detail();
     assert!(detail.contains("durable") && detail.contains("node_confirms"), "{detail}");
 }
 
 #[tokio::test]
-async fn an_object_above_the_limit_is_refused_whole() {
+async fn oversized_object_is_rejected() {
     let limit = 8 * 1024 * 1024;
     let body = vec![7; limit + 1];
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
-    let declared = api.put("/v1/kv/b/k", &body).await;
-    assert_eq!((declared.status, declared.slug().as_str()), (413, "object-too-large"));
-    assert!(declared.detail().contains(&limit.to_string()), "the limit is named");
+    let with_length = api.put("/v1/kv/b/k", &body).await;
+    assert_eq!((with_length.status, with_length.slug().as_str()), (413, "object-too-large"));
+    assert!(with_length.detail().contains(&limit.to_string()), "the limit is named");
 
     let mut chunked = format!("{:x}\r\n", body.len()).into_bytes();
     chunked.extend_from_slice(&body);
     chunked.extend_from_slice(b"\r\n0\r\n\r\n");
     let headers = [("Transfer-Encoding", "chunked")];
-    let answer = api.send("PUT /v1/kv/b/k", &headers, &chunked).await;
-    assert_eq!((answer.status, answer.slug().as_str()), (413, "object-too-large"));
-    assert_eq!(answer.outcome().as_deref(), Some("refused"));
+    let response = api.send("PUT /v1/kv/b/k", &headers, &chunked).await;
+    assert_eq!((response.status, response.slug().as_str()), (413, "object-too-large"));
+    assert_eq!(response.outcome().as_deref(), Some("refused"));
     assert!(fake.operations().is_empty());
 }
 
 #[tokio::test]
-async fn limits_are_as_configured() {
+async fn configured_size_limits_apply() {
     let fake = Fake::new();
     let config = HttpConfig { max_key_bytes: 3, max_object_bytes: 4, ..HttpConfig::default() };
-    let api = Api::with(fake.clone(), config, ConnectionLimits::default()).await;
+    let api = Api::with_config(fake.clone(), config, ConnectionLimits::default()).await;
     assert_eq!(api.put("/v1/kv/b/kkk", b"1234").await.status, 204);
     assert_eq!(api.put("/v1/kv/b/kkkk", b"1234").await.slug(), "key-too-large");
     assert_eq!(api.put("/v1/kv/b/kkk", b"12345").await.slug(), "object-too-large");
@@ -226,25 +230,27 @@ async fn limits_are_as_configured() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_cut_off_writes_nothing() {
+async fn truncated_body_writes_nothing() {
     let head = "PUT /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n";
-    for half in ["Content-Length: 100\r\n\r\nhalf", "Transfer-Encoding: chunked\r\n\r\n9\r\nhalf"] {
+    for partial in
+        ["Content-Length: 100\r\n\r\nhalf", "Transfer-Encoding: chunked\r\n\r\n9\r\nhalf"]
+    {
         let fake = Fake::new();
         let mut api = Api::open(fake.clone()).await;
         let mut stream = api.connect().await;
-        stream.write_all(format!("{head}{half}").as_bytes()).await.expect("it is taken");
+        stream.write_all(format!("{head}{partial}").as_bytes()).await.expect("it is taken");
         stream.shutdown().await.expect("half of it is closed");
-        let answer = read_all(&mut stream).await;
-        assert_eq!((answer.status, answer.slug().as_str()), (400, "body-incomplete"));
-        // The API is closed, so that whatever it was going to ask it has asked.
+        let response = read_all(&mut stream).await;
+        assert_eq!((response.status, response.slug().as_str()), (400, "body-incomplete"));
+        // Stop the server first, so that any operation it would send has been sent.
         drop(api.stop.take());
-        api.served.await.expect("it ended").expect("it served");
-        assert!(fake.operations().is_empty(), "{half}");
+        api.server_task.await.expect("it ended").expect("it served");
+        assert!(fake.operations().is_empty(), "{partial}");
     }
 }
 
 #[tokio::test]
-async fn what_is_no_http_is_refused_and_the_api_goes_on() {
+async fn server_survives_malformed_http() {
     let api = Api::open(Fake::new()).await;
     for garbage in [
         &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n"[..],
@@ -253,8 +259,8 @@ async fn what_is_no_http_is_refused_and_the_api_goes_on() {
         b"PUT /v1/kv/b/\xff\xfe HTTP/1.1\r\nHost: localhost\r\n\r\n",
         b"PUT /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: x\r\n\r\n",
     ] {
-        let answer = api.exchange(garbage).await;
-        assert_eq!(answer.status, 400, "{garbage:?}");
+        let response = api.exchange(garbage).await;
+        assert_eq!(response.status, 400, "{garbage:?}");
     }
     assert_eq!(api.get("/livez").await.status, 200);
 }

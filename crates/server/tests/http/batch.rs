@@ -10,17 +10,17 @@ use stator_core::quorum::Level;
 use stator_core::time::WallTime;
 use stator_server::{ConnectionLimits, HttpConfig};
 
-use crate::client::{Answer, Api};
-use crate::fake::{Fake, SEALED, acknowledged, found, key, sealed, state, value};
+use crate::client::{Api, RawResponse};
+use crate::fake::{Fake, SEALED, default_response, get_response, key, sealed, state, value};
 
-const LINES: (&str, &str) = ("Content-Type", "application/x-ndjson");
+const NDJSON: (&str, &str) = ("Content-Type", "application/x-ndjson");
 
 async fn batch(api: &Api, operations: &Value) -> Vec<Value> {
-    let answer = api.post("/v1/batch", &operations.to_string()).await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    assert!(answer.whole);
-    assert_eq!(answer.header("content-type"), Some("application/json"));
-    let results = answer.json()["results"].as_array().expect("results").clone();
+    let response = api.post("/v1/batch", &operations.to_string()).await;
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert!(response.is_complete);
+    assert_eq!(response.header("content-type"), Some("application/json"));
+    let results = response.json()["results"].as_array().expect("results").clone();
     for (index, result) in results.iter().enumerate() {
         assert_eq!(result["index"], index);
     }
@@ -32,7 +32,7 @@ fn statuses(results: &[Value]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn each_operation_is_asked_as_if_it_had_come_alone() {
+async fn batch_operations_match_single_requests() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     let results = batch(
@@ -54,8 +54,8 @@ async fn each_operation_is_asked_as_if_it_had_come_alone() {
     assert_eq!(results[1]["problem"]["status"], 404);
     assert_eq!(results[1]["problem"]["outcome"], Value::Null, "a read has no outcome");
 
-    let asked = fake.operations();
-    let Operation::Put(put) = &asked[0] else { panic!("{asked:?}") };
+    let operations = fake.operations();
+    let Operation::Put(put) = &operations[0] else { panic!("{operations:?}") };
     assert_eq!(put.key, key("b", b"a/b/c"));
     assert_eq!(put.context, Some(sealed()));
     assert_eq!((put.quorum.w, put.quorum.dw), (Some(Level::Count(1)), Some(Level::All)));
@@ -66,24 +66,24 @@ async fn each_operation_is_asked_as_if_it_had_come_alone() {
     assert!(stored.metadata.expires_at > Some(WallTime::from_millis(0)));
     assert_eq!(fake.timeouts()[0], Duration::from_millis(77));
     assert!(
-        matches!(&asked[1], Operation::Get { key: k, .. } if *k == key("default", "é".as_bytes()))
+        matches!(&operations[1], Operation::Get { key: k, .. } if *k == key("default", "é".as_bytes()))
     );
-    let Operation::Put(tombstone) = &asked[2] else { panic!("{asked:?}") };
+    let Operation::Put(tombstone) = &operations[2] else { panic!("{operations:?}") };
     assert_eq!(
         (&tombstone.value, &tombstone.context),
         (&Content::Tombstone.into(), &Some(sealed()))
     );
-    assert!(matches!(&asked[3], Operation::Delete { quorum, .. } if quorum.mode.is_some()));
+    assert!(matches!(&operations[3], Operation::Delete { quorum, .. } if quorum.mode.is_some()));
 }
 
 #[tokio::test]
-async fn what_an_operation_leaves_open_the_query_says() {
+async fn query_supplies_defaults_for_operations() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     let operations =
         r#"{"operations":[{"op":"get","key":"a"},{"op":"get","key":"b","r":3,"timeout":5}]}"#;
     assert_eq!(api.post("/v1/batch?r=1&pr=one&timeout=9", operations).await.status, 200);
-    let asked: Vec<_> = fake
+    let quorums: Vec<_> = fake
         .operations()
         .iter()
         .map(|operation| match operation {
@@ -91,22 +91,22 @@ async fn what_an_operation_leaves_open_the_query_says() {
             other => panic!("{other:?}"),
         })
         .collect();
-    let one = Some(Level::One);
-    assert_eq!(asked, [(Some(Level::Count(1)), one), (Some(Level::Count(3)), one)]);
+    let pr = Some(Level::One);
+    assert_eq!(quorums, [(Some(Level::Count(1)), pr), (Some(Level::Count(3)), pr)]);
     assert_eq!(fake.timeouts(), [9, 5].map(Duration::from_millis));
 }
 
 #[tokio::test]
-async fn a_get_tells_one_object_or_all_siblings() {
-    let fake = Fake::answering(|operation| {
-        let Operation::Get { key, .. } = operation else { return Ok(acknowledged(operation)) };
+async fn get_returns_object_or_siblings() {
+    let fake = Fake::with_handler(|operation| {
+        let Operation::Get { key, .. } = operation else { return Ok(default_response(operation)) };
         let versions = match &key.key().as_bytes()[..] {
             b"one" => vec![value(b"\xff")],
             b"gone" => vec![Content::Tombstone],
             b"again" => vec![Content::Tombstone, value(b"x"), value(b"x")],
             _ => vec![value(b"x"), Content::Tombstone, value(b"y")],
         };
-        Ok(stator_core::protocol::request::Response::Get(Box::new(found(state(versions)))))
+        Ok(stator_core::protocol::request::Response::Get(Box::new(get_response(state(versions)))))
     });
     let api = Api::open(fake).await;
     let gets: Vec<_> =
@@ -126,15 +126,15 @@ async fn a_get_tells_one_object_or_all_siblings() {
         assert_eq!(result["context"], SEALED, "a deleted key's too");
     }
 
-    // The same object, asked for alone as JSON siblings, is told in the same words.
+    // A single get with JSON siblings returns the same representation.
     let headers = [("Accept", "application/json")];
-    let alone = api.send("GET /v1/kv/default/two", &headers, b"").await;
-    assert_eq!(alone.json()["siblings"], results[1]["siblings"]);
-    assert_eq!(alone.header("etag"), results[1]["etag"].as_str());
+    let single = api.send("GET /v1/kv/default/two", &headers, b"").await;
+    assert_eq!(single.json()["siblings"], results[1]["siblings"]);
+    assert_eq!(single.header("etag"), results[1]["etag"].as_str());
 }
 
 #[tokio::test]
-async fn text_and_json_are_stored_as_they_stand() {
+async fn text_and_json_are_stored_verbatim() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     let operations = r#"
@@ -144,9 +144,9 @@ async fn text_and_json_are_stored_as_they_stand() {
         {"op":"put","key":"a","json":null}
         {"op":"put","key":"a","value":"blue"}"#;
     // Some programs begin a file with a byte-order mark.
-    let marked = [b"\xef\xbb\xbf", operations.trim_start().as_bytes()].concat();
-    let answer = api.send("POST /v1/batch", &[LINES], &marked).await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    let with_bom = [b"\xef\xbb\xbf", operations.trim_start().as_bytes()].concat();
+    let response = api.send("POST /v1/batch", &[NDJSON], &with_bom).await;
+    assert_eq!(response.status, 200, "{}", response.text());
     let stored: Vec<_> = fake
         .operations()
         .into_iter()
@@ -165,30 +165,30 @@ async fn text_and_json_are_stored_as_they_stand() {
         (b"null", "application/json"),
         (b"\x6e\x5b\x9e", ""),
     ];
-    for ((bytes, kind), (expected, named)) in stored.iter().zip(expected) {
-        assert_eq!((&bytes[..], &kind[..]), (expected, named.as_bytes()));
+    for ((bytes, content_type), (expected, expected_type)) in stored.iter().zip(expected) {
+        assert_eq!((&bytes[..], &content_type[..]), (expected, expected_type.as_bytes()));
     }
     assert_eq!(stored.len(), expected.len());
-    let marked = [&b"\xef\xbb\xbf"[..], b"[]"].concat();
-    assert_eq!(api.send("POST /v1/batch", &[], &marked).await.status, 200);
+    let with_bom = [&b"\xef\xbb\xbf"[..], b"[]"].concat();
+    assert_eq!(api.send("POST /v1/batch", &[], &with_bom).await.status, 200);
 }
 
 #[tokio::test]
-async fn an_operation_that_fails_says_what_is_known_and_others_go_on() {
-    let fake = Fake::answering(|operation| match operation {
+async fn operations_fail_independently_with_outcome() {
+    let fake = Fake::with_handler(|operation| match operation {
         Operation::Put(put) if put.key.key().as_bytes() == "doubt" => {
             Err(RequestError::Indeterminate { needed: 2, acked: 1 })
         }
         Operation::Put(put) if put.key.key().as_bytes() == "no" => Err(RequestError::Overloaded),
-        _ => Ok(acknowledged(operation)),
+        _ => Ok(default_response(operation)),
     });
     let config = HttpConfig { max_object_bytes: 3, max_key_bytes: 9, ..HttpConfig::default() };
-    let api = Api::with(fake.clone(), config, ConnectionLimits::default()).await;
+    let api = Api::with_config(fake.clone(), config, ConnectionLimits::default()).await;
     let put = |key: &str, value: &str| json!({ "op": "put", "key": key, "value": value });
-    let mut greedy = put("k", "");
-    greedy["w"] = json!(300);
-    let mut wordy = put("k", "");
-    wordy["meta"] = json!({ "m": "x".repeat(17_000) });
+    let mut bad_quorum = put("k", "");
+    bad_quorum["w"] = json!(300);
+    let mut large_metadata = put("k", "");
+    large_metadata["meta"] = json!({ "m": "x".repeat(17_000) });
     let results = batch(
         &api,
         &json!([
@@ -197,8 +197,8 @@ async fn an_operation_that_fails_says_what_is_known_and_others_go_on() {
             put("ok", "YWJj"),
             put("k", "YWJjZA=="),
             put("0123456789", ""),
-            greedy,
-            wordy,
+            bad_quorum,
+            large_metadata,
             put("last", ""),
         ]),
     )
@@ -215,33 +215,33 @@ async fn an_operation_that_fails_says_what_is_known_and_others_go_on() {
 }
 
 #[tokio::test]
-async fn lines_are_answered_with_lines() {
+async fn ndjson_request_gets_ndjson_response() {
     let api = Api::open(Fake::new()).await;
     let lines =
         "{\"op\":\"put\",\"key\":\"a\",\"value\":\"\"}\n\n{\"op\":\"get\",\"key\":\"a\"}\r\n";
-    let answer = api.send("POST /v1/batch", &[LINES], lines.as_bytes()).await;
-    assert_eq!(answer.header("content-type"), Some("application/x-ndjson"));
+    let response = api.send("POST /v1/batch", &[NDJSON], lines.as_bytes()).await;
+    assert_eq!(response.header("content-type"), Some("application/x-ndjson"));
     let results: Vec<Value> =
-        answer.text().lines().map(|line| serde_json::from_str(line).expect("a line")).collect();
+        response.text().lines().map(|line| serde_json::from_str(line).expect("a line")).collect();
     assert_eq!(statuses(&results), [204, 404]);
 
-    let headers = [LINES, ("Accept", "application/json")];
-    let answer = api.send("POST /v1/batch", &headers, lines.as_bytes()).await;
-    assert_eq!(answer.json()["results"].as_array().map(Vec::len), Some(2));
+    let headers = [NDJSON, ("Accept", "application/json")];
+    let response = api.send("POST /v1/batch", &headers, lines.as_bytes()).await;
+    assert_eq!(response.json()["results"].as_array().map(Vec::len), Some(2));
 }
 
 #[tokio::test]
-async fn an_empty_batch_is_answered_with_nothing() {
+async fn empty_batch_has_no_results() {
     let api = Api::open(Fake::new()).await;
     for empty in ["[]", "{\"operations\":[]}"] {
         assert_eq!(api.post("/v1/batch", empty).await.json(), json!({ "results": [] }));
     }
-    let answer = api.send("POST /v1/batch", &[LINES], b"\n").await;
-    assert_eq!((answer.status, answer.body.len()), (200, 0));
+    let response = api.send("POST /v1/batch", &[NDJSON], b"\n").await;
+    assert_eq!((response.status, response.body.len()), (200, 0));
 }
 
 #[tokio::test]
-async fn one_malformed_operation_refuses_all_and_writes_nothing() {
+async fn malformed_operation_rejects_whole_batch() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     for (bad, slug) in [
@@ -274,67 +274,67 @@ async fn one_malformed_operation_refuses_all_and_writes_nothing() {
     ] {
         let good = r#"{"op":"put","key":"good","value":""}"#;
         for (headers, body) in
-            [(vec![], format!("[{good},{bad}]")), (vec![LINES], format!("{good}\n{bad}\n"))]
+            [(vec![], format!("[{good},{bad}]")), (vec![NDJSON], format!("{good}\n{bad}\n"))]
         {
-            let answer = api.send("POST /v1/batch", &headers, body.as_bytes()).await;
-            assert_eq!((answer.status, answer.slug().as_str()), (400, slug), "{bad}");
-            assert_eq!(answer.json()["index"], 1, "{bad}");
-            assert_eq!(answer.outcome().as_deref(), Some("refused"), "{bad}");
+            let response = api.send("POST /v1/batch", &headers, body.as_bytes()).await;
+            assert_eq!((response.status, response.slug().as_str()), (400, slug), "{bad}");
+            assert_eq!(response.json()["index"], 1, "{bad}");
+            assert_eq!(response.outcome().as_deref(), Some("refused"), "{bad}");
         }
     }
     assert!(fake.operations().is_empty());
 }
 
 #[tokio::test]
-async fn a_document_that_is_no_batch_is_refused() {
+async fn malformed_batch_is_rejected() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     for bad in
         ["", "{", "[", "7", "[{}", "{\"operations\":7}", "{\"operations\":[],\"w\":2}", "[]x"]
     {
-        let answer = api.post("/v1/batch", bad).await;
-        assert_eq!((answer.status, answer.slug().as_str()), (400, "batch-malformed"), "{bad}");
+        let response = api.post("/v1/batch", bad).await;
+        assert_eq!((response.status, response.slug().as_str()), (400, "batch-malformed"), "{bad}");
     }
-    let answer = api.send("POST /v1/batch", &[], b"[\"\xff\"]").await;
-    assert_eq!((answer.status, answer.slug().as_str()), (400, "batch-malformed"));
-    let answer = api.post("/v1/batch?w=two", "[]").await;
-    assert_eq!((answer.status, answer.slug().as_str()), (400, "query-invalid"));
-    let answer = api.get("/v1/batch").await;
-    assert_eq!((answer.status, answer.header("allow")), (405, Some("POST")));
+    let response = api.send("POST /v1/batch", &[], b"[\"\xff\"]").await;
+    assert_eq!((response.status, response.slug().as_str()), (400, "batch-malformed"));
+    let response = api.post("/v1/batch?w=two", "[]").await;
+    assert_eq!((response.status, response.slug().as_str()), (400, "query-invalid"));
+    let response = api.get("/v1/batch").await;
+    assert_eq!((response.status, response.header("allow")), (405, Some("POST")));
     assert!(fake.operations().is_empty());
 }
 
 #[tokio::test]
-async fn a_batch_above_its_limits_is_refused_whole() {
+async fn oversized_batch_is_rejected() {
     let fake = Fake::new();
     let config = HttpConfig { max_object_bytes: 0, ..HttpConfig::default() };
-    let api = Api::with(fake.clone(), config, ConnectionLimits::default()).await;
+    let api = Api::with_config(fake.clone(), config, ConnectionLimits::default()).await;
     let put = r#"{"op":"put","key":"k","value":""}"#;
-    let answer = api.post("/v1/batch", &format!("[{}]", vec![put; 1001].join(","))).await;
-    assert_eq!((answer.status, answer.slug().as_str()), (413, "batch-too-large"));
-    let most = 16 * 1024 * 1024;
-    let answer = api.post("/v1/batch", &format!("[{put}]{}", " ".repeat(most))).await;
-    assert_eq!((answer.status, answer.slug().as_str()), (413, "batch-too-large"));
-    assert_eq!(answer.outcome().as_deref(), Some("refused"));
+    let response = api.post("/v1/batch", &format!("[{}]", vec![put; 1001].join(","))).await;
+    assert_eq!((response.status, response.slug().as_str()), (413, "batch-too-large"));
+    let max_bytes = 16 * 1024 * 1024;
+    let response = api.post("/v1/batch", &format!("[{put}]{}", " ".repeat(max_bytes))).await;
+    assert_eq!((response.status, response.slug().as_str()), (413, "batch-too-large"));
+    assert_eq!(response.outcome().as_deref(), Some("refused"));
     assert!(fake.operations().is_empty());
-    let answer = api.post("/v1/batch", &format!("[{}]", vec![put; 1000].join(","))).await;
-    assert_eq!((answer.status, fake.operations().len()), (200, 1000));
+    let response = api.post("/v1/batch", &format!("[{}]", vec![put; 1000].join(","))).await;
+    assert_eq!((response.status, fake.operations().len()), (200, 1000));
 }
 
-/// What a batch reads is a part of the API's memory like what single gets read.
+/// Values read by a batch count against the API's memory, like those of single gets.
 #[tokio::test]
-async fn values_that_there_is_no_room_for_are_refused_one_by_one() {
-    let fake = Fake::answering(|operation| {
+async fn gets_exceeding_memory_fail_individually() {
+    let fake = Fake::with_handler(|operation| {
         let is_large =
             matches!(operation, Operation::Get { key, .. } if key.key().as_bytes() == "1");
         let bytes = if is_large { 2048 * 1024 } else { 64 * 1024 };
-        Ok(stator_core::protocol::request::Response::Get(Box::new(crate::fake::found(state([
-            value(&vec![7; bytes]),
-        ])))))
+        Ok(stator_core::protocol::request::Response::Get(Box::new(crate::fake::get_response(
+            state([value(&vec![7; bytes])]),
+        ))))
     });
     let config =
-        HttpConfig { memory: stator_server::Memory::of(6 * 1024 * 1024), ..HttpConfig::default() };
-    let api = Api::with(fake, config, ConnectionLimits::default()).await;
+        HttpConfig { memory: stator_server::Memory::new(6 * 1024 * 1024), ..HttpConfig::default() };
+    let api = Api::with_config(fake, config, ConnectionLimits::default()).await;
     let gets: Vec<_> = (0..3).map(|key| json!({ "op": "get", "key": key.to_string() })).collect();
     let results = batch(&api, &json!(gets)).await;
     assert_eq!(statuses(&results), [200, 503, 200]);
@@ -342,53 +342,53 @@ async fn values_that_there_is_no_room_for_are_refused_one_by_one() {
         assert_eq!(result["problem"]["type"], "https://stator.invalid/problems/overloaded");
         assert_eq!(result["problem"]["outcome"], Value::Null);
     }
-    let few = batch(&api, &json!(gets[..1])).await;
-    assert_eq!(few[0]["status"], 200, "the room comes back");
+    let retry = batch(&api, &json!(gets[..1])).await;
+    assert_eq!(retry[0]["status"], 200, "the room comes back");
 }
 
-async fn sent(node: &Arc<Fake>, operations: Value) -> tokio::task::JoinHandle<Answer> {
+async fn spawn_batch(node: &Arc<Fake>, operations: Value) -> tokio::task::JoinHandle<RawResponse> {
     let api = Api::open(node.clone()).await;
     tokio::spawn(async move { api.post("/v1/batch", &operations.to_string()).await })
 }
 
 #[tokio::test]
-async fn operations_on_one_object_keep_their_order_and_others_do_not_wait() {
+async fn only_same_key_operations_are_ordered() {
     let node = Fake::new().gated(|_| true);
     let put = |key: &str| json!({ "op": "put", "key": key, "value": "" });
     let get = |key: &str| json!({ "op": "get", "key": key });
-    // The same key under another spelling is the same object; in another bucket it is another.
-    let elsewhere = json!({ "op": "delete", "bucket": "c", "key": "a" });
-    let operations = json!([put("a"), get("%61"), put("b"), elsewhere, put("a")]);
-    let answer = sent(&node, operations).await;
-    assert_eq!(node.gate.begun(3).await, ["put a", "put b", "delete a"]);
-    node.gate.let_in(3);
-    assert_eq!(node.gate.begun(4).await[3..], ["get a"]);
-    node.gate.let_in(1);
-    assert_eq!(node.gate.begun(5).await[4..], ["put a"]);
-    node.gate.let_in(1);
-    let answer = answer.await.expect("an answer");
-    let results = answer.json()["results"].as_array().expect("results").clone();
+    // A differently encoded key is the same object; the same key in another bucket is not.
+    let other_bucket = json!({ "op": "delete", "bucket": "c", "key": "a" });
+    let operations = json!([put("a"), get("%61"), put("b"), other_bucket, put("a")]);
+    let response = spawn_batch(&node, operations).await;
+    assert_eq!(node.gate.wait_for_started(3).await, ["put a", "put b", "delete a"]);
+    node.gate.release(3);
+    assert_eq!(node.gate.wait_for_started(4).await[3..], ["get a"]);
+    node.gate.release(1);
+    assert_eq!(node.gate.wait_for_started(5).await[4..], ["put a"]);
+    node.gate.release(1);
+    let response = response.await.expect("an answer");
+    let results = response.json()["results"].as_array().expect("results").clone();
     assert_eq!(statuses(&results), [204, 404, 204, 204, 204]);
 }
 
 #[tokio::test]
-async fn so_many_are_under_way_and_no_more() {
+async fn batch_concurrency_is_limited() {
     let node = Fake::new().gated(|_| true);
-    let all: Vec<_> = (0..100).map(|key| json!({ "op": "get", "key": key.to_string() })).collect();
-    let answer = sent(&node, json!(all)).await;
-    node.gate.begun(32).await;
-    node.gate.let_in(100);
-    let answer = answer.await.expect("an answer");
-    assert_eq!(answer.json()["results"].as_array().map(Vec::len), Some(100));
-    assert_eq!(node.gate.most(), 32);
+    let gets: Vec<_> = (0..100).map(|key| json!({ "op": "get", "key": key.to_string() })).collect();
+    let response = spawn_batch(&node, json!(gets)).await;
+    node.gate.wait_for_started(32).await;
+    node.gate.release(100);
+    let response = response.await.expect("an answer");
+    assert_eq!(response.json()["results"].as_array().map(Vec::len), Some(100));
+    assert_eq!(node.gate.max_in_flight(), 32);
 }
 
 #[tokio::test]
-async fn requests_without_a_timeout_have_that_of_the_node() {
-    let fake = Fake::answering(|operation| Ok(acknowledged(operation)));
+async fn timeout_defaults_to_node_setting() {
+    let fake = Fake::with_handler(|operation| Ok(default_response(operation)));
     let request_timeout = Duration::from_secs(5);
     let config = HttpConfig { request_timeout, ..HttpConfig::default() };
-    let api = Api::with(fake.clone(), config, ConnectionLimits::default()).await;
+    let api = Api::with_config(fake.clone(), config, ConnectionLimits::default()).await;
     let operations =
         r#"{"operations":[{"op":"delete","key":"a"},{"op":"delete","key":"b","timeout":9}]}"#;
     assert_eq!(api.post("/v1/batch", operations).await.status, 200);

@@ -23,9 +23,9 @@ fn current() -> BucketProperties {
     BucketProperties { fixed: FIXED, mutable: MutableProperties { quorum, ttl, max_siblings: 50 } }
 }
 
-/// A node whose every bucket was made with [`current`] properties.
-fn made() -> Arc<Fake> {
-    Fake::administered(|request| match request {
+/// A fake node on which every bucket exists, with [`current`] properties.
+fn node_with_buckets() -> Arc<Fake> {
+    Fake::with_admin_handler(|request| match request {
         AdminRequest::Bucket(_) => {
             let stamp = (Stamp::default(), ME);
             let mutable = current().mutable;
@@ -49,21 +49,21 @@ fn made() -> Arc<Fake> {
 }
 
 #[tokio::test]
-async fn properties_are_told_as_they_hold() {
-    let answer = Api::open(made()).await.get("/v1/buckets/carts").await;
+async fn get_returns_effective_properties() {
+    let response = Api::open(node_with_buckets()).await.get("/v1/buckets/carts").await;
     let expected = json!({
         "bucket": "carts", "made": true, "n": 3, "r": "all", "w": 2, "dw": 2, "pr": 0, "pw": 0,
         "node_confirms": 2, "quorum": "sloppy", "conflicts": "siblings", "ttl": 60,
         "max_siblings": 50, "requests_per_second": null, "max_object_bytes": null, "max_bytes": null,
     });
-    assert_eq!((answer.status, answer.json()), (200, expected));
+    assert_eq!((response.status, response.json()), (200, expected));
 }
 
 #[tokio::test]
-async fn all_buckets_are_listed_with_who_could_not_be_asked() {
-    for not_asked in [vec![], vec!["n3".to_owned()]] {
-        let missing = not_asked.clone();
-        let fake = Fake::administered(move |request| match request {
+async fn bucket_list_names_unreachable_members() {
+    for unreachable in [vec![], vec!["n3".to_owned()]] {
+        let missing = unreachable.clone();
+        let fake = Fake::with_admin_handler(move |request| match request {
             AdminRequest::Buckets => Ok(AdminResponse::Buckets {
                 buckets: vec![(key("carts", b"k").bucket().clone(), current())],
                 unreachable: missing.clone(),
@@ -71,25 +71,25 @@ async fn all_buckets_are_listed_with_who_could_not_be_asked() {
             other => panic!("{other:?}"),
         });
         let api = Api::open(fake).await;
-        let answer = api.get("/v1/buckets").await;
-        assert_eq!(answer.status, 200);
-        let document = answer.json();
+        let response = api.get("/v1/buckets").await;
+        assert_eq!(response.status, 200);
+        let document = response.json();
         assert_eq!(document["buckets"][0]["bucket"], "carts");
         assert_eq!(document["buckets"][0]["ttl"], 60);
-        assert_eq!(document["complete"], not_asked.is_empty());
-        assert_eq!(document["not_asked"], json!(not_asked));
+        assert_eq!(document["complete"], unreachable.is_empty());
+        assert_eq!(document["not_asked"], json!(unreachable));
         assert_eq!(api.put("/v1/buckets", b"{}").await.status, 405);
     }
 }
 
 #[tokio::test]
-async fn what_is_named_changes_and_the_rest_stays() {
-    let fake = made();
+async fn put_changes_only_given_properties() {
+    let fake = node_with_buckets();
     let api = Api::open(fake.clone()).await;
     let body = json!({ "w": 3, "quorum": "strict", "ttl": null, "conflicts": "siblings" });
-    let answer = api.put("/v1/buckets/carts", body.to_string().as_bytes()).await;
-    assert_eq!(answer.status, 200);
-    assert_eq!((&answer.json()["w"], &answer.json()["ttl"]), (&json!(3), &json!(null)));
+    let response = api.put("/v1/buckets/carts", body.to_string().as_bytes()).await;
+    assert_eq!(response.status, 200);
+    assert_eq!((&response.json()["w"], &response.json()["ttl"]), (&json!(3), &json!(null)));
     let quorum = QuorumOptions {
         w: Some(Level::Count(3)),
         mode: Some(QuorumMode::Strict),
@@ -102,20 +102,20 @@ async fn what_is_named_changes_and_the_rest_stays() {
         mutable: MutableProperties { quorum, ttl: None, max_siblings: 50 },
         groups: vec![PropertyGroup::Mode, PropertyGroup::Ttl, PropertyGroup::Writes],
     };
-    assert_eq!(fake.orders()[1], expected);
+    assert_eq!(fake.admin_requests()[1], expected);
 }
 
 #[tokio::test]
-async fn what_was_read_can_be_sent_back() {
-    let api = Api::open(made()).await;
-    let read = api.get("/v1/buckets/carts").await;
-    let answer = api.put("/v1/buckets/carts", &read.body).await;
-    assert_eq!((answer.status, answer.json()), (200, read.json()));
+async fn properties_round_trip() {
+    let api = Api::open(node_with_buckets()).await;
+    let original = api.get("/v1/buckets/carts").await;
+    let response = api.put("/v1/buckets/carts", &original.body).await;
+    assert_eq!((response.status, response.json()), (200, original.json()));
 }
 
 #[tokio::test]
-async fn what_a_bucket_can_not_be_is_refused() {
-    let fake = made();
+async fn invalid_properties_are_rejected() {
+    let fake = node_with_buckets();
     let api = Api::open(fake.clone()).await;
     for (body, status, slug) in [
         (r#"{"copies":3}"#, 400, "property-unknown"),
@@ -138,15 +138,15 @@ async fn what_a_bucket_can_not_be_is_refused() {
         ("[]", 400, "body-malformed"),
         ("w=3", 400, "body-malformed"),
     ] {
-        let answer = api.put("/v1/buckets/carts", body.as_bytes()).await;
-        assert_eq!((answer.status, answer.slug().as_str()), (status, slug), "{body}");
-        assert_eq!(answer.outcome().as_deref(), Some("refused"), "{body}");
+        let response = api.put("/v1/buckets/carts", body.as_bytes()).await;
+        assert_eq!((response.status, response.slug().as_str()), (status, slug), "{body}");
+        assert_eq!(response.outcome().as_deref(), Some("refused"), "{body}");
     }
-    let set = |request: &AdminRequest| matches!(request, AdminRequest::SetBucket { .. });
-    assert!(!fake.orders().iter().any(set), "nothing was set");
+    let is_set_bucket = |request: &AdminRequest| matches!(request, AdminRequest::SetBucket { .. });
+    assert!(!fake.admin_requests().iter().any(is_set_bucket), "nothing was set");
 
-    let unknown = api.put("/v1/buckets/carts", br#"{"copies":3}"#).await.detail();
-    assert!(unknown.contains("copies") && unknown.contains("max_siblings"), "{unknown}");
+    let detail = api.put("/v1/buckets/carts", br#"{"copies":3}"#).await.detail();
+    assert!(detail.contains("copies") && detail.contains("max_siblings"), "{detail}");
     let fixed = api.put("/v1/buckets/carts", br#"{"n":2,"w":3}"#).await;
     assert_eq!((fixed.status, fixed.slug().as_str()), (409, "bucket-fixed"));
     let large = api.put("/v1/buckets/carts", &vec![b' '; 300_000]).await;

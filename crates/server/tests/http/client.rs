@@ -1,4 +1,4 @@
-//! A client that sends just the bytes it is told, so that tests can send what no library would.
+//! A raw HTTP client, so that tests can send requests that no library would.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-/// How long anything in these tests may take.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for any step in these tests.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Api {
     pub(crate) address: SocketAddr,
     pub(crate) stop: Option<oneshot::Sender<()>>,
-    pub(crate) served: tokio::task::JoinHandle<std::io::Result<()>>,
+    pub(crate) server_task: tokio::task::JoinHandle<std::io::Result<()>>,
 }
 
 impl Api {
     pub(crate) async fn open(backend: Arc<impl Backend>) -> Self {
-        Self::with(backend, HttpConfig::default(), ConnectionLimits::default()).await
+        Self::with_config(backend, HttpConfig::default(), ConnectionLimits::default()).await
     }
 
-    pub(crate) async fn with(
+    pub(crate) async fn with_config(
         backend: Arc<impl Backend>,
         config: HttpConfig,
         limits: ConnectionLimits,
@@ -33,16 +33,21 @@ impl Api {
         let address = listener.local_addr().expect("it is bound");
         let (stop, stopped) = oneshot::channel();
         let shutdown = Box::pin(async move { drop(stopped.await) });
-        let serving = stator_server::serve_within(limits, listener, backend, config, shutdown);
-        Self { address, stop: Some(stop), served: tokio::spawn(serving) }
+        let serving = stator_server::serve_with_limits(limits, listener, backend, config, shutdown);
+        Self { address, stop: Some(stop), server_task: tokio::spawn(serving) }
     }
 
     pub(crate) async fn connect(&self) -> TcpStream {
         TcpStream::connect(self.address).await.expect("the API listens")
     }
 
-    /// Sends a request with this line, headers and body, and reads the answer.
-    pub(crate) async fn send(&self, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+    /// Sends a request and reads the response.
+    pub(crate) async fn send(
+        &self,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> RawResponse {
         self.send_bytes(line.as_bytes(), headers, body).await
     }
 
@@ -51,14 +56,14 @@ impl Api {
         line: &[u8],
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> Answer {
+    ) -> RawResponse {
         let mut request = line.to_vec();
         request.extend_from_slice(b" HTTP/1.1\r\nConnection: close\r\n");
         if !headers.iter().any(|(name, _)| *name == "Host") {
             request.extend_from_slice(b"Host: localhost\r\n");
         }
-        let framed = headers.iter().any(|(name, _)| *name == "Transfer-Encoding");
-        if !body.is_empty() && !framed {
+        let is_chunked = headers.iter().any(|(name, _)| *name == "Transfer-Encoding");
+        if !body.is_empty() && !is_chunked {
             request.extend_from_slice(format!("Content-Length: {}\r\n", body.len()).as_bytes());
         }
         for (name, value) in headers {
@@ -69,54 +74,54 @@ impl Api {
         self.exchange(&request).await
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Answer {
+    pub(crate) async fn get(&self, path: &str) -> RawResponse {
         self.send(&format!("GET {path}"), &[], b"").await
     }
 
-    pub(crate) async fn post(&self, path: &str, body: &str) -> Answer {
+    pub(crate) async fn post(&self, path: &str, body: &str) -> RawResponse {
         self.send(&format!("POST {path}"), &[], body.as_bytes()).await
     }
 
-    pub(crate) async fn put(&self, path: &str, body: &[u8]) -> Answer {
+    pub(crate) async fn put(&self, path: &str, body: &[u8]) -> RawResponse {
         self.send(&format!("PUT {path}"), &[], body).await
     }
 
     /// Sends bytes and reads until the connection is closed.
-    pub(crate) async fn exchange(&self, request: &[u8]) -> Answer {
+    pub(crate) async fn exchange(&self, request: &[u8]) -> RawResponse {
         let exchange = async {
             let stream = self.connect().await;
             let (mut reader, mut writer) = stream.into_split();
-            let sent = request.to_vec();
-            // Sent beside the reading: a refused body is answered before all of it was taken.
+            let bytes = request.to_vec();
+            // Write concurrently: the server may reject a body before reading all of it.
             let sending = tokio::spawn(async move {
-                let _ = writer.write_all(&sent).await;
+                let _ = writer.write_all(&bytes).await;
                 writer
             });
-            let answer = read_all(&mut reader).await;
+            let response = read_all(&mut reader).await;
             drop(sending);
-            answer
+            response
         };
-        tokio::time::timeout(PATIENCE, exchange).await.expect("an answer in time")
+        tokio::time::timeout(TIMEOUT, exchange).await.expect("an answer in time")
     }
 }
 
-pub(crate) async fn read_all(reader: &mut (impl AsyncReadExt + Unpin)) -> Answer {
+pub(crate) async fn read_all(reader: &mut (impl AsyncReadExt + Unpin)) -> RawResponse {
     let mut bytes = Vec::new();
-    // A connection that is cut shows in what was read until then.
+    // Ignore errors: an aborted connection shows up as an incomplete response.
     let _ = reader.read_to_end(&mut bytes).await;
-    Answer::parse(&bytes)
+    RawResponse::parse(&bytes)
 }
 
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct RawResponse {
     pub(crate) status: u16,
     headers: Vec<(String, Vec<u8>)>,
     pub(crate) body: Vec<u8>,
-    /// Whether the body is as long as its framing said.
-    pub(crate) whole: bool,
+    /// Whether the body is complete according to its framing.
+    pub(crate) is_complete: bool,
 }
 
-impl Answer {
+impl RawResponse {
     pub(crate) fn parse(bytes: &[u8]) -> Self {
         let end = find(bytes, b"\r\n\r\n").expect("an answer has a head");
         let mut lines = bytes[..end].split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii_end);
@@ -127,37 +132,37 @@ impl Answer {
             let name = String::from_utf8_lossy(&line[..colon]).to_lowercase();
             (name, line[colon + 2..].to_vec())
         });
-        let mut answer = Self {
+        let mut response = Self {
             status: status.expect("an answer begins with its status"),
             headers: headers.collect(),
             body: bytes[end + 4..].to_vec(),
-            whole: true,
+            is_complete: true,
         };
-        if answer.header("transfer-encoding") == Some("chunked") {
-            (answer.body, answer.whole) = dechunk(&answer.body);
-        } else if let Some(length) = answer.header("content-length") {
-            answer.whole = length.parse() == Ok(answer.body.len());
+        if response.header("transfer-encoding") == Some("chunked") {
+            (response.body, response.is_complete) = dechunk(&response.body);
+        } else if let Some(length) = response.header("content-length") {
+            response.is_complete = length.parse() == Ok(response.body.len());
         }
-        answer
+        response
     }
 
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.header_bytes(name).and_then(|value| std::str::from_utf8(value).ok())
     }
 
-    /// The names of its headers, in lower case.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+    /// The header names, in lower case.
+    pub(crate) fn header_names(&self) -> impl Iterator<Item = &str> {
         self.headers.iter().map(|(name, _)| name.as_str())
     }
 
-    /// How often a header is there.
-    pub(crate) fn times(&self, name: &str) -> usize {
-        self.headers.iter().filter(|(given, _)| given == name).count()
+    /// The number of times that a header occurs.
+    pub(crate) fn header_count(&self, name: &str) -> usize {
+        self.headers.iter().filter(|(key, _)| key == name).count()
     }
 
     pub(crate) fn header_bytes(&self, name: &str) -> Option<&[u8]> {
-        let mut found = self.headers.iter().filter(|(given, _)| given == name);
-        found.next().map(|(_, value)| value.as_slice())
+        let mut matching = self.headers.iter().filter(|(key, _)| key == name);
+        matching.next().map(|(_, value)| value.as_slice())
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -168,7 +173,7 @@ impl Answer {
         std::str::from_utf8(&self.body).expect("the body is text")
     }
 
-    /// The end of the problem's `type`; empty if the answer is none.
+    /// The last segment of the problem's `type`; empty if the response isn't a problem.
     pub(crate) fn slug(&self) -> String {
         if self.header("content-type") != Some("application/problem+json") {
             return String::new();
@@ -187,8 +192,8 @@ impl Answer {
     }
 }
 
-pub(crate) fn find(bytes: &[u8], what: &[u8]) -> Option<usize> {
-    bytes.windows(what.len()).position(|window| window == what)
+pub(crate) fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
+    bytes.windows(needle.len()).position(|window| window == needle)
 }
 
 fn dechunk(mut bytes: &[u8]) -> (Vec<u8>, bool) {

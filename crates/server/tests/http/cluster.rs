@@ -62,11 +62,11 @@ fn plan() -> Plan {
     }
 }
 
-/// A node that does what it is told, except for what `errors` says.
-fn obedient(
+/// A fake node on which every admin request succeeds, unless `errors` returns an error for it.
+fn admin_node(
     mut errors: impl FnMut(&AdminRequest) -> Option<AdminError> + Send + 'static,
 ) -> Arc<Fake> {
-    Fake::administered(move |request| {
+    Fake::with_admin_handler(move |request| {
         if let Some(error) = errors(request) {
             return Err(error);
         }
@@ -84,10 +84,10 @@ fn obedient(
 }
 
 #[tokio::test]
-async fn the_cluster_is_told_as_scripts_rely_on() {
-    let answer = Api::open(obedient(|_| None)).await.get("/v1/cluster").await;
-    let document = answer.json();
-    assert_eq!(answer.status, 200);
+async fn cluster_status_format_is_stable() {
+    let response = Api::open(admin_node(|_| None)).await.get("/v1/cluster").await;
+    let document = response.json();
+    assert_eq!(response.status, 200);
     assert_eq!((&document["ring_version"], &document["transition"]), (&json!(1), &json!(null)));
     let expected = json!({
         "name": "n1", "id": "00000000000000a1", "address": "127.0.0.1:7410",
@@ -99,8 +99,8 @@ async fn the_cluster_is_told_as_scripts_rely_on() {
 }
 
 #[tokio::test]
-async fn a_plan_says_what_would_change_and_move() {
-    let answer = Api::open(obedient(|_| None)).await.get("/v1/cluster/plan").await;
+async fn plan_lists_changes_and_moves() {
+    let response = Api::open(admin_node(|_| None)).await.get("/v1/cluster/plan").await;
     let expected = json!({
         "version": 2,
         "digest": PlanDigest::from_plan(&plan()).to_string(),
@@ -115,31 +115,31 @@ async fn a_plan_says_what_would_change_and_move() {
         "partitions": 4, "bytes": 0, "seconds": 2,
         "warnings": ["all in one zone"],
     });
-    assert_eq!((answer.status, answer.json()), (200, expected));
+    assert_eq!((response.status, response.json()), (200, expected));
 }
 
 #[tokio::test]
 async fn changes_are_staged_for_nodes_by_name_or_id() {
-    let staged = |body: serde_json::Value| async move {
-        let fake = obedient(|_| None);
+    let stage = |body: serde_json::Value| async move {
+        let fake = admin_node(|_| None);
         let api = Api::open(fake.clone()).await;
-        let answer = api.post("/v1/cluster/stage", &body.to_string()).await;
-        assert_eq!(answer.status, 200, "{body}: {}", answer.text());
-        let orders = fake.orders().into_iter();
-        let staged = orders.filter_map(|request| match request {
+        let response = api.post("/v1/cluster/stage", &body.to_string()).await;
+        assert_eq!(response.status, 200, "{body}: {}", response.text());
+        let requests = fake.admin_requests().into_iter();
+        let staged = requests.filter_map(|request| match request {
             AdminRequest::Stage { node, change } => Some((node, change)),
             _ => None,
         });
         staged.collect::<Vec<_>>()
     };
-    let one = staged(json!({ "kind": "leave", "node": "n1" })).await;
-    assert_eq!(one, [(ME, StagedChange::Leave)]);
-    let by_id = staged(json!({ "kind": "remove-dead", "node": "00000000000000a1" })).await;
+    let by_name = stage(json!({ "kind": "leave", "node": "n1" })).await;
+    assert_eq!(by_name, [(ME, StagedChange::Leave)]);
+    let by_id = stage(json!({ "kind": "remove-dead", "node": "00000000000000a1" })).await;
     assert_eq!(by_id, [(ME, StagedChange::RemoveDead)]);
-    let twins = staged(json!({ "kind": "replace", "node": "n1", "with": "n1" })).await;
-    assert_eq!(twins, [(ME, StagedChange::ReplaceBy(TWIN))]);
+    let same_name = stage(json!({ "kind": "replace", "node": "n1", "with": "n1" })).await;
+    assert_eq!(same_name, [(ME, StagedChange::ReplaceBy(TWIN))]);
     let weight = Weight::new(250).expect("a weight");
-    let several = staged(json!({ "changes": [
+    let multiple = stage(json!({ "changes": [
         { "kind": "weight", "node": "n1", "weight": 250 },
         { "kind": "zone", "node": "n1", "zone": "east" },
         { "kind": "join", "node": "n2", "weight": 250 },
@@ -150,12 +150,12 @@ async fn changes_are_staged_for_nodes_by_name_or_id() {
         (ME, StagedChange::Zone("east".to_owned())),
         (NEW, join),
     ];
-    assert_eq!(several.await, expected);
+    assert_eq!(multiple.await, expected);
 }
 
 #[tokio::test]
-async fn a_change_that_means_nothing_stages_nothing() {
-    let fake = obedient(|_| None);
+async fn invalid_change_stages_nothing() {
+    let fake = admin_node(|_| None);
     let api = Api::open(fake.clone()).await;
     for (body, slug) in [
         ("{}", "change-invalid"),
@@ -175,23 +175,23 @@ async fn a_change_that_means_nothing_stages_nothing() {
         (r#"{"changes":[{"kind":"leave","node":"n1"}],"kind":"leave"}"#, "change-invalid"),
         ("leave n1", "body-malformed"),
     ] {
-        let answer = api.post("/v1/cluster/stage", body).await;
-        assert_eq!((answer.status, answer.slug().as_str()), (400, slug), "{body}");
-        assert_eq!(answer.outcome().as_deref(), Some("refused"));
+        let response = api.post("/v1/cluster/stage", body).await;
+        assert_eq!((response.status, response.slug().as_str()), (400, slug), "{body}");
+        assert_eq!(response.outcome().as_deref(), Some("refused"));
     }
-    assert!(fake.orders().is_empty());
+    assert!(fake.admin_requests().is_empty());
 }
 
 #[tokio::test]
-async fn a_commit_names_the_version_that_is_meant() {
-    let fake = obedient(|_| None);
+async fn commit_requires_version() {
+    let fake = admin_node(|_| None);
     let api = Api::open(fake.clone()).await;
-    let answer = api.post("/v1/cluster/commit", r#"{"version":2}"#).await;
-    assert_eq!((answer.status, &answer.json()["ring_version"]), (202, &json!(2)));
+    let response = api.post("/v1/cluster/commit", r#"{"version":2}"#).await;
+    assert_eq!((response.status, &response.json()["ring_version"]), (202, &json!(2)));
     let commit = |give_up| AdminRequest::Commit { version: RingVersion(2), give_up };
-    assert_eq!(fake.orders(), [commit(BTreeSet::new())]);
+    assert_eq!(fake.admin_requests(), [commit(BTreeSet::new())]);
     api.post("/v1/cluster/commit", r#"{"version":2,"give_up":["n3"]}"#).await;
-    assert_eq!(fake.orders().last(), Some(&commit(BTreeSet::from(["n3".to_owned()]))));
+    assert_eq!(fake.admin_requests().last(), Some(&commit(BTreeSet::from(["n3".to_owned()]))));
     for body in [
         "",
         "{}",
@@ -201,50 +201,50 @@ async fn a_commit_names_the_version_that_is_meant() {
         r#"{"version":2,"digest":7}"#,
         r#"{"version":2,"digest":"n3"}"#,
     ] {
-        let answer = api.post("/v1/cluster/commit", body).await;
-        assert_eq!((answer.status, answer.slug().as_str()), (400, "body-malformed"), "{body}");
+        let response = api.post("/v1/cluster/commit", body).await;
+        assert_eq!((response.status, response.slug().as_str()), (400, "body-malformed"), "{body}");
     }
     assert_eq!(api.post("/v1/cluster/discard", "").await.status, 204);
-    assert_eq!(fake.orders().len(), 3);
+    assert_eq!(fake.admin_requests().len(), 3);
 }
 
 #[tokio::test]
-async fn a_commit_may_name_the_changes_that_are_meant() {
-    let fake = obedient(|_| None);
+async fn commit_accepts_plan_digest() {
+    let fake = admin_node(|_| None);
     let api = Api::open(fake.clone()).await;
-    let shown = api.get("/v1/cluster/plan").await.json();
-    let body = json!({ "version": shown["version"], "digest": shown["digest"] });
+    let plan_json = api.get("/v1/cluster/plan").await.json();
+    let body = json!({ "version": plan_json["version"], "digest": plan_json["digest"] });
     assert_eq!(api.post("/v1/cluster/commit", &body.to_string()).await.status, 202);
     let (version, digest) = (RingVersion(2), PlanDigest::from_plan(&plan()));
     let reviewed = AdminRequest::CommitReviewed { version, digest, give_up: BTreeSet::new() };
-    assert_eq!(fake.orders().last(), Some(&reviewed));
+    assert_eq!(fake.admin_requests().last(), Some(&reviewed));
 }
 
 #[tokio::test]
-async fn a_stale_version_is_answered_with_the_plan_that_holds() {
-    let fake = obedient(|request| match request {
+async fn stale_version_returns_current_plan() {
+    let fake = admin_node(|request| match request {
         AdminRequest::Commit { version, .. } => {
             Some(AdminError::StaleVersion { requested: *version, current: Box::new(plan()) })
         }
         _ => None,
     });
-    let answer = Api::open(fake).await.post("/v1/cluster/commit", r#"{"version":7}"#).await;
-    assert_eq!((answer.status, answer.slug().as_str()), (409, "stale-version"));
-    assert_eq!(answer.json()["version"], 2);
-    assert_eq!(answer.json()["changes"][0]["node"], "n2");
-    assert_eq!(answer.outcome().as_deref(), Some("refused"));
+    let response = Api::open(fake).await.post("/v1/cluster/commit", r#"{"version":7}"#).await;
+    assert_eq!((response.status, response.slug().as_str()), (409, "stale-version"));
+    assert_eq!(response.json()["version"], 2);
+    assert_eq!(response.json()["changes"][0]["node"], "n2");
+    assert_eq!(response.outcome().as_deref(), Some("refused"));
 }
 
 #[tokio::test]
-async fn every_administrative_error_has_its_status() {
+async fn admin_errors_map_to_statuses() {
     let names = vec!["n3".to_owned()];
-    let under_way =
+    let in_progress =
         AdminError::ChangeInProgress { version: RingVersion(2), partitions_left: 5, names };
     for (error, status, slug, outcome) in [
         (AdminError::NotMember, 503, "not-member", "refused"),
         (AdminError::NothingStaged, 409, "nothing-staged", "refused"),
         (AdminError::Superseded { chosen: RingVersion(2) }, 409, "stale-version", "refused"),
-        (under_way, 409, "change-under-way", "refused"),
+        (in_progress, 409, "change-under-way", "refused"),
         (
             AdminError::Unreachable { names: vec!["n3".to_owned()] },
             504,
@@ -256,40 +256,40 @@ async fn every_administrative_error_has_its_status() {
         (AdminError::InvalidBucket("no".to_owned()), 400, "bucket-invalid", "refused"),
         (AdminError::Busy, 409, "commit-under-way", "refused"),
     ] {
-        let told = error.to_string();
-        let fake = obedient(move |_| Some(error.clone()));
-        let answer = Api::open(fake).await.post("/v1/cluster/commit", r#"{"version":2}"#).await;
-        assert_eq!((answer.status, answer.slug().as_str()), (status, slug));
-        assert_eq!((answer.outcome().as_deref(), answer.detail()), (Some(outcome), told));
+        let message = error.to_string();
+        let fake = admin_node(move |_| Some(error.clone()));
+        let response = Api::open(fake).await.post("/v1/cluster/commit", r#"{"version":2}"#).await;
+        assert_eq!((response.status, response.slug().as_str()), (status, slug));
+        assert_eq!((response.outcome().as_deref(), response.detail()), (Some(outcome), message));
     }
 }
 
 #[tokio::test]
-async fn what_moves_is_told_with_whom_it_waits_for() {
-    let fake = Fake::administered(|_| {
-        let AdminResponse::Status(mut found) = status(nodes()) else { panic!("a status") };
-        found.change = Some(ChangeStatus {
+async fn status_reports_transition_and_pending_nodes() {
+    let fake = Fake::with_admin_handler(|_| {
+        let AdminResponse::Status(mut cluster) = status(nodes()) else { panic!("a status") };
+        cluster.change = Some(ChangeStatus {
             version: RingVersion(2),
             partitions: 8,
             partitions_left: 5,
             replicas_left: 3,
             waits_for: vec![NEW, NodeId::new(0xe5)],
         });
-        Ok(AdminResponse::Status(found))
+        Ok(AdminResponse::Status(cluster))
     });
-    let answer = Api::open(fake).await.get("/v1/cluster").await;
+    let response = Api::open(fake).await.get("/v1/cluster").await;
     let expected = json!({
         "version": 2, "partitions": 8, "partitions_left": 5, "bytes_left": 0,
         "waits_for": ["n2", "00000000000000e5"],
     });
-    assert_eq!(answer.json()["transition"], expected);
+    assert_eq!(response.json()["transition"], expected);
 }
 
 #[tokio::test]
-async fn a_commit_that_only_declares_somebody_dead_says_so() {
+async fn commit_reports_nodes_declared_dead() {
     let declared = AdminResponse::DeclaredDead { names: vec!["n3".to_owned()] };
-    let fake = Fake::administered(move |_| Ok(declared.clone()));
-    let answer = Api::open(fake).await.post("/v1/cluster/commit", r#"{"version":3}"#).await;
-    assert_eq!(answer.status, 202);
-    assert_eq!(answer.json(), json!({ "declared_dead": ["n3"] }));
+    let fake = Fake::with_admin_handler(move |_| Ok(declared.clone()));
+    let response = Api::open(fake).await.post("/v1/cluster/commit", r#"{"version":3}"#).await;
+    assert_eq!(response.status, 202);
+    assert_eq!(response.json(), json!({ "declared_dead": ["n3"] }));
 }

@@ -1,4 +1,4 @@
-//! Connections: how long a target may be, how many there may be, and how they end.
+//! Connection handling: target length, connection limits and shutdown.
 
 use std::time::Duration;
 
@@ -9,41 +9,41 @@ use stator_server::{ConnectionLimits, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{Answer, Api, find, read_all};
+use crate::client::{Api, RawResponse, find, read_all};
 use crate::fake::Fake;
 
 #[tokio::test]
-async fn the_longest_key_can_be_written_whether_escaped_or_not() {
+async fn max_length_key_works_plain_and_escaped() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     for raw in ["k".repeat(Key::MAX_LEN), "%FE".repeat(Key::MAX_LEN)] {
-        let answer = api.put(&format!("/v1/kv/b/{raw}?w=2"), b"value").await;
-        assert_eq!(answer.status, 204);
+        let response = api.put(&format!("/v1/kv/b/{raw}?w=2"), b"value").await;
+        assert_eq!(response.status, 204);
     }
-    let written: Vec<_> = fake
+    let puts: Vec<_> = fake
         .operations()
         .into_iter()
         .map(|operation| match operation {
-            Operation::Put(order) => order,
+            Operation::Put(put) => put,
             other => panic!("{other:?}"),
         })
         .collect();
-    assert!(written[0].key.key().as_bytes().iter().all(|&byte| byte == b'k'));
-    assert!(written[1].key.key().as_bytes().iter().all(|&byte| byte == 0xfe));
-    for order in written {
-        assert_eq!(order.key.key().as_bytes().len(), Key::MAX_LEN);
-        assert!(order.quorum.w.is_some(), "the query behind the key counts");
-        let NewValue::Value(value) = order.value else { panic!("a value") };
+    assert!(puts[0].key.key().as_bytes().iter().all(|&byte| byte == b'k'));
+    assert!(puts[1].key.key().as_bytes().iter().all(|&byte| byte == 0xfe));
+    for put in puts {
+        assert_eq!(put.key.key().as_bytes().len(), Key::MAX_LEN);
+        assert!(put.quorum.w.is_some(), "the query behind the key counts");
+        let NewValue::Value(value) = put.value else { panic!("a value") };
         assert_eq!(value.bytes, &b"value"[..]);
     }
 }
 
 #[tokio::test]
-async fn a_target_longer_than_any_key_is_refused() {
+async fn oversized_target_gets_414() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
-    let answer = api.put(&format!("/v1/kv/b/{}", "k".repeat(400_000)), b"v").await;
-    assert_eq!(answer.status, 414);
+    let response = api.put(&format!("/v1/kv/b/{}", "k".repeat(400_000)), b"v").await;
+    assert_eq!(response.status, 414);
     assert!(fake.operations().is_empty());
 }
 
@@ -64,40 +64,40 @@ async fn one_connection_serves_many_requests() {
 }
 
 #[tokio::test]
-async fn a_connection_above_the_limit_is_told_and_closed() {
-    let limits = ConnectionLimits { connections: 2, ..ConnectionLimits::default() };
-    let api = Api::with(Fake::new(), HttpConfig::default(), limits).await;
-    let first = served(&api).await;
-    let second = served(&api).await;
+async fn connection_above_limit_gets_503() {
+    let limits = ConnectionLimits { max_connections: 2, ..ConnectionLimits::default() };
+    let api = Api::with_config(Fake::new(), HttpConfig::default(), limits).await;
+    let first = keep_alive_connection(&api).await;
+    let second = keep_alive_connection(&api).await;
     let mut third = api.connect().await;
     let refused = read_all(&mut third).await;
     assert_eq!((refused.status, refused.header("retry-after")), (503, Some("1")));
     drop(first);
-    // The API learns of the close by itself; until then it goes on refusing.
-    let again = async { while api.get("/livez").await.status != 200 {} };
-    tokio::time::timeout(Duration::from_secs(20), again).await.expect("there is room again");
+    // The server notices the close asynchronously, and keeps refusing until then.
+    let retry = async { while api.get("/livez").await.status != 200 {} };
+    tokio::time::timeout(Duration::from_secs(20), retry).await.expect("there is room again");
     drop(second);
 }
 
-/// A connection that was served once and is kept open.
-async fn served(api: &Api) -> TcpStream {
+/// Opens a connection, sends one request, and keeps it alive.
+async fn keep_alive_connection(api: &Api) -> TcpStream {
     let mut stream = api.connect().await;
     let request = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
     stream.write_all(request).await.expect("it is taken");
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).await.expect("it is answered");
-    assert_eq!(&answer, b"HTTP/1.1 200");
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).await.expect("it is answered");
+    assert_eq!(&response, b"HTTP/1.1 200");
     stream
 }
 
 #[tokio::test]
-async fn a_head_that_does_not_come_ends_the_connection() {
-    let head = Duration::from_millis(50);
-    let limits = ConnectionLimits { head, ..ConnectionLimits::default() };
-    let api = Api::with(Fake::new(), HttpConfig::default(), limits).await;
-    for half in ["", "PRI * HT", "GET /livez HTTP/1.1\r\nHost: loc", "GET /livez"] {
+async fn incomplete_head_times_out() {
+    let head_timeout = Duration::from_millis(50);
+    let limits = ConnectionLimits { head_timeout, ..ConnectionLimits::default() };
+    let api = Api::with_config(Fake::new(), HttpConfig::default(), limits).await;
+    for partial in ["", "PRI * HT", "GET /livez HTTP/1.1\r\nHost: loc", "GET /livez"] {
         let mut stream = api.connect().await;
-        stream.write_all(half.as_bytes()).await.expect("it is taken");
+        stream.write_all(partial.as_bytes()).await.expect("it is taken");
         let mut bytes = Vec::new();
         let closed = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut bytes));
         closed.await.expect("the API closes it").ok();
@@ -105,39 +105,39 @@ async fn a_head_that_does_not_come_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn a_closing_api_lets_requests_end_and_takes_no_more() {
+async fn shutdown_finishes_requests_and_stops_accepting() {
     let fake = Fake::new();
     let mut api = Api::open(fake.clone()).await;
     let mut stream = api.connect().await;
     let head = b"PUT /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\n\r\nha";
     stream.write_all(head).await.expect("it is taken");
-    // Another request on the same thread of connections shows that the first was taken up.
+    // Connections share one thread, so this response proves that the first request has started.
     assert_eq!(api.get("/livez").await.status, 200);
     drop(api.stop.take());
     while TcpStream::connect(api.address).await.is_ok() {}
     stream.write_all(b"lf").await.expect("it is taken");
-    let answer: Answer = read_all(&mut stream).await;
-    assert_eq!((answer.status, fake.operations().len()), (204, 1));
-    api.served.await.expect("it ended").expect("it served");
+    let response: RawResponse = read_all(&mut stream).await;
+    assert_eq!((response.status, fake.operations().len()), (204, 1));
+    api.server_task.await.expect("it ended").expect("it served");
 }
 
 #[tokio::test]
-async fn a_closing_api_does_not_wait_for_who_asks_nothing() {
-    let limits = ConnectionLimits { drain: Duration::from_mins(10), ..Default::default() };
-    let mut api = Api::with(Fake::new(), HttpConfig::default(), limits).await;
+async fn shutdown_does_not_wait_for_idle_connections() {
+    let limits = ConnectionLimits { drain_timeout: Duration::from_mins(10), ..Default::default() };
+    let mut api = Api::with_config(Fake::new(), HttpConfig::default(), limits).await;
     let _silent = api.connect().await;
-    let _idle = served(&api).await;
+    let _idle = keep_alive_connection(&api).await;
     drop(api.stop.take());
-    let ended = tokio::time::timeout(Duration::from_secs(20), api.served).await;
-    ended.expect("it does not wait").expect("it ended").expect("it served");
+    let result = tokio::time::timeout(Duration::from_secs(20), api.server_task).await;
+    result.expect("it does not wait").expect("it ended").expect("it served");
 }
 
 #[tokio::test]
-async fn a_connection_is_kept_for_whoever_does_not_close_it() {
+async fn connections_are_kept_alive_by_default() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     let mut stream = api.connect().await;
-    // One after another, each answered before the next is sent: written, refused, absent.
+    // Sequential requests, including a successful write, a rejected one and a missing key.
     for (request, status) in [
         ("PUT /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv", "204"),
         ("PUT /v1/kv/b/k?x=1 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv", "400"),
@@ -146,9 +146,9 @@ async fn a_connection_is_kept_for_whoever_does_not_close_it() {
         ("GET /livez HTTP/1.1\r\nHost: localhost\r\nUpgrade: h2c\r\n\r\n", "200"),
     ] {
         stream.write_all(request.as_bytes()).await.expect("it is open");
-        let answer = one_answer(&mut stream, request.starts_with("HEAD")).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{request}\n{answer}");
-        assert!(!answer.to_lowercase().contains("connection: close"), "{answer}");
+        let response = read_response(&mut stream, request.starts_with("HEAD")).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{request}\n{response}");
+        assert!(!response.to_lowercase().contains("connection: close"), "{response}");
     }
     for last in ["HTTP/1.1\r\nConnection: close\r\n", "HTTP/1.0\r\n"] {
         let mut stream = api.connect().await;
@@ -159,8 +159,8 @@ async fn a_connection_is_kept_for_whoever_does_not_close_it() {
     }
 }
 
-/// Reads one answer off a connection that stays open.
-async fn one_answer(stream: &mut TcpStream, is_head: bool) -> String {
+/// Reads one response from a keep-alive connection.
+async fn read_response(stream: &mut TcpStream, is_head: bool) -> String {
     let mut bytes = Vec::new();
     loop {
         if let Some(end) = find(&bytes, b"\r\n\r\n") {
@@ -178,11 +178,11 @@ async fn one_answer(stream: &mut TcpStream, is_head: bool) -> String {
 }
 
 #[tokio::test]
-async fn http2_carries_many_requests_side_by_side() {
+async fn http2_multiplexes_requests() {
     use http_body_util::{BodyExt, Full};
     use hyper_util::rt::{TokioExecutor, TokioIo};
     let large: Vec<u8> = (0..3_000_000_u32).map(|byte| byte as u8).collect();
-    let fake = Fake::having(crate::fake::state([crate::fake::value(&large)]));
+    let fake = Fake::with_state(crate::fake::state([crate::fake::value(&large)]));
     let api = Api::open(fake.clone()).await;
     let io = TokioIo::new(api.connect().await);
     let (client, connection) =
@@ -194,9 +194,9 @@ async fn http2_carries_many_requests_side_by_side() {
             .body(Full::new(bytes::Bytes::new()))
             .expect("a request");
         async move {
-            let answer = client.send_request(request).await.expect("an answer");
-            assert_eq!(answer.status(), 200);
-            answer.into_body().collect().await.expect("a body").to_bytes()
+            let response = client.send_request(request).await.expect("an answer");
+            assert_eq!(response.status(), 200);
+            response.into_body().collect().await.expect("a body").to_bytes()
         }
     });
     let bodies = tokio::time::timeout(Duration::from_mins(1), futures_util::future::join_all(gets));
@@ -207,7 +207,7 @@ async fn http2_carries_many_requests_side_by_side() {
 }
 
 #[tokio::test]
-async fn http2_is_spoken_with_prior_knowledge() {
+async fn http2_works_with_prior_knowledge() {
     use hyper_util::rt::{TokioExecutor, TokioIo};
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;

@@ -1,5 +1,5 @@
-//! The console as a browser without script meets it: what pages say, under which headers, and what
-//! forms do. With a real browser: `tests/stator/console.rs`.
+//! Tests the console's pages, headers and forms as a browser without JavaScript sees them.
+//! `tests/stator/console.rs` uses a real browser.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use stator_core::time::WallTime;
 use stator_server::{ConnectionLimits, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::client::{Answer, Api};
-use crate::fake::{self, Fake, ME, SEALED, acknowledged, sealed, value};
+use crate::client::{Api, RawResponse};
+use crate::fake::{self, Fake, ME, SEALED, default_response, sealed, value};
 use crate::replica::copy;
 
 fn members() -> Vec<MemberStatus> {
@@ -38,7 +38,7 @@ fn members() -> Vec<MemberStatus> {
     }]
 }
 
-fn administered(request: &AdminRequest) -> AdminResult {
+fn handle_admin(request: &AdminRequest) -> AdminResult {
     match request {
         AdminRequest::Status => Ok(fake::status(members())),
         AdminRequest::Discard => Ok(AdminResponse::Discarded),
@@ -48,23 +48,24 @@ fn administered(request: &AdminRequest) -> AdminResult {
 }
 
 /// A node whose objects all have these versions.
-fn having(versions: Vec<Content>) -> std::sync::Arc<Fake> {
-    let fake = Fake::administered(administered);
-    fake.set_answers(move |operation: &Operation| -> ClientResult {
+fn fake_with(versions: Vec<Content>) -> std::sync::Arc<Fake> {
+    let fake = Fake::with_admin_handler(handle_admin);
+    fake.set_handler(move |operation: &Operation| -> ClientResult {
         match operation {
             Operation::Get { .. } => {
-                Ok(Response::Get(Box::new(fake::found(fake::state(versions.clone())))))
+                Ok(Response::Get(Box::new(fake::get_response(fake::state(versions.clone())))))
             }
-            other => Ok(acknowledged(other)),
+            other => Ok(default_response(other)),
         }
     });
     fake
 }
 
-const OWN: [(&str, &str); 2] = [("Host", "127.0.0.1:7411"), ("Origin", "http://127.0.0.1:7411")];
+const SAME_ORIGIN: [(&str, &str); 2] =
+    [("Host", "127.0.0.1:7411"), ("Origin", "http://127.0.0.1:7411")];
 
-async fn send(api: &Api, page: &str, form: &str) -> Answer {
-    api.send(&format!("POST /console/{page}"), &OWN, form.as_bytes()).await
+async fn send(api: &Api, page: &str, form: &str) -> RawResponse {
+    api.send(&format!("POST /console/{page}"), &SAME_ORIGIN, form.as_bytes()).await
 }
 
 fn put_request(fake: &Fake) -> PutRequest {
@@ -74,11 +75,11 @@ fn put_request(fake: &Fake) -> PutRequest {
 }
 
 #[tokio::test]
-async fn every_page_is_whole_without_script_and_lets_nothing_foreign_in() {
-    let fake = having(vec![value(b"milk")]);
+async fn pages_work_without_script_and_have_strict_csp() {
+    let fake = fake_with(vec![value(b"milk")]);
     fake.set_own_copy(copy(value(b"milk")));
     let api = Api::open(fake).await;
-    for (page, says) in [
+    for (page, expected) in [
         ("", "Capacity"),
         ("/", "Capacity"),
         ("/ring", "4 partitions"),
@@ -95,24 +96,28 @@ async fn every_page_is_whole_without_script_and_lets_nothing_foreign_in() {
         ("/traffic", "Staleness"),
         ("/traffic?node=n1", "Staleness"),
     ] {
-        let answer = api.get(&format!("/console{page}")).await;
-        assert_eq!(answer.status, 200, "{page}: {}", answer.text());
-        assert!(answer.text().contains(says), "{page} does not say {says}: {}", answer.text());
-        let policy = answer.header("content-security-policy").expect("a policy");
+        let response = api.get(&format!("/console{page}")).await;
+        assert_eq!(response.status, 200, "{page}: {}", response.text());
+        assert!(
+            response.text().contains(expected),
+            "{page} does not say {expected}: {}",
+            response.text()
+        );
+        let policy = response.header("content-security-policy").expect("a policy");
         assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
         assert!(policy.contains("frame-ancestors 'none'"), "{policy}");
-        assert_eq!(answer.header("x-content-type-options"), Some("nosniff"));
-        assert_eq!(answer.header("content-type"), Some("text/html; charset=utf-8"));
+        assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
+        assert_eq!(response.header("content-type"), Some("text/html; charset=utf-8"));
         for inline in [" style=", "<style", "onclick", "javascript:", "http://", "https://"] {
-            assert!(!answer.text().contains(inline), "{page} has {inline}");
+            assert!(!response.text().contains(inline), "{page} has {inline}");
         }
     }
 }
 
 #[tokio::test]
-async fn what_users_have_stored_or_ask_for_is_text_and_nothing_else() {
+async fn stored_values_and_parameters_are_escaped() {
     let hostile = b"<script>alert(1)</script>";
-    let fake = having(vec![value(hostile), value(b"\"'><img src=x>")]);
+    let fake = fake_with(vec![value(hostile), value(b"\"'><img src=x>")]);
     fake.set_own_copy(copy(value(hostile)));
     let api = Api::open(fake).await;
     let key = "%3Cscript%3E%22'%3E";
@@ -127,73 +132,70 @@ async fn what_users_have_stored_or_ask_for_is_text_and_nothing_else() {
         format!("/console/nodes?zone={key}&node={key}"),
         "/console/nodes".to_owned(),
     ] {
-        let answer = api.get(&page).await;
-        let text = answer.text();
-        // Scripts of the console's own name their source.
-        for live in ["<script>", "<img", "<zone>"] {
-            assert!(!text.contains(live), "{page} has {live}: {text}");
+        let response = api.get(&page).await;
+        let text = response.text();
+        // The console's own script tags have a `src`, so they don't match.
+        for markup in ["<script>", "<img", "<zone>"] {
+            assert!(!text.contains(markup), "{page} has {markup}: {text}");
         }
     }
     assert!(api.get("/console/nodes").await.text().contains("&lt;zone&gt;"));
 }
 
 #[tokio::test]
-async fn looking_at_a_key_reads_nothing_by_quorum() {
-    let fake = having(vec![value(b"milk")]);
+async fn viewing_key_makes_no_quorum_read() {
+    let fake = fake_with(vec![value(b"milk")]);
     fake.set_own_copy(copy(value(b"milk")));
     let api = Api::open(fake.clone()).await;
     api.get("/console/key?bucket=carts&key=alice").await;
     first_event(&api, "/console/events/key?bucket=carts&key=alice&edit=yes").await;
     assert!(fake.operations().is_empty(), "it might repair what is looked at");
-    let edited = api.get("/console/key?bucket=carts&key=alice&edit=yes").await;
-    assert!(edited.text().contains(SEALED), "the form carries the context of what is shown");
+    let edit_page = api.get("/console/key?bucket=carts&key=alice&edit=yes").await;
+    assert!(edit_page.text().contains(SEALED), "the form carries the context of what is shown");
     assert!(matches!(fake.operations()[..], [Operation::Get { .. }]));
 }
 
 #[track_caller]
-fn assert_in_order(page: &str, pieces: &[&str]) {
+fn assert_in_order(page: &str, fragments: &[&str]) {
     let mut rest = page;
-    for piece in pieces {
+    for fragment in fragments {
         rest = rest
-            .split_once(piece)
-            .unwrap_or_else(|| panic!("{piece} is missing or too early: {page}"))
+            .split_once(fragment)
+            .unwrap_or_else(|| panic!("{fragment} is missing or too early: {page}"))
             .1;
     }
 }
 
 #[tokio::test]
-async fn the_first_page_tells_health_capacity_load_and_latency() {
-    let api = Api::open(having(Vec::new())).await;
+async fn overview_shows_health_capacity_load_and_latency() {
+    let api = Api::open(fake_with(Vec::new())).await;
     let page = api.get("/console").await;
-    let pieces =
+    let fragments =
         [">Ring changes<", "\"Health\"", ">Capacity<", ">Load<", "y-axis", ">Latency<", "y-axis"];
-    assert_in_order(page.text(), &pieces);
+    assert_in_order(page.text(), &fragments);
     assert!(!page.text().contains("wheel"), "the ring has a page of its own");
 }
 
 #[tokio::test]
-async fn a_key_leads_with_its_value() {
-    let fake = having(vec![value(b"milk")]);
+async fn key_page_shows_value_first() {
+    let fake = fake_with(vec![value(b"milk")]);
     fake.set_own_copy(copy(value(b"milk")));
     let api = Api::open(fake.clone()).await;
-    let address = "/console/key?bucket=carts&key=alice";
-    assert_in_order(
-        api.get(address).await.text(),
-        &[">Value", ">milk<", "Read and edit", ">Replicas"],
-    );
-    let edited = api.get(&format!("{address}&edit=yes")).await;
-    assert_in_order(edited.text(), &[">Value", ">milk<", "<textarea", ">Replicas"]);
+    let url = "/console/key?bucket=carts&key=alice";
+    assert_in_order(api.get(url).await.text(), &[">Value", ">milk<", "Read and edit", ">Replicas"]);
+    let edit_page = api.get(&format!("{url}&edit=yes")).await;
+    assert_in_order(edit_page.text(), &[">Value", ">milk<", "<textarea", ">Replicas"]);
 
     fake.set_own_copy(copy(fake::expired(b"milk")));
-    let page = api.get(address).await;
+    let page = api.get(url).await;
     let (top, _) = page.text().split_once(">Replicas").expect("replicas");
     assert!(top.contains("has expired") && !top.contains("milk"), "{top}");
 }
 
 #[tokio::test]
-async fn a_value_that_equal_copies_do_not_show_is_read_but_not_by_updates() {
+async fn siblings_are_read_on_page_load_but_not_on_live_updates() {
     let versions = vec![value(b"milk"), value(b"tea")];
-    let fake = having(versions.clone());
+    let fake = fake_with(versions.clone());
     let state = Ok(Some(EncodedState::from_state(&fake::state(versions))));
     fake.set_own_copy(OwnCopy { state, ..copy(value(b"milk")) });
     let api = Api::open(fake.clone()).await;
@@ -213,16 +215,16 @@ async fn cluster_of(count: u64) -> Api {
         ..members().remove(0)
     };
     let mut members: Vec<MemberStatus> = (1..=count).map(member).collect();
-    members.sort_by(|one, other| one.name.cmp(&other.name));
-    let answer = move |request: &AdminRequest| match request {
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    let handler = move |request: &AdminRequest| match request {
         AdminRequest::Status => Ok(fake::status(members.clone())),
-        other => administered(other),
+        other => handle_admin(other),
     };
-    Api::open(Fake::administered(answer)).await
+    Api::open(Fake::with_admin_handler(handler)).await
 }
 
 #[tokio::test]
-async fn a_dozen_nodes_are_listed_in_natural_order() {
+async fn nodes_are_listed_in_natural_order() {
     let api = cluster_of(12).await;
     for page in ["", "/nodes", "/traffic", "/ring", "/changes"] {
         let page = api.get(&format!("/console{page}")).await;
@@ -233,7 +235,7 @@ async fn a_dozen_nodes_are_listed_in_natural_order() {
 }
 
 #[tokio::test]
-async fn more_nodes_are_shown_by_zone_and_those_that_are_down_by_name() {
+async fn large_cluster_is_grouped_by_zone_and_names_down_nodes() {
     let api = cluster_of(60).await;
     for page in ["", "/nodes", "/ring"] {
         let page = api.get(&format!("/console{page}")).await;
@@ -244,7 +246,7 @@ async fn more_nodes_are_shown_by_zone_and_those_that_are_down_by_name() {
         api.get("/console").await.text(),
         &["57 nodes can't be queried", ">down:<", ">n2<", ">n10<", "Show all 60 nodes"],
     );
-    // Only n1 can be queried and is well.
+    // Only n1 is reachable and healthy.
     for (query, cards) in
         [("", 59), ("?all=yes", 60), ("?zone=b", 20), ("?node=n1", 1), ("?zone=x", 0)]
     {
@@ -254,18 +256,18 @@ async fn more_nodes_are_shown_by_zone_and_those_that_are_down_by_name() {
 }
 
 #[tokio::test]
-async fn a_put_carries_the_context_that_was_shown_and_what_was_typed() {
-    let fake = having(Vec::new());
+async fn put_form_sends_context_and_value() {
+    let fake = fake_with(Vec::new());
     let api = Api::open(fake.clone()).await;
     let form = format!(
         "bucket=carts&key=a+b&form=text&context={SEALED}&action=put&w=all\
          &content_type=text%2Fplain&value=one%0D%0Atwo+%26+three"
     );
-    let answer = send(&api, "key", &form).await;
-    let place = answer.header("location").expect("where to look").to_owned();
-    assert_eq!(answer.status, 303);
+    let response = send(&api, "key", &form).await;
+    let location = response.header("location").expect("where to look").to_owned();
+    assert_eq!(response.status, 303);
     assert_eq!(
-        place,
+        location,
         "/console/key?bucket=carts&key=a+b&acked=3&primaries=2&fallbacks=1&durable=3"
     );
     let request = put_request(&fake);
@@ -274,12 +276,12 @@ async fn a_put_carries_the_context_that_was_shown_and_what_was_typed() {
     let NewValue::Value(stored) = request.value else { panic!("a value") };
     assert_eq!(stored.bytes, "one\ntwo & three", "line ends as they were typed");
     assert_eq!(stored.metadata.content_type, "text/plain");
-    let told = api.get(&place).await;
-    assert!(told.text().contains("2 primaries and 1 fallbacks"), "{}", told.text());
+    let page = api.get(&location).await;
+    assert!(page.text().contains("2 primaries and 1 fallbacks"), "{}", page.text());
 }
 
 /// The hidden fields of the form that puts a value, as a browser sends them.
-fn hidden(page: &str) -> String {
+fn hidden_fields(page: &str) -> String {
     let form = page.split("class=\"put\"").nth(1).expect("the form");
     let form = form.split("</form>").next().expect("its end");
     let fields = form.split("type=\"hidden\" name=\"").skip(1).filter_map(|field| {
@@ -289,36 +291,37 @@ fn hidden(page: &str) -> String {
     fields.collect()
 }
 
-/// Whoever corrects a text must not make it live for ever.
+/// Editing a value must not remove its expiry.
 #[tokio::test]
-async fn a_value_that_is_edited_keeps_its_metadata_and_its_expiry() {
+async fn edit_preserves_metadata_and_expiry() {
     let metadata = Metadata {
         content_type: "text/plain".into(),
         user: vec![("colour".into(), "käse".into()), ("zone".into(), "north".into())],
         expires_at: Some(WallTime::from_millis(4_102_444_800_000)),
     };
-    let stored = |bytes: &'static str| {
+    let content = |bytes: &'static str| {
         Content::Value(Value { bytes: bytes.into(), metadata: metadata.clone() })
     };
-    let fake = having(vec![stored("milk")]);
+    let fake = fake_with(vec![content("milk")]);
     let api = Api::open(fake.clone()).await;
     let page = api.get("/console/key?bucket=carts&key=alice&edit=yes").await;
-    for kept in ["stator-meta-zone: north", "expires 2100-01-01T00:00:00.000Z"] {
-        assert!(page.text().contains(kept), "{kept}: {}", page.text());
+    for expected in ["stator-meta-zone: north", "expires 2100-01-01T00:00:00.000Z"] {
+        assert!(page.text().contains(expected), "{expected}: {}", page.text());
     }
-    let form = format!("{}action=put&content_type=text%2Fplain&value=tea", hidden(page.text()));
+    let form =
+        format!("{}action=put&content_type=text%2Fplain&value=tea", hidden_fields(page.text()));
     assert_eq!(send(&api, "key", &form).await.status, 303, "{form}");
-    assert_eq!(put_request(&fake).value, stored("tea").into());
+    assert_eq!(put_request(&fake).value, content("tea").into());
 
-    let late = "bucket=carts&key=alice&action=put&value=tea&expires_at=784111777000";
-    let answer = send(&api, "key", late).await;
-    assert_eq!(answer.status, 400);
-    assert!(answer.text().contains("has expired"), "{}", answer.text());
+    let expired_form = "bucket=carts&key=alice&action=put&value=tea&expires_at=784111777000";
+    let response = send(&api, "key", expired_form).await;
+    assert_eq!(response.status, 400);
+    assert!(response.text().contains("has expired"), "{}", response.text());
 }
 
 #[tokio::test]
 async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
-    let fake = having(vec![value(b"milk"), value(b"\xff\x00tea")]);
+    let fake = fake_with(vec![value(b"milk"), value(b"\xff\x00tea")]);
     let api = Api::open(fake.clone()).await;
     let page = api.get("/console/key?bucket=carts&key=alice&edit=yes").await;
     let tags: Vec<&str> = page.text().split("name=\"etag\" value=\"").skip(1).collect();
@@ -329,14 +332,14 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
     let form = format!("bucket=carts&key=alice&context=AAEC&action=keep&etag={tag}");
     assert_eq!(send(&api, "key", &form).await.status, 303);
     let request = put_request(&fake);
-    let shown = SealedContext::new(vec![0, 1, 2].into());
-    assert_eq!(request.context, Some(shown), "of what was shown, not of what is there now");
+    let form_context = SealedContext::new(vec![0, 1, 2].into());
+    assert_eq!(request.context, Some(form_context), "of what was shown, not of what is there now");
     assert_eq!(request.value, value(b"\xff\x00tea").into(), "byte for byte, with its metadata");
 
-    let gone = format!("bucket=carts&key=alice&context={SEALED}&action=keep&etag=%22x%22");
-    let answer = send(&api, "key", &gone).await;
-    assert_eq!(answer.status, 404);
-    assert!(answer.text().contains("read the object again"));
+    let stale_form = format!("bucket=carts&key=alice&context={SEALED}&action=keep&etag=%22x%22");
+    let response = send(&api, "key", &stale_form).await;
+    assert_eq!(response.status, 404);
+    assert!(response.text().contains("read the object again"));
 
     let form = format!("bucket=carts&key=alice&context={SEALED}&action=delete");
     assert_eq!(send(&api, "key", &form).await.status, 303);
@@ -345,8 +348,8 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
 }
 
 #[tokio::test]
-async fn forms_of_other_pages_are_refused_and_nothing_is_written() {
-    let fake = having(Vec::new());
+async fn cross_origin_forms_are_refused() {
+    let fake = fake_with(Vec::new());
     let api = Api::open(fake.clone()).await;
     let form = b"bucket=carts&key=alice&action=put&value=x";
     let host = ("Host", "127.0.0.1:7411");
@@ -357,78 +360,83 @@ async fn forms_of_other_pages_are_refused_and_nothing_is_written() {
         vec![host, ("Origin", "http://evil.example")],
         vec![("Host", "evil.example"), ("Origin", "http://evil.example")],
     ] {
-        let answer = api.send("POST /console/key", &headers, form).await;
+        let response = api.send("POST /console/key", &headers, form).await;
         assert_eq!(
-            (answer.status, answer.outcome().as_deref()),
+            (response.status, response.outcome().as_deref()),
             (403, Some("refused")),
             "{headers:?}"
         );
-        let answer = api.send("POST /console/changes", &headers, b"action=discard").await;
-        assert_eq!(answer.status, 403);
+        let response = api.send("POST /console/changes", &headers, b"action=discard").await;
+        assert_eq!(response.status, 403);
     }
-    assert!(fake.operations().is_empty() && fake.orders().is_empty());
+    assert!(fake.operations().is_empty() && fake.admin_requests().is_empty());
     assert_eq!(send(&api, "changes", "action=discard").await.status, 303);
-    assert_eq!(fake.orders(), [AdminRequest::Discard]);
+    assert_eq!(fake.admin_requests(), [AdminRequest::Discard]);
 }
 
 #[tokio::test]
-async fn a_change_is_staged_as_the_form_says() {
-    let fake = having(Vec::new());
+async fn form_stages_ring_change() {
+    let fake = fake_with(Vec::new());
     let api = Api::open(fake.clone()).await;
-    // The fields that the kind has no use for are there, as a browser sends them.
+    // A browser also sends the fields that this kind of change doesn't use.
     let form = format!("action=stage&node={ME}&kind=weight&weight=50&zone=z&with=");
-    let answer = send(&api, "changes", &form).await;
-    assert_eq!(answer.header("location"), Some("/console/changes?done=staged"));
+    let response = send(&api, "changes", &form).await;
+    assert_eq!(response.header("location"), Some("/console/changes?done=staged"));
     let change = StagedChange::Weight(Weight::new(50).expect("a weight"));
-    assert_eq!(fake.orders(), [AdminRequest::Stage { node: ME, change }]);
-    let bad = send(&api, "changes", &format!("action=stage&node={ME}&kind=weight&weight=")).await;
-    assert_eq!(bad.status, 400);
-    assert!(bad.text().contains("whole number"), "{}", bad.text());
-    assert_eq!(fake.orders().len(), 1);
+    assert_eq!(fake.admin_requests(), [AdminRequest::Stage { node: ME, change }]);
+    let response =
+        send(&api, "changes", &format!("action=stage&node={ME}&kind=weight&weight=")).await;
+    assert_eq!(response.status, 400);
+    assert!(response.text().contains("whole number"), "{}", response.text());
+    assert_eq!(fake.admin_requests().len(), 1);
 }
 
 #[tokio::test]
-async fn off_loopback_a_form_must_carry_the_token() {
+async fn form_requires_token_off_loopback() {
     let config = HttpConfig {
         is_loopback: false,
         admin_token: Some("t0ken".to_owned()),
         ..HttpConfig::default()
     };
-    let fake = having(Vec::new());
-    let api = Api::with(fake.clone(), config, ConnectionLimits::default()).await;
-    let own = [("Host", "n1.example:7411"), ("Origin", "http://n1.example:7411")];
-    let discard =
-        async |form: &str| api.send("POST /console/changes", &own, form.as_bytes()).await.status;
+    let fake = fake_with(Vec::new());
+    let api = Api::with_config(fake.clone(), config, ConnectionLimits::default()).await;
+    let same_origin = [("Host", "n1.example:7411"), ("Origin", "http://n1.example:7411")];
+    let discard = async |form: &str| {
+        api.send("POST /console/changes", &same_origin, form.as_bytes()).await.status
+    };
     assert_eq!(discard("action=discard").await, 401);
     assert_eq!(discard("action=discard&token=wrong").await, 403);
-    assert!(fake.orders().is_empty());
+    assert!(fake.admin_requests().is_empty());
     assert_eq!(discard("action=discard&token=t0ken").await, 303);
-    assert_eq!(fake.orders(), [AdminRequest::Discard]);
-    let page = api.send("GET /console/changes", &own, b"").await;
+    assert_eq!(fake.admin_requests(), [AdminRequest::Discard]);
+    let page = api.send("GET /console/changes", &same_origin, b"").await;
     assert!(page.text().contains("type=\"password\""), "there is a field for it");
 }
 
 #[tokio::test]
-async fn assets_have_strong_tags() {
+async fn assets_have_strong_etags() {
     let api = Api::open(Fake::new()).await;
-    for (name, kind) in [
+    for (name, content_type) in [
         ("style.css", "text/css"),
         ("console.js", "text/javascript"),
         ("icon.svg", "image/svg+xml"),
     ] {
         let line = format!("GET /console/{name}");
-        let whole = api.send(&line, &[], b"").await;
-        let tag = whole.header("etag").expect("a tag").to_owned();
-        assert!(whole.header("content-type").is_some_and(|told| told.starts_with(kind)), "{name}");
-        assert!(tag.starts_with('"') && !whole.body.is_empty());
-        let again = api.send(&line, &[("If-None-Match", &tag)], b"").await;
-        assert_eq!((again.status, again.body.len()), (304, 0));
+        let response = api.send(&line, &[], b"").await;
+        let tag = response.header("etag").expect("a tag").to_owned();
+        assert!(
+            response.header("content-type").is_some_and(|header| header.starts_with(content_type)),
+            "{name}"
+        );
+        assert!(tag.starts_with('"') && !response.body.is_empty());
+        let revalidation = api.send(&line, &[("If-None-Match", &tag)], b"").await;
+        assert_eq!((revalidation.status, revalidation.body.len()), (304, 0));
         assert_eq!(api.send(&line, &[("If-None-Match", "\"x\"")], b"").await.status, 200);
         assert_eq!(api.post(&format!("/console/{name}"), "").await.status, 405);
     }
 }
 
-/// Opens a stream and reads its first event; none if it is no stream.
+/// Opens an event stream and reads up to the end of its first event.
 async fn first_event(api: &Api, path: &str) -> String {
     let mut stream = api.connect().await;
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
@@ -436,10 +444,10 @@ async fn first_event(api: &Api, path: &str) -> String {
     let reading = async {
         let mut text = String::new();
         while !text.contains("event: part") || !text.ends_with("\n\n\r\n") {
-            let mut piece = [0; 4096];
-            let read = stream.read(&mut piece).await.expect("the API answers");
+            let mut chunk = [0; 4096];
+            let read = stream.read(&mut chunk).await.expect("the API answers");
             assert!(read > 0, "the stream ended: {text}");
-            text.push_str(&String::from_utf8_lossy(&piece[..read]));
+            text.push_str(&String::from_utf8_lossy(&chunk[..read]));
         }
         text
     };
@@ -447,36 +455,36 @@ async fn first_event(api: &Api, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_stream_carries_the_blocks_of_its_page_and_ends_with_the_api() {
-    let mut api = Api::open(having(Vec::new())).await;
+async fn event_stream_sends_page_blocks_and_ends_on_shutdown() {
+    let mut api = Api::open(fake_with(Vec::new())).await;
     let text = first_event(&api, "/console/events/ring").await;
     assert!(text.contains("text/event-stream"), "{text}");
     assert!(text.contains("event: part\ndata: {\"id\":\"ring\",\"html\":\"<div"), "{text}");
-    let mut open = api.connect().await;
+    let mut stream = api.connect().await;
     let request = b"GET /console/events/ HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    open.write_all(request).await.expect("the API reads");
-    open.read_u8().await.expect("the stream has begun");
+    stream.write_all(request).await.expect("the API reads");
+    stream.read_u8().await.expect("the stream has begun");
     drop(api.stop.take());
     let mut rest = Vec::new();
-    let ending = async {
-        open.read_to_end(&mut rest).await.expect("it ends in good order");
-        (&mut api.served).await.expect("it ends").expect("without an error");
+    let shutdown = async {
+        stream.read_to_end(&mut rest).await.expect("it ends in good order");
+        (&mut api.server_task).await.expect("it ends").expect("without an error");
     };
-    tokio::time::timeout(Duration::from_secs(5), ending).await.expect("streams hold up no end");
+    tokio::time::timeout(Duration::from_secs(5), shutdown).await.expect("streams hold up no end");
     assert!(rest.ends_with(b"0\r\n\r\n"), "the last piece was sent");
 }
 
 #[tokio::test]
-async fn only_so_many_pages_are_kept_up_to_date() {
-    let api = Api::open(having(Vec::new())).await;
-    let mut open = Vec::new();
+async fn event_streams_are_limited() {
+    let api = Api::open(fake_with(Vec::new())).await;
+    let mut streams = Vec::new();
     for _ in 0..64 {
         let mut stream = api.connect().await;
         let request = b"GET /console/events/ HTTP/1.1\r\nHost: localhost\r\n\r\n";
         stream.write_all(request).await.expect("the API reads");
         stream.read_u8().await.expect("the stream has begun");
-        open.push(stream);
+        streams.push(stream);
     }
-    let refused = api.get("/console/events/").await;
-    assert_eq!((refused.status, refused.slug().as_str()), (503, "overloaded"));
+    let response = api.get("/console/events/").await;
+    assert_eq!((response.status, response.slug().as_str()), (503, "overloaded"));
 }

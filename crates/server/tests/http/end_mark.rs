@@ -1,18 +1,18 @@
-//! The line that shows a streamed response to be complete.
+//! The final line that marks a streamed response as complete.
 
 use stator_core::protocol::request::{ListPage, Operation, RequestError, Response};
 
 use crate::client::Api;
 use crate::fake::Fake;
-use crate::resp::shelf::shelf;
+use crate::resp::in_memory::memory_node;
 
 const MARK: (&str, &str) = ("Stator-End-Mark", "true");
 const NDJSON: (&str, &str) = ("Content-Type", "application/x-ndjson");
 const END: &str = "{\"end\":true}\n";
 
 #[tokio::test]
-async fn only_streams_have_an_end_mark_and_only_on_request() {
-    let api = Api::open(shelf()).await;
+async fn end_mark_is_opt_in_and_only_for_streams() {
+    let api = Api::open(memory_node()).await;
     assert_eq!(api.send("PUT /v1/kv/b/k", &[NDJSON], b"{}\n").await.status, 204);
     for (line, body, end) in [
         ("GET /v1/kv/b", "", END),
@@ -30,14 +30,14 @@ async fn only_streams_have_an_end_mark_and_only_on_request() {
 }
 
 #[tokio::test]
-async fn a_failed_stream_has_no_end_mark() {
-    let fake = Fake::answering(|operation| match operation {
+async fn failed_stream_has_no_end_mark() {
+    let fake = Fake::with_handler(|operation| match operation {
         Operation::List(request) if request.partition.get() == 0 => {
             Ok(Response::List(ListPage::default()))
         }
         _ => Err(RequestError::NotMember),
     });
-    let answer = Api::open(fake).await.send("GET /v1/kv/b", &[MARK], b"").await;
-    assert_eq!(answer.header("stator-end-mark"), Some("true"));
-    assert!(answer.text().contains("not-member") && !answer.text().contains(END));
+    let response = Api::open(fake).await.send("GET /v1/kv/b", &[MARK], b"").await;
+    assert_eq!(response.header("stator-end-mark"), Some("true"));
+    assert!(response.text().contains("not-member") && !response.text().contains(END));
 }

@@ -1,4 +1,4 @@
-//! A node that records what it is asked and answers what the test says.
+//! A fake node that records requests and returns scripted responses.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -26,25 +26,25 @@ use stator_core::time::{Stamp, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
 use stator_node::{Readiness, TopKeys};
-use stator_server::backend::{Backend, OperationReply, Reply};
+use stator_server::backend::{Backend, BackendFuture, OperationFuture};
 
 use crate::gate::Gate;
 
 pub(crate) const ME: NodeId = NodeId::new(0xa1);
 
-type Answers<Q, A> = Mutex<Box<dyn FnMut(&Q) -> A + Send>>;
+type Handler<Q, A> = Mutex<Box<dyn FnMut(&Q) -> A + Send>>;
 
 pub(crate) struct Fake {
     pub(crate) gate: Gate,
     operations: Mutex<Vec<(Operation, Duration)>>,
-    orders: Mutex<Vec<AdminRequest>>,
-    answers: Answers<Operation, ClientResult>,
-    admin_answers: Answers<AdminRequest, AdminResult>,
+    admin_requests: Mutex<Vec<AdminRequest>>,
+    handler: Handler<Operation, ClientResult>,
+    admin_handler: Handler<AdminRequest, AdminResult>,
     view: Mutex<View>,
     readiness: Mutex<Readiness>,
-    condition: Mutex<NodeStatus>,
+    status: Mutex<NodeStatus>,
     top: Mutex<TopKeys>,
-    asked_top: Mutex<Vec<usize>>,
+    top_requests: Mutex<Vec<usize>>,
     own_copy: Mutex<Option<OwnCopy>>,
     stored: Mutex<PartialUsage>,
 }
@@ -54,60 +54,59 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl Fake {
-    /// A member of a ring of its own with four partitions, which acknowledges every write and has
-    /// no object.
+    /// The only member of a ring with four partitions. It acknowledges every write and stores nothing.
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             gate: Gate::open(),
             operations: Mutex::default(),
-            orders: Mutex::default(),
-            answers: Mutex::new(Box::new(|operation| Ok(acknowledged(operation)))),
-            admin_answers: Mutex::new(Box::new(|_| Err(AdminError::Busy))),
+            admin_requests: Mutex::default(),
+            handler: Mutex::new(Box::new(|operation| Ok(default_response(operation)))),
+            admin_handler: Mutex::new(Box::new(|_| Err(AdminError::Busy))),
             view: Mutex::new(view()),
             readiness: Mutex::new(Readiness::Ready),
-            condition: Mutex::default(),
+            status: Mutex::default(),
             top: Mutex::default(),
-            asked_top: Mutex::default(),
+            top_requests: Mutex::default(),
             own_copy: Mutex::default(),
             stored: Mutex::default(),
         })
     }
 
-    pub(crate) fn answering(
-        answers: impl FnMut(&Operation) -> ClientResult + Send + 'static,
+    pub(crate) fn with_handler(
+        handler: impl FnMut(&Operation) -> ClientResult + Send + 'static,
     ) -> Arc<Self> {
         let fake = Self::new();
-        fake.set_answers(answers);
+        fake.set_handler(handler);
         fake
     }
 
     pub(crate) fn refusing(error: RequestError) -> Arc<Self> {
-        Self::answering(move |_| Err(error.clone()))
+        Self::with_handler(move |_| Err(error.clone()))
     }
 
-    pub(crate) fn having(state: ObjectState) -> Arc<Self> {
-        Self::answering(move |_| Ok(Response::Get(Box::new(found(state.clone())))))
+    pub(crate) fn with_state(state: ObjectState) -> Arc<Self> {
+        Self::with_handler(move |_| Ok(Response::Get(Box::new(get_response(state.clone())))))
     }
 
-    pub(crate) fn administered(
-        answers: impl FnMut(&AdminRequest) -> AdminResult + Send + 'static,
+    pub(crate) fn with_admin_handler(
+        handler: impl FnMut(&AdminRequest) -> AdminResult + Send + 'static,
     ) -> Arc<Self> {
         let fake = Self::new();
-        *lock(&fake.admin_answers) = Box::new(answers);
+        *lock(&fake.admin_handler) = Box::new(handler);
         fake
     }
 
-    /// The same node, whose gate lets requests wait for which this holds.
-    pub(crate) fn gated(self: Arc<Self>, waits: fn(&Operation) -> bool) -> Arc<Self> {
-        self.gate.close_for(waits);
+    /// Makes requests that match `should_block` wait at the gate.
+    pub(crate) fn gated(self: Arc<Self>, should_block: fn(&Operation) -> bool) -> Arc<Self> {
+        self.gate.close_for(should_block);
         self
     }
 
-    pub(crate) fn set_answers(
+    pub(crate) fn set_handler(
         &self,
-        answers: impl FnMut(&Operation) -> ClientResult + Send + 'static,
+        handler: impl FnMut(&Operation) -> ClientResult + Send + 'static,
     ) {
-        *lock(&self.answers) = Box::new(answers);
+        *lock(&self.handler) = Box::new(handler);
     }
 
     pub(crate) fn set_view(&self, change: impl FnOnce(&mut View)) {
@@ -118,100 +117,98 @@ impl Fake {
         *lock(&self.readiness) = readiness;
     }
 
-    pub(crate) fn set_condition(&self, condition: NodeStatus) {
-        *lock(&self.condition) = condition;
+    pub(crate) fn set_status(&self, status: NodeStatus) {
+        *lock(&self.status) = status;
     }
 
     pub(crate) fn set_top(&self, top: TopKeys) {
         *lock(&self.top) = top;
     }
 
-    /// How many of the busiest keys were asked for so far.
-    pub(crate) fn asked_top(&self) -> Vec<usize> {
-        lock(&self.asked_top).clone()
+    /// The limit of each request for the top keys so far.
+    pub(crate) fn top_requests(&self) -> Vec<usize> {
+        lock(&self.top_requests).clone()
     }
 
-    /// What shards were asked so far.
+    /// The operations received so far.
     pub(crate) fn operations(&self) -> Vec<Operation> {
         lock(&self.operations).iter().map(|(operation, _)| operation.clone()).collect()
     }
 
-    /// How long the answers may take that were asked for so far.
+    /// The timeouts of the operations received so far.
     pub(crate) fn timeouts(&self) -> Vec<Duration> {
         lock(&self.operations).iter().map(|(_, timeout)| *timeout).collect()
     }
 
-    /// What membership was asked so far; but for how it is, which the API itself looks at every
-    /// second.
-    pub(crate) fn orders(&self) -> Vec<AdminRequest> {
-        let asked = lock(&self.orders);
-        asked.iter().filter(|request| **request != AdminRequest::Status).cloned().collect()
+    /// The admin requests received so far, except for `Status`, which the API polls every second.
+    pub(crate) fn admin_requests(&self) -> Vec<AdminRequest> {
+        let requests = lock(&self.admin_requests);
+        requests.iter().filter(|request| **request != AdminRequest::Status).cloned().collect()
     }
 
-    /// What the node counts.
+    /// Sets the response to `Query::Stored`.
     pub(crate) fn set_stored(&self, stored: PartialUsage) {
         *lock(&self.stored) = stored;
     }
 
-    /// What the node itself has of any object.
+    /// Sets the local copy that the node returns for every key.
     pub(crate) fn set_own_copy(&self, copy: OwnCopy) {
         *lock(&self.own_copy) = Some(copy);
     }
 }
 
 impl Backend for Fake {
-    fn request(&self, operation: Operation, timeout: Duration) -> OperationReply<'_> {
-        OperationReply::Right(Box::pin(async move {
+    fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
+        OperationFuture::Right(Box::pin(async move {
             self.gate.enter(&operation).await;
-            let answer = lock(&self.answers)(&operation);
+            let response = lock(&self.handler)(&operation);
             lock(&self.operations).push((operation, timeout));
             self.gate.leave();
-            answer
+            response
         }))
     }
 
     fn has_seen(
         &self,
         _key: &ObjectKey,
-        found: Option<&SealedContext>,
-        wanted: &SealedContext,
+        current: Option<&SealedContext>,
+        required: &SealedContext,
     ) -> Result<bool, ContextError> {
-        if wanted.to_bytes().is_empty() {
+        if required.to_bytes().is_empty() {
             return Err(ContextError::Malformed);
         }
-        Ok(found == Some(wanted))
+        Ok(current == Some(required))
     }
 
-    fn admin(&self, request: AdminRequest, _timeout: Duration) -> Reply<'_, AdminResult> {
-        let answer = lock(&self.admin_answers)(&request);
-        lock(&self.orders).push(request);
-        Box::pin(std::future::ready(answer))
+    fn admin(&self, request: AdminRequest, _timeout: Duration) -> BackendFuture<'_, AdminResult> {
+        let response = lock(&self.admin_handler)(&request);
+        lock(&self.admin_requests).push(request);
+        Box::pin(std::future::ready(response))
     }
 
-    fn query(&self, query: Query) -> Reply<'_, query::QueryResponses> {
-        let one = query::QueryResponses::single;
-        let answers = match query {
+    fn query(&self, query: Query) -> BackendFuture<'_, query::QueryResponses> {
+        let single = query::QueryResponses::single;
+        let responses = match query {
             Query::Status => {
                 // The first shard reports everything.
-                let NodeStatus { shards, silent_shards, total: whole } =
-                    lock(&self.condition).clone();
-                let mut received = vec![QueryResponse::Status(Box::new(whole))];
+                let NodeStatus { shards, silent_shards, total } = lock(&self.status).clone();
+                let mut received = vec![QueryResponse::Status(Box::new(total))];
                 received
                     .resize((shards - silent_shards).into(), QueryResponse::Status(Box::default()));
                 query::QueryResponses { expected: shards, received }
             }
-            Query::Stored { excluded: without } if without.contains(&ME) => one(None),
-            Query::Stored { .. } => one(Some(QueryResponse::Stored(lock(&self.stored).clone()))),
+            Query::Stored { excluded } if excluded.contains(&ME) => single(None),
+            Query::Stored { .. } => single(Some(QueryResponse::Stored(lock(&self.stored).clone()))),
             Query::OwnCopy(_) => {
-                one(Some(QueryResponse::OwnCopy(lock(&self.own_copy).clone().map(Box::new))))
+                single(Some(QueryResponse::OwnCopy(lock(&self.own_copy).clone().map(Box::new))))
             }
-            Query::Copy(_) | Query::RaiseRounds(_) => one(None),
+            Query::Copy(_) | Query::RaiseRounds(_) => single(None),
         };
-        Box::pin(std::future::ready(answers))
+        Box::pin(std::future::ready(responses))
     }
 
-    fn top(&self, most: usize) -> TopKeys {
-        lock(&self.asked_top).push(most);
+    fn top_keys(&self, limit: usize) -> TopKeys {
+        lock(&self.top_requests).push(limit);
         lock(&self.top).clone()
     }
 
@@ -252,15 +249,15 @@ pub(crate) fn sealed() -> SealedContext {
 /// [`sealed`] as clients see it.
 pub(crate) const SEALED: &str = "__5jb250ZXh0";
 
-pub(crate) fn acknowledged(operation: &Operation) -> Response {
-    let answered =
+pub(crate) fn default_response(operation: &Operation) -> Response {
+    let counts =
         ReplicaCounts { primaries: 2, fallbacks: 1, durable: 3, configured: 3, existing: 3 };
     match operation {
         Operation::Get { .. } => Response::Get(Box::new(GetResponse {
             state: ObjectState::default(),
             context: None,
             digest: ObjectDigest::new([0; 16]),
-            replicas: ReplicaCounts { durable: 0, ..answered },
+            replicas: ReplicaCounts { durable: 0, ..counts },
             round: stator_core::protocol::collect::CollectRound(0),
             generation: None,
         })),
@@ -269,15 +266,15 @@ pub(crate) fn acknowledged(operation: &Operation) -> Response {
         Operation::List(_) => Response::List(ListPage::default()),
         _ => Response::Put(PutResponse {
             context: sealed(),
-            replicas: answered,
+            replicas: counts,
             versions: None,
             row: None,
         }),
     }
 }
 
-/// A get's answer that found this state.
-pub(crate) fn found(state: ObjectState) -> GetResponse {
+/// A get response with `state`.
+pub(crate) fn get_response(state: ObjectState) -> GetResponse {
     GetResponse {
         context: (!state.is_unwritten()).then(sealed),
         state,
@@ -293,8 +290,8 @@ pub(crate) fn found(state: ObjectState) -> GetResponse {
     }
 }
 
-/// When the versions of these tests were written: Sun, 06 Nov 1994 08:49:37 GMT.
-pub(crate) const WRITTEN: WallTime = WallTime::from_millis(784_111_777_000);
+/// The timestamp of all test versions: Sun, 06 Nov 1994 08:49:37 GMT.
+pub(crate) const WRITTEN_AT: WallTime = WallTime::from_millis(784_111_777_000);
 
 pub(crate) fn value(bytes: &[u8]) -> Content {
     let metadata = Metadata { content_type: "text/x-cart".into(), ..Metadata::default() };
@@ -303,7 +300,7 @@ pub(crate) fn value(bytes: &[u8]) -> Content {
 
 /// A value that expired long ago.
 pub(crate) fn expired(bytes: &[u8]) -> Content {
-    let metadata = Metadata { expires_at: Some(WRITTEN), ..Metadata::default() };
+    let metadata = Metadata { expires_at: Some(WRITTEN_AT), ..Metadata::default() };
     Content::Value(Value { bytes: Bytes::copy_from_slice(bytes), metadata })
 }
 
@@ -312,7 +309,7 @@ pub(crate) fn state(versions: impl IntoIterator<Item = Content>) -> ObjectState 
     let mut state = ObjectState::default();
     for (counter, content) in (1..).zip(versions) {
         let dot = Dot { actor: ActorId::new(5), counter };
-        let sibling = Sibling { dot, stamp: Stamp::at(WRITTEN), content };
+        let sibling = Sibling { dot, stamp: Stamp::at(WRITTEN_AT), content };
         state.write(ConflictRule::Siblings, &Context::default(), sibling);
     }
     state

@@ -1,4 +1,4 @@
-//! Lets a fake node answer only as often as a test says, and notes how much it is asked at a time.
+//! Blocks a fake node's requests until a test releases them, and tracks their concurrency.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,79 +8,79 @@ use stator_core::object::ObjectKey;
 use stator_core::protocol::request::Operation;
 use tokio::sync::{Semaphore, watch};
 
-/// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout for every wait.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What each request passes before it is answered. Open unless a test closes it.
+/// Every request passes through the gate before it is handled. Open by default.
 pub(crate) struct Gate {
     permits: Semaphore,
-    waits: OnceLock<fn(&Operation) -> bool>,
-    begun: watch::Sender<Vec<String>>,
-    under_way: watch::Sender<usize>,
-    most: AtomicUsize,
+    should_block: OnceLock<fn(&Operation) -> bool>,
+    started: watch::Sender<Vec<String>>,
+    in_flight: watch::Sender<usize>,
+    max_in_flight: AtomicUsize,
 }
 
 impl Gate {
     pub(crate) fn open() -> Self {
         Self {
             permits: Semaphore::new(0),
-            waits: OnceLock::new(),
-            begun: watch::Sender::default(),
-            under_way: watch::Sender::default(),
-            most: AtomicUsize::new(0),
+            should_block: OnceLock::new(),
+            started: watch::Sender::default(),
+            in_flight: watch::Sender::default(),
+            max_in_flight: AtomicUsize::new(0),
         }
     }
 
-    /// From now on, requests for which this holds wait until they are let in.
-    pub(crate) fn close_for(&self, waits: fn(&Operation) -> bool) {
-        self.waits.set(waits).expect("a gate is closed once");
+    /// Blocks requests that match `should_block` until they are released.
+    pub(crate) fn close_for(&self, should_block: fn(&Operation) -> bool) {
+        self.should_block.set(should_block).expect("a gate is closed once");
     }
 
-    pub(crate) fn let_in(&self, count: usize) {
+    pub(crate) fn release(&self, count: usize) {
         self.permits.add_permits(count);
     }
 
-    /// Waits until so many requests have begun; what all were.
-    pub(crate) async fn begun(&self, count: usize) -> Vec<String> {
-        let mut begun = self.begun.subscribe();
-        let waiting = begun.wait_for(|begun| begun.len() >= count);
-        let begun = tokio::time::timeout(PATIENCE, waiting).await;
-        begun.expect("they begin").expect("the node is there").clone()
+    /// Waits until `count` requests have started, and returns their descriptions.
+    pub(crate) async fn wait_for_started(&self, count: usize) -> Vec<String> {
+        let mut started = self.started.subscribe();
+        let wait = started.wait_for(|started| started.len() >= count);
+        let started = tokio::time::timeout(TIMEOUT, wait).await;
+        started.expect("they begin").expect("the node is there").clone()
     }
 
-    /// Waits until so many requests are under way at a time.
-    pub(crate) async fn asked(&self, count: usize) {
-        let mut under_way = self.under_way.subscribe();
-        let waiting = under_way.wait_for(|under_way| *under_way >= count);
-        let asked = tokio::time::timeout(PATIENCE, waiting).await;
-        asked.expect("they are asked").expect("the node is there");
+    /// Waits until `count` requests are in flight at once.
+    pub(crate) async fn wait_for_in_flight(&self, count: usize) {
+        let mut in_flight = self.in_flight.subscribe();
+        let wait = in_flight.wait_for(|in_flight| *in_flight >= count);
+        let result = tokio::time::timeout(TIMEOUT, wait).await;
+        result.expect("they are asked").expect("the node is there");
     }
 
-    /// The most that were under way at a time, since that was last forgotten.
-    pub(crate) fn most(&self) -> usize {
-        self.most.load(Ordering::SeqCst)
+    /// The peak number of requests in flight since the last reset.
+    pub(crate) fn max_in_flight(&self) -> usize {
+        self.max_in_flight.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn forget_most(&self) {
-        self.most.store(0, Ordering::SeqCst);
+    pub(crate) fn reset_max_in_flight(&self) {
+        self.max_in_flight.store(0, Ordering::SeqCst);
     }
 
     pub(crate) async fn enter(&self, operation: &Operation) {
-        self.under_way.send_modify(|count| *count += 1);
-        self.most.fetch_max(*self.under_way.borrow(), Ordering::SeqCst);
-        self.begun.send_modify(|begun| begun.push(shown(operation)));
-        if self.waits.get().is_some_and(|waits| waits(operation)) {
+        self.in_flight.send_modify(|count| *count += 1);
+        self.max_in_flight.fetch_max(*self.in_flight.borrow(), Ordering::SeqCst);
+        self.started.send_modify(|started| started.push(describe(operation)));
+        if self.should_block.get().is_some_and(|should_block| should_block(operation)) {
             self.permits.acquire().await.expect("it stays open").forget();
         }
     }
 
     pub(crate) fn leave(&self) {
-        self.under_way.send_modify(|count| *count -= 1);
+        self.in_flight.send_modify(|count| *count -= 1);
     }
 }
 
-/// What a request is for, in a word and its key.
-fn shown(operation: &Operation) -> String {
+/// Formats an operation as its name and key.
+fn describe(operation: &Operation) -> String {
     let name = |key: &ObjectKey| String::from_utf8_lossy(key.key().as_bytes()).into_owned();
     match operation {
         Operation::Get { key, .. } => format!("get {}", name(key)),

@@ -1,12 +1,12 @@
-//! Clients that mean harm, or are broken: what they send is answered clearly or their connection is
-//! closed, the memory that they hold is bounded, and everyone else is served.
+//! Malicious or broken clients get a clear error or are disconnected. Their memory use is bounded, and other
+//! clients are still served.
 
-mod crowds;
 mod floods;
+mod idle_connections;
 mod routes;
-mod shapes;
 mod slow_readers;
 mod slow_writers;
+mod smuggling;
 
 use std::time::Duration;
 
@@ -15,35 +15,34 @@ use tokio::net::TcpStream;
 
 use crate::client::Api;
 
-/// How long an API may take for what it does by itself.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for the API to respond or disconnect.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Everything that an API answers to these bytes, until it closes the connection; the sender goes
-/// on sending for as long as it may.
-async fn told(api: &Api, bytes: &[u8]) -> String {
+/// Sends as much of `bytes` as the API accepts, and returns all output until the connection closes.
+async fn send_raw(api: &Api, bytes: &[u8]) -> String {
     let (mut reader, mut writer) = api.connect().await.into_split();
     let bytes = bytes.to_vec();
-    let sending = tokio::spawn(async move {
-        // A refused sender may not get rid of all of it.
+    let sender = tokio::spawn(async move {
+        // The write may fail once the request is refused.
         let _ = writer.write_all(&bytes).await;
         writer
     });
-    let mut told = Vec::new();
-    // A connection that is cut shows in what was read until then.
-    let _ = tokio::time::timeout(PATIENCE, reader.read_to_end(&mut told)).await.expect("closed");
-    drop(sending.await);
-    String::from_utf8_lossy(&told).into_owned()
+    let mut response = Vec::new();
+    // After a reset, the test checks the bytes received so far.
+    let _ = tokio::time::timeout(TIMEOUT, reader.read_to_end(&mut response)).await.expect("closed");
+    drop(sender.await);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-/// The statuses in what was told.
-fn statuses(told: &str) -> Vec<u16> {
-    let heads = told.split("HTTP/1.1 ").skip(1);
+/// The status codes in a raw response stream.
+fn statuses(response: &str) -> Vec<u16> {
+    let heads = response.split("HTTP/1.1 ").skip(1);
     heads.filter_map(|head| head.get(..3)?.parse().ok()).collect()
 }
 
-/// Reads until the connection is closed or cut; how much came.
+/// Reads until the connection is closed or reset, and returns the number of bytes read.
 async fn read_to_close(stream: &mut TcpStream) -> usize {
-    let mut read = Vec::new();
-    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut read)).await.expect("closed");
-    read.len()
+    let mut buffer = Vec::new();
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut buffer)).await.expect("closed");
+    buffer.len()
 }

@@ -1,4 +1,4 @@
-//! Where an object lives.
+//! Locating an object's replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::client::Api;
 use crate::fake::{Fake, ME, key, member, ring};
 
 #[tokio::test]
-async fn an_objects_preference_list_is_told() {
+async fn locate_returns_preference_list() {
     let fake = Fake::new();
     let (second, third) = (NodeId::new(0xb2), NodeId::new(0xc3));
     fake.set_view(|view| {
@@ -22,7 +22,7 @@ async fn an_objects_preference_list_is_told() {
         view.ring = Some(Arc::new(ring));
         view.suspected = Arc::new(BTreeMap::from([(third, Suspicion::Down)]));
     });
-    let answer = Api::open(fake).await.get("/v1/locate/carts/a%2Fb").await;
+    let response = Api::open(fake).await.get("/v1/locate/carts/a%2Fb").await;
     let token = key("carts", b"a/b").token();
     let expected = json!({
         "token": token.to_string(),
@@ -34,13 +34,13 @@ async fn an_objects_preference_list_is_told() {
         ],
         "fallbacks": [{ "name": "n2", "id": "00000000000000b2", "state": "up" }],
     });
-    assert_eq!((answer.status, answer.json()), (200, expected));
+    assert_eq!((response.status, response.json()), (200, expected));
 }
 
 #[tokio::test]
-async fn a_node_without_a_ring_can_not_say() {
+async fn locate_fails_without_ring() {
     let fake = Fake::new();
     fake.set_view(|view| view.ring = None);
-    let answer = Api::open(fake).await.get("/v1/locate/b/k").await;
-    assert_eq!((answer.status, answer.slug().as_str()), (503, "not-member"));
+    let response = Api::open(fake).await.get("/v1/locate/b/k").await;
+    assert_eq!((response.status, response.slug().as_str()), (503, "not-member"));
 }

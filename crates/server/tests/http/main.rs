@@ -1,5 +1,5 @@
-//! The APIs over a real loopback socket, with a node behind them that only records what it is
-//! asked: HTTP here, the Redis protocol in `resp`, native clients in `native`.
+//! Tests the APIs over a real loopback socket, against a fake node that records requests. HTTP is tested
+//! here, the Redis protocol in `resp`, and the native protocol in `native`.
 
 mod abandoned;
 mod bad_input;

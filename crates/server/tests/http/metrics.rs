@@ -1,17 +1,17 @@
-//! The page of figures: its two forms, and what it says of a node whose membership is silent.
+//! The metrics page: its two formats, and its contents when membership doesn't respond.
 
 use crate::client::Api;
 use crate::fake::Fake;
 
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
-const OPEN: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// What a current Prometheus sends.
+/// The `Accept` header of a current Prometheus.
 const ACCEPT: &str =
     "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2";
 
 #[tokio::test]
-async fn who_asks_for_openmetrics_gets_it_and_everybody_else_the_older_text() {
+async fn accept_header_selects_metrics_format() {
     let api = Api::open(Fake::new()).await;
     let plain = api.get("/metrics").await;
     assert_eq!((plain.status, plain.header("content-type")), (200, Some(PLAIN)));
@@ -19,16 +19,16 @@ async fn who_asks_for_openmetrics_gets_it_and_everybody_else_the_older_text() {
     assert!(text.contains("# TYPE stator_requests_total counter\n"), "{text}");
     assert!(!text.contains("# EOF"));
 
-    let open = api.send("GET /metrics", &[("Accept", ACCEPT)], b"").await;
-    assert_eq!((open.status, open.header("content-type")), (200, Some(OPEN)));
-    let text = open.text();
+    let openmetrics = api.send("GET /metrics", &[("Accept", ACCEPT)], b"").await;
+    assert_eq!((openmetrics.status, openmetrics.header("content-type")), (200, Some(OPENMETRICS)));
+    let text = openmetrics.text();
     assert!(text.contains("# TYPE stator_requests counter\n"), "{text}");
     assert!(text.ends_with("# EOF\n"));
 }
 
 #[tokio::test]
-async fn a_node_whose_membership_does_not_answer_tells_what_else_it_knows() {
-    // The fake's membership answers nothing but that it is busy.
+async fn metrics_are_partial_when_membership_is_busy() {
+    // The fake's membership always returns `Busy`.
     let page = Api::open(Fake::new()).await.get("/metrics").await;
     let text = page.text();
     assert!(text.contains("\nstator_ring_version 1"), "{text}");
@@ -37,7 +37,7 @@ async fn a_node_whose_membership_does_not_answer_tells_what_else_it_knows() {
 }
 
 #[tokio::test]
-async fn answers_are_counted_by_class() {
+async fn responses_are_counted_by_class() {
     let api = Api::open(Fake::new()).await;
     api.get("/v1/kv/b/absent").await;
     api.put("/v1/kv/b/k", b"v").await;

@@ -1,11 +1,11 @@
-//! The API of native clients.
+//! The native protocol.
 
 mod abandoned;
+mod bad_input;
 mod bounds;
 mod calls;
 mod client;
 mod sessions;
-mod strangers;
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use stator_core::protocol::request::Operation;
 
 use crate::fake::Fake;
 
-/// A node at which gets of keys that begin with `slow` wait.
-fn slow_at_some() -> Arc<Fake> {
+/// A node that blocks gets of keys that start with `slow`.
+fn fake_with_slow_keys() -> Arc<Fake> {
     let is_slow = |operation: &Operation| match operation {
         Operation::Get { key, .. } => key.key().as_bytes().starts_with(b"slow"),
         _ => false,

@@ -1,4 +1,4 @@
-//! What a node tells of itself.
+//! A node's own status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use crate::client::Api;
 use crate::fake::{Fake, ME, member, ring, status};
 
 const SECOND: NodeId = NodeId::new(0xb2);
-const GONE: NodeId = NodeId::new(0xc3);
+const DEPARTED: NodeId = NodeId::new(0xc3);
 
-fn replica(root: Option<u128>, counts: bool, quarantined: u32) -> PartitionStatus {
+fn replica(root: Option<u128>, is_readable: bool, quarantined: u32) -> PartitionStatus {
     PartitionStatus {
         root: root.map(TreeSum::from_bits),
-        is_readable: counts,
-        actor: counts.then_some(ActorId::new(0xf)),
+        is_readable,
+        actor: is_readable.then_some(ActorId::new(0xf)),
         quarantined,
         bytes: 100,
         round: CollectRound::default(),
@@ -38,21 +38,22 @@ fn replica(root: Option<u128>, counts: bool, quarantined: u32) -> PartitionStatu
     }
 }
 
-fn condition() -> NodeStatus {
+fn node_status() -> NodeStatus {
     let hints = BTreeMap::from([
         (SECOND, HintStats { objects: 3, bytes: 30, oldest: Some(WallTime::from_millis(9)) }),
-        (GONE, HintStats { objects: 1, bytes: 4, oldest: None }),
+        (DEPARTED, HintStats { objects: 1, bytes: 4, oldest: None }),
     ]);
     let partitions = BTreeMap::from([
         (Partition::new(0), replica(Some(0xab), true, 0)),
         (Partition::new(2), replica(None, false, 5)),
     ]);
-    let upkeep = BackgroundCounts { exchanges: 7, read_repairs: 2, ..BackgroundCounts::default() };
-    let shard = ShardStatus { partitions, hints, background: upkeep, ..ShardStatus::default() };
+    let background =
+        BackgroundCounts { exchanges: 7, read_repairs: 2, ..BackgroundCounts::default() };
+    let shard = ShardStatus { partitions, hints, background, ..ShardStatus::default() };
     NodeStatus::from_shards(2, [shard])
 }
 
-fn with_condition() -> Arc<Fake> {
+fn fake_with_status() -> Arc<Fake> {
     let fake = Fake::new();
     fake.set_view(|view| {
         let mut ring = ring();
@@ -60,23 +61,23 @@ fn with_condition() -> Arc<Fake> {
         ring.table.iter_mut().for_each(|owners| owners.push(SECOND));
         view.ring = Some(Arc::new(ring));
     });
-    fake.set_condition(condition());
+    fake.set_status(node_status());
     fake
 }
 
 #[tokio::test]
-async fn a_node_tells_what_it_holds_and_how_far_its_replicas_are() {
-    let answer = Api::open(with_condition()).await.get("/v1/node").await;
-    let mut document = answer.json();
-    assert_eq!(answer.status, 200);
-    let done = document["since_start"].take();
+async fn node_reports_hints_and_replica_status() {
+    let response = Api::open(fake_with_status()).await.get("/v1/node").await;
+    let mut document = response.json();
+    assert_eq!(response.status, 200);
+    let counters = document["since_start"].take();
     let fields = document.as_object_mut().expect("a document");
     assert_eq!(fields.remove("open_to_all"), Some(json!([])));
     assert_eq!(fields.remove("misplaced_hints"), Some(json!(false)));
     assert_eq!(fields.remove("disk_stalled"), Some(json!(false)));
     assert_eq!(fields.remove("clock_offset_ms"), Some(json!(0)));
     assert_eq!(fields.remove("lagging_clocks"), Some(json!([])));
-    assert_eq!((&done["exchanges"], &done["read_repairs"]), (&json!(7), &json!(2)));
+    assert_eq!((&counters["exchanges"], &counters["read_repairs"]), (&json!(7), &json!(2)));
     let expected = json!({
         "name": "n1", "id": "00000000000000a1", "removed": false, "ring_version": 1, "ring_partitions": 4,
         "version": env!("CARGO_PKG_VERSION"), "uptime_seconds": 0, "disk_bytes": 0,
@@ -104,45 +105,44 @@ async fn a_node_tells_what_it_holds_and_how_far_its_replicas_are() {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_up_and_has_not_caught_up_is_no_copy() {
-    let fake = with_condition();
-    let mut condition = condition();
-    condition.total.lagging_owners =
-        BTreeMap::from([(Partition::new(0), BTreeSet::from([SECOND]))]);
-    fake.set_condition(condition);
+async fn lagging_peer_is_not_in_sync() {
+    let fake = fake_with_status();
+    let mut status = node_status();
+    status.total.lagging_owners = BTreeMap::from([(Partition::new(0), BTreeSet::from([SECOND]))]);
+    fake.set_status(status);
     let api = Api::open(fake).await;
     let document = api.get("/v1/node").await.json();
     let expected = json!({ "partition": 0, "in_sync": ["n1"], "wanted": 2 });
     assert_eq!(document["under_replicated"][0], expected);
-    let figures = api.get("/metrics").await;
+    let metrics = api.get("/metrics").await;
     assert!(
-        figures.text().contains("\nstator_partitions_under_replicated 2"),
+        metrics.text().contains("\nstator_partitions_under_replicated 2"),
         "{}",
-        figures.text()
+        metrics.text()
     );
-    assert!(figures.text().contains("\nstator_tolerable_node_losses{keeps=\"data\"} 0"));
+    assert!(metrics.text().contains("\nstator_tolerable_node_losses{keeps=\"data\"} 0"));
 }
 
 #[tokio::test]
-async fn a_node_keeps_its_name_while_it_is_being_replaced() {
-    let fake = with_condition();
+async fn node_keeps_name_during_replacement() {
+    let fake = fake_with_status();
     fake.set_view(|view| {
         let to = view.ring.clone().expect("a ring");
         let mut from = Ring::clone(&to);
         from.version = RingVersion(0);
-        from.members.insert(GONE, member("n3"));
-        from.table[0] = vec![GONE];
+        from.members.insert(DEPARTED, member("n3"));
+        from.table[0] = vec![DEPARTED];
         view.transition = Transition::new(Arc::new(from), to).map(Arc::new);
     });
     let api = Api::open(fake).await;
     assert_eq!(api.get("/v1/node").await.json()["hints"][1]["for"], "n3");
-    let figures = api.get("/metrics").await;
-    assert!(figures.text().contains("\nstator_hints{owner=\"n3\"} 1"), "{}", figures.text());
+    let metrics = api.get("/metrics").await;
+    assert!(metrics.text().contains("\nstator_hints{owner=\"n3\"} 1"), "{}", metrics.text());
 }
 
 #[tokio::test]
-async fn the_list_of_partitions_can_be_left_out() {
-    let api = Api::open(with_condition()).await;
+async fn partition_list_can_be_omitted() {
+    let api = Api::open(fake_with_status()).await;
     assert_eq!(api.get("/v1/node?partitions=no").await.json()["partitions"], Value::Null);
     assert_eq!(api.get("/v1/node?partitions=some").await.status, 400);
     assert_eq!(api.get("/v1/node?roots=no").await.status, 400);
@@ -150,8 +150,8 @@ async fn the_list_of_partitions_can_be_left_out() {
 }
 
 #[tokio::test]
-async fn in_the_cluster_a_node_counts_its_own_hints_and_claims_nothing_of_others() {
-    let each = |id, name: &str| MemberStatus {
+async fn cluster_status_counts_only_local_hints() {
+    let member_status = |id, name: &str| MemberStatus {
         id,
         name: name.to_owned(),
         zone: "z".to_owned(),
@@ -163,9 +163,9 @@ async fn in_the_cluster_a_node_counts_its_own_hints_and_claims_nothing_of_others
         ring: RingVersion(1),
         silent_for: None,
     };
-    let members = vec![each(ME, "n1"), each(SECOND, "n2")];
-    let fake = Fake::administered(move |_| Ok(status(members.clone())));
-    fake.set_condition(condition());
+    let members = vec![member_status(ME, "n1"), member_status(SECOND, "n2")];
+    let fake = Fake::with_admin_handler(move |_| Ok(status(members.clone())));
+    fake.set_status(node_status());
     let document = Api::open(fake).await.get("/v1/cluster").await.json();
     let hints: Vec<&Value> =
         document["members"].as_array().expect("members").iter().map(|m| &m["hints"]).collect();

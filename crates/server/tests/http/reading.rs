@@ -1,4 +1,4 @@
-//! Get and head.
+//! `GET` and `HEAD` of objects.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,56 +8,57 @@ use stator_core::protocol::request::{Operation, ReplicaCounts, RequestError, Res
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_node::Readiness;
 
-use crate::client::{Answer, Api, find};
-use crate::fake::{Fake, SEALED, expired, found, key, state, value};
+use crate::client::{Api, RawResponse, find};
+use crate::fake::{Fake, SEALED, expired, get_response, key, state, value};
 
 #[tokio::test]
-async fn one_value_comes_as_its_own_bytes() {
+async fn single_value_is_returned_verbatim() {
     let metadata = Metadata {
         content_type: "image/x-\u{fc}".into(),
         user: vec![("color".into(), "red".into()), ("raw".into(), Bytes::from_static(b"\xff"))],
         expires_at: None,
     };
     let bytes: Bytes = (0..=255).collect::<Vec<u8>>().into();
-    let stored = Content::Value(Value { bytes: bytes.clone(), metadata });
-    let fake = Fake::having(state([stored]));
+    let content = Content::Value(Value { bytes: bytes.clone(), metadata });
+    let fake = Fake::with_state(state([content]));
     let api = Api::open(fake.clone()).await;
-    let answer = api.get("/v1/kv/carts/alice").await;
+    let response = api.get("/v1/kv/carts/alice").await;
 
-    assert_eq!((answer.status, &answer.body[..]), (200, &bytes[..]));
-    assert_eq!(answer.header("content-type"), Some("image/x-ü"));
-    assert_eq!(answer.header("content-length"), Some("256"));
-    assert_eq!(answer.header("etag"), Some(format!("\"{}\"", "d1".repeat(16)).as_str()));
-    assert_eq!(answer.header("last-modified"), Some("Sun, 06 Nov 1994 08:49:37 GMT"));
-    assert_eq!(answer.header("stator-context"), Some(SEALED));
-    assert_eq!(answer.header("stator-replicas"), Some("answered=2; primaries=2; fallbacks=0"));
-    assert_eq!(answer.header("stator-meta-color"), Some("red"));
-    assert_eq!(answer.header_bytes("stator-meta-raw"), Some(&b"\xff"[..]));
-    assert_eq!(answer.header("cache-control"), Some("no-cache"));
-    assert_eq!(answer.header("content-security-policy"), Some("sandbox"));
-    let asked = fake.operations();
-    let [Operation::Get { key: asked, quorum, with_context: true }] = &asked[..] else {
-        panic!("{asked:?}")
+    assert_eq!((response.status, &response.body[..]), (200, &bytes[..]));
+    assert_eq!(response.header("content-type"), Some("image/x-ü"));
+    assert_eq!(response.header("content-length"), Some("256"));
+    assert_eq!(response.header("etag"), Some(format!("\"{}\"", "d1".repeat(16)).as_str()));
+    assert_eq!(response.header("last-modified"), Some("Sun, 06 Nov 1994 08:49:37 GMT"));
+    assert_eq!(response.header("stator-context"), Some(SEALED));
+    assert_eq!(response.header("stator-replicas"), Some("answered=2; primaries=2; fallbacks=0"));
+    assert_eq!(response.header("stator-meta-color"), Some("red"));
+    assert_eq!(response.header_bytes("stator-meta-raw"), Some(&b"\xff"[..]));
+    assert_eq!(response.header("cache-control"), Some("no-cache"));
+    assert_eq!(response.header("content-security-policy"), Some("sandbox"));
+    let operations = fake.operations();
+    let [Operation::Get { key: requested_key, quorum, with_context: true }] = &operations[..]
+    else {
+        panic!("{operations:?}")
     };
-    assert_eq!((asked, *quorum), (&key("carts", b"alice"), QuorumOptions::default()));
+    assert_eq!((requested_key, *quorum), (&key("carts", b"alice"), QuorumOptions::default()));
     assert_eq!(fake.timeouts(), [std::time::Duration::from_secs(2)]);
 }
 
 #[tokio::test]
-async fn a_value_without_a_type_and_without_bytes_is_still_a_value() {
+async fn empty_untyped_value_is_found() {
     let empty = Content::Value(Value { bytes: Bytes::new(), metadata: Metadata::default() });
-    let answer = Api::open(Fake::having(state([empty]))).await.get("/v1/kv/b/k").await;
-    assert_eq!((answer.status, answer.body.len()), (200, 0));
-    assert_eq!(answer.header("content-type"), Some("application/octet-stream"));
+    let response = Api::open(Fake::with_state(state([empty]))).await.get("/v1/kv/b/k").await;
+    assert_eq!((response.status, response.body.len()), (200, 0));
+    assert_eq!(response.header("content-type"), Some("application/octet-stream"));
 }
 
 #[tokio::test]
-async fn a_query_reaches_the_coordinator() {
-    let fake = Fake::having(state([value(b"v")]));
+async fn query_options_reach_coordinator() {
+    let fake = Fake::with_state(state([value(b"v")]));
     let path = "/v1/kv/b/k?r=3&pr=one&quorum=strict&timeout=10000";
     assert_eq!(Api::open(fake.clone()).await.get(path).await.status, 200);
-    let asked = fake.operations();
-    let [Operation::Get { quorum, .. }] = &asked[..] else { panic!("{asked:?}") };
+    let operations = fake.operations();
+    let [Operation::Get { quorum, .. }] = &operations[..] else { panic!("{operations:?}") };
     assert_eq!(quorum.r, Some(Level::Count(3)));
     assert_eq!(quorum.pr, Some(Level::One));
     assert_eq!(quorum.mode, Some(QuorumMode::Strict));
@@ -65,27 +66,27 @@ async fn a_query_reaches_the_coordinator() {
 }
 
 #[tokio::test]
-async fn fewer_replicas_than_wanted_are_told() {
-    let fake = Fake::answering(|_| {
-        let mut reply = found(state([value(b"v")]));
+async fn replica_shortfall_is_reported() {
+    let fake = Fake::with_handler(|_| {
+        let mut reply = get_response(state([value(b"v")]));
         reply.replicas =
             ReplicaCounts { primaries: 1, configured: 3, existing: 1, ..ReplicaCounts::default() };
         Ok(Response::Get(Box::new(reply)))
     });
-    let answer = Api::open(fake).await.get("/v1/kv/b/k").await;
-    let told = "answered=1; primaries=1; fallbacks=0; n=1; wanted=3";
-    assert_eq!(answer.header("stator-replicas"), Some(told));
+    let response = Api::open(fake).await.get("/v1/kv/b/k").await;
+    let expected = "answered=1; primaries=1; fallbacks=0; n=1; wanted=3";
+    assert_eq!(response.header("stator-replicas"), Some(expected));
 }
 
 #[tokio::test]
-async fn every_byte_may_stand_in_a_key() {
-    let fake = Fake::having(state([value(b"v")]));
+async fn key_may_contain_any_byte() {
+    let fake = Fake::with_state(state([value(b"v")]));
     let api = Api::open(fake.clone()).await;
-    let all: Vec<u8> = (0..=255).collect();
-    let escaped = all.iter().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
+    let all_bytes: Vec<u8> = (0..=255).collect();
+    let escaped = all_bytes.iter().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
     assert_eq!(api.get(&format!("/v1/kv/%00%2F%FF/{escaped}")).await.status, 200);
     assert_eq!(api.get("/v1/kv/b/a/../b//c+%2525/").await.status, 200);
-    let asked: Vec<_> = fake
+    let keys: Vec<_> = fake
         .operations()
         .into_iter()
         .map(|operation| match operation {
@@ -93,14 +94,14 @@ async fn every_byte_may_stand_in_a_key() {
             other => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(asked[0].bucket().as_bytes(), &b"\0/\xff"[..]);
-    assert_eq!(asked[0].key().as_bytes(), &all[..]);
-    assert_eq!(asked[1], key("b", b"a/../b//c+%25/"));
+    assert_eq!(keys[0].bucket().as_bytes(), &b"\0/\xff"[..]);
+    assert_eq!(keys[0].key().as_bytes(), &all_bytes[..]);
+    assert_eq!(keys[1], key("b", b"a/../b//c+%25/"));
 }
 
 #[tokio::test]
-async fn a_key_may_be_named_in_the_query() {
-    let fake = Fake::having(state([value(b"v")]));
+async fn key_may_be_query_parameter() {
+    let fake = Fake::with_state(state([value(b"v")]));
     let api = Api::open(fake.clone()).await;
     let requests = [
         ("GET /v1/kv/b?key=%2E%2E", key("b", b"..")),
@@ -110,17 +111,17 @@ async fn a_key_may_be_named_in_the_query() {
         ("PUT /v1/kv/b?key=k&w=1", key("b", b"k")),
     ];
     for (line, _) in &requests {
-        let answer = api.send(line, &[], b"").await;
-        assert!(answer.status != 400 && answer.status != 405, "{line}: {}", answer.text());
+        let response = api.send(line, &[], b"").await;
+        assert!(response.status != 400 && response.status != 405, "{line}: {}", response.text());
     }
-    let asked = fake.operations().into_iter().map(|operation| match operation {
+    let keys = fake.operations().into_iter().map(|operation| match operation {
         Operation::Get { key, .. } | Operation::Delete { key, .. } => key,
         Operation::Put(request) => request.key,
         Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) | Operation::Strong(_) => {
             panic!("it is no strong key, but a key is named")
         }
     });
-    assert!(asked.eq(requests.map(|(_, key)| key)));
+    assert!(keys.eq(requests.map(|(_, key)| key)));
     for (line, slug) in [
         ("GET /v1/kv/b/k?key=k", "query-invalid"),
         ("GET /v1/kv/b?key=k&key=k", "query-invalid"),
@@ -128,66 +129,67 @@ async fn a_key_may_be_named_in_the_query() {
         ("GET /v1/kv/b?key=%4", "path-malformed"),
         ("GET /v1/kv/b?key=k&include=live", "query-unknown"),
     ] {
-        let answer = api.send(line, &[], b"").await;
-        assert_eq!((answer.status, answer.slug().as_str()), (400, slug), "{line}");
+        let response = api.send(line, &[], b"").await;
+        assert_eq!((response.status, response.slug().as_str()), (400, slug), "{line}");
     }
     assert_eq!(api.get("/v1/locate/b?key=%2E%2E").await.status, 200);
 }
 
 #[tokio::test]
-async fn a_head_is_a_get_without_a_body() {
-    let api = Api::open(Fake::having(state([value(b"12345")]))).await;
-    let (got, head) = (api.get("/v1/kv/b/k").await, api.send("HEAD /v1/kv/b/k", &[], b"").await);
+async fn head_matches_get_without_body() {
+    let api = Api::open(Fake::with_state(state([value(b"12345")]))).await;
+    let (get, head) = (api.get("/v1/kv/b/k").await, api.send("HEAD /v1/kv/b/k", &[], b"").await);
     assert_eq!((head.status, head.body.len()), (200, 0));
-    let both = ["content-length", "content-type", "etag", "stator-context", "last-modified"];
-    for name in both {
-        assert_eq!(head.header(name), got.header(name), "{name}");
+    let shared_headers =
+        ["content-length", "content-type", "etag", "stator-context", "last-modified"];
+    for name in shared_headers {
+        assert_eq!(head.header(name), get.header(name), "{name}");
     }
 
-    let api = Api::open(Fake::having(state([value(b"1"), value(b"2")]))).await;
+    let api = Api::open(Fake::with_state(state([value(b"1"), value(b"2")]))).await;
     let head = api.send("HEAD /v1/kv/b/k", &[], b"").await;
     assert_eq!((head.status, head.body.len()), (300, 0));
-    let gone = Api::open(Fake::new()).await.send("HEAD /v1/kv/b/k", &[], b"").await;
-    assert_eq!((gone.status, gone.body.len()), (404, 0));
+    let missing = Api::open(Fake::new()).await.send("HEAD /v1/kv/b/k", &[], b"").await;
+    assert_eq!((missing.status, missing.body.len()), (404, 0));
 }
 
 #[tokio::test]
-async fn what_the_client_has_is_not_sent_again() {
+async fn matching_etag_returns_not_modified() {
     for versions in [vec![value(b"v")], vec![value(b"v"), value(b"w")]] {
-        let api = Api::open(Fake::having(state(versions))).await;
+        let api = Api::open(Fake::with_state(state(versions))).await;
         let tag = api.get("/v1/kv/b/k").await.header("etag").expect("a tag").to_owned();
-        for known in [tag.clone(), format!("\"x\", W/{tag}"), "*".to_owned()] {
-            let headers = [("If-None-Match", known.as_str())];
-            let answer = api.send("GET /v1/kv/b/k", &headers, b"").await;
-            assert_eq!((answer.status, answer.body.len()), (304, 0), "{known}");
-            assert_eq!(answer.header("etag"), Some(tag.as_str()));
-            assert_eq!(answer.header("stator-context"), Some(SEALED));
+        for condition in [tag.clone(), format!("\"x\", W/{tag}"), "*".to_owned()] {
+            let headers = [("If-None-Match", condition.as_str())];
+            let response = api.send("GET /v1/kv/b/k", &headers, b"").await;
+            assert_eq!((response.status, response.body.len()), (304, 0), "{condition}");
+            assert_eq!(response.header("etag"), Some(tag.as_str()));
+            assert_eq!(response.header("stator-context"), Some(SEALED));
         }
-        let other = api.send("GET /v1/kv/b/k", &[("If-None-Match", "\"x\"")], b"").await;
-        assert!([200, 300].contains(&other.status));
+        let mismatch = api.send("GET /v1/kv/b/k", &[("If-None-Match", "\"x\"")], b"").await;
+        assert!([200, 300].contains(&mismatch.status));
     }
-    let api = Api::open(Fake::having(state([Content::Tombstone]))).await;
-    let gone = api.send("GET /v1/kv/b/k", &[("If-None-Match", "*")], b"").await;
-    assert_eq!(gone.status, 404);
+    let api = Api::open(Fake::with_state(state([Content::Tombstone]))).await;
+    let response = api.send("GET /v1/kv/b/k", &[("If-None-Match", "*")], b"").await;
+    assert_eq!(response.status, 404);
 }
 
 #[tokio::test]
-async fn a_deleted_object_is_not_found_and_keeps_its_context() {
+async fn deleted_object_returns_404_with_context() {
     for versions in [
         vec![Content::Tombstone],
         vec![Content::Tombstone, Content::Tombstone],
         vec![expired(b"old")],
         vec![expired(b"old"), Content::Tombstone],
     ] {
-        let answer = Api::open(Fake::having(state(versions))).await.get("/v1/kv/b/k").await;
-        assert_eq!((answer.status, answer.slug().as_str()), (404, "not-found"));
-        assert_eq!(answer.header("stator-context"), Some(SEALED));
-        assert_eq!(answer.times("cache-control"), 1);
-        assert!(answer.outcome().is_none(), "a read has no outcome");
+        let response = Api::open(Fake::with_state(state(versions))).await.get("/v1/kv/b/k").await;
+        assert_eq!((response.status, response.slug().as_str()), (404, "not-found"));
+        assert_eq!(response.header("stator-context"), Some(SEALED));
+        assert_eq!(response.header_count("cache-control"), 1);
+        assert!(response.outcome().is_none(), "a read has no outcome");
     }
-    let never = Api::open(Fake::new()).await.get("/v1/kv/b/k").await;
-    assert_eq!((never.status, never.slug().as_str()), (404, "not-found"));
-    assert_eq!(never.header("stator-context"), None);
+    let missing = Api::open(Fake::new()).await.get("/v1/kv/b/k").await;
+    assert_eq!((missing.status, missing.slug().as_str()), (404, "not-found"));
+    assert_eq!(missing.header("stator-context"), None);
 }
 
 #[derive(Debug)]
@@ -196,10 +198,10 @@ struct Part {
     body: Vec<u8>,
 }
 
-fn parts(answer: &Answer) -> Vec<Part> {
-    let content_type = answer.header("content-type").expect("it has a type");
+fn parts(response: &RawResponse) -> Vec<Part> {
+    let content_type = response.header("content-type").expect("it has a type");
     let boundary = content_type.strip_prefix("multipart/mixed; boundary=").expect("multipart");
-    let mut rest = answer.body.strip_prefix(format!("--{boundary}").as_bytes()).expect("a part");
+    let mut rest = response.body.strip_prefix(format!("--{boundary}").as_bytes()).expect("a part");
     let delimiter = format!("\r\n--{boundary}");
     let mut parts = Vec::new();
     while rest != b"--\r\n" {
@@ -217,7 +219,7 @@ fn parts(answer: &Answer) -> Vec<Part> {
 }
 
 #[tokio::test]
-async fn siblings_come_as_parts() {
+async fn siblings_are_returned_as_multipart() {
     let metadata = Metadata {
         content_type: "text/plain".into(),
         user: vec![("from".into(), "phone".into())],
@@ -225,15 +227,15 @@ async fn siblings_come_as_parts() {
     };
     let tricky = b"\r\n--stator-\r\n\0\xff".to_vec();
     let plain = Content::Value(Value { bytes: tricky.clone().into(), metadata });
-    let all = state([plain, Content::Tombstone, value(b""), expired(b"old")]);
-    let answer = Api::open(Fake::having(all)).await.get("/v1/kv/b/k").await;
-    assert_eq!((answer.status, answer.header("stator-context")), (300, Some(SEALED)));
-    assert_eq!(answer.header("stator-versions"), Some("values=2; deletions=2"));
-    assert!(answer.whole, "the length that was told is the length that came");
-    assert!(answer.header("content-length").is_some());
-    assert_eq!(answer.header("vary"), Some("accept"));
+    let siblings = state([plain, Content::Tombstone, value(b""), expired(b"old")]);
+    let response = Api::open(Fake::with_state(siblings)).await.get("/v1/kv/b/k").await;
+    assert_eq!((response.status, response.header("stator-context")), (300, Some(SEALED)));
+    assert_eq!(response.header("stator-versions"), Some("values=2; deletions=2"));
+    assert!(response.is_complete, "the length that was told is the length that came");
+    assert!(response.header("content-length").is_some());
+    assert_eq!(response.header("vary"), Some("accept"));
 
-    let parts = parts(&answer);
+    let parts = parts(&response);
     assert_eq!(parts.len(), 4);
     assert_eq!(parts[0].body, tricky);
     for header in [
@@ -242,49 +244,49 @@ async fn siblings_come_as_parts() {
         "ETag: \"0000000000000005-1\"",
         "Last-Modified: Sun, 06 Nov 1994 08:49:37 GMT",
     ] {
-        assert!(parts[0].headers.iter().any(|given| given == header), "{header} in {parts:?}");
+        assert!(parts[0].headers.iter().any(|line| line == header), "{header} in {parts:?}");
     }
-    let deleted = |part: &Part| part.headers.iter().any(|given| given == "Stator-Deleted: true");
-    assert_eq!(parts.iter().map(deleted).collect::<Vec<_>>(), [false, true, false, true]);
+    let is_deleted = |part: &Part| part.headers.iter().any(|line| line == "Stator-Deleted: true");
+    assert_eq!(parts.iter().map(is_deleted).collect::<Vec<_>>(), [false, true, false, true]);
     assert!(parts[1..].iter().all(|part| part.body.is_empty()));
 }
 
 #[tokio::test]
-async fn one_value_is_one_whatever_was_deleted_or_repeated_beside_it() {
-    for (versions, told) in [
+async fn tombstones_and_duplicates_are_not_conflicts() {
+    for (versions, expected) in [
         (vec![value(b"v"), Content::Tombstone], Some("values=1; deletions=1")),
         (vec![expired(b"old"), value(b"v"), Content::Tombstone], Some("values=1; deletions=2")),
         (vec![value(b"v"), value(b"v")], None),
         (vec![value(b"v")], None),
     ] {
-        let api = Api::open(Fake::having(state(versions))).await;
-        let answer = api.get("/v1/kv/b/k").await;
-        assert_eq!((answer.status, answer.text()), (200, "v"));
-        assert_eq!(answer.header("stator-versions"), told);
-        assert_eq!(answer.header("stator-context"), Some(SEALED), "it covers all of them");
+        let api = Api::open(Fake::with_state(state(versions))).await;
+        let response = api.get("/v1/kv/b/k").await;
+        assert_eq!((response.status, response.text()), (200, "v"));
+        assert_eq!(response.header("stator-versions"), expected);
+        assert_eq!(response.header("stator-context"), Some(SEALED), "it covers all of them");
     }
 }
 
 /// RFC 9110, 8.8.3: strong entity tags differ where two representations differ.
 #[tokio::test]
-async fn each_form_of_siblings_has_an_entity_tag_of_its_own() {
-    let api = Api::open(Fake::having(state([value(b"v"), value(b"w")]))).await;
+async fn sibling_representations_have_distinct_etags() {
+    let api = Api::open(Fake::with_state(state([value(b"v"), value(b"w")]))).await;
     let json = [("Accept", "application/json")];
     let as_json = api.send("GET /v1/kv/b/k", &json, b"").await;
     let as_parts = api.get("/v1/kv/b/k").await;
     let tag = as_parts.header("etag").expect("a tag");
     assert_ne!(as_json.header("etag"), Some(tag));
-    let known = [json[0], ("If-None-Match", tag)];
-    assert_eq!(api.send("GET /v1/kv/b/k", &known, b"").await.status, 300);
+    let headers = [json[0], ("If-None-Match", tag)];
+    assert_eq!(api.send("GET /v1/kv/b/k", &headers, b"").await.status, 300);
 }
 
 #[tokio::test]
-async fn siblings_come_as_json_to_who_prefers_it() {
+async fn siblings_are_returned_as_json_on_request() {
     let versions = [value(b"v\xff"), Content::Tombstone, value(b"")];
-    let api = Api::open(Fake::having(state(versions))).await;
-    let answer = api.send("GET /v1/kv/b/k", &[("Accept", "application/json")], b"").await;
-    assert_eq!(answer.status, 300);
-    assert_eq!(answer.header("content-type"), Some("application/json"));
+    let api = Api::open(Fake::with_state(state(versions))).await;
+    let response = api.send("GET /v1/kv/b/k", &[("Accept", "application/json")], b"").await;
+    assert_eq!(response.status, 300);
+    assert_eq!(response.header("content-type"), Some("application/json"));
     let expected = serde_json::json!({
         "context": SEALED,
         "siblings": [
@@ -314,21 +316,21 @@ async fn siblings_come_as_json_to_who_prefers_it() {
             },
         ],
     });
-    assert_eq!(answer.json(), expected);
-    let neither = api.send("GET /v1/kv/b/k", &[("Accept", "image/png")], b"").await;
-    assert_eq!(parts(&neither).len(), 3);
+    assert_eq!(response.json(), expected);
+    let unsupported = api.send("GET /v1/kv/b/k", &[("Accept", "image/png")], b"").await;
+    assert_eq!(parts(&unsupported).len(), 3);
 }
 
 #[tokio::test]
-async fn a_single_object_ignores_what_the_request_accepts() {
-    let api = Api::open(Fake::having(state([value(b"v")]))).await;
-    let answer = api.send("GET /v1/kv/b/k", &[("Accept", "application/json")], b"").await;
-    assert_eq!((answer.status, answer.text()), (200, "v"));
-    assert_eq!(answer.header("content-type"), Some("text/x-cart"));
+async fn single_value_ignores_accept_header() {
+    let api = Api::open(Fake::with_state(state([value(b"v")]))).await;
+    let response = api.send("GET /v1/kv/b/k", &[("Accept", "application/json")], b"").await;
+    assert_eq!((response.status, response.text()), (200, "v"));
+    assert_eq!(response.header("content-type"), Some("text/x-cart"));
 }
 
 #[tokio::test]
-async fn a_read_that_fails_says_how() {
+async fn read_errors_map_to_problems() {
     for (error, status, slug) in [
         (RequestError::ReadTimeout { needed: 2, received: 1 }, 504, "read-timeout"),
         (RequestError::NotEnoughReplicas { needed: 2, reachable: 1 }, 503, "not-enough-replicas"),
@@ -337,15 +339,15 @@ async fn a_read_that_fails_says_how() {
         (RequestError::Expired, 503, "expired"),
         (RequestError::Damaged("checksum".to_owned()), 503, "damaged"),
     ] {
-        let answer = Api::open(Fake::refusing(error)).await.get("/v1/kv/b/k").await;
-        assert_eq!((answer.status, answer.slug().as_str()), (status, slug));
-        assert_eq!(answer.header("retry-after"), (status == 503).then_some("1"));
-        assert_eq!(answer.outcome(), None);
+        let response = Api::open(Fake::refusing(error)).await.get("/v1/kv/b/k").await;
+        assert_eq!((response.status, response.slug().as_str()), (status, slug));
+        assert_eq!(response.header("retry-after"), (status == 503).then_some("1"));
+        assert_eq!(response.outcome(), None);
     }
 }
 
 #[tokio::test]
-async fn health_tells_alive_from_serving() {
+async fn liveness_is_independent_of_readiness() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     assert_eq!(api.get("/livez").await.status, 200);
@@ -354,7 +356,7 @@ async fn health_tells_alive_from_serving() {
     let unready = api.get("/readyz").await;
     assert_eq!((unready.status, unready.slug().as_str()), (503, "not-ready"));
     assert_eq!(unready.detail(), "no ring is known");
-    let watcher = [("Host", "n1.cluster.example")];
-    assert_eq!(api.send("GET /livez", &watcher, b"").await.status, 200);
+    let probe_headers = [("Host", "n1.cluster.example")];
+    assert_eq!(api.send("GET /livez", &probe_headers, b"").await.status, 200);
     assert_eq!(api.post("/livez", "").await.status, 405);
 }

@@ -1,4 +1,4 @@
-//! What a node itself has of an object.
+//! A node's local copy of an object.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use stator_core::token::Partition;
 use crate::client::Api;
 use crate::fake::{Fake, state, value};
 
-/// A replica with this state, and with a hint of it for somebody who is no member.
+/// A local copy with this content, plus a hint of it for a node that is not a member.
 pub(crate) fn copy(content: Content) -> OwnCopy {
     let state = EncodedState::from_state(&state([content]));
     OwnCopy {
@@ -27,38 +27,38 @@ pub(crate) fn copy(content: Content) -> OwnCopy {
 }
 
 #[tokio::test]
-async fn a_node_tells_what_it_has_and_asks_nobody() {
+async fn local_copy_is_returned_without_quorum_read() {
     let fake = Fake::new();
     fake.set_own_copy(copy(value(b"milk")));
     let api = Api::open(fake.clone()).await;
-    let answer = api.get("/v1/replica/carts/alice").await;
-    let mut document = answer.json();
-    let mut of_hint = document["hints"][0]["state"].take();
-    assert_eq!(of_hint["digest"], document["state"]["digest"]);
-    of_hint["digest"].take();
+    let response = api.get("/v1/replica/carts/alice").await;
+    let mut document = response.json();
+    let mut hint_state = document["hints"][0]["state"].take();
+    assert_eq!(hint_state["digest"], document["state"]["digest"]);
+    hint_state["digest"].take();
     let digest = document["state"]["digest"].take();
     assert_eq!(digest.as_str().map(str::len), Some(32));
     let dot = json!({ "actor": "0000000000000005", "counter": 1 });
     let state = json!({
-        "digest": null, "bytes": of_hint["bytes"], "conflicts": "siblings", "vector": [dot],
+        "digest": null, "bytes": hint_state["bytes"], "conflicts": "siblings", "vector": [dot],
         "siblings_count": 1,
         "siblings": [{
             "dot": dot, "written_at": "1994-11-06T08:49:37.000Z", "deleted": false,
             "expires_at": null, "content_type": "text/x-cart", "bytes": 4, "value": "bWlsaw==",
         }],
     });
-    assert_eq!(of_hint, state);
+    assert_eq!(hint_state, state);
     let expected = json!({
         "name": "n1", "id": "00000000000000a1", "partition": 3, "is_replica": true, "counts": true,
         "round": 2, "state": state, "unreadable": null,
         "hints": [{ "for": "00000000000000c3", "id": "00000000000000c3", "state": null }],
     });
-    assert_eq!((answer.status, document), (200, expected));
+    assert_eq!((response.status, document), (200, expected));
     assert!(fake.operations().is_empty(), "no other replica is asked");
 }
 
 #[tokio::test]
-async fn a_long_value_is_cut_and_a_copy_that_can_not_be_read_says_why() {
+async fn long_value_is_truncated_and_damage_is_reported() {
     let fake = Fake::new();
     fake.set_own_copy(copy(value(&[7; 5000])));
     let api = Api::open(fake.clone()).await;
@@ -75,13 +75,13 @@ async fn a_long_value_is_cut_and_a_copy_that_can_not_be_read_says_why() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_too_busy_or_no_member_says_so() {
+async fn busy_or_non_member_node_returns_503() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     let busy = api.get("/v1/replica/b/k").await;
     assert_eq!((busy.status, busy.slug().as_str()), (503, "overloaded"));
     fake.set_view(|view| view.ring = None);
-    let alone = api.get("/v1/replica/b/k").await;
-    assert_eq!((alone.status, alone.slug().as_str()), (503, "not-member"));
+    let non_member = api.get("/v1/replica/b/k").await;
+    assert_eq!((non_member.status, non_member.slug().as_str()), (503, "not-member"));
     assert_eq!(api.put("/v1/replica/b/k", b"v").await.status, 405);
 }

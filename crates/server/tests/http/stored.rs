@@ -1,4 +1,4 @@
-//! How much is stored: in each bucket, below a prefix, and on the console's pages.
+//! Storage usage: per bucket, per prefix, and in the console.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use stator_core::token::PartitionCount;
 use crate::client::Api;
 use crate::fake::{self, Fake, ME, key, state, value};
 
-/// The size of each object with its key.
-const SIZE: u64 = 100;
+/// The size of each object, including its key.
+const OBJECT_BYTES: u64 = 100;
 
 fn member(name: &str, id: u64, state: MemberState) -> MemberStatus {
     MemberStatus {
@@ -39,11 +39,11 @@ fn member(name: &str, id: u64, state: MemberState) -> MemberStatus {
     }
 }
 
-/// A node with these objects in the bucket `b`, in a cluster in which another one is down.
-fn having(objects: Vec<(Vec<u8>, Vec<Content>)>) -> Arc<Fake> {
+/// A node with these objects in bucket `b`. Its only peer is down.
+fn fake_with(objects: Vec<(Vec<u8>, Vec<Content>)>) -> Arc<Fake> {
     let members =
         vec![member("n1", ME.get(), MemberState::Up), member("n2", 0xa2, MemberState::Down)];
-    let fake = Fake::administered(move |request| match request {
+    let fake = Fake::with_admin_handler(move |request| match request {
         AdminRequest::Status => Ok(fake::status(members.clone())),
         _ => Err(AdminError::Busy),
     });
@@ -56,14 +56,14 @@ fn having(objects: Vec<(Vec<u8>, Vec<Content>)>) -> Arc<Fake> {
                 position,
                 key,
                 outline: state(versions).outline(),
-                bytes: SIZE.saturating_sub(name.len() as u64),
+                bytes: OBJECT_BYTES.saturating_sub(name.len() as u64),
                 is_emptied: false,
             }
         })
         .collect();
     entries.sort_by(|a, b| a.position.cmp(&b.position));
-    fake.set_answers(move |operation| match operation {
-        Operation::List(asked) => Ok(Response::List(page(&entries, asked))),
+    fake.set_handler(move |operation| match operation {
+        Operation::List(request) => Ok(Response::List(page(&entries, request))),
         other => panic!("{other:?}"),
     });
     fake
@@ -75,36 +75,36 @@ fn position(key: &ObjectKey) -> Bytes {
 
 fn page(entries: &[ListEntry], request: &ListRequest) -> ListPage {
     let partitions = PartitionCount::new(4).expect("a power of two");
-    let is_meant = |entry: &&ListEntry| {
+    let in_range = |entry: &&ListEntry| {
         partitions.partition_of(entry.key.token()) == request.partition
             && request.after.as_ref().is_none_or(|after| entry.position > *after)
     };
     ListPage {
-        entries: entries.iter().filter(is_meant).cloned().collect(),
+        entries: entries.iter().filter(in_range).cloned().collect(),
         next: None,
         ..ListPage::default()
     }
 }
 
 /// Objects with one value.
-fn plain(keys: &[&[u8]]) -> Vec<(Vec<u8>, Vec<Content>)> {
+fn single_valued(keys: &[&[u8]]) -> Vec<(Vec<u8>, Vec<Content>)> {
     keys.iter().map(|key| (key.to_vec(), vec![value(b"v")])).collect()
 }
 
 async fn get(api: &Api, target: &str) -> Value {
-    let answer = api.get(target).await;
-    assert_eq!(answer.status, 200, "{target}: {}", answer.text());
-    answer.json()
+    let response = api.get(target).await;
+    assert_eq!(response.status, 200, "{target}: {}", response.text());
+    response.json()
 }
 
 fn counts(objects: u64, conflicts: u64, deletions: u64) -> Value {
-    let bytes = SIZE * (objects + deletions);
+    let bytes = OBJECT_BYTES * (objects + deletions);
     json!({ "objects": objects, "conflicts": conflicts, "deletions": deletions, "bytes": bytes })
 }
 
 #[tokio::test]
-async fn a_level_has_what_lies_below_each_next_prefix() {
-    let mut objects = plain(&[
+async fn usage_is_grouped_by_next_prefix() {
+    let mut objects = single_valued(&[
         b"2026/11/a",
         b"2026/11/b/c",
         b"2026/12/a",
@@ -115,7 +115,7 @@ async fn a_level_has_what_lies_below_each_next_prefix() {
     ]);
     objects.push((b"2026/12/two".to_vec(), vec![value(b"v"), value(b"w")]));
     objects.push((b"2026/12/gone".to_vec(), vec![Content::Tombstone]));
-    let api = Api::open(having(objects)).await;
+    let api = Api::open(fake_with(objects)).await;
 
     let level = get(&api, "/v1/stored/b?prefix=2026/").await;
     assert_eq!(level["stored"], counts(5, 1, 1));
@@ -128,31 +128,31 @@ async fn a_level_has_what_lies_below_each_next_prefix() {
     );
     assert_eq!((&level["keys"], &level["exact"]), (&counts(1, 0, 0), &json!(true)));
 
-    let whole = get(&api, "/v1/stored/b").await;
-    let prefixes = whole["prefixes"].as_array().expect("prefixes").iter();
-    let names: Vec<&Value> = prefixes.map(|below| &below["prefix"]).collect();
+    let root = get(&api, "/v1/stored/b").await;
+    let prefixes = root["prefixes"].as_array().expect("prefixes").iter();
+    let names: Vec<&Value> = prefixes.map(|child| &child["prefix"]).collect();
     assert_eq!(names, ["2025/", "2026/", "%FF/"], "bytes that are no text, too");
     assert_eq!(get(&api, "/v1/stored/b?prefix=%FF").await["stored"], counts(1, 0, 0));
-    assert_eq!(get(&api, "/v1/stored/b?delimiter=").await["keys"], whole["stored"]);
+    assert_eq!(get(&api, "/v1/stored/b?delimiter=").await["keys"], root["stored"]);
     assert_eq!(get(&api, "/v1/stored/b?prefix=2027").await["stored"], counts(0, 0, 0));
 }
 
-/// One page of each partition takes longer than the whole reading may take.
+/// Reading a single page already exceeds the request's timeout.
 #[tokio::test]
-async fn what_can_not_be_read_in_time_is_estimated() {
+async fn usage_is_estimated_on_timeout() {
     let names: Vec<Vec<u8>> = (0..200).map(|number| format!("k{number}").into_bytes()).collect();
     let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
-    let fake = having(plain(&names));
+    let fake = fake_with(single_valued(&names));
     let entries: Vec<ListEntry> = {
-        let listed = names.iter().map(|name| key("b", name));
+        let keys = names.iter().map(|name| key("b", name));
         let entry = |key: ObjectKey| ListEntry {
             position: ListPosition(position(&key)),
             key,
             outline: state([value(b"v")]).outline(),
-            bytes: SIZE,
+            bytes: OBJECT_BYTES,
             is_emptied: false,
         };
-        listed.map(entry).collect()
+        keys.map(entry).collect()
     };
     let first = PartitionCount::new(4).expect("a power of two").all().next().expect("four");
     let request = |partition| ListRequest {
@@ -163,8 +163,8 @@ async fn what_can_not_be_read_in_time_is_estimated() {
         quorum: stator_core::quorum::QuorumOptions::default(),
         members: None,
     };
-    let read = page(&entries, &request(first)).entries.len() as u64;
-    fake.set_answers(move |operation| match operation {
+    let keys_read = page(&entries, &request(first)).entries.len() as u64;
+    fake.set_handler(move |operation| match operation {
         Operation::List(request) => {
             std::thread::sleep(Duration::from_millis(5));
             Ok(Response::List(page(&entries, request)))
@@ -173,16 +173,16 @@ async fn what_can_not_be_read_in_time_is_estimated() {
     });
     let level = get(&Api::open(fake).await, "/v1/stored/b?timeout=1").await;
     assert_eq!((&level["exact"], &level["read_percent"]), (&json!(false), &json!(25.0)));
-    assert_eq!(level["read_keys"], read);
-    // A quarter of the ring is a token less than a quarter of all numbers.
+    assert_eq!(level["read_keys"], keys_read);
+    // A quarter of the ring is one token short of a quarter of the token space.
     let objects = level["stored"]["objects"].as_u64().expect("a number");
-    assert!(objects.abs_diff(4 * read) <= 1, "{objects} from {read}");
+    assert!(objects.abs_diff(4 * keys_read) <= 1, "{objects} from {keys_read}");
 }
 
-/// The ring of the fake has four partitions.
+/// The fake's ring has four partitions.
 #[tokio::test]
 async fn buckets_are_exact_estimated_or_not_counted() {
-    let fake = having(Vec::new());
+    let fake = fake_with(Vec::new());
     let part = |objects, partitions| BucketPart {
         usage: StorageUsage { objects, bytes: 10 * objects, ..StorageUsage::default() },
         partitions,
@@ -201,7 +201,7 @@ async fn buckets_are_exact_estimated_or_not_counted() {
     fake.set_view(|view| {
         view.buckets = Arc::new(BTreeMap::from([(name("late"), fact)]));
     });
-    let told = get(&api, "/v1/stored").await;
+    let document = get(&api, "/v1/stored").await;
     let stored = |objects: u64| json!({ "objects": objects, "conflicts": 0, "deletions": 0, "bytes": 10 * objects });
     let expected = json!({
         "buckets": [
@@ -210,23 +210,23 @@ async fn buckets_are_exact_estimated_or_not_counted() {
         ],
         "not_counted": ["late"], "not_asked": ["n2"],
     });
-    assert_eq!(told, expected);
+    assert_eq!(document, expected);
     let page = api.get("/console/buckets").await;
-    for says in ["~14", "~140 B", "not counted yet", "No answer from n2"] {
-        assert!(page.text().contains(says), "{says}: {}", page.text());
+    for expected in ["~14", "~140 B", "not counted yet", "No answer from n2"] {
+        assert!(page.text().contains(expected), "{expected}: {}", page.text());
     }
 }
 
-/// Follows the links of a page as a browser does.
-fn links(page: &str, to: &str) -> Vec<String> {
+/// Returns the page's unescaped links that start with `prefix`.
+fn links(page: &str, prefix: &str) -> Vec<String> {
     let links = page.split("href=\"").skip(1).filter_map(|rest| rest.split('"').next());
-    links.map(|link| link.replace("&amp;", "&")).filter(|link| link.starts_with(to)).collect()
+    links.map(|link| link.replace("&amp;", "&")).filter(|link| link.starts_with(prefix)).collect()
 }
 
 #[tokio::test]
-async fn each_key_can_be_reached_by_its_links_whatever_its_name_is() {
-    let long = vec![b'x'; 9000];
-    let odd: [&[u8]; 8] = [
+async fn unusual_keys_are_reachable_by_links() {
+    let long_key = vec![b'x'; 9000];
+    let keys: [&[u8]; 8] = [
         b"plain",
         b"a b/c&d=e",
         b"\x00\xff/\xfe",
@@ -234,25 +234,25 @@ async fn each_key_can_be_reached_by_its_links_whatever_its_name_is() {
         b"//",
         b" ",
         "käse/ü".as_bytes(),
-        &long,
+        &long_key,
     ];
-    let api = Api::open(having(plain(&odd))).await;
-    let mut found = Vec::new();
-    let mut open = vec!["/console/buckets?bucket=b".to_owned()];
-    let mut seen = open.clone();
-    while let Some(address) = open.pop() {
-        let page = api.get(&address).await;
-        assert_eq!(page.status, 200, "{address}");
-        assert!(!page.text().contains("<b>"), "{address}");
-        found.extend(links(page.text(), "/console/key?bucket=b&key="));
+    let api = Api::open(fake_with(single_valued(&keys))).await;
+    let mut key_links = Vec::new();
+    let mut pending = vec!["/console/buckets?bucket=b".to_owned()];
+    let mut visited = pending.clone();
+    while let Some(url) = pending.pop() {
+        let page = api.get(&url).await;
+        assert_eq!(page.status, 200, "{url}");
+        assert!(!page.text().contains("<b>"), "{url}");
+        key_links.extend(links(page.text(), "/console/key?bucket=b&key="));
         for link in links(page.text(), "/console/buckets?bucket=b") {
-            if !seen.contains(&link) {
-                seen.push(link.clone());
-                open.push(link);
+            if !visited.contains(&link) {
+                visited.push(link.clone());
+                pending.push(link);
             }
         }
     }
-    let mut expected: Vec<String> = odd
+    let mut expected: Vec<String> = keys
         .iter()
         .map(|key| {
             let text = std::str::from_utf8(key).ok().filter(|text| !text.contains('\0'));
@@ -268,31 +268,31 @@ async fn each_key_can_be_reached_by_its_links_whatever_its_name_is() {
         })
         .collect();
     expected.sort();
-    found.sort();
-    assert_eq!(found, expected);
+    key_links.sort();
+    assert_eq!(key_links, expected);
 }
 
 #[tokio::test]
-async fn keys_are_searched_on_all_levels_and_page_by_page() {
+async fn key_search_is_recursive_and_paginated() {
     let names: Vec<Vec<u8>> =
         (0..250).map(|number| format!("{}/Cart-{number}", number % 3).into_bytes()).collect();
     let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).chain([&b"0/other"[..]]).collect();
-    let api = Api::open(having(plain(&names))).await;
-    let (mut found, mut pages) = (Vec::new(), 0);
+    let api = Api::open(fake_with(single_valued(&names))).await;
+    let (mut key_links, mut pages) = (Vec::new(), 0);
     let mut next = Some("/console/buckets?bucket=b&text=cart".to_owned());
-    while let Some(address) = next {
-        let page = api.get(&address).await;
+    while let Some(url) = next {
+        let page = api.get(&url).await;
         pages += 1;
-        found.extend(links(page.text(), "/console/key?"));
+        key_links.extend(links(page.text(), "/console/key?"));
         next = links(page.text(), "/console/buckets?")
             .into_iter()
             .find(|link| link.contains("after="));
     }
-    found.sort();
-    found.dedup();
-    assert_eq!((found.len(), pages), (250, 3));
-    let one = api.get("/console/buckets?bucket=b&prefix=1%2F&text=cart-100").await;
-    assert_eq!(links(one.text(), "/console/key?").len(), 1);
+    key_links.sort();
+    key_links.dedup();
+    assert_eq!((key_links.len(), pages), (250, 3));
+    let single_match = api.get("/console/buckets?bucket=b&prefix=1%2F&text=cart-100").await;
+    assert_eq!(links(single_match.text(), "/console/key?").len(), 1);
     assert_eq!(
         api.get("/console/events/buckets?bucket=b").await.status,
         404,

@@ -9,10 +9,10 @@ use stator_node::{TopKey, TopKeys};
 
 use crate::client::Api;
 use crate::fake::Fake;
-use crate::openapi::alone::Alone;
+use crate::openapi::single_node::SingleNode;
 
 #[tokio::test]
-async fn the_busiest_keys_are_told_as_urls_have_them() {
+async fn top_keys_are_url_encoded() {
     let fake = Fake::new();
     let key = TopKey {
         token: Token::new(0xab),
@@ -22,28 +22,28 @@ async fn the_busiest_keys_are_told_as_urls_have_them() {
         count: 7,
         error: 2,
     };
-    let span = Duration::from_millis(61_500);
-    fake.set_top(TopKeys { period: span, bytes: vec![key], ..TopKeys::default() });
+    let period = Duration::from_millis(61_500);
+    fake.set_top(TopKeys { period, bytes: vec![key], ..TopKeys::default() });
     let api = Api::open(fake.clone()).await;
-    let answer = api.get("/v1/cluster/top").await;
-    let busy = json!({
+    let response = api.get("/v1/cluster/top").await;
+    let entry = json!({
         "bucket": "a%20b", "key": "x/%FF", "is_cut": true, "token": format!("{:032x}", 0xab),
         "count": 7, "error": 2,
     });
     let expected = json!({
         "node": "n1", "scope": "node", "span_seconds": 61,
-        "reads": [], "writes": [], "bytes": [busy], "siblings": [],
+        "reads": [], "writes": [], "bytes": [entry], "siblings": [],
     });
-    assert_eq!((answer.status, answer.json()), (200, expected));
+    assert_eq!((response.status, response.json()), (200, expected));
     assert_eq!(api.get("/v1/cluster/top?limit=3").await.status, 200);
-    assert_eq!(fake.asked_top(), [20, 3]);
+    assert_eq!(fake.top_requests(), [20, 3]);
 }
 
-/// Counted by a real node, whose shards each have a part of the keys.
+/// Uses a real node, whose shards each count some of the keys.
 #[tokio::test]
-async fn a_node_counts_what_its_api_is_asked() {
-    let alone = Alone::start().await;
-    let api = &alone.api;
+async fn node_counts_requests_per_key() {
+    let node = SingleNode::start().await;
+    let api = &node.api;
     for (key, reads, writes) in [("a", 3, 1), ("b", 1, 2), ("c", 0, 3), ("d", 2, 0)] {
         for _ in 0..writes {
             assert_eq!(api.put(&format!("/v1/kv/b/{key}"), b"12345").await.status, 204);
@@ -55,8 +55,8 @@ async fn a_node_counts_what_its_api_is_asked() {
     let top = api.get("/v1/cluster/top").await.json();
     let counts = |list: &str| -> Vec<(String, u64)> {
         let keys = top[list].as_array().expect("a list").iter();
-        let tell = |key: &Value| Some((key["key"].as_str()?.to_owned(), key["count"].as_u64()?));
-        keys.map(|key| tell(key).expect("a key")).collect()
+        let parse = |key: &Value| Some((key["key"].as_str()?.to_owned(), key["count"].as_u64()?));
+        keys.map(|key| parse(key).expect("a key")).collect()
     };
     let sorted = |mut list: Vec<(String, u64)>| {
         list.sort();
@@ -67,8 +67,8 @@ async fn a_node_counts_what_its_api_is_asked() {
     };
     assert_eq!(counts("reads"), expected(&[("a", 3), ("d", 2), ("b", 1)]));
     assert_eq!(counts("writes"), expected(&[("c", 3), ("b", 2), ("a", 1)]));
-    // One write of five bytes and three reads of them; two writes, which are siblings, and a read
-    // of both; three writes.
+    // Each value has five bytes. `a`: one write and three reads. `b`: two writes and one read of both
+    // siblings. `c`: three writes.
     assert_eq!(sorted(counts("bytes")), expected(&[("a", 20), ("b", 20), ("c", 15)]));
     assert_eq!(counts("siblings"), expected(&[("b", 2)]), "nobody has read those of c");
 }

@@ -20,7 +20,7 @@ fn only_put(fake: &Fake) -> PutRequest {
     }
 }
 
-fn stored(fake: &Fake) -> Value {
+fn stored_value(fake: &Fake) -> Value {
     match only_put(fake).value {
         NewValue::Value(value) => value,
         _ => panic!("a value was expected"),
@@ -28,7 +28,7 @@ fn stored(fake: &Fake) -> Value {
 }
 
 #[tokio::test]
-async fn a_put_stores_bytes_and_what_stands_beside_them() {
+async fn put_stores_bytes_and_metadata() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     let headers = [
@@ -39,11 +39,11 @@ async fn a_put_stores_bytes_and_what_stands_beside_them() {
         ("Stator-Context", SEALED),
     ];
     let line = "PUT /v1/kv/carts/alice?w=3&dw=one&pw=2&node_confirms=quorum";
-    let answer = api.send(line, &headers, b"\0beans\xff").await;
-    assert_eq!((answer.status, answer.body.len()), (204, 0));
-    assert_eq!(answer.header("stator-context"), Some(SEALED));
-    let told = "acked=3; primaries=2; fallbacks=1; durable=3";
-    assert_eq!(answer.header("stator-replicas"), Some(told));
+    let response = api.send(line, &headers, b"\0beans\xff").await;
+    assert_eq!((response.status, response.body.len()), (204, 0));
+    assert_eq!(response.header("stator-context"), Some(SEALED));
+    let expected = "acked=3; primaries=2; fallbacks=1; durable=3";
+    assert_eq!(response.header("stator-replicas"), Some(expected));
 
     let request = only_put(&fake);
     assert_eq!((request.key, request.context), (key("carts", b"alice"), Some(sealed())));
@@ -55,7 +55,7 @@ async fn a_put_stores_bytes_and_what_stands_beside_them() {
         ..QuorumOptions::default()
     };
     assert_eq!(request.quorum, quorum);
-    let value = stored(&fake);
+    let value = stored_value(&fake);
     assert_eq!(value.bytes, &b"\0beans\xff"[..]);
     assert_eq!(value.metadata.content_type, &b"text/x-cart; v=2"[..]);
     let user: [(Bytes, Bytes); 2] =
@@ -65,48 +65,48 @@ async fn a_put_stores_bytes_and_what_stands_beside_them() {
 }
 
 #[tokio::test]
-async fn bodies_from_nothing_to_the_limit_are_stored_whole() {
+async fn bodies_up_to_limit_are_stored_intact() {
     for size in [0, 1, 100_000, 8 * 1024 * 1024] {
         let fake = Fake::new();
-        let body: Vec<u8> = (0..size).map(|at: usize| (at % 251) as u8).collect();
-        let answer = Api::open(fake.clone()).await.put("/v1/kv/b/k", &body).await;
-        assert_eq!(answer.status, 204, "{size}");
-        assert!(stored(&fake).bytes == body, "{size} bytes came as others");
+        let body: Vec<u8> = (0..size).map(|i: usize| (i % 251) as u8).collect();
+        let response = Api::open(fake.clone()).await.put("/v1/kv/b/k", &body).await;
+        assert_eq!(response.status, 204, "{size}");
+        assert!(stored_value(&fake).bytes == body, "{size} bytes came as others");
     }
 }
 
 #[tokio::test]
-async fn a_body_may_come_in_chunks() {
+async fn chunked_body_is_accepted() {
     let fake = Fake::new();
     let chunked = [("Transfer-Encoding", "chunked")];
     let body = b"3\r\nabc\r\n4\r\ndefg\r\n0\r\n\r\n";
-    let answer = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &chunked, body).await;
-    assert_eq!((answer.status, &stored(&fake).bytes[..]), (204, &b"abcdefg"[..]));
+    let response = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &chunked, body).await;
+    assert_eq!((response.status, &stored_value(&fake).bytes[..]), (204, &b"abcdefg"[..]));
 }
 
 #[tokio::test]
-async fn a_padded_context_is_the_same_context() {
+async fn context_may_be_padded() {
     let fake = Fake::new();
     let padded = format!("{}==", "AA");
     let headers = [("Stator-Context", padded.as_str())];
-    let answer = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"v").await;
-    assert_eq!(answer.status, 204);
+    let response = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"v").await;
+    assert_eq!(response.status, 204);
     assert_eq!(only_put(&fake).context.expect("one was sent").to_bytes(), &b"\0"[..]);
 }
 
-fn seconds_left(value: &Value) -> u64 {
+fn remaining_seconds(value: &Value) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis();
     let expiry = value.metadata.expires_at.expect("it expires").as_millis();
     (u128::from(expiry) - now).div_ceil(1000) as u64
 }
 
 #[tokio::test]
-async fn a_value_expires_as_its_put_or_its_bucket_says() {
+async fn ttl_comes_from_header_or_bucket() {
     let fake = Fake::new();
     let headers = [("Stator-TTL", "3600")];
-    let answer = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"v").await;
-    assert_eq!(answer.status, 204);
-    assert!((3500..=3600).contains(&seconds_left(&stored(&fake))));
+    let response = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"v").await;
+    assert_eq!(response.status, 204);
+    assert!((3500..=3600).contains(&remaining_seconds(&stored_value(&fake))));
 
     let fake = Fake::new();
     let ttl = Some(Duration::from_mins(10));
@@ -122,58 +122,60 @@ async fn a_value_expires_as_its_put_or_its_bucket_says() {
     });
     let api = Api::open(fake.clone()).await;
     assert_eq!(api.put("/v1/kv/b/k", b"v").await.status, 204);
-    assert!((500..=600).contains(&seconds_left(&stored(&fake))));
+    assert!((500..=600).contains(&remaining_seconds(&stored_value(&fake))));
 }
 
 #[tokio::test]
-async fn a_changed_value_keeps_its_expiry_if_that_is_sent_back() {
+async fn expires_header_round_trips() {
     let metadata = Metadata {
         expires_at: Some(WallTime::from_millis(4_102_444_800_123)),
         ..Metadata::default()
     };
     let value = Content::Value(Value { bytes: "v".into(), metadata: metadata.clone() });
-    let got = Api::open(Fake::having(state([value]))).await.get("/v1/kv/b/k").await;
-    let expires = got.header("stator-expires").expect("it is shown");
+    let response = Api::open(Fake::with_state(state([value]))).await.get("/v1/kv/b/k").await;
+    let expires = response.header("stator-expires").expect("it is shown");
     assert_eq!(expires, "2100-01-01T00:00:00.123Z");
-    for (given, kept) in [(expires, metadata.expires_at), ("never", None)] {
+    for (header, expected) in [(expires, metadata.expires_at), ("never", None)] {
         let fake = Fake::new();
-        let headers = [("Stator-Expires", given)];
-        let answer = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"w").await;
-        assert_eq!((answer.status, stored(&fake).metadata.expires_at), (204, kept));
+        let headers = [("Stator-Expires", header)];
+        let response = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"w").await;
+        assert_eq!((response.status, stored_value(&fake).metadata.expires_at), (204, expected));
     }
 }
 
 #[tokio::test]
-async fn the_longest_lives_do_not_wrap_around() {
+async fn huge_ttl_saturates() {
     let fake = Fake::new();
     let headers = [("Stator-TTL", "18446744073709551615")];
-    let answer = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"v").await;
-    assert_eq!(answer.status, 204);
-    assert_eq!(stored(&fake).metadata.expires_at.map(WallTime::as_millis), Some(u64::MAX));
+    let response = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"v").await;
+    assert_eq!(response.status, 204);
+    assert_eq!(stored_value(&fake).metadata.expires_at.map(WallTime::as_millis), Some(u64::MAX));
 }
 
 #[tokio::test]
-async fn a_delete_covers_its_context_or_what_is_read() {
+async fn delete_uses_context_or_reads_first() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
-    let answer = api.send("DELETE /v1/kv/b/k?w=1", &[("Stator-Context", SEALED)], b"").await;
-    assert_eq!((answer.status, answer.header("stator-context")), (204, Some(SEALED)));
+    let response = api.send("DELETE /v1/kv/b/k?w=1", &[("Stator-Context", SEALED)], b"").await;
+    assert_eq!((response.status, response.header("stator-context")), (204, Some(SEALED)));
     let request = only_put(&fake);
     assert_eq!((request.value, request.context), (Content::Tombstone.into(), Some(sealed())));
     assert_eq!(request.quorum.w, Some(Level::Count(1)));
 
     let fake = Fake::new();
-    let answer = Api::open(fake.clone()).await.send("DELETE /v1/kv/b/k?r=1", &[], b"").await;
-    assert_eq!(answer.status, 204);
-    let told = "acked=3; primaries=2; fallbacks=1; durable=3";
-    assert_eq!(answer.header("stator-replicas"), Some(told));
-    let asked = fake.operations();
-    let [Operation::Delete { key: deleted, quorum }] = &asked[..] else { panic!("{asked:?}") };
-    assert_eq!((deleted, quorum.r), (&key("b", b"k"), Some(Level::Count(1))));
+    let response = Api::open(fake.clone()).await.send("DELETE /v1/kv/b/k?r=1", &[], b"").await;
+    assert_eq!(response.status, 204);
+    let expected = "acked=3; primaries=2; fallbacks=1; durable=3";
+    assert_eq!(response.header("stator-replicas"), Some(expected));
+    let operations = fake.operations();
+    let [Operation::Delete { key: deleted_key, quorum }] = &operations[..] else {
+        panic!("{operations:?}")
+    };
+    assert_eq!((deleted_key, quorum.r), (&key("b", b"k"), Some(Level::Count(1))));
 }
 
 #[tokio::test]
-async fn a_write_that_fails_says_what_is_known_of_it() {
+async fn failed_write_reports_outcome() {
     use stator_core::object::context::ContextError;
     use stator_core::quorum::ImpossibleQuorum;
     use stator_core::token::Partition;
@@ -209,10 +211,10 @@ async fn a_write_that_fails_says_what_is_known_of_it() {
         let api = Api::open(Fake::refusing(error)).await;
         let put = api.put("/v1/kv/b/k", b"v").await;
         let delete = api.send("DELETE /v1/kv/b/k", &[], b"").await;
-        for answer in [put, delete] {
-            assert_eq!((answer.status, answer.slug().as_str()), (status, slug));
-            assert_eq!(answer.outcome().as_deref(), Some(outcome), "{slug}");
-            assert_eq!(answer.header("retry-after"), (status == 503).then_some("1"));
+        for response in [put, delete] {
+            assert_eq!((response.status, response.slug().as_str()), (status, slug));
+            assert_eq!(response.outcome().as_deref(), Some(outcome), "{slug}");
+            assert_eq!(response.header("retry-after"), (status == 503).then_some("1"));
         }
     }
 }

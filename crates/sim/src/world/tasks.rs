@@ -138,7 +138,7 @@ impl Node for SimulatedNode {
         Arc::clone(&self.mailbox().view)
     }
 
-    fn wall(&self) -> WallTime {
+    fn wall_time(&self) -> WallTime {
         self.mailbox().now.wall
     }
 

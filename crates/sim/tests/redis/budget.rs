@@ -35,7 +35,7 @@ impl Resources for Recorder {
         ready(self.try_grow(total)).boxed()
     }
 
-    fn pause(&self) -> BoxFuture<'_, ()> {
+    fn yield_now(&self) -> BoxFuture<'_, ()> {
         let mut has_paused = false;
         poll_fn(move |context| {
             context.waker().wake_by_ref();

@@ -29,7 +29,7 @@ impl Resources for Metered {
         ready(self.try_grow(total)).boxed()
     }
 
-    fn pause(&self) -> BoxFuture<'_, ()> {
+    fn yield_now(&self) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }
 }

@@ -1,5 +1,5 @@
-//! Splits a batch into its operations without parsing them. So an error in one can be reported with
-//! its place, and no more than the maximum are ever held.
+//! Splits a batch into operations without parsing them. This lets errors be reported by index, and bounds the
+//! number of operations in memory.
 
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
@@ -12,24 +12,24 @@ use crate::http::problem::{Problem, kind};
 #[derive(Debug, Default)]
 pub(super) struct Lines<'a> {
     pub(super) lines: Vec<&'a str>,
-    /// Whether there are more than the maximum.
-    pub(super) more: bool,
+    /// Whether the batch exceeds the maximum number of operations.
+    pub(super) has_more: bool,
 }
 
-/// From a list, or from an object that has the list as `operations`.
-pub(super) fn of_document(text: &str) -> Result<Lines<'_>, Problem> {
+/// Splits a JSON list, or an object with such a list in `operations`.
+pub(super) fn split_json(text: &str) -> Result<Lines<'_>, Problem> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Document<'a> {
         #[serde(borrow)]
         operations: Lines<'a>,
     }
-    let read = if text.trim_start().starts_with('[') {
+    let result = if text.trim_start().starts_with('[') {
         serde_json::from_str(text)
     } else {
         serde_json::from_str(text).map(|Document { operations }| operations)
     };
-    read.map_err(|error| {
+    result.map_err(|error| {
         let detail = format!(
             "the batch is neither a JSON list of operations nor {{\"operations\": [...]}}: \
              {error}; one operation per line requires Content-Type: application/x-ndjson"
@@ -38,37 +38,37 @@ pub(super) fn of_document(text: &str) -> Result<Lines<'_>, Problem> {
     })
 }
 
-/// From lines; empty ones are ignored.
-pub(super) fn of_lines(text: &str) -> Lines<'_> {
+/// Splits NDJSON, ignoring empty lines.
+pub(super) fn split_ndjson(text: &str) -> Lines<'_> {
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
-    let taken = lines.by_ref().take(MAX_OPERATIONS).collect();
-    Lines { lines: taken, more: lines.next().is_some() }
+    let operations = lines.by_ref().take(MAX_OPERATIONS).collect();
+    Lines { lines: operations, has_more: lines.next().is_some() }
 }
 
 impl<'de: 'a, 'a> Deserialize<'de> for Lines<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Taken)
+        deserializer.deserialize_seq(LinesVisitor)
     }
 }
 
-struct Taken;
+struct LinesVisitor;
 
-impl<'de> Visitor<'de> for Taken {
+impl<'de> Visitor<'de> for LinesVisitor {
     type Value = Lines<'de>;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("a list of operations")
     }
 
-    fn visit_seq<S: SeqAccess<'de>>(self, mut listed: S) -> Result<Self::Value, S::Error> {
-        let mut found = Lines::default();
-        while found.lines.len() < MAX_OPERATIONS {
-            let Some(raw) = listed.next_element::<&RawValue>()? else { return Ok(found) };
-            found.lines.push(raw.get());
+    fn visit_seq<S: SeqAccess<'de>>(self, mut seq: S) -> Result<Self::Value, S::Error> {
+        let mut result = Lines::default();
+        while result.lines.len() < MAX_OPERATIONS {
+            let Some(raw) = seq.next_element::<&RawValue>()? else { return Ok(result) };
+            result.lines.push(raw.get());
         }
-        while listed.next_element::<IgnoredAny>()?.is_some() {
-            found.more = true;
+        while seq.next_element::<IgnoredAny>()?.is_some() {
+            result.has_more = true;
         }
-        Ok(found)
+        Ok(result)
     }
 }

@@ -17,13 +17,13 @@ use stator_core::object::context::SealedContext;
 use stator_db::Put;
 
 use super::outcome::Outcome;
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 use crate::http::kv::{headers, put};
 use crate::http::path;
 use crate::http::problem::{Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
-/// Each entry of metadata has at least a byte, and all of them at most 16 KiB.
+/// Metadata is limited to 16 KiB, and each entry takes at least one byte.
 const MAX_META_ENTRIES: usize = 16 * 1024;
 
 /// What an operation does.
@@ -56,7 +56,7 @@ pub(in crate::http) struct Written<'a> {
     json: Option<&'a RawValue>,
     /// The value of a put, as any bytes in padded standard base64.
     #[cfg_attr(test, schema(value_type = Option<String>, content_encoding = "base64"))]
-    value: Option<Decoded>,
+    value: Option<Base64Bytes>,
     /// The `Content-Type` of a put. If it is missing, text and JSON have their own types.
     content_type: Option<String>,
     /// The `Stator-Meta-*` headers of a put, by name without that prefix.
@@ -108,21 +108,21 @@ impl Amount {
 /// Bytes that are decoded from base64 while they are read, so that the text is never in memory as
 /// well.
 #[derive(Debug)]
-struct Decoded(Bytes);
+struct Base64Bytes(Bytes);
 
-impl<'de> Deserialize<'de> for Decoded {
+impl<'de> Deserialize<'de> for Base64Bytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Base64;
         impl Visitor<'_> for Base64 {
-            type Value = Decoded;
+            type Value = Base64Bytes;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("bytes in padded standard base64")
             }
 
-            fn visit_str<E: Error>(self, text: &str) -> Result<Decoded, E> {
+            fn visit_str<E: Error>(self, text: &str) -> Result<Base64Bytes, E> {
                 let decoded = STANDARD.decode(text);
-                decoded.map(|bytes| Decoded(bytes.into())).map_err(|error| {
+                decoded.map(|bytes| Base64Bytes(bytes.into())).map_err(|error| {
                     E::custom(format_args!(
                         "value is not padded standard base64 ({error}); for text, use the member \
                          text instead"
@@ -134,16 +134,16 @@ impl<'de> Deserialize<'de> for Decoded {
     }
 }
 
-/// An operation to carry out, or the error to return instead.
+/// An operation to execute, or the error to return instead.
 #[derive(Debug)]
-pub(super) struct Ordered {
+pub(super) struct ParsedOperation {
     intent: Intent,
-    ask: Result<Ask, Problem>,
+    request: Result<ObjectRequest, Problem>,
 }
 
 /// The request to the node.
 #[derive(Debug)]
-struct Ask {
+struct ObjectRequest {
     key: ObjectKey,
     action: Action,
     options: DbOptions,
@@ -156,42 +156,44 @@ enum Action {
     Delete(Option<SealedContext>),
 }
 
-impl Ordered {
+impl ParsedOperation {
     /// Parses an operation. Missing options are taken from the request's own `params`. A malformed
     /// operation is an error; one that is too large or impossible fails with its own outcome.
-    pub(super) fn read(front: &Front, params: &QueryParams, line: &str) -> Result<Self, Problem> {
-        let written: Written<'_> = serde_json::from_str(line).map_err(|error| {
+    pub(super) fn parse(api: &ApiState, params: &QueryParams, line: &str) -> Result<Self, Problem> {
+        let raw_operation: Written<'_> = serde_json::from_str(line).map_err(|error| {
             Problem::new(kind::BATCH_MALFORMED, format!("the operation is invalid: {error}"))
         })?;
-        let intent = if written.op == Verb::Get { Intent::Read } else { Intent::Write };
-        let ask = match written.ask(front, params) {
+        let intent = if raw_operation.op == Verb::Get { Intent::Read } else { Intent::Write };
+        let request = match raw_operation.into_request(api, params) {
             Err(problem) if problem.status() == 400 => return Err(problem),
-            ask => ask,
+            request => request,
         };
-        Ok(Self { intent, ask })
+        Ok(Self { intent, request })
     }
 
-    /// The object of the operation, if it will be carried out.
-    pub(super) fn object(&self) -> Option<&ObjectKey> {
-        self.ask.as_ref().ok().map(|ask| &ask.key)
+    /// The operation's key, unless the operation is invalid.
+    pub(super) fn key(&self) -> Option<&ObjectKey> {
+        self.request.as_ref().ok().map(|request| &request.key)
     }
 
-    pub(super) async fn carry_out(self, front: &Front) -> Outcome {
-        let Self { intent, ask } = self;
-        let Ask { key, action, options } = match ask {
-            Ok(ask) => ask,
+    pub(super) async fn execute(self, api: &ApiState) -> Outcome {
+        let Self { intent, request } = self;
+        let ObjectRequest { key, action, options } = match request {
+            Ok(request) => request,
             Err(problem) => return Outcome::problem(problem, intent),
         };
-        let db = front.db(options);
+        let db = api.db(options);
         let outcome = match action {
             Action::Get => db
                 .get(&key)
                 .await
-                .map(|reply| Outcome::Got { key, reply })
-                .map_err(Problem::of_read),
-            Action::Put(put) => db.put(*put).await.map(Outcome::Written).map_err(Problem::of_write),
+                .map(|reply| Outcome::Read { key, reply })
+                .map_err(Problem::from_read),
+            Action::Put(put) => {
+                db.put(*put).await.map(Outcome::Written).map_err(Problem::from_write)
+            }
             Action::Delete(context) => {
-                db.delete(key, context).await.map(Outcome::Written).map_err(Problem::of_write)
+                db.delete(key, context).await.map(Outcome::Written).map_err(Problem::from_write)
             }
         };
         outcome.unwrap_or_else(|problem| Outcome::problem(problem, intent))
@@ -199,45 +201,49 @@ impl Ordered {
 }
 
 impl Written<'_> {
-    fn ask(mut self, front: &Front, params: &QueryParams) -> Result<Ask, Problem> {
-        let value = self.value()?;
-        let described = self.headers()?;
-        self.only_what_it_takes(&described, value.as_ref())?;
-        let max_key = front.config.max_key_bytes;
-        let key = path::object(self.bucket.as_bytes(), self.key.as_bytes(), max_key)?;
+    fn into_request(
+        mut self,
+        api: &ApiState,
+        params: &QueryParams,
+    ) -> Result<ObjectRequest, Problem> {
+        let value = self.take_value()?;
+        let header_map = self.take_headers()?;
+        self.reject_unused_fields(&header_map, value.as_ref())?;
+        let max_key = api.config.max_key_bytes;
+        let key = path::parse_object_key(self.bucket.as_bytes(), self.key.as_bytes(), max_key)?;
         let verb = self.op;
-        let params = QueryParams::said(self.params(), params);
+        let params = QueryParams::with_defaults(self.into_params(), params);
         let options = params.db_options()?;
         let action = match (verb, value) {
             (Verb::Get, _) => Action::Get,
-            (Verb::Delete, _) => Action::Delete(headers::context(&described)?),
+            (Verb::Delete, _) => Action::Delete(headers::context(&header_map)?),
             (Verb::Put, None) => {
                 return Err(malformed("a put requires text, json or value (any bytes in base64)"));
             }
             (Verb::Put, Some(bytes)) => {
-                let (value, expiry) = put::value(&described, bytes)?;
+                let (value, expiry) = put::value(&header_map, bytes)?;
                 Action::Put(Box::new(Put::new(
                     key.clone(),
-                    headers::context(&described)?,
+                    headers::context(&header_map)?,
                     value,
                     expiry,
                 )))
             }
         };
-        Ok(Ask { key, action, options })
+        Ok(ObjectRequest { key, action, options })
     }
 
     /// The value to store. Text and JSON determine the content type unless the operation has one.
-    fn value(&mut self) -> Result<Option<Bytes>, Problem> {
+    fn take_value(&mut self) -> Result<Option<Bytes>, Problem> {
         let text = self.text.take().map(|text| ("text/plain; charset=utf-8", text.into()));
         let json = self
             .json
             .take()
             .map(|json| ("application/json", Bytes::copy_from_slice(json.get().as_bytes())));
-        let bytes = self.value.take().map(|Decoded(bytes)| ("", bytes));
-        let mut given = [text, json, bytes].into_iter().flatten();
-        let Some((kind, value)) = given.next() else { return Ok(None) };
-        if given.next().is_some() {
+        let bytes = self.value.take().map(|Base64Bytes(bytes)| ("", bytes));
+        let mut values = [text, json, bytes].into_iter().flatten();
+        let Some((kind, value)) = values.next() else { return Ok(None) };
+        if values.next().is_some() {
             return Err(malformed("a put takes only one of text, json and value"));
         }
         if !kind.is_empty() {
@@ -247,14 +253,14 @@ impl Written<'_> {
     }
 
     /// The value's metadata and context, as the headers of a single request.
-    fn headers(&mut self) -> Result<HeaderMap, Problem> {
-        let mut said = HeaderMap::new();
+    fn take_headers(&mut self) -> Result<HeaderMap, Problem> {
+        let mut header_map = HeaderMap::new();
         if let Some(text) = self.content_type.take() {
-            said.insert(CONTENT_TYPE, header_value("content_type", &text)?);
+            header_map.insert(CONTENT_TYPE, header_value("content_type", &text)?);
         }
         for (name, text) in self.meta.take().unwrap_or_default() {
-            // A map of headers can't hold many more, and they are too large by now.
-            if said.len() > MAX_META_ENTRIES {
+            // A `HeaderMap` can't hold many more entries, and the metadata is already over its size limit.
+            if header_map.len() > MAX_META_ENTRIES {
                 break;
             }
             let header = HeaderName::from_bytes(format!("{}{name}", headers::META).as_bytes());
@@ -263,38 +269,37 @@ impl Written<'_> {
                     format!("meta {name:?} is not a valid name: use letters, digits and dashes");
                 Problem::new(kind::METADATA_INVALID, detail)
             })?;
-            said.append(header, header_value(&name, &text)?);
+            header_map.append(header, header_value(&name, &text)?);
         }
         if let Some(ttl) = self.ttl.take() {
-            said.insert(headers::TTL, header_value("ttl", &ttl.text())?);
+            header_map.insert(headers::TTL, header_value("ttl", &ttl.text())?);
         }
         if let Some(text) = self.context.take() {
-            said.insert(headers::CONTEXT, header_value("context", &text)?);
+            header_map.insert(headers::CONTEXT, header_value("context", &text)?);
         }
-        Ok(said)
+        Ok(header_map)
     }
 
-    /// Refuses members that have no meaning for the operation, so that no client believes they had an
-    /// effect.
-    fn only_what_it_takes(
+    /// Rejects fields that don't apply to the operation, so that clients don't assume they had an effect.
+    fn reject_unused_fields(
         &self,
-        described: &HeaderMap,
+        header_map: &HeaderMap,
         value: Option<&Bytes>,
     ) -> Result<(), Problem> {
-        let describes = described.keys().any(|name| *name != headers::CONTEXT);
+        let has_metadata = header_map.keys().any(|name| *name != headers::CONTEXT);
         match self.op {
             Verb::Put => Ok(()),
-            _ if value.is_some() || describes => {
+            _ if value.is_some() || has_metadata => {
                 Err(malformed("text, json, value, content_type, meta and ttl are only for a put"))
             }
-            Verb::Get if !described.is_empty() => {
+            Verb::Get if !header_map.is_empty() => {
                 Err(malformed("a get takes no context: it returns one"))
             }
             _ => Ok(()),
         }
     }
 
-    fn params(self) -> Vec<(&'static str, String)> {
+    fn into_params(self) -> Vec<(&'static str, String)> {
         let levels = [
             ("r", self.r),
             ("pr", self.pr),
@@ -303,13 +308,13 @@ impl Written<'_> {
             ("dw", self.dw),
             ("node_confirms", self.node_confirms),
         ];
-        let mut said: Vec<_> = levels
+        let mut params: Vec<_> = levels
             .into_iter()
             .filter_map(|(name, level)| level.map(|level| (name, level.text())))
             .collect();
-        said.extend(self.quorum.map(|mode| ("quorum", mode)));
-        said.extend(self.timeout.map(|timeout| ("timeout", timeout.text())));
-        said
+        params.extend(self.quorum.map(|mode| ("quorum", mode)));
+        params.extend(self.timeout.map(|timeout| ("timeout", timeout.text())));
+        params
     }
 }
 

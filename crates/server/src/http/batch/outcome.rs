@@ -1,4 +1,4 @@
-//! The outcome of one operation, as a line of the answer.
+//! The outcome of one batch operation, encoded as a line of the response.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -8,16 +8,16 @@ use stator_core::time::WallTime;
 use stator_db::{RequestBudget, context};
 
 use crate::http::json;
-use crate::http::kv::get::nothing;
+use crate::http::kv::documents::{Count, Replicas, Version};
+use crate::http::kv::get::not_found;
 use crate::http::kv::headers;
 use crate::http::kv::strong;
-use crate::http::kv::told::{Count, Replicas, Version};
 use crate::http::problem::{Document, Intent, Problem};
 
 /// The outcome of an operation.
 pub(super) enum Outcome {
     /// The result of a get.
-    Got { key: ObjectKey, reply: GetResponse },
+    Read { key: ObjectKey, reply: GetResponse },
     /// A put or a delete that was acknowledged.
     Written(PutResponse),
     /// Any other outcome.
@@ -61,39 +61,47 @@ impl Outcome {
         Self::Problem(problem, intent)
     }
 
-    /// The outcome as a line. That of a get is refused if there is no memory for it.
-    pub(super) async fn line(self, index: usize, budget: &RequestBudget, at: WallTime) -> Bytes {
+    /// Encodes the outcome as a line. A get becomes an error line if memory for its values can't be reserved.
+    pub(super) async fn into_line(
+        self,
+        index: usize,
+        budget: &RequestBudget,
+        now: WallTime,
+    ) -> Bytes {
         match self {
             Self::Written(reply) => {
                 let line = Line {
                     context: Some(context::encode(&reply.context)),
-                    replicas: Some(Replicas::of(reply.replicas, Intent::Write)),
-                    versions: reply.versions.and_then(Count::of),
+                    replicas: Some(Replicas::new(reply.replicas, Intent::Write)),
+                    versions: reply.versions.and_then(Count::from_versions),
                     ..Line::new(index, 204)
                 };
-                json::text(&line).into()
+                json::to_vec(&line).into()
             }
             Self::Problem(problem, intent) => {
-                json::text(&Line::failed(index, &problem, intent)).into()
+                json::to_vec(&Line::from_problem(index, &problem, intent)).into()
             }
-            // Base64 needs four bytes for three, and is in memory twice while it is written.
-            Self::Got { key, reply } => match budget.reserve(3 * size(&reply)).await {
-                Ok(()) => json::text(&Line::got(index, &key, &reply, at)).into(),
-                Err(error) => {
-                    json::text(&Line::failed(index, &Problem::of_read(error), Intent::Read)).into()
-                }
+            // Base64 inflates by 4/3, and two copies exist while the line is serialised.
+            Self::Read { key, reply } => match budget.reserve(3 * values_size(&reply)).await {
+                Ok(()) => json::to_vec(&Line::from_get(index, &key, &reply, now)).into(),
+                Err(error) => json::to_vec(&Line::from_problem(
+                    index,
+                    &Problem::from_read(error),
+                    Intent::Read,
+                ))
+                .into(),
             },
         }
     }
 }
 
-/// The size of the values that a get found.
-fn size(reply: &GetResponse) -> usize {
-    let of = |content: &Content| match content {
+/// The total size of the values in a get response.
+fn values_size(reply: &GetResponse) -> usize {
+    let content_len = |content: &Content| match content {
         Content::Value(value) => value.bytes.len(),
         Content::Tombstone => 0,
     };
-    reply.state.siblings().iter().map(|sibling| of(&sibling.content)).sum()
+    reply.state.siblings().iter().map(|sibling| content_len(&sibling.content)).sum()
 }
 
 impl Line {
@@ -111,33 +119,37 @@ impl Line {
         }
     }
 
-    fn failed(index: usize, problem: &Problem, intent: Intent) -> Self {
+    fn from_problem(index: usize, problem: &Problem, intent: Intent) -> Self {
         let document = Some(problem.document(intent));
         Self { problem: document, ..Self::new(index, problem.status()) }
     }
 
-    fn got(index: usize, key: &ObjectKey, reply: &GetResponse, at: WallTime) -> Self {
-        let tell = |sibling: &Sibling| Version::of(sibling, at);
-        let shown = reply.state.visible(at);
-        let versions = shown.versions();
-        let line = match shown.single_value() {
-            _ if versions.values == 0 => Self::failed(index, &nothing(key, reply), Intent::Read),
-            Some((sibling, _)) => Self { object: Some(tell(sibling)), ..Self::new(index, 200) },
+    fn from_get(index: usize, key: &ObjectKey, reply: &GetResponse, now: WallTime) -> Self {
+        let to_version = |sibling: &Sibling| Version::from_sibling(sibling, now);
+        let visible = reply.state.visible(now);
+        let versions = visible.versions();
+        let line = match visible.single_value() {
+            _ if versions.values == 0 => {
+                Self::from_problem(index, &not_found(key, reply), Intent::Read)
+            }
+            Some((sibling, _)) => {
+                Self { object: Some(to_version(sibling)), ..Self::new(index, 200) }
+            }
             None => {
-                let all = shown.siblings().iter().copied().map(tell).collect();
-                Self { siblings: Some(all), ..Self::new(index, 300) }
+                let siblings = visible.siblings().iter().copied().map(to_version).collect();
+                Self { siblings: Some(siblings), ..Self::new(index, 300) }
             }
         };
         let tag = if key.bucket().is_strong() {
-            strong::tag_of(&reply.digest)
+            strong::etag_from_digest(&reply.digest)
         } else {
-            headers::etag(&shown.digest(&reply.digest, "json"))
+            headers::etag(&visible.digest(&reply.digest, "json"))
         };
         let tag = tag.to_str().ok().filter(|_| line.problem.is_none());
         Self {
-            versions: Count::of(versions).filter(|_| line.problem.is_none()),
+            versions: Count::from_versions(versions).filter(|_| line.problem.is_none()),
             context: reply.context.as_ref().map(context::encode),
-            replicas: Some(Replicas::of(reply.replicas, Intent::Read)),
+            replicas: Some(Replicas::new(reply.replicas, Intent::Read)),
             etag: tag.map(str::to_owned),
             ..line
         }

@@ -1,4 +1,4 @@
-//! All buckets: those that objects were written to, and those whose properties were set.
+//! Lists all buckets that have been written to or had their properties set.
 
 use axum::extract::Request;
 use http::{Method, StatusCode};
@@ -6,10 +6,10 @@ use serde::Serialize;
 use stator_core::membership::admin::{AdminRequest, AdminResponse};
 
 use super::properties;
-use crate::http::front::Shared;
+use crate::http::api_state::SharedApi;
 use crate::http::json;
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Intent, Problem};
+use crate::http::problem::{HandlerResult, Intent, Problem};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 
 /// All buckets of the cluster.
@@ -26,18 +26,21 @@ pub(in crate::http) struct Document {
 }
 
 /// `GET /v1/buckets`.
-pub(in crate::http) async fn answer(front: Shared, request: Request) -> Answer {
+pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
-    let params = QueryParams::parse(Target::of(&request).query, &["timeout"])?;
+    let params = QueryParams::parse(Target::from_request(&request).query, &["timeout"])?;
     let timeout = params.timeout(ADMIN_TIMEOUT)?;
-    let done = front.administer(AdminRequest::Buckets, timeout).await?;
-    let AdminResponse::Buckets { buckets, unreachable: not_asked } = done else {
-        return Err(Problem::mismatched(Intent::Read));
+    let response = api.administer(AdminRequest::Buckets, timeout).await?;
+    let AdminResponse::Buckets { buckets, unreachable } = response else {
+        return Err(Problem::unexpected_response(Intent::Read));
     };
-    let buckets = buckets.iter().map(|(name, held)| super::describe(&front, name, held, true));
-    let document =
-        Document { buckets: buckets.collect(), complete: not_asked.is_empty(), not_asked };
+    let buckets = buckets.iter().map(|(name, props)| super::describe(&api, name, props, true));
+    let document = Document {
+        buckets: buckets.collect(),
+        complete: unreachable.is_empty(),
+        not_asked: unreachable,
+    };
     Ok(json::response(StatusCode::OK, &document))
 }

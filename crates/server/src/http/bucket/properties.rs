@@ -16,8 +16,8 @@ use stator_core::quorum::{
 use crate::http::problem::{Problem, kind};
 use crate::http::query;
 
-/// All properties.
-const KNOWN: &[&str] = &[
+/// The supported properties.
+const PROPERTIES: &[&str] = &[
     "n",
     "r",
     "w",
@@ -34,12 +34,11 @@ const KNOWN: &[&str] = &[
     "max_bytes",
 ];
 
-/// Properties that don't exist yet.
-const LATER: &[&str] = &["type", "strong"];
+/// Properties that are recognised but not implemented.
+const UNSUPPORTED_PROPERTIES: &[&str] = &["type", "strong"];
 
-/// Members of an answer that a request may repeat. They are ignored, so that an answer can be sent
-/// back.
-const TOLD: &[&str] = &["bucket", "made", "drops"];
+/// Response fields that are ignored in a request, so that a client can send a response back unchanged.
+const READ_ONLY_FIELDS: &[&str] = &["bucket", "made", "drops"];
 
 /// A bucket's properties: the defaults for requests that don't set them.
 #[derive(Clone, Debug, Serialize)]
@@ -93,39 +92,39 @@ pub(super) fn document(
     bucket: &BucketName,
     properties: &BucketProperties,
     (limits, lifecycles): (Limits, &Lifecycles),
-    made: bool,
+    exists: bool,
 ) -> Document {
     let n = properties.fixed.n;
-    let own = properties.mutable.quorum;
+    let configured = properties.mutable.quorum;
     let count = ReplicaCount { configured: n, existing: n };
-    let nothing = QuorumOptions::default();
-    let read = ReadQuorum::resolve(count, &nothing, &own).ok();
-    let write = WriteQuorum::resolve(count, &nothing, &own).ok();
+    let unset = QuorumOptions::default();
+    let read = ReadQuorum::resolve(count, &unset, &configured).ok();
+    let write = WriteQuorum::resolve(count, &unset, &configured).ok();
     Document {
         bucket: bucket.to_string(),
         n,
-        r: level(own.r, read.map(ReadQuorum::r)),
-        w: level(own.w, write.map(WriteQuorum::w)),
-        dw: level(own.dw, write.map(WriteQuorum::dw)),
-        pr: level(own.pr, read.map(ReadQuorum::pr)),
-        pw: level(own.pw, write.map(WriteQuorum::pw)),
-        node_confirms: level(own.node_confirms, write.map(WriteQuorum::node_confirms)),
-        quorum: mode_name(own.mode.unwrap_or_default()),
+        r: level(configured.r, read.map(ReadQuorum::r)),
+        w: level(configured.w, write.map(WriteQuorum::w)),
+        dw: level(configured.dw, write.map(WriteQuorum::dw)),
+        pr: level(configured.pr, read.map(ReadQuorum::pr)),
+        pw: level(configured.pw, write.map(WriteQuorum::pw)),
+        node_confirms: level(configured.node_confirms, write.map(WriteQuorum::node_confirms)),
+        quorum: mode_name(configured.mode.unwrap_or_default()),
         conflicts: properties.fixed.conflicts.name(),
         ttl: properties.mutable.ttl.map(|ttl| ttl.as_secs()),
         max_siblings: properties.mutable.max_siblings,
         requests_per_second: limits.requests,
         max_object_bytes: limits.object_bytes,
         max_bytes: limits.stored_bytes,
-        made,
+        made: exists,
         drops: Some(lifecycles.generation(bucket).0).filter(|drops| *drops > 0),
         replaced_by: lifecycles.replacement(bucket),
     }
 }
 
-/// A level as it was set, or else the number that it amounts to.
-fn level(own: Option<Level>, resolved: Option<u8>) -> Option<LevelDocument> {
-    match own {
+/// The configured level, or else the resolved default.
+fn level(configured: Option<Level>, resolved: Option<u8>) -> Option<LevelDocument> {
+    match configured {
         Some(Level::Count(count)) => Some(LevelDocument::Count(count)),
         Some(word) => Some(LevelDocument::Word(word.to_string())),
         None => resolved.map(LevelDocument::Count),
@@ -139,23 +138,23 @@ const fn mode_name(mode: QuorumMode) -> &'static str {
     }
 }
 
-/// The changes that a document requests.
+/// The property changes in a request body.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct PropertyChanges {
     pub(super) n: Option<u8>,
     pub(super) conflicts: Option<ConflictRule>,
     mutable: Vec<Change>,
-    limits: Vec<(Limit, Option<u64>)>,
+    limits: Vec<(LimitKind, Option<u64>)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Limit {
+enum LimitKind {
     Requests,
     ObjectBytes,
     Bytes,
 }
 
-/// A change of a property that can change at any time. Without a value, the default applies again.
+/// A change to a mutable property. `None` restores the default.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Level(&'static str, Option<Level>),
@@ -164,55 +163,62 @@ enum Change {
     MaxSiblings(Option<u32>),
 }
 
-impl Changes {
+impl PropertyChanges {
     /// Parses the changes in a document.
     pub(super) fn parse(document: &Map<String, Value>) -> Result<Self, Problem> {
         let mut changes = Self::default();
         for (name, value) in document {
-            if TOLD.contains(&name.as_str()) {
+            if READ_ONLY_FIELDS.contains(&name.as_str()) {
                 continue;
             }
-            let Some(name) = KNOWN.iter().find(|known| *known == name) else {
-                return Err(unknown(name));
+            let Some(name) = PROPERTIES.iter().find(|known| *known == name) else {
+                return Err(unknown_property(name));
             };
-            changes.take(name, value)?;
+            changes.parse_property(name, value)?;
         }
         Ok(changes)
     }
 
-    fn take(&mut self, name: &'static str, value: &Value) -> Result<(), Problem> {
+    fn parse_property(&mut self, name: &'static str, value: &Value) -> Result<(), Problem> {
         match name {
-            "n" => self.n = optional(value, |value| number(name, value, 1..=255))?.map(|n| n as u8),
-            "conflicts" => self.conflicts = optional(value, conflicts)?,
-            "quorum" => self.mutable.push(Change::Mode(optional(value, mode)?)),
+            "n" => {
+                self.n =
+                    optional(value, |value| parse_number(name, value, 1..=255))?.map(|n| n as u8)
+            }
+            "conflicts" => self.conflicts = optional(value, parse_conflicts)?,
+            "quorum" => self.mutable.push(Change::Mode(optional(value, parse_mode)?)),
             "ttl" => {
-                self.mutable.push(Change::Ttl(optional(value, time_to_live)?));
+                self.mutable.push(Change::Ttl(optional(value, parse_ttl)?));
             }
             "max_siblings" => {
-                let most = u64::from(u32::MAX);
-                let max = optional(value, |value| number(name, value, 1..=most))?;
+                let upper_bound = u64::from(u32::MAX);
+                let max = optional(value, |value| parse_number(name, value, 1..=upper_bound))?;
                 self.mutable.push(Change::MaxSiblings(max.map(|max| max as u32)));
             }
             "requests_per_second" => {
-                let most = u64::from(u32::MAX);
-                let limit = optional(value, |value| number(name, value, 1..=most))?;
-                self.limits.push((Limit::Requests, limit));
+                let upper_bound = u64::from(u32::MAX);
+                let limit = optional(value, |value| parse_number(name, value, 1..=upper_bound))?;
+                self.limits.push((LimitKind::Requests, limit));
             }
             "max_object_bytes" => {
-                self.limits.push((Limit::ObjectBytes, optional(value, |value| size(name, value))?));
+                self.limits.push((
+                    LimitKind::ObjectBytes,
+                    optional(value, |value| parse_size(name, value))?,
+                ));
             }
             "max_bytes" => {
-                self.limits.push((Limit::Bytes, optional(value, |value| size(name, value))?));
+                self.limits
+                    .push((LimitKind::Bytes, optional(value, |value| parse_size(name, value))?));
             }
             _ => {
-                let level = optional(value, |value| level_of(name, value))?;
+                let level = optional(value, |value| parse_level(name, value))?;
                 self.mutable.push(Change::Level(name, level));
             }
         }
         Ok(())
     }
 
-    /// The parts of the changeable properties that these changes are about.
+    /// The parts of the mutable properties that these changes affect.
     pub(super) fn parts(&self) -> Vec<PropertyGroup> {
         let part = |change: &Change| match change {
             Change::Level("r" | "pr", _) => PropertyGroup::Reads,
@@ -224,22 +230,22 @@ impl Changes {
         self.mutable.iter().map(part).collect()
     }
 
-    /// The bucket's limits after these changes; none if they stay as they are.
-    pub(super) fn limited(&self, current: Limits) -> Option<Limits> {
+    /// Returns the bucket's new limits, or `None` if they are unchanged.
+    pub(super) fn apply_limits(&self, current: Limits) -> Option<Limits> {
         let mut limits = current;
-        for (limit, most) in &self.limits {
+        for (limit, max) in &self.limits {
             match limit {
-                Limit::Requests => limits.requests = most.map(|most| most as u32),
-                Limit::ObjectBytes => limits.object_bytes = *most,
-                Limit::Bytes => limits.stored_bytes = *most,
+                LimitKind::Requests => limits.requests = max.map(|max| max as u32),
+                LimitKind::ObjectBytes => limits.object_bytes = *max,
+                LimitKind::Bytes => limits.stored_bytes = *max,
             }
         }
         (limits != current).then_some(limits)
     }
 
-    /// The changeable properties after these changes. A quorum that is impossible with the bucket's
-    /// replicas is refused here, not at every later request.
-    pub(super) fn applied(
+    /// Returns the mutable properties with these changes applied. A quorum that the bucket's replicas can't
+    /// satisfy is rejected here, rather than on every later request.
+    pub(super) fn apply(
         &self,
         current: &BucketProperties,
         fact: Option<&BucketFact>,
@@ -247,7 +253,7 @@ impl Changes {
         let mut mutable = current.mutable;
         for change in &self.mutable {
             match *change {
-                Change::Level(name, level) => *slot(&mut mutable.quorum, name) = level,
+                Change::Level(name, level) => *level_mut(&mut mutable.quorum, name) = level,
                 Change::Mode(mode) => mutable.quorum.mode = mode,
                 Change::Ttl(ttl) => mutable.ttl = ttl,
                 Change::MaxSiblings(max) => {
@@ -255,27 +261,27 @@ impl Changes {
                 }
             }
         }
-        // An existing bucket's n can't change, so this is refused later for that reason, whatever the
-        // quorums are.
+        // An existing bucket's n is immutable. Skip the quorum check, so that the request fails later with
+        // that error.
         if fact.is_some() && self.n.is_some_and(|n| n != current.fixed.n) {
             return Ok(mutable);
         }
         let n = self.n.unwrap_or(current.fixed.n);
-        possible(n, &mutable.quorum)
-            .map_err(|impossible| Problem::new(kind::IMPOSSIBLE_QUORUM, impossible.to_string()))?;
+        validate_quorum(n, &mutable.quorum)
+            .map_err(|error| Problem::new(kind::IMPOSSIBLE_QUORUM, error.to_string()))?;
         Ok(mutable)
     }
 }
 
-fn possible(n: u8, asked: &QuorumOptions) -> Result<(), ImpossibleQuorum> {
+fn validate_quorum(n: u8, quorum: &QuorumOptions) -> Result<(), ImpossibleQuorum> {
     let count = ReplicaCount { configured: n, existing: n };
-    let nothing = QuorumOptions::default();
-    ReadQuorum::resolve(count, asked, &nothing)?;
-    WriteQuorum::resolve(count, asked, &nothing)?;
+    let unset = QuorumOptions::default();
+    ReadQuorum::resolve(count, quorum, &unset)?;
+    WriteQuorum::resolve(count, quorum, &unset)?;
     Ok(())
 }
 
-fn slot<'a>(quorum: &'a mut QuorumOptions, name: &str) -> &'a mut Option<Level> {
+fn level_mut<'a>(quorum: &'a mut QuorumOptions, name: &str) -> &'a mut Option<Level> {
     match name {
         "r" => &mut quorum.r,
         "pr" => &mut quorum.pr,
@@ -288,27 +294,27 @@ fn slot<'a>(quorum: &'a mut QuorumOptions, name: &str) -> &'a mut Option<Level> 
 
 fn optional<T>(
     value: &Value,
-    read: impl FnOnce(&Value) -> Result<T, Problem>,
+    parse: impl FnOnce(&Value) -> Result<T, Problem>,
 ) -> Result<Option<T>, Problem> {
-    if value.is_null() { Ok(None) } else { read(value).map(Some) }
+    if value.is_null() { Ok(None) } else { parse(value).map(Some) }
 }
 
-fn number(
+fn parse_number(
     name: &str,
     value: &Value,
     bounds: std::ops::RangeInclusive<u64>,
 ) -> Result<u64, Problem> {
-    let given = value.as_u64().or_else(|| value.as_str()?.trim().parse().ok());
-    given.filter(|number| bounds.contains(number)).ok_or_else(|| {
-        let (least, most) = (bounds.start(), bounds.end());
-        invalid(format!("{name}={value}: write a whole number from {least} to {most}"))
+    let parsed = value.as_u64().or_else(|| value.as_str()?.trim().parse().ok());
+    parsed.filter(|number| bounds.contains(number)).ok_or_else(|| {
+        let (min, max) = (bounds.start(), bounds.end());
+        invalid(format!("{name}={value}: write a whole number from {min} to {max}"))
     })
 }
 
 /// Parses a number of bytes, or a size with its unit.
-fn size(name: &str, value: &Value) -> Result<u64, Problem> {
-    let given = value.as_u64().or_else(|| human::bytes(value.as_str()?));
-    given.filter(|bytes| *bytes > 0).ok_or_else(|| {
+fn parse_size(name: &str, value: &Value) -> Result<u64, Problem> {
+    let parsed = value.as_u64().or_else(|| human::bytes(value.as_str()?));
+    parsed.filter(|bytes| *bytes > 0).ok_or_else(|| {
         invalid(format!(
             "{name}={value}: write a number of bytes, or a size such as \"64KiB\"; for no limit, \
              write null, or {name}=none with `stator bucket set`"
@@ -316,13 +322,13 @@ fn size(name: &str, value: &Value) -> Result<u64, Problem> {
     })
 }
 
-/// Parses seconds, or a time with its unit.
-fn time_to_live(value: &Value) -> Result<Duration, Problem> {
-    let given = match value {
+/// Parses a number of seconds, or a duration with a unit.
+fn parse_ttl(value: &Value) -> Result<Duration, Problem> {
+    let parsed = match value {
         Value::String(text) => human::duration(text, Duration::from_secs),
         _ => value.as_u64().map(Duration::from_secs),
     };
-    given.filter(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() == 0).ok_or_else(|| {
+    parsed.filter(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() == 0).ok_or_else(|| {
         invalid(format!(
             "ttl={value}: write whole seconds, at least 1, or a time such as \"1h\"; for none, write \
              null, or ttl=none with `stator bucket set`"
@@ -330,7 +336,7 @@ fn time_to_live(value: &Value) -> Result<Duration, Problem> {
     })
 }
 
-fn level_of(name: &str, value: &Value) -> Result<Level, Problem> {
+fn parse_level(name: &str, value: &Value) -> Result<Level, Problem> {
     match value {
         Value::String(text) => query::level(kind::PROPERTY_INVALID, name, text),
         Value::Number(number) => query::level(kind::PROPERTY_INVALID, name, &number.to_string()),
@@ -338,12 +344,12 @@ fn level_of(name: &str, value: &Value) -> Result<Level, Problem> {
     }
 }
 
-fn mode(value: &Value) -> Result<QuorumMode, Problem> {
+fn parse_mode(value: &Value) -> Result<QuorumMode, Problem> {
     let mode = value.as_str().and_then(query::mode);
     mode.ok_or_else(|| invalid(format!("quorum={value}: write \"sloppy\" or \"strict\"")))
 }
 
-fn conflicts(value: &Value) -> Result<ConflictRule, Problem> {
+fn parse_conflicts(value: &Value) -> Result<ConflictRule, Problem> {
     match value.as_str().map(str::to_ascii_lowercase).as_deref() {
         Some("siblings") => Ok(ConflictRule::Siblings),
         Some("lww") => Ok(ConflictRule::LastWriteWins),
@@ -355,12 +361,13 @@ fn invalid(detail: String) -> Problem {
     Problem::new(kind::PROPERTY_INVALID, detail)
 }
 
-fn unknown(name: &str) -> Problem {
-    if LATER.contains(&name) {
-        return Problem::new(kind::NOT_BUILT, format!("the property {name} is not supported"));
+fn unknown_property(name: &str) -> Problem {
+    if UNSUPPORTED_PROPERTIES.contains(&name) {
+        return Problem::new(kind::UNSUPPORTED, format!("the property {name} is not supported"));
     }
-    let meant = human::did_you_mean(name, KNOWN.iter().copied());
-    let detail = format!("unknown property \"{name}\"{meant}; use one of: {}", KNOWN.join(", "));
+    let suggestion = human::did_you_mean(name, PROPERTIES.iter().copied());
+    let detail =
+        format!("unknown property \"{name}\"{suggestion}; use one of: {}", PROPERTIES.join(", "));
     Problem::new(kind::PROPERTY_UNKNOWN, detail)
 }
 

@@ -1,4 +1,4 @@
-//! Sends a collection through the change feed, some members at a time.
+//! Sends a collection through the change feed, one page of members at a time.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,78 +9,81 @@ use stator_core::types::{Document, Kind, TypeError};
 use stator_db::{Error, json};
 
 use super::Line;
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 use crate::http::kv::current::Current;
 use crate::http::path;
 use crate::http::query::DbOptions;
 
-/// The most members in a line: of a whole collection, where a replica also limits the bytes, and of changed ones.
-const PAGE: u32 = 1024;
-const NAMED_PAGE: usize = 16;
+/// Maximum members per line: when scanning a whole collection (replicas also cap the bytes), and when sending
+/// only changed members.
+const SCAN_PAGE_SIZE: u32 = 1024;
+const CHANGED_PAGE_SIZE: usize = 16;
 
 /// The members of a collection that are yet to be sent.
-pub(super) struct Pending {
+pub(super) struct PendingMembers {
     key: ObjectKey,
     kind: Kind,
-    rest: Rest,
+    remaining: Remaining,
 }
 
-enum Rest {
-    /// All from this cursor on.
+enum Remaining {
+    /// All members from this cursor on.
     From(u64),
-    Named(Vec<Bytes>),
+    Names(Vec<Bytes>),
 }
 
-/// The type of a collection; none if its head shows that there is none now.
+/// The collection's type, or `None` if `head` is no longer a collection.
 pub(super) fn kind_of(key: &ObjectKey, head: &GetResponse) -> Option<Kind> {
     Current::without_members(key, head)?.paged
 }
 
-impl Pending {
+impl PendingMembers {
     pub(super) const fn all(key: ObjectKey, kind: Kind) -> Self {
-        Self { key, kind, rest: Rest::From(0) }
+        Self { key, kind, remaining: Remaining::From(0) }
     }
 
-    pub(super) const fn named(key: ObjectKey, kind: Kind, names: Vec<Bytes>) -> Self {
-        Self { key, kind, rest: Rest::Named(names) }
+    pub(super) const fn with_names(key: ObjectKey, kind: Kind, names: Vec<Bytes>) -> Self {
+        Self { key, kind, remaining: Remaining::Names(names) }
     }
 
     /// The next line, and the members that remain.
-    pub(super) async fn next(self, front: &Front) -> Result<(Option<Line>, Option<Self>), Error> {
-        let (Self { key, kind, rest }, db) = (self, front.db(DbOptions::default()));
-        let (found, mut names, rest) = match rest {
-            Rest::From(cursor) => match db.scan_members(&key, kind, cursor, PAGE).await {
-                Ok(page) => (
-                    Ok(page.members),
-                    Vec::new(),
-                    (page.next_cursor != 0).then_some(Rest::From(page.next_cursor)),
-                ),
-                Err(error) => (Err(error), Vec::new(), None),
-            },
-            Rest::Named(mut names) => {
-                let rest = names.split_off(names.len().min(NAMED_PAGE));
+    pub(super) async fn next(self, api: &ApiState) -> Result<(Option<Line>, Option<Self>), Error> {
+        let (Self { key, kind, remaining }, db) = (self, api.db(DbOptions::default()));
+        let (members, mut names, remaining) = match remaining {
+            Remaining::From(cursor) => {
+                match db.scan_members(&key, kind, cursor, SCAN_PAGE_SIZE).await {
+                    Ok(page) => (
+                        Ok(page.members),
+                        Vec::new(),
+                        (page.next_cursor != 0).then_some(Remaining::From(page.next_cursor)),
+                    ),
+                    Err(error) => (Err(error), Vec::new(), None),
+                }
+            }
+            Remaining::Names(mut names) => {
+                let remaining = names.split_off(names.len().min(CHANGED_PAGE_SIZE));
                 (
                     db.members(&key, kind, &names).await,
                     names,
-                    (!rest.is_empty()).then_some(Rest::Named(rest)),
+                    (!remaining.is_empty()).then_some(Remaining::Names(remaining)),
                 )
             }
         };
-        let found = match (found, kind.container()) {
-            // The object was replaced meanwhile, which is a later event.
+        let members = match (members, kind.container()) {
+            // The object has since been replaced; a later event reports that.
             (Err(Error::Request(RequestError::Type(TypeError::WrongType { .. }))), _)
             | (_, None) => return Ok((None, None)),
-            (found, Some(container)) => found?.unwrap_or_else(|| Document::empty(container)),
+            (members, Some(container)) => members?.unwrap_or_else(|| Document::empty(container)),
         };
-        names.retain(|name| !found.has_member(name));
-        let value = db.to_value(&found, None).await?.bytes;
-        // Its base64, and the line.
-        front.budget().reserve(3 * value.len()).await?;
-        let line = (!found.is_empty() || !names.is_empty()).then(|| Line::Members {
-            key: path::shown(key.key().as_bytes()),
+        names.retain(|name| !members.has_member(name));
+        let value = db.to_value(&members, None).await?.bytes;
+        // Covers the base64 copy and the serialised line.
+        api.budget().reserve(3 * value.len()).await?;
+        let line = (!members.is_empty() || !names.is_empty()).then(|| Line::Members {
+            key: path::encode_key(key.key().as_bytes()),
             value: STANDARD.encode(value),
             removed: names.iter().map(|name| json::text(name)).collect(),
         });
-        Ok((line, rest.map(|rest| Self { key, kind, rest })))
+        Ok((line, remaining.map(|remaining| Self { key, kind, remaining })))
     }
 }

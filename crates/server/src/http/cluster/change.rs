@@ -1,4 +1,4 @@
-//! Parses changes of the cluster that an operator wants to stage.
+//! Parses the cluster changes that an operator wants to stage.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use stator_core::ring::{MAX_REPLICAS, StagedChange, WHOLE_RING, Weight};
 
 use crate::http::problem::{Problem, kind};
 
-/// The members that each kind of change may have.
+/// The JSON fields allowed for each kind of change.
 const KINDS: &[(&str, &[&str])] = &[
     ("join", &["node", "zone", "weight"]),
     ("leave", &["node"]),
@@ -23,62 +23,68 @@ const KINDS: &[(&str, &[&str])] = &[
     ("rebalance", &[]),
 ];
 
-/// The requests that stage a document's changes: the document itself, or those in its `changes`.
-pub(in crate::http) fn read(
+/// Parses a single change, or a `changes` list, into staging requests.
+pub(in crate::http) fn parse(
     document: &Map<String, Value>,
-    known: &ClusterStatus,
+    cluster: &ClusterStatus,
 ) -> Result<Vec<AdminRequest>, Problem> {
-    let Some(listed) = document.get("changes") else {
-        return Ok(vec![change(document, known)?]);
+    let Some(changes) = document.get("changes") else {
+        return Ok(vec![parse_change(document, cluster)?]);
     };
-    let listed = listed.as_array().filter(|listed| !listed.is_empty() && document.len() == 1);
-    let Some(listed) = listed else {
+    let changes = changes.as_array().filter(|changes| !changes.is_empty() && document.len() == 1);
+    let Some(changes) = changes else {
         return Err(malformed("changes must be a list of at least one change, and stand alone"));
     };
-    listed
+    changes
         .iter()
-        .map(|one| match one.as_object() {
-            Some(one) => change(one, known),
+        .map(|entry| match entry.as_object() {
+            Some(entry) => parse_change(entry, cluster),
             None => Err(malformed("a change must be a JSON object")),
         })
         .collect()
 }
 
-fn change(document: &Map<String, Value>, known: &ClusterStatus) -> Result<AdminRequest, Problem> {
-    let kind = text(document, "kind")?;
+fn parse_change(
+    document: &Map<String, Value>,
+    cluster: &ClusterStatus,
+) -> Result<AdminRequest, Problem> {
+    let kind = string_field(document, "kind")?;
     let Some((kind, params)) = KINDS.iter().find(|(name, _)| *name == kind) else {
         let names: Vec<&str> = KINDS.iter().map(|(name, _)| *name).collect();
         let detail = format!("unknown kind of change {kind}; known kinds: {}", names.join(", "));
         return Err(malformed(&detail));
     };
-    let stranger = document.keys().find(|name| *name != "kind" && !params.contains(&name.as_str()));
-    if let Some(stranger) = stranger {
-        return Err(malformed(&format!("{stranger} is not allowed in a change of kind {kind}")));
+    let unknown_field =
+        document.keys().find(|name| *name != "kind" && !params.contains(&name.as_str()));
+    if let Some(unknown_field) = unknown_field {
+        return Err(malformed(&format!(
+            "{unknown_field} is not allowed in a change of kind {kind}"
+        )));
     }
     if !params.contains(&"node") {
-        let version = known.ring.as_ref().map(|ring| ring.version).unwrap_or_default();
+        let version = cluster.ring.as_ref().map(|ring| ring.version).unwrap_or_default();
         let change = match *kind {
-            "replicas" => StagedChange::Replicas(replicas(document)?),
+            "replicas" => StagedChange::Replicas(parse_replicas(document)?),
             _ => StagedChange::Rebalance(version),
         };
         return Ok(AdminRequest::Stage { node: WHOLE_RING, change });
     }
-    let named = text(document, "node")?;
+    let name_or_id = string_field(document, "node")?;
     let prefer = if *kind == "join" { Prefer::Joining } else { Prefer::Members };
-    let node = find(known, named, prefer)?;
+    let node = find_node(cluster, name_or_id, prefer)?;
     let change = match *kind {
-        "join" => join(document, node)?,
+        "join" => parse_join(document, node)?,
         "leave" => StagedChange::Leave,
         "replace" => {
-            let word = if document.contains_key("by") { "by" } else { "with" };
-            let other = find(known, text(document, word)?, Prefer::Joining)?;
-            StagedChange::ReplaceBy(other.id)
+            let field = if document.contains_key("by") { "by" } else { "with" };
+            let replacement = find_node(cluster, string_field(document, field)?, Prefer::Joining)?;
+            StagedChange::ReplaceBy(replacement.id)
         }
-        "weight" => StagedChange::Weight(weight(document)?),
-        "zone" => StagedChange::Zone(text(document, "zone")?.to_owned()),
-        _ if gives_up(document)?
+        "weight" => StagedChange::Weight(parse_weight(document)?),
+        "zone" => StagedChange::Zone(string_field(document, "zone")?.to_owned()),
+        _ if parse_give_up(document)?
             .iter()
-            .any(|name| [named, &node.name].contains(&name.as_str())) =>
+            .any(|name| [name_or_id, &node.name].contains(&name.as_str())) =>
         {
             return Ok(AdminRequest::GiveUp(node.id));
         }
@@ -87,10 +93,10 @@ fn change(document: &Map<String, Value>, known: &ClusterStatus) -> Result<AdminR
     Ok(AdminRequest::Stage { node: node.id, change })
 }
 
-/// The nodes, by name or id, whose data may be lost.
-pub(super) fn gives_up(document: &Map<String, Value>) -> Result<BTreeSet<String>, Problem> {
-    let Some(named) = document.get("give_up") else { return Ok(BTreeSet::new()) };
-    let names = named.as_array().map(|names| names.iter().map(|name| name.as_str()));
+/// Parses `give_up`: the names or ids of the nodes whose data may be lost.
+pub(super) fn parse_give_up(document: &Map<String, Value>) -> Result<BTreeSet<String>, Problem> {
+    let Some(value) = document.get("give_up") else { return Ok(BTreeSet::new()) };
+    let names = value.as_array().map(|names| names.iter().map(|name| name.as_str()));
     let names = names.and_then(|names| names.map(|name| name.map(str::to_owned)).collect());
     names.ok_or_else(|| {
         let detail = "give_up must be a list of node names, such as [\"n2\"]";
@@ -98,19 +104,21 @@ pub(super) fn gives_up(document: &Map<String, Value>) -> Result<BTreeSet<String>
     })
 }
 
-/// A join as the node itself would stage it, except for what the operator sets.
-fn join(document: &Map<String, Value>, node: &MemberStatus) -> Result<StagedChange, Problem> {
-    let zone = if document.contains_key("zone") { text(document, "zone")? } else { &node.zone };
-    let weight = if document.contains_key("weight") { weight(document)? } else { node.weight };
+/// Parses a join. The zone and weight default to the node's own.
+fn parse_join(document: &Map<String, Value>, node: &MemberStatus) -> Result<StagedChange, Problem> {
+    let zone =
+        if document.contains_key("zone") { string_field(document, "zone")? } else { &node.zone };
+    let weight =
+        if document.contains_key("weight") { parse_weight(document)? } else { node.weight };
     Ok(StagedChange::Join { name: node.name.clone(), zone: zone.to_owned(), weight })
 }
 
-fn text<'a>(document: &'a Map<String, Value>, name: &str) -> Result<&'a str, Problem> {
+fn string_field<'a>(document: &'a Map<String, Value>, name: &str) -> Result<&'a str, Problem> {
     let text = document.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
     text.ok_or_else(|| malformed(&format!("the change requires {name}, as a string")))
 }
 
-fn weight(document: &Map<String, Value>) -> Result<Weight, Problem> {
+fn parse_weight(document: &Map<String, Value>) -> Result<Weight, Problem> {
     let number = document.get("weight").and_then(Value::as_u64);
     let weight = number.and_then(|number| u32::try_from(number).ok()).and_then(Weight::new);
     weight.ok_or_else(|| {
@@ -118,7 +126,7 @@ fn weight(document: &Map<String, Value>) -> Result<Weight, Problem> {
     })
 }
 
-fn replicas(document: &Map<String, Value>) -> Result<u8, Problem> {
+fn parse_replicas(document: &Map<String, Value>) -> Result<u8, Problem> {
     let number = document
         .get("replicas")
         .and_then(Value::as_u64)
@@ -128,22 +136,22 @@ fn replicas(document: &Map<String, Value>) -> Result<u8, Problem> {
     })
 }
 
-/// Which node is meant if two have the same name. This happens when a new node is to replace an old
-/// one of its name.
+/// Which node to pick if two share a name, as when a new node replaces an old one of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Prefer {
     Members,
     Joining,
 }
 
-fn find<'a>(
-    known: &'a ClusterStatus,
-    named: &str,
+fn find_node<'a>(
+    cluster: &'a ClusterStatus,
+    name_or_id: &str,
     prefer: Prefer,
 ) -> Result<&'a MemberStatus, Problem> {
-    let id = named.parse::<NodeId>().ok().filter(|_| named.len() == 16);
-    let by_id = known.members.iter().find(|member| Some(member.id) == id);
-    let mut by_name: Vec<_> = known.members.iter().filter(|member| member.name == named).collect();
+    let id = name_or_id.parse::<NodeId>().ok().filter(|_| name_or_id.len() == 16);
+    let by_id = cluster.members.iter().find(|member| Some(member.id) == id);
+    let mut by_name: Vec<_> =
+        cluster.members.iter().filter(|member| member.name == name_or_id).collect();
     by_name.sort_by_key(|member| match (member.state, prefer) {
         (MemberState::Up | MemberState::Down, Prefer::Members)
         | (MemberState::Joining, Prefer::Joining) => 0,
@@ -151,8 +159,8 @@ fn find<'a>(
         _ => 1,
     });
     by_id.or(by_name.first().copied()).ok_or_else(|| {
-        let names = name_list(known.members.iter().map(|member| &member.name));
-        let detail = format!("there is no node {named}; known nodes: {names}");
+        let names = name_list(cluster.members.iter().map(|member| &member.name));
+        let detail = format!("there is no node {name_or_id}; known nodes: {names}");
         Problem::new(kind::NODE_UNKNOWN, detail)
     })
 }

@@ -1,14 +1,14 @@
-//! Where the members are: what any client needs to know of the cluster.
+//! The members' addresses, which any client may read.
 
 use axum::extract::Request;
 use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
 
-use super::status::state;
-use crate::http::front::Shared;
+use super::status::state_name;
+use crate::http::api_state::SharedApi;
 use crate::http::json;
-use crate::http::problem::{Answer, Intent, Problem};
+use crate::http::problem::{HandlerResult, Intent, Problem};
 
 /// The members of the cluster.
 #[derive(Clone, Debug, Serialize)]
@@ -41,7 +41,7 @@ impl From<&MemberStatus> for Place {
         Self {
             name: member.name.clone(),
             id: member.id.to_string(),
-            state: state(member.state).to_owned(),
+            state: state_name(member.state).to_owned(),
             address: member.addresses.peer.clone(),
             http: member.addresses.http.clone(),
             resp: member.addresses.resp.clone(),
@@ -50,13 +50,13 @@ impl From<&MemberStatus> for Place {
 }
 
 /// `GET /v1/members`.
-pub(in crate::http) async fn answer(front: Shared, request: Request) -> Answer {
-    super::only(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
-    let timeout = super::timeout(&request)?;
-    // The cluster's whole state requires a right.
-    let status = front.unguarded.admin(AdminRequest::Status, timeout).await;
-    let AdminResponse::Status(status) = status.map_err(|error| Problem::of_admin(&error))? else {
-        return Err(Problem::mismatched(Intent::Read));
+pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
+    super::require_method(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
+    let timeout = super::parse_timeout(&request)?;
+    // Bypass access control: the full status needs a permission, but this subset doesn't.
+    let status = api.unguarded.admin(AdminRequest::Status, timeout).await;
+    let AdminResponse::Status(status) = status.map_err(|error| Problem::from_admin(&error))? else {
+        return Err(Problem::unexpected_response(Intent::Read));
     };
     let document = Document { members: status.members.iter().map(Place::from).collect() };
     Ok(json::response(StatusCode::OK, &document))

@@ -79,28 +79,33 @@ struct Share {
     share_after: f64,
 }
 
-/// The answer to `GET /v1/cluster/plan`. The number of bytes that move, and the time that this takes,
-/// are estimated from the size of this node's replicas and from its budget for background work.
+/// Builds the response to `GET /v1/cluster/plan`. The transfer size and duration are estimated from this
+/// node's replica size and background budget.
 pub(super) fn document(
     plan: &Plan,
     view: &View,
     (replica_bytes, bytes_per_second): (u64, u64),
 ) -> Document {
-    let took = |left| estimate::duration(&plan.moves, left, replica_bytes, bytes_per_second);
+    let duration =
+        |old_ring| estimate::duration(&plan.moves, old_ring, replica_bytes, bytes_per_second);
     Document {
         version: plan.version().0,
         digest: PlanDigest::from_plan(plan).to_string(),
         changes: changes(plan, view),
-        moves: plan.moves.iter().map(|moved| moved_replica(plan, view, moved)).collect(),
+        moves: plan
+            .moves
+            .iter()
+            .map(|replica_move| move_document(plan, view, replica_move))
+            .collect(),
         members: members(plan, view),
         partitions: moving_partitions(plan, view),
         bytes: plan.moves.len() as u64 * replica_bytes,
-        seconds: view.ring.as_deref().map_or(0, |left| took(left).as_secs()),
+        seconds: view.ring.as_deref().map_or(0, |old_ring| duration(old_ring).as_secs()),
         warnings: plan.warnings.iter().map(ToString::to_string).collect(),
     }
 }
 
-/// The number of partitions that get other replicas, or the same ones in another order.
+/// Counts the partitions whose replicas or replica order change.
 fn moving_partitions(plan: &Plan, view: &View) -> usize {
     let before = view.ring.as_deref().map_or(&[][..], |ring| &ring.table);
     before.iter().zip(&plan.ring.table).filter(|(old, new)| old != new).count()
@@ -108,14 +113,14 @@ fn moving_partitions(plan: &Plan, view: &View) -> usize {
 
 /// The staged changes in the plan.
 pub(super) fn changes(plan: &Plan, view: &View) -> Vec<Staged> {
-    plan.changes.iter().map(|change| staged(plan, view, change)).collect()
+    plan.changes.iter().map(|change| change_document(plan, view, change)).collect()
 }
 
-fn staged(plan: &Plan, view: &View, change: &Change) -> Staged {
+fn change_document(plan: &Plan, view: &View, change: &Change) -> Staged {
     let node = Some(change.node).filter(|_| !change.change.slot().is_for_whole_ring());
-    let told = Staged {
+    let base = Staged {
         kind: "leave",
-        node: node.map(|node| name(plan, view, node)).unwrap_or_default(),
+        node: node.map(|node| node_name(plan, view, node)).unwrap_or_default(),
         id: node.map(|node| node.to_string()).unwrap_or_default(),
         replicas: None,
         zone: None,
@@ -129,21 +134,21 @@ fn staged(plan: &Plan, view: &View, change: &Change) -> Staged {
             node: name.clone(),
             zone: Some(zone.clone()),
             weight: Some(weight.get()),
-            ..told
+            ..base
         },
-        StagedChange::Leave => told,
-        StagedChange::RemoveDead => Staged { kind: "remove-dead", ..told },
+        StagedChange::Leave => base,
+        StagedChange::RemoveDead => Staged { kind: "remove-dead", ..base },
         StagedChange::ReplaceBy(other) => {
-            Staged { kind: "replace", with: Some(name(plan, view, *other)), ..told }
+            Staged { kind: "replace", with: Some(node_name(plan, view, *other)), ..base }
         }
         StagedChange::Weight(weight) => {
-            Staged { kind: "weight", weight: Some(weight.get()), ..told }
+            Staged { kind: "weight", weight: Some(weight.get()), ..base }
         }
-        StagedChange::Zone(zone) => Staged { kind: "zone", zone: Some(zone.clone()), ..told },
+        StagedChange::Zone(zone) => Staged { kind: "zone", zone: Some(zone.clone()), ..base },
         StagedChange::Replicas(replicas) => {
-            Staged { kind: "replicas", replicas: Some(*replicas), ..told }
+            Staged { kind: "replicas", replicas: Some(*replicas), ..base }
         }
-        StagedChange::Rebalance(_) => Staged { kind: "rebalance", ..told },
+        StagedChange::Rebalance(_) => Staged { kind: "rebalance", ..base },
     }
 }
 
@@ -151,11 +156,11 @@ pub(in crate::http) const fn is_departure(change: &StagedChange) -> bool {
     matches!(change, StagedChange::Leave | StagedChange::RemoveDead | StagedChange::ReplaceBy(_))
 }
 
-fn moved_replica(plan: &Plan, view: &View, moved: &Move) -> Moved {
+fn move_document(plan: &Plan, view: &View, replica_move: &Move) -> Moved {
     Moved {
-        partition: moved.partition.get(),
-        from: moved.from.map(|from| name(plan, view, from)),
-        to: name(plan, view, moved.to),
+        partition: replica_move.partition.get(),
+        from: replica_move.from.map(|from| node_name(plan, view, from)),
+        to: node_name(plan, view, replica_move.to),
     }
 }
 
@@ -164,18 +169,18 @@ fn members(plan: &Plan, view: &View) -> Vec<Share> {
     let before = view.ring.as_deref();
     let leaving = before.into_iter().flat_map(|ring| ring.members.keys());
     let leaving = leaving.filter(|node| !plan.ring.members.contains_key(node));
-    let shared = plan.ring.members.keys().chain(leaving).map(|&node| Share {
-        name: name(plan, view, node),
+    let shares = plan.ring.members.keys().chain(leaving).map(|&node| Share {
+        name: node_name(plan, view, node),
         id: node.to_string(),
         share_before: before.map_or(0.0, |ring| ring.share(node)),
         share_after: plan.ring.share(node),
     });
-    shared.collect()
+    shares.collect()
 }
 
 /// The name of a node in the new ring or in the current one, or else its id.
-fn name(plan: &Plan, view: &View, node: NodeId) -> String {
-    let now = view.ring.as_deref().and_then(|ring| ring.members.get(&node));
-    let member = plan.ring.members.get(&node).or(now);
+fn node_name(plan: &Plan, view: &View, node: NodeId) -> String {
+    let current = view.ring.as_deref().and_then(|ring| ring.members.get(&node));
+    let member = plan.ring.members.get(&node).or(current);
     member.map_or_else(|| node.to_string(), |member| member.name.clone())
 }

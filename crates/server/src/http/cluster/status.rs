@@ -1,4 +1,4 @@
-//! The cluster as a document.
+//! The cluster status as a JSON document.
 
 use serde::Serialize;
 use stator_client::{
@@ -10,28 +10,29 @@ use stator_core::protocol::status::ShardStatus;
 use stator_core::ring::Tolerance;
 use stator_core::ring::view::View;
 
-use crate::endurance::Endurance;
+use crate::fault_tolerance::FaultTolerance;
 
-/// What only the queried node knows of itself.
-pub(in crate::http) struct Own {
-    /// Its id.
+/// Status that is local to the queried node.
+pub(in crate::http) struct LocalStatus {
+    /// The node's id.
     pub(super) id: NodeId,
-    /// Hints that it stores.
+    /// The number of hints that the node stores.
     pub(super) hints: u64,
     /// The average size of its replicas in bytes, which is also assumed for other nodes.
     pub(super) replica_bytes: u64,
     /// The losses that the cluster can survive; none without a ring.
-    pub(super) endures: Option<Endurance>,
+    pub(super) fault_tolerance: Option<FaultTolerance>,
 }
 
-impl Own {
+impl LocalStatus {
     /// Summarises what the node's shards report.
-    pub(in crate::http) fn of(view: &View, shards: &ShardStatus) -> Self {
-        let hints = shards.hints.values().map(|held| held.objects).sum();
+    pub(in crate::http) fn new(view: &View, shards: &ShardStatus) -> Self {
+        let hints = shards.hints.values().map(|stats| stats.objects).sum();
         let bytes: u64 = shards.partitions.values().map(|partition| partition.bytes).sum();
         let replica_bytes = bytes.checked_div(shards.partitions.len() as u64).unwrap_or(0);
-        let endures = view.ring.as_ref().map(|ring| Endurance::of(ring, view, shards));
-        Self { id: view.me, hints, replica_bytes, endures }
+        let fault_tolerance =
+            view.ring.as_ref().map(|ring| FaultTolerance::new(ring, view, shards));
+        Self { id: view.me, hints, replica_bytes, fault_tolerance }
     }
 }
 
@@ -63,9 +64,9 @@ struct Member {
 }
 
 impl Document {
-    /// The answer to `GET /v1/cluster`.
-    pub(in crate::http) fn of(status: &ClusterStatus, own: &Own) -> Self {
-        let cluster = document(status, own);
+    /// Builds the response to `GET /v1/cluster`.
+    pub(in crate::http) fn new(status: &ClusterStatus, local: &LocalStatus) -> Self {
+        let cluster = document(status, local);
         let with_resp = |(member, status): (_, &MemberStatus)| Member {
             member,
             resp: status.addresses.resp.clone(),
@@ -81,43 +82,47 @@ impl Document {
 }
 
 /// The cluster as this node sees it.
-pub(in crate::http) fn document(status: &ClusterStatus, own: &Own) -> ClusterDocument {
+pub(in crate::http) fn document(status: &ClusterStatus, local: &LocalStatus) -> ClusterDocument {
     let forced = status.ring.iter().flat_map(|ring| &ring.forced);
     let change = status.change.as_ref();
     ClusterDocument {
         ring_version: status.ring.as_ref().map_or(0, |ring| ring.version.0),
         forced_versions: forced.map(|version| version.0).collect(),
-        members: status.members.iter().map(|each| member(each, own)).collect(),
-        endures: own.endures.as_ref().map(endures),
-        transition: change.map(|change| transition(change, &status.members, own)),
+        members: status.members.iter().map(|node| member(node, local)).collect(),
+        endures: local.fault_tolerance.as_ref().map(tolerance_document),
+        transition: change.map(|change| transition(change, &status.members, local)),
     }
 }
 
-fn endures(endurance: &Endurance) -> EnduresDocument {
+fn tolerance_document(fault_tolerance: &FaultTolerance) -> EnduresDocument {
     let losses = |tolerance: &Tolerance| LossesDocument {
         nodes: tolerance.nodes,
         zones: tolerance.zones,
         partitions_short: tolerance.under_replicated,
     };
-    EnduresDocument { data: losses(&endurance.data), quorum: losses(&endurance.quorum) }
+    EnduresDocument { data: losses(&fault_tolerance.data), quorum: losses(&fault_tolerance.quorum) }
 }
 
-/// A change of the ring under way, with the names of the nodes that it waits for.
-fn transition(change: &ChangeStatus, members: &[MemberStatus], own: &Own) -> TransitionDocument {
+/// Describes a ring change in progress, naming the nodes that it is waiting for.
+fn transition(
+    change: &ChangeStatus,
+    members: &[MemberStatus],
+    local: &LocalStatus,
+) -> TransitionDocument {
     let name = |node: &NodeId| {
-        let known = members.iter().find(|member| member.id == *node);
-        known.map_or_else(|| node.to_string(), |member| member.name.clone())
+        let member = members.iter().find(|member| member.id == *node);
+        member.map_or_else(|| node.to_string(), |member| member.name.clone())
     };
     TransitionDocument {
         version: change.version.0,
         partitions: change.partitions as u64,
         partitions_left: change.partitions_left as u64,
-        bytes_left: change.replicas_left as u64 * own.replica_bytes,
+        bytes_left: change.replicas_left as u64 * local.replica_bytes,
         waits_for: change.waits_for.iter().map(name).collect(),
     }
 }
 
-fn member(member: &MemberStatus, own: &Own) -> MemberDocument {
+fn member(member: &MemberStatus, local: &LocalStatus) -> MemberDocument {
     MemberDocument {
         name: member.name.clone(),
         id: member.id.to_string(),
@@ -125,16 +130,16 @@ fn member(member: &MemberStatus, own: &Own) -> MemberDocument {
         http: member.addresses.http.clone(),
         zone: member.zone.clone(),
         weight: member.weight.get(),
-        state: state(member.state).to_owned(),
+        state: state_name(member.state).to_owned(),
         phi: if member.phi.is_finite() { member.phi } else { f64::MAX },
         share: member.share,
-        hints: (member.id == own.id).then_some(own.hints),
+        hints: (member.id == local.id).then_some(local.hints),
         ring_version: member.ring.0,
         silent_ms: member.silent_for.map(|silent| silent.as_millis() as u64),
     }
 }
 
-pub(super) const fn state(state: MemberState) -> &'static str {
+pub(super) const fn state_name(state: MemberState) -> &'static str {
     match state {
         MemberState::Up => "up",
         MemberState::Down => "down",

@@ -1,4 +1,4 @@
-//! A stream whose first bytes were read already. They are read again before the rest.
+//! A stream that replays an already consumed prefix before the remaining bytes.
 
 use std::io;
 use std::pin::Pin;
@@ -28,9 +28,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Prefixed<S> {
         if self.prefix.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
-        let taken = self.prefix.len().min(buffer.remaining());
-        buffer.put_slice(&self.prefix[..taken]);
-        self.prefix.advance(taken);
+        let len = self.prefix.len().min(buffer.remaining());
+        buffer.put_slice(&self.prefix[..len]);
+        self.prefix.advance(len);
         if self.prefix.is_empty() {
             self.prefix = Bytes::new();
         }

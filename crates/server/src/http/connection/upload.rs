@@ -1,5 +1,5 @@
-//! The body of a request, of which the rest is read and discarded if the request is refused.
-//! Otherwise the answer could be lost when the connection closes while the client still sends.
+//! A request body that is drained if the request is refused. Closing the connection while the client is still
+//! sending could lose the response.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,34 +13,34 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::timeout;
 
-/// How long the rest of a body is read.
-const DRAIN: Duration = Duration::from_secs(10);
+/// How long to drain the rest of a body.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A body, shared by whoever answers the request and by its connection.
+/// A request body shared between the handler and the connection.
 #[derive(Clone, Debug)]
 pub(super) struct Upload(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
     body: Incoming,
-    /// Whether the client sends the body. One that waits for `100 Continue` gets it with the first
-    /// read.
-    is_sent: bool,
+    /// Whether the client is sending the body. A client that expects `100 Continue` starts only after the
+    /// first read.
+    is_sending: bool,
 }
 
 impl Upload {
     pub(super) fn new(headers: &HeaderMap, body: Incoming) -> Self {
-        let is_sent = !headers.contains_key(EXPECT);
-        Self(Arc::new(Mutex::new(State { body, is_sent })))
+        let is_sending = !headers.contains_key(EXPECT);
+        Self(Arc::new(Mutex::new(State { body, is_sending })))
     }
 
-    /// Reads what the client still sends, for a limited time.
+    /// Drains the rest of the body, for at most `DRAIN_TIMEOUT`.
     pub(super) async fn discard(mut self) {
-        let is_sent = self.state().is_sent;
-        if is_sent {
+        let is_sending = self.state().is_sending;
+        if is_sending {
             let rest = async { while let Some(Ok(_)) = self.frame().await {} };
-            // The answer is the same whether or not the rest arrived in time.
-            let _ = timeout(DRAIN, rest).await;
+            // The response is the same whether or not draining finished.
+            let _ = timeout(DRAIN_TIMEOUT, rest).await;
         }
     }
 
@@ -58,7 +58,7 @@ impl Body for Upload {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let mut state = self.state();
-        state.is_sent = true;
+        state.is_sending = true;
         Pin::new(&mut state.body).poll_frame(context)
     }
 

@@ -1,7 +1,6 @@
-//! What is stored: the buckets with their figures, and inside a bucket its keys, to be browsed by their prefixes and
-//! searched.
+//! The buckets page: lists buckets with their statistics, and browses or searches a bucket's keys by prefix.
 
-mod inside;
+mod browse;
 mod keys;
 mod manage;
 mod ordered;
@@ -15,67 +14,67 @@ use stator_core::object::BucketName;
 
 use super::content::Content;
 use super::form::{self, Form};
-use super::{budget, show};
-use crate::access::{Needs, On};
-use crate::http::front::Front;
+use super::{budget, format};
+use crate::access::{Requirement, Resource};
+use crate::http::api_state::ApiState;
 use crate::http::path;
 use crate::http::problem::Problem;
 use crate::http::stored;
 
-pub(super) use self::manage::posted;
+pub(super) use self::manage::handle_post;
 
-/// How many buckets are listed.
-const LISTED: usize = 500;
+/// The maximum number of buckets on the page.
+const MAX_BUCKETS: usize = 500;
 /// How many characters of a long name are shown.
 const MAX_NAME_CHARS: usize = 160;
 
-/// The bucket, if one is open, and what is shown of it.
-pub(super) struct Asked {
+/// The page's parameters: the selected bucket, if any, and its view options.
+pub(super) struct BucketsParams {
     form: Form,
 }
 
-impl Asked {
-    pub(super) fn read(form: &Form) -> Self {
+impl BucketsParams {
+    pub(super) fn parse(form: &Form) -> Self {
         Self { form: form.clone() }
     }
 
     fn bucket(&self) -> Result<Option<BucketName>, Problem> {
-        let bytes = form::bytes(&self.form, "bucket", "bucket_form")?;
+        let bytes = form::decode_field(&self.form, "bucket", "bucket_form")?;
         Ok(bytes.map(BucketName::new).transpose()?)
     }
 
-    /// Only the list of buckets is kept up to date: the keys of a bucket are read when somebody asks for them.
+    /// Only the bucket list updates live; keys are read on demand.
     pub(super) fn is_live(&self) -> bool {
         self.form.get("bucket").is_none()
     }
 }
 
-/// Refuses clients that may list no key of the bucket, if one is open.
-pub(super) fn check(front: &Front, asked: &Asked) -> Result<(), Problem> {
-    let checked = match asked.bucket() {
-        Ok(Some(bucket)) => front.client.may_all(&[Permission::List], On::Some(&bucket)),
-        _ => front.client.may(Needs::User),
+/// If a bucket is selected, requires permission to list at least some of its keys.
+pub(super) fn authorize(api: &ApiState, params: &BucketsParams) -> Result<(), Problem> {
+    let result = match params.bucket() {
+        Ok(Some(bucket)) => api.client.authorize(&[Permission::List], Resource::AnyKey(&bucket)),
+        _ => api.client.require(Requirement::User),
     };
-    checked.map_err(|denied| Problem::from(&denied))
+    result.map_err(|denied| Problem::from(&denied))
 }
 
-pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
-    if let Some(bucket) = asked.bucket()? {
-        let content = match asked.form.get("order") {
-            Some("key") => ordered::content(front, &bucket, &asked.form).await?,
-            _ => inside::content(front, &bucket, &asked.form).await?,
+pub(super) async fn content(api: &ApiState, params: &BucketsParams) -> Result<Content, Problem> {
+    if let Some(bucket) = params.bucket()? {
+        let content = match params.form.get("order") {
+            Some("key") => ordered::content(api, &bucket, &params.form).await?,
+            _ => browse::content(api, &bucket, &params.form).await?,
         };
-        return Ok(content.fixed(manage::forms(front, &bucket, &asked.form)?));
+        return Ok(content.fixed(manage::forms(api, &bucket, &params.form)?));
     }
-    let all = stored::told(front).await?;
+    let usage = stored::report(api).await?;
     Ok(Content::new("Buckets")
-        .fixed(manage::result(&asked.form))
-        .fixed(open())
-        .live("buckets", table(&all)))
+        .fixed(manage::result_notice(&params.form))
+        .fixed(open_form())
+        .live("buckets", table(&usage)))
 }
 
 /// A form that opens a bucket by its name.
-fn open() -> Markup {
+fn open_form() -> Markup {
     html! {
         form class="line" action="/console/buckets" method="get" {
             span class="field" {
@@ -87,31 +86,31 @@ fn open() -> Markup {
     }
 }
 
-fn table(all: &StoredBucketsDocument) -> Markup {
-    let counted = all.buckets.iter().take(LISTED).map(row);
-    let not_counted = all.not_counted.iter().take(LISTED).map(|name| {
+fn table(usage: &StoredBucketsDocument) -> Markup {
+    let counted = usage.buckets.iter().take(MAX_BUCKETS).map(row);
+    let not_counted = usage.not_counted.iter().take(MAX_BUCKETS).map(|name| {
         html! { tr { (link(name)) td colspan="4" class="quiet" { "not counted yet, or one of too many buckets" } } }
     });
-    let (rows, listed) = budget::rows(counted.chain(not_counted));
-    let left_out = all.buckets.len() + all.not_counted.len() - listed;
+    let (rows, row_count) = budget::rows(counted.chain(not_counted));
+    let omitted = usage.buckets.len() + usage.not_counted.len() - row_count;
     html! {
-        @if listed == 0 {
+        @if row_count == 0 {
             p { "Nothing is stored yet, or nothing that you may list. " a href="/console/key" { "Put a first object" } "." }
         } @else {
             div class="scroll" {
                 table {
-                    thead { tr { th scope="col" { "bucket" } (heads()) } }
+                    thead { tr { th scope="col" { "bucket" } (stats_headers()) } }
                     tbody { (rows) }
                 }
             }
         }
-        @if left_out > 0 {
-            p class="notice" { (show::count(left_out as u64)) " more buckets: " code { "stator bucket list" } " shows them all." }
+        @if omitted > 0 {
+            p class="notice" { (format::count(omitted as u64)) " more buckets: " code { "stator bucket list" } " shows them all." }
         }
-        @if all.buckets.iter().any(|bucket| !bucket.exact) {
+        @if usage.buckets.iter().any(|bucket| !bucket.exact) {
             p class="quiet" {
                 "~ is an estimate from the partitions that were counted."
-                @if !all.not_asked.is_empty() { " No answer from " (name_list(&all.not_asked)) "." }
+                @if !usage.not_asked.is_empty() { " No answer from " (name_list(&usage.not_asked)) "." }
             }
         }
         p class="quiet" {
@@ -121,47 +120,47 @@ fn table(all: &StoredBucketsDocument) -> Markup {
 }
 
 fn row(bucket: &StoredBucketDocument) -> Markup {
-    html! { tr { (link(&bucket.bucket)) (figures(&bucket.stored, bucket.exact)) } }
+    html! { tr { (link(&bucket.bucket)) (stats_cells(&bucket.stored, bucket.exact)) } }
 }
 
 fn link(bucket: &str) -> Markup {
-    html! { th scope="row" class="text" { a href=(address_of(bucket)) { (show::shortened(bucket, MAX_NAME_CHARS)) } } }
+    html! { th scope="row" class="text" { a href=(bucket_url(bucket)) { (format::ellipsize(bucket, MAX_NAME_CHARS)) } } }
 }
 
-/// The heads of the columns of [`figures`].
-fn heads() -> Markup {
+/// The column headers for [`stats_cells`].
+fn stats_headers() -> Markup {
     html! {
-        @for head in ["objects", "size", "in conflict", "deleted"] { th scope="col" class="number" { (head) } }
+        @for header in ["objects", "size", "in conflict", "deleted"] { th scope="col" class="number" { (header) } }
     }
 }
 
-/// What is stored, in four columns. An estimate begins with `~`.
-fn figures(stored: &StoredDocument, is_exact: bool) -> Markup {
-    let about = if is_exact { "" } else { "~" };
+/// Renders storage statistics as four cells. Estimates are prefixed with `~`.
+fn stats_cells(stats: &StoredDocument, is_exact: bool) -> Markup {
+    let approx = if is_exact { "" } else { "~" };
     html! {
-        td class="number" { (about) (show::count(stored.objects)) }
-        td class="number" { (about) (show::bytes(stored.bytes)) }
-        td class={ "number" @if stored.conflicts > 0 { " warn" } @else { " quiet" } } { (about) (show::count(stored.conflicts)) }
-        td class="number quiet" { (about) (show::count(stored.deletions)) }
+        td class="number" { (approx) (format::count(stats.objects)) }
+        td class="number" { (approx) (format::bytes(stats.bytes)) }
+        td class={ "number" @if stats.conflicts > 0 { " warn" } @else { " quiet" } } { (approx) (format::count(stats.conflicts)) }
+        td class="number quiet" { (approx) (format::count(stats.deletions)) }
     }
 }
 
-/// The page of a bucket whose name is percent-encoded.
-fn address_of(name: &str) -> String {
+/// The URL of a bucket's page, given its percent-encoded name.
+fn bucket_url(name: &str) -> String {
     let name =
         path::decode(name.as_bytes()).unwrap_or_else(|_| Bytes::copy_from_slice(name.as_bytes()));
-    address(&name, b"", &[])
+    prefix_url(&name, b"", &[])
 }
 
-/// The page of a bucket's keys that begin with a prefix.
-fn address(bucket: &[u8], prefix: &[u8], more: &[(&str, Option<&str>)]) -> String {
+/// The URL of the page that lists a bucket's keys under `prefix`.
+fn prefix_url(bucket: &[u8], prefix: &[u8], extra_params: &[(&str, Option<&str>)]) -> String {
     let ((bucket_form, bucket), (prefix_form, prefix)) =
-        (form::written(bucket), form::written(prefix));
+        (form::encode_name(bucket), form::encode_name(prefix));
     let params = [
         ("bucket", Some(&*bucket)),
-        ("bucket_form", bucket_form.unless_text()),
+        ("bucket_form", bucket_form.query_value()),
         ("prefix", Some(&*prefix).filter(|prefix| !prefix.is_empty())),
-        ("prefix_form", prefix_form.unless_text()),
+        ("prefix_form", prefix_form.query_value()),
     ];
-    format!("/console/buckets?{}", form::query(&[&params, more].concat()))
+    format!("/console/buckets?{}", form::query(&[&params, extra_params].concat()))
 }

@@ -1,11 +1,12 @@
-//! Limits the size of a list on a page. A limit of rows is not enough: each may repeat a long name in a link or a form.
+//! Limits the rendered size of a list. A row limit isn't enough, since each row may repeat a long name in a
+//! link or form.
 
 use maud::{Markup, PreEscaped};
 
 /// A list ends with the row that reaches this size.
 pub(super) const MAX_LIST_BYTES: usize = 256 << 10;
 
-/// Renders rows until the list is full. Returns them with their number.
+/// Renders rows until the list is full. Returns the markup and the row count.
 pub(super) fn rows(rows: impl IntoIterator<Item = Markup>) -> (Markup, usize) {
     let (mut html, mut count) = (String::new(), 0);
     for row in rows {

@@ -6,38 +6,38 @@ use stator_client::zones::{by_zone, is_large};
 use stator_core::membership::admin::{MemberState, MemberStatus};
 
 use super::steps::{self, LastMinute};
-use super::{form, plot, show};
-use crate::http::console_state::{Survey, Surveyed};
+use super::{form, format, plot};
+use crate::http::console_state::{Survey, SurveyEntry};
 
-/// The disks of those nodes that could be asked.
+/// Disk usage of the nodes that responded.
 pub(super) struct Disks<'a> {
-    /// The size of their stores; none if no node could be asked.
+    /// The total size of their stores; `None` if no node responded.
     pub(super) used: Option<u64>,
     /// None if no node reports its disk.
     pub(super) free: Option<u64>,
     /// The node whose file system is the fullest, and the fraction of it that is in use.
-    pub(super) fullest: Option<(&'a Surveyed, f64)>,
+    pub(super) fullest: Option<(&'a SurveyEntry, f64)>,
 }
 
 impl<'a> Disks<'a> {
-    pub(super) fn of(nodes: &[&'a Surveyed]) -> Self {
-        let reports = || nodes.iter().filter_map(|&node| Some((node, node.said.as_ref().ok()?)));
-        let disks = || reports().filter_map(|(node, said)| Some((node, said.disk?)));
-        let fill =
+    pub(super) fn from_nodes(nodes: &[&'a SurveyEntry]) -> Self {
+        let reports = || nodes.iter().filter_map(|&node| Some((node, node.report.as_ref().ok()?)));
+        let disks = || reports().filter_map(|(node, report)| Some((node, report.disk?)));
+        let usage =
             |disk: DiskDocument| 1.0 - disk.free_bytes as f64 / disk.size_bytes.max(1) as f64;
         Self {
-            used: reports().map(|(_, said)| said.node.disk_bytes).reduce(u64::saturating_add),
+            used: reports().map(|(_, report)| report.node.disk_bytes).reduce(u64::saturating_add),
             free: disks().map(|(_, disk)| disk.free_bytes).reduce(u64::saturating_add),
             fullest: disks()
-                .map(|(node, disk)| (node, fill(disk)))
-                .min_by(|(_, one), (_, other)| other.total_cmp(one)),
+                .map(|(node, disk)| (node, usage(disk)))
+                .min_by(|(_, a), (_, b)| b.total_cmp(a)),
         }
     }
 }
 
-/// A size that may be unknown.
+/// Formats a size, or a dash if it is unknown.
 pub(super) fn size(bytes: Option<u64>) -> String {
-    bytes.map_or_else(|| "–".to_owned(), show::bytes)
+    bytes.map_or_else(|| "–".to_owned(), format::bytes)
 }
 
 pub(super) fn table(survey: &Survey) -> Markup {
@@ -56,57 +56,58 @@ pub(super) fn table(survey: &Survey) -> Markup {
                     @for (_, nodes) in by_zone(survey.nodes.iter().map(|node| (&*node.member.zone, node))) {
                         tr {
                             th scope="row" { (zone_link(&members, &nodes[0].member)) }
-                            td { (states(nodes.iter().map(|node| &node.member))) }
-                            (figures(&nodes))
+                            td { (state_badges(nodes.iter().map(|node| &node.member))) }
+                            (stats_cells(&nodes))
                         }
                     }
                 } @else {
                     @for node in &survey.nodes {
                         tr {
                             th scope="row" {
-                                span class={ "swatch " (show::colour(&members, node.member.id)) } {}
+                                span class={ "swatch " (format::colour(&members, node.member.id)) } {}
                                 a href={ "/console/nodes#" (node.member.id) } { (node.member.name) }
                             }
-                            td { (show::badge(show::state(node.member.state))) }
-                            (figures(&[node]))
+                            td { (format::badge(format::state(node.member.state))) }
+                            (stats_cells(&[node]))
                         }
                     }
                 }
             }
         } }
-        @if is_by_zone { (attention(survey)) }
+        @if is_by_zone { (problem_nodes(survey)) }
     }
 }
 
-/// The zone of a member, leading to its nodes.
+/// Renders a member's zone as a link to the zone's nodes.
 pub(super) fn zone_link(members: &[MemberStatus], member: &MemberStatus) -> Markup {
     html! {
-        span class={ "swatch " (show::colour(members, member.id)) } {}
+        span class={ "swatch " (format::colour(members, member.id)) } {}
         a href={ "/console/nodes?" (form::query(&[("zone", Some(&member.zone))])) } { (member.zone) }
     }
 }
 
-/// How many of these nodes are in each state.
-pub(super) fn states<'a>(members: impl Iterator<Item = &'a MemberStatus> + Clone) -> Markup {
+/// Renders a badge with the node count for each state.
+pub(super) fn state_badges<'a>(members: impl Iterator<Item = &'a MemberStatus> + Clone) -> Markup {
     use MemberState::{Down, Joining, Leaving, Removed, Up};
     html! {
         @for state in [Up, Down, Joining, Leaving, Removed] {
-            @let (count, name) = (members.clone().filter(|member| member.state == state).count(), show::state(state));
+            @let (count, name) = (members.clone().filter(|member| member.state == state).count(), format::state(state));
             @if count > 0 { span class={ "badge " (name) } { (count) " " (name) } " " }
         }
     }
 }
 
-fn figures(nodes: &[&Surveyed]) -> Markup {
-    let (disks, minute) = (Disks::of(nodes), LastMinute::of(&steps::together(nodes)));
+fn stats_cells(nodes: &[&SurveyEntry]) -> Markup {
+    let (disks, minute) =
+        (Disks::from_nodes(nodes), LastMinute::from_steps(&steps::aggregate(nodes)));
     html! {
         td class="number" { (size(disks.used)) }
         td class="number" { (size(disks.free)) }
         td class="fill" {
-            @if let Some((node, fill)) = disks.fullest {
-                (format!("{:.0}\u{a0}%", fill * 100.0))
+            @if let Some((node, usage)) = disks.fullest {
+                (format!("{:.0}\u{a0}%", usage * 100.0))
                 @if nodes.len() > 1 { " " span class="quiet" { (node.member.name) } }
-                (plot::bar(fill, if node.is_low_on_disk() { "bad" } else { "first" }))
+                (plot::bar(usage, if node.is_low_on_disk() { "bad" } else { "first" }))
             } @else { "–" }
         }
         td class="number optional" {
@@ -115,14 +116,14 @@ fn figures(nodes: &[&Surveyed]) -> Markup {
     }
 }
 
-/// Names the nodes that a table of zones must not hide.
-fn attention(survey: &Survey) -> Markup {
+/// Lists the nodes with problems, which a per-zone table would otherwise hide.
+fn problem_nodes(survey: &Survey) -> Markup {
     html! {
         @for (problem, names) in survey.problems() {
             p class="attention" {
                 strong { (problem) ":" }
-                @for (place, name) in names.into_iter().enumerate() {
-                    @if place > 0 { "," } " "
+                @for (index, name) in names.into_iter().enumerate() {
+                    @if index > 0 { "," } " "
                     a href={ "/console/nodes?" (form::query(&[("node", Some(name))])) } { (name) }
                 }
             }

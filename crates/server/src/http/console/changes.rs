@@ -1,7 +1,7 @@
-//! Changes of the ring: what is staged and what it would do, the commit, and the progress of the last
+//! The ring changes page: staged changes and their plan, the commit form, and the progress of the last
 //! change. Only an operator's explicit commit changes the ring (the paper, 4.8.1).
 
-mod send;
+mod submit;
 
 use std::collections::BTreeMap;
 
@@ -16,56 +16,56 @@ use stator_core::ring::{Change, MAX_REPLICAS, Plan, StagedChange};
 
 use super::content::Content;
 use super::form::Form;
-use super::{plot, show, survey};
-use crate::http::front::Front;
+use super::{format, plot, survey};
+use crate::http::api_state::ApiState;
 use crate::http::problem::{Intent, Problem};
 use crate::http::query::ADMIN_TIMEOUT;
 
-pub(super) use send::posted;
+pub(super) use submit::handle_post;
 
-/// The result of the last form, if any.
-pub(super) struct Asked {
-    done: Option<&'static str>,
+/// The page's parameters: the outcome of the last submitted form, if any.
+pub(super) struct ChangesParams {
+    notice: Option<&'static str>,
 }
 
-impl Asked {
-    pub(super) fn read(form: &Form) -> Self {
-        let done = match form.get("done") {
+impl ChangesParams {
+    pub(super) fn parse(form: &Form) -> Self {
+        let notice = match form.get("done") {
             Some("staged") => Some("Staged. Nothing moves until the plan is committed."),
             Some("committed") => Some("Committed: a majority of members accepted the new ring."),
             Some("dead") => Some("Declared dead: the change no longer waits for it."),
             Some("discarded") => Some("Discarded: nothing is staged now."),
             _ => None,
         };
-        Self { done }
+        Self { notice }
     }
 }
 
-pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
-    let cluster = survey::cluster(front).await?;
-    let plan = plan(front).await;
+pub(super) async fn content(api: &ApiState, params: &ChangesParams) -> Result<Content, Problem> {
+    let cluster = survey::cluster(api).await?;
+    let plan = fetch_plan(api).await;
     Ok(Content::new("Ring changes")
         .fixed(html! {
-            @if let Some(done) = asked.done { p class="notice good" role="status" { (done) } }
+            @if let Some(notice) = params.notice { p class="notice good" role="status" { (notice) } }
         })
-        .live("change", html! { (under_way(&cluster)) (planned(&cluster, &plan)) })
-        .live("decide", decide(front, &plan))
-        .fixed(stage(front, &cluster)))
+        .live("change", html! { (progress_panel(&cluster)) (plan_panel(&cluster, &plan)) })
+        .live("decide", commit_form(api, &plan))
+        .fixed(stage_form(api, &cluster)))
 }
 
-/// The plan for the staged changes; none if nothing is staged and there are no warnings; or why there
-/// is no plan.
-async fn plan(front: &Front) -> Result<Option<Plan>, String> {
-    let says = |plan: &Plan| !plan.changes.is_empty() || !plan.warnings.is_empty();
-    match front.backend.admin(AdminRequest::Plan, ADMIN_TIMEOUT).await {
-        Ok(AdminResponse::Plan(plan)) => Ok(Some(plan).filter(says)),
-        Ok(_) => Err(Problem::mismatched(Intent::Read).detail().to_owned()),
+/// Returns the plan for the staged changes, or `None` if it has neither changes nor warnings. The error is a
+/// message for display.
+async fn fetch_plan(api: &ApiState) -> Result<Option<Plan>, String> {
+    let has_content = |plan: &Plan| !plan.changes.is_empty() || !plan.warnings.is_empty();
+    match api.backend.admin(AdminRequest::Plan, ADMIN_TIMEOUT).await {
+        Ok(AdminResponse::Plan(plan)) => Ok(Some(plan).filter(has_content)),
+        Ok(_) => Err(Problem::unexpected_response(Intent::Read).detail().to_owned()),
         Err(AdminError::NothingStaged) => Ok(None),
         Err(error) => Err(error.to_string()),
     }
 }
 
-fn under_way(cluster: &ClusterStatus) -> Markup {
+fn progress_panel(cluster: &ClusterStatus) -> Markup {
     html! {
         section class="panel" {
             h2 { "In progress" }
@@ -80,36 +80,36 @@ fn under_way(cluster: &ClusterStatus) -> Markup {
 }
 
 fn progress(cluster: &ClusterStatus, change: &ChangeStatus) -> Markup {
-    let done = change.partitions - change.partitions_left.min(change.partitions);
+    let settled = change.partitions - change.partitions_left.min(change.partitions);
     let name = |node: &NodeId| {
-        let known = cluster.members.iter().find(|member| member.id == *node);
-        known.map_or_else(|| node.to_string(), |member| member.name.clone())
+        let member = cluster.members.iter().find(|member| member.id == *node);
+        member.map_or_else(|| node.to_string(), |member| member.name.clone())
     };
-    let waits: Vec<String> = change.waits_for.iter().map(name).collect();
+    let waiting_for: Vec<String> = change.waits_for.iter().map(name).collect();
     html! {
-        p { "Change to ring " (change.version.0) ": " strong { (done) " of " (change.partitions) } " partitions are settled, "
+        p { "Change to ring " (change.version.0) ": " strong { (settled) " of " (change.partitions) } " partitions are settled, "
             (change.replicas_left) " replicas are still to be copied." }
-        (plot::bar(done as f64 / change.partitions.max(1) as f64, "good"))
-        @if !waits.is_empty() { p class="quiet" { "Waiting for " (name_list(&waits)) "." } }
+        (plot::bar(settled as f64 / change.partitions.max(1) as f64, "good"))
+        @if !waiting_for.is_empty() { p class="quiet" { "Waiting for " (name_list(&waiting_for)) "." } }
     }
 }
 
-fn planned(cluster: &ClusterStatus, plan: &Result<Option<Plan>, String>) -> Markup {
+fn plan_panel(cluster: &ClusterStatus, plan: &Result<Option<Plan>, String>) -> Markup {
     html! {
         section class="panel" {
             h2 { "Plan" }
             @match plan {
-                Err(why) => p class="notice" { (show::prose(why)) },
+                Err(reason) => p class="notice" { (format::prose(reason)) },
                 Ok(None) => p { "Nothing is staged. " span class="quiet" { "A node that is started with --join stages its own join." } },
                 Ok(Some(plan)) if plan.changes.is_empty() => {
                     p { "Nothing is staged." }
-                    @for warning in &plan.warnings { p class="warn" { (show::prose(warning)) } }
+                    @for warning in &plan.warnings { p class="warn" { (format::prose(warning)) } }
                 },
                 Ok(Some(plan)) => {
-                    @for danger in dangers(plan) { p class="warn" role="alert" { strong { (show::prose(danger)) } } }
-                    ul class="plain" { @for change in &plan.changes { li { (in_words(cluster, plan, change)) } } }
+                    @for danger in dangers(plan) { p class="warn" role="alert" { strong { (format::prose(danger)) } } }
+                    ul class="plain" { @for change in &plan.changes { li { (describe_change(cluster, plan, change)) } } }
                     p { "Ring " (plan.version().0) " would move " strong { (plan.moves.len()) } " replicas." }
-                    @for warning in plan.warnings.iter().skip(dangers(plan).count()) { p class="warn" { (show::prose(warning)) } }
+                    @for warning in plan.warnings.iter().skip(dangers(plan).count()) { p class="warn" { (format::prose(warning)) } }
                     (shares(cluster, plan))
                 },
             }
@@ -117,16 +117,19 @@ fn planned(cluster: &ClusterStatus, plan: &Result<Option<Plan>, String>) -> Mark
     }
 }
 
-/// The first warnings, which name the data that a commit would lose.
+/// The leading `DANGER` warnings, which name the data that a commit would lose.
 fn dangers(plan: &Plan) -> impl Iterator<Item = &String> {
     plan.warnings.iter().take_while(|warning| warning.starts_with("DANGER"))
 }
 
-fn in_words(cluster: &ClusterStatus, plan: &Plan, change: &Change) -> String {
+fn describe_change(cluster: &ClusterStatus, plan: &Plan, change: &Change) -> String {
     let name = |node: NodeId| {
-        let known = cluster.members.iter().find(|member| member.id == node);
-        let planned = plan.ring.members.get(&node).map(|member| member.name.clone());
-        known.map(|member| member.name.clone()).or(planned).unwrap_or_else(|| node.to_string())
+        let member = cluster.members.iter().find(|member| member.id == node);
+        let planned_name = plan.ring.members.get(&node).map(|member| member.name.clone());
+        member
+            .map(|member| member.name.clone())
+            .or(planned_name)
+            .unwrap_or_else(|| node.to_string())
     };
     let node = name(change.node);
     match &change.change {
@@ -147,8 +150,8 @@ fn in_words(cluster: &ClusterStatus, plan: &Plan, change: &Change) -> String {
 fn shares(cluster: &ClusterStatus, plan: &Plan) -> Markup {
     let before = |node: NodeId| cluster.ring.as_ref().map_or(0.0, |ring| ring.share(node));
     let mut gains: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for moved in &plan.moves {
-        *gains.entry(moved.to).or_default() += 1;
+    for replica_move in &plan.moves {
+        *gains.entry(replica_move.to).or_default() += 1;
     }
     let members: Vec<_> = cluster
         .members
@@ -156,8 +159,8 @@ fn shares(cluster: &ClusterStatus, plan: &Plan) -> Markup {
         .map(|member| (member, before(member.id), plan.ring.share(member.id)))
         .filter(|(_, before, after)| *before > 0.0 || *after > 0.0)
         .collect();
-    let most = members.iter().map(|(_, before, after)| before.max(*after)).fold(0.0, f64::max);
-    let most = most.max(f64::MIN_POSITIVE);
+    let max_share = members.iter().map(|(_, before, after)| before.max(*after)).fold(0.0, f64::max);
+    let max_share = max_share.max(f64::MIN_POSITIVE);
     html! {
         div class="scroll" { table {
             thead { tr {
@@ -165,12 +168,12 @@ fn shares(cluster: &ClusterStatus, plan: &Plan) -> Markup {
                 th scope="col" { span class="hidden" { "drawn" } } th scope="col" class="number" { "gets" }
             } }
             tbody { @for (member, before, after) in &members {
-                @let colour = show::colour(&cluster.members, member.id);
+                @let colour = format::colour(&cluster.members, member.id);
                 tr {
                     th scope="row" { span class={ "swatch " (colour) } {} (member.name) }
-                    td class="number" { (show::percent(*before)) }
-                    td class="number" { (show::percent(*after)) }
-                    td class="wide" { (plot::bar(before / most, "quiet")) (plot::bar(after / most, &colour)) }
+                    td class="number" { (format::percent(*before)) }
+                    td class="number" { (format::percent(*after)) }
+                    td class="wide" { (plot::bar(before / max_share, "quiet")) (plot::bar(after / max_share, &colour)) }
                     td class="number" { (gains.get(&member.id).copied().unwrap_or(0)) }
                 }
             } }
@@ -179,8 +182,8 @@ fn shares(cluster: &ClusterStatus, plan: &Plan) -> Markup {
 }
 
 /// The buttons that commit or discard the plan.
-fn decide(front: &Front, plan: &Result<Option<Plan>, String>) -> Markup {
-    let (shown, loses) = match plan {
+fn commit_form(api: &ApiState, plan: &Result<Option<Plan>, String>) -> Markup {
+    let (plan_id, loses_data) = match plan {
         Ok(None) => return html! {},
         Ok(Some(plan)) if plan.changes.is_empty() => return html! {},
         Ok(Some(plan)) => {
@@ -191,11 +194,11 @@ fn decide(front: &Front, plan: &Result<Option<Plan>, String>) -> Markup {
     };
     html! {
         form class="line" action="/console/changes" method="post" {
-            (token(front))
-            @if let Some((version, digest)) = shown {
+            (token_field(api))
+            @if let Some((version, digest)) = plan_id {
                 input type="hidden" name="version" value=(version);
                 input type="hidden" name="digest" value=(digest);
-                @if loses {
+                @if loses_data {
                     label { "Nodes to give up, by name " input name="give_up" autocomplete="off" autocapitalize="none"; }
                 }
                 button class="strong" name="action" value="commit" { "Commit ring " (version) }
@@ -207,15 +210,15 @@ fn decide(front: &Front, plan: &Result<Option<Plan>, String>) -> Markup {
 }
 
 /// The field for the admin token, which is required unless the listener is on loopback.
-fn token(front: &Front) -> Markup {
+fn token_field(api: &ApiState) -> Markup {
     html! {
-        @if super::needs_token(front) {
+        @if super::needs_token(api) {
             label { "Admin token " input name="token" type="password" autocomplete="off"; }
         }
     }
 }
 
-fn stage(front: &Front, cluster: &ClusterStatus) -> Markup {
+fn stage_form(api: &ApiState, cluster: &ClusterStatus) -> Markup {
     // A node that was declared dead during a change stays in the ring until the next commit.
     let is_in_ring =
         |id: &NodeId| cluster.ring.as_ref().is_some_and(|ring| ring.members.contains_key(id));
@@ -229,7 +232,7 @@ fn stage(front: &Front, cluster: &ClusterStatus) -> Markup {
             form class="grid" action="/console/changes" method="post" {
                 label for="node" { "Node" }
                 select id="node" name="node" {
-                    @for member in members() { option value=(member.id) { (member.name) " (" (show::state(member.state)) ")" } }
+                    @for member in members() { option value=(member.id) { (member.name) " (" (format::state(member.state)) ")" } }
                 }
                 label for="kind" { "Change" }
                 select id="kind" name="kind" {
@@ -254,7 +257,7 @@ fn stage(front: &Front, cluster: &ClusterStatus) -> Markup {
                     @for member in joining { option value=(member.id) { (member.name) } }
                 }
                 span {}
-                div { (token(front)) button name="action" value="stage" { "Stage" } }
+                div { (token_field(api)) button name="action" value="stage" { "Stage" } }
             }
         }
     }

@@ -1,10 +1,10 @@
-//! A page without its frame: blocks, one below the other.
+//! The body of a page, as a sequence of blocks.
 
 use maud::Markup;
 
 pub(super) struct Block {
-    /// Its id, if it is kept up to date.
-    pub(super) live: Option<&'static str>,
+    /// The element id, if the block updates live.
+    pub(super) live_id: Option<&'static str>,
     pub(super) content: Markup,
 }
 
@@ -18,15 +18,15 @@ impl Content {
         Self { title: title.into(), blocks: Vec::new() }
     }
 
-    /// Adds a block that is kept up to date under this id.
+    /// Adds a block that updates live, with `name` as its element id.
     pub(super) fn live(mut self, name: &'static str, content: Markup) -> Self {
-        self.blocks.push(Block { live: Some(name), content });
+        self.blocks.push(Block { live_id: Some(name), content });
         self
     }
 
-    /// Adds a block that never updates itself, such as one with fields that somebody fills in.
+    /// Adds a static block, such as a form whose input an update would erase.
     pub(super) fn fixed(mut self, content: Markup) -> Self {
-        self.blocks.push(Block { live: None, content });
+        self.blocks.push(Block { live_id: None, content });
         self
     }
 }

@@ -1,8 +1,8 @@
 //! Keeps pages up to date with server-sent events, which contain the blocks of a page that have
 //! changed.
 //!
-//! While somebody reads the stream, the page is made again every second by the same code as when it
-//! is opened. So updates and a reload always show the same.
+//! While a client is connected, the page is re-rendered every second by the code that serves it initially, so
+//! live updates always match a reload.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,123 +19,121 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::layout;
 use super::page::Page;
-use crate::access::On;
+use crate::access::Resource;
+use crate::http::api_state::SharedApi;
 use crate::http::console_state::{Audience, StreamPermit, Viewer};
-use crate::http::front::Shared;
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::problem::{HandlerResult, Problem, kind};
 
-/// How often a page is made again.
-const EVERY: Duration = Duration::from_secs(1);
-/// After this many rounds without changes, the stream sends an empty event, which fails if nobody
-/// reads the stream any more.
-const QUIET_ROUNDS: u32 = 10;
+/// How often a page is re-rendered.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many ticks without changes, the stream sends a keep-alive to detect disconnected clients.
+const KEEP_ALIVE_TICKS: u32 = 10;
 /// How long a stream lasts. Browsers reconnect on their own.
-const LASTS: Duration = Duration::from_mins(30);
+const STREAM_LIFETIME: Duration = Duration::from_mins(30);
 
 /// `GET /console/events/…`: the stream of a page.
-pub(super) fn answer(front: Shared, page: Page) -> Answer {
-    let client = &front.client;
-    let audience = if client.allows(&[Permission::Cluster], On::Cluster) {
+pub(super) fn handle(api: SharedApi, page: Page) -> HandlerResult {
+    let client = &api.client;
+    let audience = if client.allows(&[Permission::Cluster], Resource::Cluster) {
         Audience::Administrators
     } else {
         Audience::Others
     };
     let user = client.is_enforced().then(|| client.caller().name().to_owned());
-    let Some(permit) = front.console.stream(Viewer { audience, user }) else {
+    let Some(permit) = api.console.try_acquire_stream(Viewer { audience, user }) else {
         let detail = "too many pages update themselves already: reload this one by hand";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };
-    let watch = Watch {
-        front,
+    let live_page = LivePage {
+        api,
         page,
-        shown: BTreeMap::new(),
+        last_sent: BTreeMap::new(),
         ticks: ticks(),
-        quiet: 0,
-        ends: Instant::now() + LASTS,
+        idle_ticks: 0,
+        deadline: Instant::now() + STREAM_LIFETIME,
         _permit: permit,
     };
-    let mut response = Response::new(Body::from_stream(watch.stream()));
+    let mut response = Response::new(Body::from_stream(live_page.stream()));
     let headers = response.headers_mut();
-    layout::guard(headers);
+    layout::add_security_headers(headers);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }
 
 fn ticks() -> Interval {
-    let mut ticks = interval(EVERY);
+    let mut ticks = interval(REFRESH_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }
 
-/// A page that somebody is watching.
-struct Watch {
-    front: Shared,
+/// A page that is being streamed to a browser.
+struct LivePage {
+    api: SharedApi,
     page: Page,
     /// The blocks as they were last sent.
-    shown: BTreeMap<&'static str, String>,
+    last_sent: BTreeMap<&'static str, String>,
     ticks: Interval,
-    quiet: u32,
-    ends: Instant,
+    idle_ticks: u32,
+    deadline: Instant,
     _permit: StreamPermit,
 }
 
-/// A block in the format of the stream.
+/// The payload of an event: one updated block.
 #[derive(Serialize)]
-struct Part<'a> {
+struct BlockUpdate<'a> {
     id: &'a str,
     html: &'a str,
 }
 
-impl Watch {
+impl LivePage {
     fn stream(self) -> impl Stream<Item = Result<Bytes, Infallible>> {
-        unfold(self, async |mut watch| {
-            let next = watch.next().await?;
-            Some((Ok(next), watch))
+        unfold(self, async |mut live_page| {
+            let next = live_page.next().await?;
+            Some((Ok(next), live_page))
         })
     }
 
-    /// The next piece; none once the stream is over.
+    /// Returns the next chunk, or `None` when the stream ends.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if Instant::now() > self.ends {
+            if Instant::now() > self.deadline {
                 return None;
             }
             tokio::select! {
                 biased;
-                () = self.front.console.closed() => return None,
+                () = self.api.console.closed() => return None,
                 _ = self.ticks.tick() => {}
             }
-            // The viewer may have signed out, or lost the right.
-            self.page.check(&self.front).ok()?;
-            let text = self.round().await;
+            // The viewer may have signed out or lost permission.
+            self.page.authorize(&self.api).ok()?;
+            let text = self.render_changes().await;
             if !text.is_empty() {
-                self.quiet = 0;
+                self.idle_ticks = 0;
                 return Some(text.into());
             }
-            self.quiet += 1;
-            if self.quiet == QUIET_ROUNDS {
-                self.quiet = 0;
+            self.idle_ticks += 1;
+            if self.idle_ticks == KEEP_ALIVE_TICKS {
+                self.idle_ticks = 0;
                 return Some(Bytes::from_static(b":\n\n"));
             }
         }
     }
 
-    /// Makes the page again and returns the blocks that have changed. A page that can't be made now
-    /// stays as it was shown.
-    async fn round(&mut self) -> String {
+    /// Re-renders the page and returns events for the changed blocks. Returns none if rendering fails.
+    async fn render_changes(&mut self) -> String {
         let mut text = String::new();
-        let Ok(content) = self.page.content(&self.front).await else { return text };
+        let Ok(content) = self.page.content(&self.api).await else { return text };
         for block in content.blocks {
-            let (Some(id), html) = (block.live, block.content.into_string()) else { continue };
-            if self.shown.get(id) == Some(&html) {
+            let (Some(id), html) = (block.live_id, block.content.into_string()) else { continue };
+            if self.last_sent.get(id) == Some(&html) {
                 continue;
             }
-            let part = serde_json::to_string(&Part { id, html: &html });
+            let update = serde_json::to_string(&BlockUpdate { id, html: &html });
             text.push_str("event: part\ndata: ");
-            text.push_str(&part.expect("texts are JSON"));
+            text.push_str(&update.expect("texts are JSON"));
             text.push_str("\n\n");
-            self.shown.insert(id, html);
+            self.last_sent.insert(id, html);
         }
         text
     }

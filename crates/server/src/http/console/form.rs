@@ -1,40 +1,40 @@
-//! The parameters of a page and the fields of a form: names and values, as browsers send them.
+//! URL-encoded query parameters and form fields.
 
 use bytes::Bytes;
 use form_urlencoded::{Serializer, parse};
 use stator_core::object::{BucketName, Key, NameError, ObjectKey};
 
-use super::show;
+use super::format;
 use crate::http::problem::{Problem, kind};
 
-/// Names and values, in their order.
+/// Name-value pairs, in their original order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Form(Vec<(String, String)>);
 
 impl Form {
     /// Parses a query, or the body of a form.
-    pub(super) fn read(bytes: &[u8]) -> Self {
+    pub(super) fn parse(bytes: &[u8]) -> Self {
         Self(parse(bytes).into_owned().collect())
     }
 
-    /// A value; none if it is missing or empty.
+    /// Returns a field's value, or `None` if it is missing or empty.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        let found = self.0.iter().find(|(given, _)| given == name);
-        found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+        let field = self.0.iter().find(|(key, _)| key == name);
+        field.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// A value, which may be empty.
+    /// Like [`Self::get`], but also returns an empty value.
     pub(super) fn raw(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// The fields whose names begin like this.
-    pub(super) fn beginning<'a>(
+    /// The fields whose names start with `prefix`.
+    pub(super) fn with_prefix<'a>(
         &'a self,
-        start: &'a str,
+        prefix: &'a str,
     ) -> impl Iterator<Item = (&'a str, &'a str)> {
         let fields = self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        fields.filter(move |(name, _)| name.starts_with(start))
+        fields.filter(move |(name, _)| name.starts_with(prefix))
     }
 
     pub(super) fn number(&self, name: &str) -> Result<Option<u32>, Problem> {
@@ -47,7 +47,7 @@ impl Form {
     }
 }
 
-/// A query with these parameters; those without a value are left out.
+/// Builds a query string, omitting parameters without a value.
 pub(super) fn query(params: &[(&str, Option<&str>)]) -> String {
     let mut query = Serializer::new(String::new());
     for (name, value) in params {
@@ -59,19 +59,19 @@ pub(super) fn query(params: &[(&str, Option<&str>)]) -> String {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum KeyForm {
+pub(super) enum KeyEncoding {
     #[default]
     Text,
     Hex,
 }
 
-impl KeyForm {
-    /// The form in which the key is written.
-    pub(super) fn of(form: &Form) -> Result<Self, Problem> {
-        Self::named(form, "form")
+impl KeyEncoding {
+    /// The encoding of the form's `key` field.
+    pub(super) fn from_form(form: &Form) -> Result<Self, Problem> {
+        Self::from_field(form, "form")
     }
 
-    fn named(form: &Form, name: &str) -> Result<Self, Problem> {
+    fn from_field(form: &Form, name: &str) -> Result<Self, Problem> {
         match form.get(name) {
             None | Some("text") => Ok(Self::Text),
             Some("hex") => Ok(Self::Hex),
@@ -88,12 +88,12 @@ impl KeyForm {
         }
     }
 
-    /// Its name, if it has to be said.
-    pub(super) fn unless_text(self) -> Option<&'static str> {
+    /// The encoding's name, or `None` for the default.
+    pub(super) fn query_value(self) -> Option<&'static str> {
         (self != Self::Text).then(|| self.name())
     }
 
-    fn bytes(self, text: &str) -> Result<Bytes, Problem> {
+    fn decode(self, text: &str) -> Result<Bytes, Problem> {
         match self {
             Self::Text => Ok(Bytes::copy_from_slice(text.as_bytes())),
             Self::Hex => from_hex(text).map(Bytes::from).ok_or_else(|| {
@@ -111,42 +111,47 @@ pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
     Some(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
-/// A key or a bucket as it is written in a form: as text if it is readable, otherwise in hex.
-pub(super) fn written(key: &[u8]) -> (KeyForm, String) {
+/// Encodes a key or bucket name for a form: as text if printable, otherwise as hex.
+pub(super) fn encode_name(key: &[u8]) -> (KeyEncoding, String) {
     let text = std::str::from_utf8(key).ok();
     match text.filter(|text| !text.chars().any(char::is_control)) {
-        Some(text) => (KeyForm::Text, text.to_owned()),
-        None => (KeyForm::Hex, show::hex(key)),
+        Some(text) => (KeyEncoding::Text, text.to_owned()),
+        None => (KeyEncoding::Hex, format::hex(key)),
     }
 }
 
-/// The bytes in the field `name`, written as the field `form_name` says; none if there are none.
-pub(super) fn bytes(form: &Form, name: &str, form_name: &str) -> Result<Option<Bytes>, Problem> {
+/// Decodes the field `name`, using the encoding named in `encoding_field`. Returns `None` if it is missing or
+/// empty.
+pub(super) fn decode_field(
+    form: &Form,
+    name: &str,
+    encoding_field: &str,
+) -> Result<Option<Bytes>, Problem> {
     let Some(text) = form.get(name) else { return Ok(None) };
-    KeyForm::named(form, form_name)?.bytes(text).map(Some)
+    KeyEncoding::from_field(form, encoding_field)?.decode(text).map(Some)
 }
 
-/// The object that a form names with `bucket` and `key`; `bucket_form` and `form` say how these are
-/// written. None without a key.
-pub(super) fn object(form: &Form, max_key: usize) -> Result<Option<ObjectKey>, Problem> {
+/// Parses the `bucket` and `key` fields, whose encodings are in `bucket_form` and `form`. Returns `None` if
+/// there is no key.
+pub(super) fn object_key(form: &Form, max_key: usize) -> Result<Option<ObjectKey>, Problem> {
     let Some(key) = form.get("key") else { return Ok(None) };
-    let bytes = KeyForm::of(form)?.bytes(key)?;
+    let bytes = KeyEncoding::from_form(form)?.decode(key)?;
     let max = max_key.min(Key::MAX_LEN);
     if bytes.len() > max {
         return Err(NameError::TooLong { kind: "key", len: bytes.len(), max }.into());
     }
     let bucket = form.get("bucket").unwrap_or("default");
-    let bucket = BucketName::new(KeyForm::named(form, "bucket_form")?.bytes(bucket)?)?;
+    let bucket = BucketName::new(KeyEncoding::from_field(form, "bucket_form")?.decode(bucket)?)?;
     Ok(Some(ObjectKey::new(bucket, Key::new(bytes)?)))
 }
 
-pub(super) fn key_address(bucket: &[u8], key: &[u8]) -> String {
-    let ((bucket_form, bucket), (form, key)) = (written(bucket), written(key));
+pub(super) fn key_url(bucket: &[u8], key: &[u8]) -> String {
+    let ((bucket_form, bucket), (form, key)) = (encode_name(bucket), encode_name(key));
     let params = [
         ("bucket", Some(&*bucket)),
-        ("bucket_form", bucket_form.unless_text()),
+        ("bucket_form", bucket_form.query_value()),
         ("key", Some(&*key)),
-        ("form", form.unless_text()),
+        ("form", form.query_value()),
     ];
     format!("/console/key?{}", query(&params))
 }
@@ -156,14 +161,14 @@ mod tests {
     use super::*;
 
     fn key(query: &str) -> Result<Option<Vec<u8>>, u16> {
-        match object(&Form::read(query.as_bytes()), 8) {
-            Ok(found) => Ok(found.map(|key| key.key().as_bytes().to_vec())),
+        match object_key(&Form::parse(query.as_bytes()), 8) {
+            Ok(parsed) => Ok(parsed.map(|key| key.key().as_bytes().to_vec())),
             Err(problem) => Err(problem.status()),
         }
     }
 
     #[test]
-    fn keys_are_read_as_browsers_and_people_write_them() {
+    fn parses_text_and_hex_keys() {
         assert_eq!(key("bucket=b&key=a+b%2Bc"), Ok(Some(b"a b+c".to_vec())));
         assert_eq!(key("key=00fF&form=hex"), Ok(Some(vec![0, 255])));
         assert_eq!(key("bucket=b&key="), Ok(None));
@@ -175,16 +180,18 @@ mod tests {
     }
 
     #[test]
-    fn the_address_of_a_key_names_that_key() {
+    fn key_url_round_trips() {
         for bytes in [&b"plain"[..], b"a b&c=d+e/f", b"\x00\xff", "käse\n".as_bytes()] {
-            let address = key_address(b"b", bytes);
-            let query = address.split_once('?').expect("a query").1;
-            let found = object(&Form::read(query.as_bytes()), 64).expect("a key").expect("a key");
-            assert_eq!(found.key().as_bytes(), bytes, "{address}");
-            let address = key_address(bytes, b"k");
-            let query = address.split_once('?').expect("a query").1;
-            let found = object(&Form::read(query.as_bytes()), 64).expect("a key").expect("a key");
-            assert_eq!(found.bucket().as_bytes(), bytes, "{address}");
+            let url = key_url(b"b", bytes);
+            let query = url.split_once('?').expect("a query").1;
+            let parsed =
+                object_key(&Form::parse(query.as_bytes()), 64).expect("a key").expect("a key");
+            assert_eq!(parsed.key().as_bytes(), bytes, "{url}");
+            let url = key_url(bytes, b"k");
+            let query = url.split_once('?').expect("a query").1;
+            let parsed =
+                object_key(&Form::parse(query.as_bytes()), 64).expect("a key").expect("a key");
+            assert_eq!(parsed.bucket().as_bytes(), bytes, "{url}");
         }
     }
 }

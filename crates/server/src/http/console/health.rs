@@ -1,5 +1,5 @@
-//! The cluster's health, in the words of `stator cluster status`: for the top of the console, and for
-//! clients other than browsers that request `/`.
+//! The cluster health summary, worded as in `stator cluster status`. Shown at the top of the console, and
+//! served at `/` to non-browser clients.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -12,19 +12,19 @@ use stator_client::zones::is_large;
 use stator_client::{Health, HealthState, NodeDocument, needing_attention};
 use stator_core::access::Permission;
 
-use super::{layout, show, survey};
-use crate::access::Needs;
-use crate::http::console_state::{Survey, Surveyed};
-use crate::http::front::{Front, Shared};
-use crate::http::problem::{Answer, Problem, kind};
+use super::{format, layout, survey};
+use crate::access::Requirement;
+use crate::http::api_state::{ApiState, SharedApi};
+use crate::http::console_state::{Survey, SurveyEntry};
+use crate::http::problem::{HandlerResult, Problem, kind};
 
-/// The fraction of a disk that should be left for new values.
-const LOW_DISK: f64 = 0.15;
+/// A disk is low when less than this fraction is available for new values.
+const LOW_DISK_RATIO: f64 = 0.15;
 
 impl Survey {
     fn reports(&self) -> impl Iterator<Item = Result<&NodeDocument, &str>> {
-        self.nodes.iter().map(|node| match &node.said {
-            Ok(said) => Ok(&said.node),
+        self.nodes.iter().map(|node| match &node.report {
+            Ok(report) => Ok(&report.node),
             Err(cause) => Err(cause.as_str()),
         })
     }
@@ -34,7 +34,7 @@ impl Survey {
         Health::summary(&self.cluster, self.reports(), &self.departing)
     }
 
-    /// Each problem that some node has, with the names of those nodes.
+    /// Each current problem, with the names of the affected nodes.
     pub(super) fn problems(&self) -> Vec<(&'static str, Vec<&str>)> {
         let mut problems = needing_attention(self.cluster.members.iter().zip(self.reports()));
         let low = self.nodes.iter().filter(|node| node.is_low_on_disk());
@@ -46,48 +46,49 @@ impl Survey {
     }
 }
 
-impl Surveyed {
+impl SurveyEntry {
     /// Whether the alert `StatorDiskLow` applies to the node.
     pub(super) fn is_low_on_disk(&self) -> bool {
-        let disk = self.said.as_ref().ok().and_then(|said| said.disk);
+        let disk = self.report.as_ref().ok().and_then(|report| report.disk);
         disk.is_some_and(|disk| {
             (disk.free_bytes.saturating_sub(disk.reserve_bytes) as f64)
-                < LOW_DISK * disk.size_bytes as f64
+                < LOW_DISK_RATIO * disk.size_bytes as f64
         })
     }
 }
 
-/// The first block of the console.
+/// The health banner at the top of the overview.
 pub(super) fn banner(survey: &Survey) -> Markup {
-    let is_open =
-        |node: &&Surveyed| node.said.as_ref().is_ok_and(|said| !said.node.open_to_all.is_empty());
-    let open: Vec<&str> =
+    let is_open = |node: &&SurveyEntry| {
+        node.report.as_ref().is_ok_and(|report| !report.node.open_to_all.is_empty())
+    };
+    let open_nodes: Vec<&str> =
         survey.nodes.iter().filter(is_open).map(|node| &*node.member.name).collect();
-    html! { (shown(&survey.health())) (warning(&open)) }
+    html! { (health_notice(&survey.health())) (open_access_warning(&open_nodes)) }
 }
 
-fn shown(health: &Health) -> Markup {
-    let (class, word) = match health.state {
+fn health_notice(health: &Health) -> Markup {
+    let (class, label) = match health.state {
         HealthState::Healthy => ("notice good", "Healthy"),
         HealthState::Degraded => ("notice warn", "Degraded"),
         HealthState::Failing => ("notice bad", "Failing"),
     };
     html! {
         section class=(class) aria-label="Health" {
-            strong { (word) ": " (show::prose(&health.what)) "." }
-            p { (show::prose(&health.works)) "." @if !health.to_do.is_empty() { " " (show::prose(&health.to_do)) "." } }
+            strong { (label) ": " (format::prose(&health.what)) "." }
+            p { (format::prose(&health.works)) "." @if !health.to_do.is_empty() { " " (format::prose(&health.to_do)) "." } }
         }
     }
 }
 
-/// Names the nodes on which anybody may do everything.
-fn warning(open: &[&str]) -> Markup {
+/// Warns about nodes that allow unauthenticated access.
+fn open_access_warning(open_nodes: &[&str]) -> Markup {
     html! {
-        @if !open.is_empty() {
+        @if !open_nodes.is_empty() {
             section class="notice warn" aria-label="Users" {
                 p {
                     "Anybody on other machines may do everything on "
-                    @if is_large(open.len()) { (open.len()) " nodes" } @else { (name_list(open)) }
+                    @if is_large(open_nodes.len()) { (open_nodes.len()) " nodes" } @else { (name_list(open_nodes)) }
                     ", since there are no users. Create one with " code { "stator user add" } "."
                 }
             }
@@ -97,17 +98,17 @@ fn warning(open: &[&str]) -> Markup {
 
 /// `/`: redirects browsers to the console. Other clients get the cluster's health and a list of
 /// paths.
-pub(in crate::http) async fn home(front: Shared, request: Request) -> Answer {
+pub(in crate::http) async fn home(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         let detail = "nothing is stored at /: objects are at /v1/kv/BUCKET/KEY";
         return Err(Problem::new(kind::NO_SUCH_PATH, detail));
     }
-    let mut response = if wants_page(request.headers()) {
+    let mut response = if accepts_html(request.headers()) {
         layout::see_other("/console")
     } else {
-        let needs = Needs::Cluster(Permission::Monitor);
-        front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
-        let mut response = Response::new(Body::from(text(&front).await));
+        let needs = Requirement::Cluster(Permission::Monitor);
+        api.client.require(needs).map_err(|denied| Problem::from(&denied))?;
+        let mut response = Response::new(Body::from(plain_summary(&api).await));
         let plain = HeaderValue::from_static("text/plain; charset=utf-8");
         response.headers_mut().insert(CONTENT_TYPE, plain);
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -117,13 +118,13 @@ pub(in crate::http) async fn home(front: Shared, request: Request) -> Answer {
     Ok(response)
 }
 
-fn wants_page(headers: &HeaderMap) -> bool {
+fn accepts_html(headers: &HeaderMap) -> bool {
     let accepts = |value: &HeaderValue| value.to_str().is_ok_and(|text| text.contains("text/html"));
     headers.get_all(ACCEPT).iter().any(accepts)
 }
 
-async fn text(front: &Front) -> String {
-    let health = match survey::all(front).await {
+async fn plain_summary(api: &ApiState) -> String {
+    let health = match survey::all(api).await {
         Ok(survey) => survey.health().to_string(),
         Err(problem) => format!("The state of the cluster is unknown: {}", problem.detail()),
     };
@@ -135,6 +136,6 @@ async fn text(front: &Front) -> String {
          /openapi.json       a description of the API\n\
          /console            the console, for browsers\n",
         env!("CARGO_PKG_VERSION"),
-        front.backend.name(),
+        api.backend.name(),
     )
 }

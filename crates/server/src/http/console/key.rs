@@ -1,13 +1,14 @@
-//! One object: its value and forms to put, merge and delete, and below them the copies of its nodes side by side.
+//! The page for one object: its value, forms to put, merge and delete it, and its replicas side by side.
 //!
-//! Looking at an object must not hide that its replicas differ. So each node is asked for its own copy
-//! ([`crate::http::replica`]), which repairs nothing. A quorum read, which may repair replicas, happens when somebody
-//! opens the forms, or when the copies agree but don't show the value; never because a page keeps itself up to date.
+//! Viewing an object must not hide divergence between its replicas, so each node is queried for its local
+//! copy ([`crate::http::replica`]), which triggers no repair. A quorum read, which may repair replicas,
+//! happens only when the user opens the forms, or when the copies agree but don't contain the full value.
+//! Live updates never cause one.
 
 mod edit;
 mod read;
-mod send;
-mod side;
+mod replicas;
+mod submit;
 mod value;
 
 use maud::{Markup, html};
@@ -15,22 +16,22 @@ use stator_core::access::Permission;
 use stator_core::object::ObjectKey;
 
 use super::content::Content;
-use super::form::{self, Form, KeyForm};
+use super::form::{self, Form, KeyEncoding};
 use super::layout;
-use crate::access::Needs;
-use crate::http::front::Front;
+use crate::access::Requirement;
+use crate::http::api_state::ApiState;
 use crate::http::problem::Problem;
 
-pub(super) use send::posted;
+pub(super) use submit::handle_post;
 
 /// The requested object, if any, whether to edit it, and the result of the last change.
-pub(super) struct Asked {
+pub(super) struct KeyParams {
     form: Form,
     may_read: bool,
 }
 
-impl Asked {
-    pub(super) fn read(form: &Form) -> Self {
+impl KeyParams {
+    pub(super) fn parse(form: &Form) -> Self {
         Self { form: form.clone(), may_read: true }
     }
 
@@ -38,11 +39,11 @@ impl Asked {
         Self { may_read: false, ..self }
     }
 
-    fn key(&self, front: &Front) -> Result<Option<ObjectKey>, Problem> {
-        form::object(&self.form, front.config.max_key_bytes)
+    fn key(&self, api: &ApiState) -> Result<Option<ObjectKey>, Problem> {
+        form::object_key(&self.form, api.config.max_key_bytes)
     }
 
-    /// Names only the object, so that updates of the page cause no quorum reads.
+    /// A query string with only the object's name, so that live updates cause no quorum reads.
     pub(super) fn query(&self) -> String {
         let params =
             ["bucket", "bucket_form", "key", "form"].map(|name| (name, self.form.get(name)));
@@ -51,51 +52,51 @@ impl Asked {
 }
 
 /// Refuses clients that may not read the object, if one is requested.
-pub(super) fn check(front: &Front, asked: &Asked) -> Result<(), Problem> {
-    match asked.key(front) {
-        Ok(Some(key)) => front.may(&[Permission::Read], &key),
-        _ => front.client.may(Needs::User).map_err(|denied| Problem::from(&denied)),
+pub(super) fn authorize(api: &ApiState, params: &KeyParams) -> Result<(), Problem> {
+    match params.key(api) {
+        Ok(Some(key)) => api.authorize(&[Permission::Read], &key),
+        _ => api.client.require(Requirement::User).map_err(|denied| Problem::from(&denied)),
     }
 }
 
-pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
-    let key = asked.key(front)?;
-    let content = Content::new("Key").fixed(search(asked));
-    let Some(key) = key else { return Ok(content.fixed(nothing_asked(front))) };
-    let copies = side::Copies::of(front, &key).await?;
-    let content = content.fixed(done(asked));
-    let wants_read = asked.form.get("edit").is_some();
-    let content = if asked.may_read && wants_read {
-        content.fixed(edit::forms(front, &key).await?)
-    } else if asked.may_read && copies.agreed().is_some_and(value::needs_read) {
+pub(super) async fn content(api: &ApiState, params: &KeyParams) -> Result<Content, Problem> {
+    let key = params.key(api)?;
+    let content = Content::new("Key").fixed(search_form(params));
+    let Some(key) = key else { return Ok(content.fixed(hot_keys(api))) };
+    let copies = replicas::Copies::fetch(api, &key).await?;
+    let content = content.fixed(ack_notice(params));
+    let wants_read = params.form.get("edit").is_some();
+    let content = if params.may_read && wants_read {
+        content.fixed(edit::forms(api, &key).await?)
+    } else if params.may_read && copies.agreed_state().is_some_and(value::needs_read) {
         content.fixed(
-            edit::forms(front, &key).await.unwrap_or_else(|problem| layout::refusal(&problem)),
+            edit::forms(api, &key).await.unwrap_or_else(|problem| layout::error_notice(&problem)),
         )
     } else {
-        let address = form::key_address(key.bucket().as_bytes(), key.key().as_bytes());
-        content.live("stored", value::panel(&copies, &address))
+        let url = form::key_url(key.bucket().as_bytes(), key.key().as_bytes());
+        content.live("stored", value::panel(&copies, &url))
     };
     Ok(content.live("replicas", copies.side_by_side()))
 }
 
-fn search(asked: &Asked) -> Markup {
-    let form = KeyForm::of(&asked.form).unwrap_or_default();
+fn search_form(params: &KeyParams) -> Markup {
+    let form = KeyEncoding::from_form(&params.form).unwrap_or_default();
     html! {
         form class="line" action="/console/key" method="get" {
             span class="field" {
                 label for="bucket" { "Bucket" }
-                input id="bucket" name="bucket" value=(asked.form.get("bucket").unwrap_or("default")) autocapitalize="none";
-                @if let Some(form) = asked.form.get("bucket_form") { input type="hidden" name="bucket_form" value=(form); }
+                input id="bucket" name="bucket" value=(params.form.get("bucket").unwrap_or("default")) autocapitalize="none";
+                @if let Some(form) = params.form.get("bucket_form") { input type="hidden" name="bucket_form" value=(form); }
             }
             span class="field" {
                 label for="key" { "Key" }
-                input id="key" name="key" required value=[asked.form.get("key")] autocapitalize="none" autofocus[asked.form.get("key").is_none()];
+                input id="key" name="key" required value=[params.form.get("key")] autocapitalize="none" autofocus[params.form.get("key").is_none()];
             }
             span class="field" {
                 label for="form" { "as" }
                 select id="form" name="form" {
-                    option value="text" selected[form == KeyForm::Text] { "text" }
-                    option value="hex" selected[form == KeyForm::Hex] { "hex" }
+                    option value="text" selected[form == KeyEncoding::Text] { "text" }
+                    option value="hex" selected[form == KeyEncoding::Hex] { "hex" }
                 }
                 button { "Show" }
             }
@@ -104,20 +105,20 @@ fn search(asked: &Asked) -> Markup {
 }
 
 /// Shown if no object is requested: the busiest keys of this node.
-fn nothing_asked(front: &Front) -> Markup {
-    let top = front.backend.top(8);
+fn hot_keys(api: &ApiState) -> Markup {
+    let top = api.backend.top_keys(8);
     html! {
         p { "Enter a key to see its value, where it is stored and what each node has. The object need not exist. "
             a href="/console/buckets" { "Buckets" } " shows what is stored." }
         @if !top.reads.is_empty() || !top.writes.is_empty() {
             h2 { "Busy keys on this node" }
             ul class="plain" {
-                @for busy in top.writes.iter().chain(&top.reads).take(12) {
-                    @let ((_, bucket), (_, text)) = (form::written(&busy.bucket), form::written(&busy.key));
+                @for hot_key in top.writes.iter().chain(&top.reads).take(12) {
+                    @let ((_, bucket), (_, text)) = (form::encode_name(&hot_key.bucket), form::encode_name(&hot_key.key));
                     li {
-                        @if busy.is_truncated { (bucket) " / " (text) "…" }
+                        @if hot_key.is_truncated { (bucket) " / " (text) "…" }
                         @else {
-                            a href=(form::key_address(&busy.bucket, &busy.key)) { (bucket) " / " (text) }
+                            a href=(form::key_url(&hot_key.bucket, &hot_key.key)) { (bucket) " / " (text) }
                         }
                     }
                 }
@@ -126,10 +127,10 @@ fn nothing_asked(front: &Front) -> Markup {
     }
 }
 
-/// The result of the last change, from the address. Only numbers are used, whatever else is written
-/// there.
-fn done(asked: &Asked) -> Markup {
-    let number = |name: &str| asked.form.get(name).and_then(|text| text.parse::<u8>().ok());
+/// Renders the last write's acknowledgement counts from the URL. Only numbers are accepted, so a link can't
+/// inject text.
+fn ack_notice(params: &KeyParams) -> Markup {
+    let number = |name: &str| params.form.get(name).and_then(|text| text.parse::<u8>().ok());
     let [Some(acked), Some(primaries), Some(fallbacks), Some(durable)] =
         ["acked", "primaries", "fallbacks", "durable"].map(number)
     else {

@@ -1,5 +1,4 @@
-//! The frame of every page, and headers that make browsers load nothing from elsewhere, run nothing
-//! inline, and show the page in no foreign frame.
+//! The shared page layout, and security headers that block external resources, inline scripts and framing.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -12,21 +11,21 @@ use maud::{DOCTYPE, Markup, html};
 use stator_core::protocol::request::Outcome;
 
 use super::content::Content;
+use super::format;
 use super::page::{Page, TABS};
-use super::show;
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 use crate::http::problem::Problem;
 
-/// What a browser may load, and where it may send forms: only to this node.
+/// The content security policy: resources and form targets are restricted to this node.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; \
                       connect-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
-/// An error may repeat a field of a form, which can be as large as an object.
+/// An error may echo a form field, which can be as large as an object.
 const MAX_DETAIL_CHARS: usize = 4096;
 
-/// The headers that all answers of the console have.
-pub(super) fn guard(headers: &mut HeaderMap) {
+/// Adds the security headers that every console response carries.
+pub(super) fn add_security_headers(headers: &mut HeaderMap) {
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     // A stricter policy would hide the origin of forms, which would then be refused.
@@ -37,30 +36,30 @@ pub(super) fn response(status: StatusCode, page: &Markup) -> Response {
     let mut response = Response::new(Body::from(page.0.clone()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    guard(headers);
+    add_security_headers(headers);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
 /// Redirects to another page after a change, so that a reload does not repeat the change.
-pub(super) fn see_other(address: &str) -> Response {
+pub(super) fn see_other(url: &str) -> Response {
     let mut response = response(StatusCode::SEE_OTHER, &html! {});
-    let address = HeaderValue::from_str(address).expect("an address is percent-encoded");
-    response.headers_mut().insert(LOCATION, address);
+    let url = HeaderValue::from_str(url).expect("an address is percent-encoded");
+    response.headers_mut().insert(LOCATION, url);
     response
 }
 
-pub(super) fn whole(front: &Front, page: &Page, content: &Content) -> Markup {
-    let events = page.events();
+pub(super) fn render_page(api: &ApiState, page: &Page, content: &Content) -> Markup {
+    let events = page.events_url();
     frame(
-        front,
-        page.place(),
+        api,
+        page.path(),
         &content.title,
         events.as_deref(),
         &html! {
             @for block in &content.blocks {
-                @match block.live {
+                @match block.live_id {
                     Some(name) => div id=(name) { (block.content) },
                     None => (block.content),
                 }
@@ -69,21 +68,21 @@ pub(super) fn whole(front: &Front, page: &Page, content: &Content) -> Markup {
     )
 }
 
-/// A page that shows why it could not be made, or why a change failed.
-pub(super) fn trouble(front: &Front, page: &Page, problem: &Problem) -> Response {
+/// Renders an error page for a failed page load or form submission.
+pub(super) fn error_page(api: &ApiState, page: &Page, problem: &Problem) -> Response {
     let status = StatusCode::from_u16(problem.status());
     let content =
-        html! { (refusal(problem)) p { a href={ "/console/" (page.place()) } { "Back" } } };
-    let page = frame(front, page.place(), problem.title(), None, &content);
+        html! { (error_notice(problem)) p { a href={ "/console/" (page.path()) } { "Back" } } };
+    let page = frame(api, page.path(), problem.title(), None, &content);
     response(status.expect("the table of kinds names statuses that exist"), &page)
 }
 
-pub(super) fn refusal(problem: &Problem) -> Markup {
-    let detail = show::start(problem.detail(), MAX_DETAIL_CHARS);
+pub(super) fn error_notice(problem: &Problem) -> Markup {
+    let detail = format::truncate(problem.detail(), MAX_DETAIL_CHARS);
     html! {
         div class="notice bad" role="alert" {
             strong { (problem.title()) }
-            p { (show::prose(detail)) @if detail.len() < problem.detail().len() { "…" } }
+            p { (format::prose(detail)) @if detail.len() < problem.detail().len() { "…" } }
             @if problem.outcome() == Outcome::Indeterminate {
                 p { "Indeterminate: the write may appear later, completely or not at all." }
             }
@@ -91,8 +90,8 @@ pub(super) fn refusal(problem: &Problem) -> Markup {
     }
 }
 
-/// A page that shows nothing of the cluster.
-pub(super) fn bare(title: &str, content: &Markup) -> Markup {
+/// Renders a page without navigation or cluster details.
+pub(super) fn bare_page(title: &str, content: &Markup) -> Markup {
     document(
         &format!("{title} · Stator"),
         None,
@@ -121,12 +120,12 @@ fn document(title: &str, events: Option<&str>, body: &Markup) -> Markup {
     }
 }
 
-/// Who has signed in, with a button to end that.
-fn user(front: &Front) -> Markup {
+/// Renders the signed-in user and a sign-out button.
+fn user(api: &ApiState) -> Markup {
     html! {
-        @if front.client.is_enforced() {
+        @if api.client.is_enforced() {
             form action="/console/sign-out" method="post" {
-                span class="quiet" { (front.client.caller().name()) } " "
+                span class="quiet" { (api.client.caller().name()) } " "
                 button { "Sign out" }
             }
         }
@@ -134,14 +133,14 @@ fn user(front: &Front) -> Markup {
 }
 
 fn frame(
-    front: &Front,
-    place: &str,
+    api: &ApiState,
+    path: &str,
     title: &str,
     events: Option<&str>,
     content: &Markup,
 ) -> Markup {
-    let name = front.backend.name();
-    let ring = front.backend.view().ring.as_ref().map(|ring| ring.version.0);
+    let name = api.backend.name();
+    let ring = api.backend.view().ring.as_ref().map(|ring| ring.version.0);
     document(
         &format!("{title} · {name} · Stator"),
         events,
@@ -150,19 +149,19 @@ fn frame(
             header class="top" {
                 a class="brand" href="/console" { "Stator" }
                 nav aria-label="Pages" {
-                    @for (tab, called) in TABS {
-                        @let current = (tab == place).then_some("page");
+                    @for (tab, label) in TABS {
+                        @let current = (tab == path).then_some("page");
                         a href={ "/console" @if !tab.is_empty() { "/" } (tab) } aria-current=[current] {
-                            (called)
+                            (label)
                         }
                     }
                 }
                 div class="where" {
                     span { "as " strong { (name) } " sees it" }
                     @if let Some(ring) = ring { span class="quiet" { "ring " (ring) } }
-                    // Shown by the script, since pages are not kept up to date without it.
+                    // Unhidden by the script, since live updates depend on it.
                     button id="live" type="button" hidden aria-pressed="true" { "live" }
-                    (user(front))
+                    (user(api))
                 }
             }
             main id="main" {

@@ -1,6 +1,5 @@
-//! Checks that a form was sent by one of the console's pages. Browsers report where a form comes
-//! from, and no page can forge that. Without this check, any page in a user's browser could write
-//! here.
+//! CSRF protection: checks that a form was submitted from a console page. Browsers send the origin, and pages
+//! can't forge it. Without this check, any site open in a user's browser could write here.
 
 use http::HeaderMap;
 
@@ -9,7 +8,7 @@ use crate::http::problem::{Problem, kind};
 
 /// Refuses forms that don't come from exactly this host and port, or from the proxy in front of it.
 pub(super) fn check(headers: &HeaderMap) -> Result<(), Problem> {
-    if guard::is_own_page(headers, None) == Some(true) {
+    if guard::is_same_origin(headers, None) == Some(true) {
         return Ok(());
     }
     let detail = "the form was not sent from a page of this console, so nothing was done: open the \
@@ -25,8 +24,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_host_and_port_may_send_forms() {
-        let may = |origin: Option<&str>| {
+    fn forms_require_same_origin() {
+        let is_allowed = |origin: Option<&str>| {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, HeaderValue::from_static("127.0.0.1:7411"));
             if let Some(origin) = origin {
@@ -34,11 +33,11 @@ mod tests {
             }
             check(&headers).is_ok()
         };
-        assert!(may(Some("http://127.0.0.1:7411")));
+        assert!(is_allowed(Some("http://127.0.0.1:7411")));
         for foreign in ["http://127.0.0.1:7421", "http://evil.example", "null", "http://127.0.0.1"]
         {
-            assert!(!may(Some(foreign)), "{foreign}");
+            assert!(!is_allowed(Some(foreign)), "{foreign}");
         }
-        assert!(!may(None), "a browser always says");
+        assert!(!is_allowed(None), "a browser always says");
     }
 }

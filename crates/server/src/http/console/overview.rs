@@ -1,4 +1,4 @@
-//! The first page: the cluster's health, capacity, load and latency, and recent events.
+//! The overview page: the cluster's health, capacity, load and latency, and recent events.
 
 use maud::{Markup, html};
 use stator_client::StepDocument;
@@ -7,42 +7,42 @@ use super::capacity::{self, Disks};
 use super::content::Content;
 use super::plot::Plot;
 use super::steps::{self, LastMinute, STEPS, latency, quantiles, rates};
-use super::{health, show, survey};
-use crate::http::console_state::{Survey, Surveyed};
-use crate::http::front::Front;
+use super::{format, health, survey};
+use crate::http::api_state::ApiState;
+use crate::http::console_state::{Survey, SurveyEntry};
 use crate::http::history;
 use crate::http::problem::Problem;
 
-/// How many of the last events are shown.
-const EVENTS: usize = 12;
+/// The number of recent events to show.
+const MAX_EVENTS: usize = 12;
 
-pub(super) async fn content(front: &Front) -> Result<Content, Problem> {
-    let survey = survey::all(front).await?;
-    let nodes: Vec<&Surveyed> = survey.nodes.iter().collect();
-    let steps = steps::together(&nodes);
-    let unknown = nodes.iter().filter(|node| node.said.is_err()).count();
+pub(super) async fn content(api: &ApiState) -> Result<Content, Problem> {
+    let survey = survey::all(api).await?;
+    let nodes: Vec<&SurveyEntry> = survey.nodes.iter().collect();
+    let steps = steps::aggregate(&nodes);
+    let unreachable = nodes.iter().filter(|node| node.report.is_err()).count();
     let panels = html! {
         div class="overview" { (disk_space(&survey, &nodes)) (load(&steps)) (latencies(&steps)) }
         p class="quiet" {
-            "Load and latency: the large figures cover the last minute, the legends the last " (history::STEP) " s. "
-            @if unknown > 0 { "All figures lack " (unknown) " of " (nodes.len()) " nodes, which can’t be asked. " }
+            "Load and latency: the large figures cover the last minute, the legends the last " (history::SAMPLES_PER_STEP) " s. "
+            @if unreachable > 0 { "All figures lack " (unreachable) " of " (nodes.len()) " nodes, which can’t be asked. " }
             a href="/console/traffic" { "Traffic" } " has more."
         }
     };
     Ok(Content::new("Overview")
         .live("health", health::banner(&survey))
         .live("overview", panels)
-        .live("events", lately(front)))
+        .live("events", recent_events(api)))
 }
 
-fn headline(figures: &[(String, &str)]) -> Markup {
+fn headline(stats: &[(String, &str)]) -> Markup {
     html! {
-        p class="headline" { @for (figure, label) in figures { span { strong { (figure) } " " (label) } " " } }
+        p class="headline" { @for (value, label) in stats { span { strong { (value) } " " (label) } " " } }
     }
 }
 
-fn disk_space(survey: &Survey, nodes: &[&Surveyed]) -> Markup {
-    let disks = Disks::of(nodes);
+fn disk_space(survey: &Survey, nodes: &[&SurveyEntry]) -> Markup {
+    let disks = Disks::from_nodes(nodes);
     html! {
         section class="panel tall" {
             h2 { "Capacity" }
@@ -53,7 +53,7 @@ fn disk_space(survey: &Survey, nodes: &[&Surveyed]) -> Markup {
 }
 
 fn load(steps: &[StepDocument]) -> Markup {
-    let minute = LastMinute::of(steps);
+    let minute = LastMinute::from_steps(steps);
     let series = vec![
         rates(steps, "gets", "first", |step| step.gets),
         rates(steps, "puts", "second", |step| step.puts),
@@ -64,15 +64,15 @@ fn load(steps: &[StepDocument]) -> Markup {
             h2 { "Load" }
             (headline(&[
                 (minute.per_second(steps::requests(&minute.sum)), "requests/s"),
-                (show::count(steps::failures(&minute.sum)), "failed"),
+                (format::count(steps::failures(&minute.sum)), "failed"),
             ]))
-            (Plot { title: "Load", unit: "requests/s", places: STEPS, series }.chart())
+            (Plot { title: "Load", unit: "requests/s", slots: STEPS, series }.chart())
         }
     }
 }
 
 fn latencies(steps: &[StepDocument]) -> Markup {
-    let minute = LastMinute::of(steps).sum;
+    let minute = LastMinute::from_steps(steps).sum;
     let series = vec![
         quantiles(steps, "get p50", "first faint", |step| &step.get_micros, 0.5),
         quantiles(steps, "get p99", "first", |step| &step.get_micros, 0.99),
@@ -86,14 +86,14 @@ fn latencies(steps: &[StepDocument]) -> Markup {
                 (latency(&minute.get_micros, 0.99), "get p99"),
                 (latency(&minute.put_micros, 0.99), "put p99"),
             ]))
-            (Plot { title: "Latency", unit: "ms", places: STEPS, series }.chart())
+            (Plot { title: "Latency", unit: "ms", slots: STEPS, series }.chart())
         }
     }
 }
 
 /// Recent events, as this node saw them.
-fn lately(front: &Front) -> Markup {
-    let events = front.history.events(EVENTS);
+fn recent_events(api: &ApiState) -> Markup {
+    let events = api.history.events(MAX_EVENTS);
     html! {
         section {
             h2 { "Recent events" }
@@ -102,7 +102,7 @@ fn lately(front: &Front) -> Markup {
             } @else {
                 ol class="events" {
                     @for event in &events {
-                        li { time { (show::time_of_day(event.at)) } " " (event.text) }
+                        li { time { (format::time_of_day(event.at)) } " " (event.text) }
                     }
                 }
                 p class="quiet" { "Times are in UTC, by this node’s clock. Newest first." }

@@ -5,18 +5,18 @@ use stator_core::access::Permission;
 use super::content::Content;
 use super::form::Form;
 use super::{buckets, changes, key, nodes, overview, ring, traffic};
-use crate::access::Needs;
-use crate::http::front::Front;
+use crate::access::Requirement;
+use crate::http::api_state::ApiState;
 use crate::http::problem::{Problem, kind};
 
 pub(super) enum Page {
     Overview,
-    Ring(ring::Asked),
-    Nodes(nodes::Asked),
-    Buckets(buckets::Asked),
-    Key(key::Asked),
-    Changes(changes::Asked),
-    Traffic(traffic::Asked),
+    Ring(ring::RingParams),
+    Nodes(nodes::NodesParams),
+    Buckets(buckets::BucketsParams),
+    Key(key::KeyParams),
+    Changes(changes::ChangesParams),
+    Traffic(traffic::TrafficParams),
 }
 
 /// The path of each page below `/console`, and its title.
@@ -32,16 +32,16 @@ pub(super) const TABS: [(&str, &str); 7] = [
 
 impl Page {
     /// The page at a path below `/console`, with the parameters of its query.
-    pub(super) fn read(place: &str, form: &Form) -> Result<Self, Problem> {
-        match place {
+    pub(super) fn parse(path: &str, form: &Form) -> Result<Self, Problem> {
+        match path {
             "" if form.get("partition").is_none() => Ok(Self::Overview),
             // Bookmarks of a partition may lack the path.
-            "" | "ring" => Ok(Self::Ring(ring::Asked::read(form)?)),
-            "nodes" => Ok(Self::Nodes(nodes::Asked::read(form))),
-            "buckets" => Ok(Self::Buckets(buckets::Asked::read(form))),
-            "key" => Ok(Self::Key(key::Asked::read(form))),
-            "changes" => Ok(Self::Changes(changes::Asked::read(form))),
-            "traffic" => Ok(Self::Traffic(traffic::Asked::read(form))),
+            "" | "ring" => Ok(Self::Ring(ring::RingParams::parse(form)?)),
+            "nodes" => Ok(Self::Nodes(nodes::NodesParams::parse(form))),
+            "buckets" => Ok(Self::Buckets(buckets::BucketsParams::parse(form))),
+            "key" => Ok(Self::Key(key::KeyParams::parse(form))),
+            "changes" => Ok(Self::Changes(changes::ChangesParams::parse(form))),
+            "traffic" => Ok(Self::Traffic(traffic::TrafficParams::parse(form))),
             _ => {
                 let detail = "the console has no such page: start at /console";
                 Err(Problem::new(kind::NO_SUCH_PATH, detail))
@@ -49,16 +49,16 @@ impl Page {
         }
     }
 
-    /// The page as its stream makes it again and again, which must never cause quorum reads.
+    /// The variant of this page for live updates, which must never cause quorum reads.
     pub(super) fn for_updates(self) -> Self {
         match self {
-            Self::Key(asked) => Self::Key(asked.without_reads()),
+            Self::Key(params) => Self::Key(params.without_reads()),
             other => other,
         }
     }
 
-    /// Its path below `/console`.
-    pub(super) fn place(&self) -> &'static str {
+    /// The page's path below `/console`.
+    pub(super) fn path(&self) -> &'static str {
         match self {
             Self::Overview => "",
             Self::Ring(_) => "ring",
@@ -72,18 +72,18 @@ impl Page {
 
     fn query(&self) -> String {
         match self {
-            Self::Ring(asked) => asked.query(),
-            Self::Key(asked) => asked.query(),
-            Self::Traffic(asked) => asked.query(),
-            Self::Nodes(asked) => asked.query(),
+            Self::Ring(params) => params.query(),
+            Self::Key(params) => params.query(),
+            Self::Traffic(params) => params.query(),
+            Self::Nodes(params) => params.query(),
             Self::Overview | Self::Buckets(_) | Self::Changes(_) => String::new(),
         }
     }
 
-    /// The address of the stream that keeps it up to date; none if it stays as it is.
-    pub(super) fn events(&self) -> Option<String> {
-        let is_live = if let Self::Buckets(asked) = self { asked.is_live() } else { true };
-        is_live.then(|| format!("/console/events/{}?{}", self.place(), self.query()))
+    /// The URL of the page's update stream, or `None` for a static page.
+    pub(super) fn events_url(&self) -> Option<String> {
+        let is_live = if let Self::Buckets(params) = self { params.is_live() } else { true };
+        is_live.then(|| format!("/console/events/{}?{}", self.path(), self.query()))
     }
 
     pub(super) fn methods(&self) -> &'static str {
@@ -93,31 +93,31 @@ impl Page {
         }
     }
 
-    /// Refuses clients that may not see it. The page of an object asks for rights on that object.
-    pub(super) fn check(&self, front: &Front) -> Result<(), Problem> {
-        let needs = match self {
-            Self::Buckets(asked) => return buckets::check(front, asked),
-            Self::Key(asked) => return key::check(front, asked),
+    /// Checks that the client may view the page. An object's page requires permission on that object.
+    pub(super) fn authorize(&self, api: &ApiState) -> Result<(), Problem> {
+        let requirement = match self {
+            Self::Buckets(params) => return buckets::authorize(api, params),
+            Self::Key(params) => return key::authorize(api, params),
             Self::Overview
             | Self::Ring(_)
             | Self::Nodes(_)
             | Self::Changes(_)
-            | Self::Traffic(_) => Needs::Cluster(Permission::Monitor),
+            | Self::Traffic(_) => Requirement::Cluster(Permission::Monitor),
         };
-        front.client.may(needs).map_err(|denied| Problem::from(&denied))
+        api.client.require(requirement).map_err(|denied| Problem::from(&denied))
     }
 
-    pub(super) async fn content(&self, front: &Front) -> Result<Content, Problem> {
-        // A page that keeps itself up to date asks again each time.
-        self.check(front)?;
+    pub(super) async fn content(&self, api: &ApiState) -> Result<Content, Problem> {
+        // Live pages are re-authorised on every update.
+        self.authorize(api)?;
         match self {
-            Self::Ring(asked) => ring::content(front, asked).await,
-            Self::Overview => overview::content(front).await,
-            Self::Nodes(asked) => nodes::content(front, asked).await,
-            Self::Buckets(asked) => buckets::content(front, asked).await,
-            Self::Key(asked) => key::content(front, asked).await,
-            Self::Changes(asked) => changes::content(front, asked).await,
-            Self::Traffic(asked) => traffic::content(front, asked).await,
+            Self::Ring(params) => ring::content(api, params).await,
+            Self::Overview => overview::content(api).await,
+            Self::Nodes(params) => nodes::content(api, params).await,
+            Self::Buckets(params) => buckets::content(api, params).await,
+            Self::Key(params) => key::content(api, params).await,
+            Self::Changes(params) => changes::content(api, params).await,
+            Self::Traffic(params) => traffic::content(api, params).await,
         }
     }
 }

@@ -3,13 +3,13 @@
 
 use maud::{Markup, html};
 
-use super::show;
+use super::format;
 use crate::http::history;
 
 const WIDTH: f64 = 320.0;
 const HEIGHT: f64 = 96.0;
-/// The time that the width of a plot stands for.
-const MINUTES: usize = history::KEPT / 60;
+/// The time span of a plot.
+const WINDOW_MINUTES: usize = history::MAX_SAMPLES / 60;
 
 pub(super) struct Series {
     pub(super) name: &'static str,
@@ -22,40 +22,40 @@ pub(super) struct Series {
 pub(super) struct Plot {
     pub(super) title: &'static str,
     pub(super) unit: &'static str,
-    /// How many values fit into the whole width.
-    pub(super) places: usize,
+    /// The number of values that span the full width.
+    pub(super) slots: usize,
     pub(super) series: Vec<Series>,
 }
 
 impl Plot {
-    /// The chart in a frame of its own, under its title.
+    /// Renders the chart as a figure with a title.
     pub(super) fn draw(&self) -> Markup {
         html! { figure class="plot" { figcaption { strong { (self.title) } } (self.chart()) } }
     }
 
     /// The curves with their axes, and a legend with the newest values.
     pub(super) fn chart(&self) -> Markup {
-        let top = ceiling(self.series.iter().flat_map(|series| &series.values).flatten());
+        let y_max = ceiling(self.series.iter().flat_map(|series| &series.values).flatten());
         let last = |series: &Series| series.values.last().copied().flatten();
         let curves = html! {
             svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img"
-                aria-label={ (self.title) " over the last " (MINUTES) " minutes" } {
-                (rules(HEIGHT))
+                aria-label={ (self.title) " over the last " (WINDOW_MINUTES) " minutes" } {
+                (gridlines(HEIGHT))
                 @for series in &self.series {
-                    @for run in runs(&series.values, self.places, top, HEIGHT) {
+                    @for run in runs(&series.values, self.slots, y_max, HEIGHT) {
                         polyline class={ "curve " (series.class) } points=(run) {}
                     }
                 }
             }
         };
         html! {
-            (with_axes(self.unit, top, &curves))
+            (with_axes(self.unit, y_max, &curves))
             ul class="key" {
                 @for series in &self.series {
                     li {
                         span class={ "swatch " (series.class) } {}
                         (series.name) " "
-                        strong { @match last(series) { Some(now) => (show::figure(now)), None => "–" } }
+                        strong { @match last(series) { Some(latest) => (format::number(latest)), None => "–" } }
                     }
                 }
             }
@@ -63,25 +63,25 @@ impl Plot {
     }
 }
 
-/// A small plot of one line, up to `top`, with a horizontal line at `mark`.
-pub(super) fn spark(
+/// Renders a sparkline clipped to `y_max`, with a horizontal line at `threshold`.
+pub(super) fn sparkline(
     values: &[f64],
-    places: usize,
-    (top, unit): (f64, &str),
-    mark: Option<f64>,
+    slots: usize,
+    (y_max, unit): (f64, &str),
+    threshold: Option<f64>,
 ) -> Markup {
-    let values: Vec<Option<f64>> = values.iter().map(|value| Some(value.min(top))).collect();
+    let values: Vec<Option<f64>> = values.iter().map(|value| Some(value.min(y_max))).collect();
     with_axes(
         unit,
-        top,
+        y_max,
         &html! {
             svg class="spark" viewBox={ "0 0 " (WIDTH) " 40" } preserveAspectRatio="none" aria-hidden="true" {
-                (rules(40.0))
-                @if let Some(mark) = mark {
-                    @let y = 40.0 - 40.0 * mark / top;
+                (gridlines(40.0))
+                @if let Some(threshold) = threshold {
+                    @let y = 40.0 - 40.0 * threshold / y_max;
                     line class="mark" x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
                 }
-                @for run in runs(&values, places, top, 40.0) {
+                @for run in runs(&values, slots, y_max, 40.0) {
                     polyline class="curve" points=(run) {}
                 }
             }
@@ -90,27 +90,27 @@ pub(super) fn spark(
 }
 
 /// Labels the axes of a drawing. The labels are HTML, since text in the drawing would be stretched with it.
-fn with_axes(unit: &str, top: f64, drawing: &Markup) -> Markup {
+fn with_axes(unit: &str, y_max: f64, drawing: &Markup) -> Markup {
     html! {
         div class="chart" {
             div class="unit" { (unit) }
-            div class="y-axis" { @for value in [top, top / 2.0, 0.0] { span { (tick(value)) } } }
+            div class="y-axis" { @for value in [y_max, y_max / 2.0, 0.0] { span { (tick(value)) } } }
             (drawing)
             div class="time-axis" {
-                span { (MINUTES) " min ago" } span { (MINUTES / 2) " min ago" } span { "now" }
+                span { (WINDOW_MINUTES) " min ago" } span { (WINDOW_MINUTES / 2) " min ago" } span { "now" }
             }
         }
     }
 }
 
-/// A line at the height of each label of the y axis.
-fn rules(height: f64) -> Markup {
+/// Renders a gridline for each y-axis label.
+fn gridlines(height: f64) -> Markup {
     html! { @for y in [0.0, height / 2.0, height] { line class="rule" x1="0" x2=(WIDTH) y1=(y) y2=(y) {} } }
 }
 
-/// A label of the y axis, with all its digits.
+/// Formats a y-axis label without losing digits.
 fn tick(value: f64) -> String {
-    if value >= 1000.0 { show::figure(value) } else { ((value * 1e6).round() / 1e6).to_string() }
+    if value >= 1000.0 { format::number(value) } else { ((value * 1e6).round() / 1e6).to_string() }
 }
 
 pub(super) fn bar(fraction: f64, class: &str) -> Markup {
@@ -123,13 +123,13 @@ pub(super) fn bar(fraction: f64, class: &str) -> Markup {
     }
 }
 
-/// The points of each run without gaps.
-fn runs(values: &[Option<f64>], places: usize, top: f64, height: f64) -> Vec<String> {
-    let values = &values[values.len().saturating_sub(places)..];
-    let step = WIDTH / (places.max(2) - 1) as f64;
+/// Splits `values` at gaps and returns the SVG points of each run.
+fn runs(values: &[Option<f64>], slots: usize, y_max: f64, height: f64) -> Vec<String> {
+    let values = &values[values.len().saturating_sub(slots)..];
+    let step = WIDTH / (slots.max(2) - 1) as f64;
     let first = WIDTH - step * values.len().saturating_sub(1) as f64;
-    let point = |(place, value): (usize, &Option<f64>)| {
-        let (x, y) = (first + step * place as f64, height - height * (*value)? / top);
+    let point = |(index, value): (usize, &Option<f64>)| {
+        let (x, y) = (first + step * index as f64, height - height * (*value)? / y_max);
         Some(format!("{x:.1},{y:.1}"))
     };
     let points: Vec<Option<String>> = values.iter().enumerate().map(point).collect();
@@ -137,7 +137,7 @@ fn runs(values: &[Option<f64>], places: usize, top: f64, height: f64) -> Vec<Str
     unbroken
         .map(|run| match run {
             // A line needs two points.
-            [Some(alone)] => format!("{alone} {alone}"),
+            [Some(point)] => format!("{point} {point}"),
             _ => run.iter().flatten().map(String::as_str).collect::<Vec<_>>().join(" "),
         })
         .collect()
@@ -145,14 +145,14 @@ fn runs(values: &[Option<f64>], places: usize, top: f64, height: f64) -> Vec<Str
 
 /// A round number that no value exceeds: 1, 2 or 5 times a power of ten.
 pub(super) fn ceiling<'a>(values: impl Iterator<Item = &'a f64>) -> f64 {
-    let most = values.copied().filter(|value| value.is_finite()).fold(0.0, f64::max);
-    if most <= 0.0 {
+    let max = values.copied().filter(|value| value.is_finite()).fold(0.0, f64::max);
+    if max <= 0.0 {
         return 1.0;
     }
-    let power = 10_f64.powf(most.log10().floor());
+    let power = 10_f64.powf(max.log10().floor());
     let steps = [1.0, 2.0, 5.0, 10.0];
-    let fits = steps.into_iter().map(|step| step * power).find(|step| *step >= most);
-    fits.unwrap_or(10.0 * power)
+    let rounded = steps.into_iter().map(|step| step * power).find(|step| *step >= max);
+    rounded.unwrap_or(10.0 * power)
 }
 
 #[cfg(test)]
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_value_is_at_the_right_edge_and_gaps_break_the_line() {
+    fn runs_are_right_aligned_and_split_at_gaps() {
         let values = [Some(0.0), Some(1.0), None, Some(2.0), Some(2.0)];
         assert_eq!(runs(&values, 5, 2.0, 10.0), ["0.0,10.0 80.0,5.0", "240.0,0.0 320.0,0.0"]);
         assert_eq!(runs(&values[3..], 5, 2.0, 10.0), ["240.0,0.0 320.0,0.0"]);
@@ -170,26 +170,26 @@ mod tests {
     }
 
     #[test]
-    fn values_label_the_y_axis_and_only_times_the_time_axis() {
+    fn axes_have_value_and_time_labels() {
         let series = vec![Series { name: "p50", class: "first", values: vec![Some(0.04)] }];
-        let drawn = Plot { title: "Gets", unit: "ms", places: 5, series }.draw().0;
+        let html = Plot { title: "Gets", unit: "ms", slots: 5, series }.draw().0;
         for axis in [
             r#""unit">ms</div>"#,
             r#""y-axis"><span>0.05</span><span>0.025</span><span>0</span></div>"#,
             r#""time-axis"><span>10 min ago</span><span>5 min ago</span><span>now</span></div>"#,
         ] {
-            assert!(drawn.contains(axis), "{axis}: {drawn}");
+            assert!(html.contains(axis), "{axis}: {html}");
         }
     }
 
     #[test]
-    fn the_top_is_a_round_number_above_all() {
-        let of = |values: &[f64]| show::figure(ceiling(values.iter()));
-        assert_eq!(of(&[]), "1");
-        assert_eq!(of(&[0.0]), "1");
-        assert_eq!(of(&[3.0, 17.0]), "20");
-        assert_eq!(of(&[5.0]), "5");
-        assert_eq!(of(&[0.03]), "0.05");
-        assert_eq!(of(&[f64::INFINITY, 900.0]), show::count(1000));
+    fn ceiling_rounds_up_maximum() {
+        let y_max = |values: &[f64]| format::number(ceiling(values.iter()));
+        assert_eq!(y_max(&[]), "1");
+        assert_eq!(y_max(&[0.0]), "1");
+        assert_eq!(y_max(&[3.0, 17.0]), "20");
+        assert_eq!(y_max(&[5.0]), "5");
+        assert_eq!(y_max(&[0.03]), "0.05");
+        assert_eq!(y_max(&[f64::INFINITY, 900.0]), format::count(1000));
     }
 }

@@ -16,16 +16,16 @@ use stator_core::token::Partition;
 use super::content::Content;
 use super::form::{self, Form};
 use super::ring_diagram::RingDiagram;
-use super::{capacity, plot, show, survey};
-use crate::http::front::Front;
+use super::{capacity, format, plot, survey};
+use crate::http::api_state::ApiState;
 use crate::http::problem::Problem;
 
-pub(super) struct Asked {
+pub(super) struct RingParams {
     partition: Option<u32>,
 }
 
-impl Asked {
-    pub(super) fn read(form: &Form) -> Result<Self, Problem> {
+impl RingParams {
+    pub(super) fn parse(form: &Form) -> Result<Self, Problem> {
         Ok(Self { partition: form.number("partition")? })
     }
 
@@ -35,14 +35,14 @@ impl Asked {
     }
 }
 
-pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
-    let cluster = survey::cluster(front).await?;
-    let view = front.backend.view();
+pub(super) async fn content(api: &ApiState, params: &RingParams) -> Result<Content, Problem> {
+    let cluster = survey::cluster(api).await?;
+    let view = api.backend.view();
     let content = Content::new("Ring");
     let Some(ring) = view.ring.as_deref() else {
         return Ok(content.live("ring", no_ring(&cluster)));
     };
-    let selected = asked.partition.filter(|number| *number < ring.partitions.get());
+    let selected = params.partition.filter(|number| *number < ring.partitions.get());
     let selected = selected.map(Partition::new);
     let ring_diagram = RingDiagram { ring, cluster: &cluster, view: &view, selected };
     let content = content
@@ -52,10 +52,10 @@ pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Pro
                 div class="ring" { (ring_diagram.draw()) (owners(ring, &cluster)) }
             },
         )
-        .fixed(choose(ring, asked));
-    Ok(match (selected, asked.partition) {
+        .fixed(partition_picker(ring, params));
+    Ok(match (selected, params.partition) {
         (Some(partition), _) => {
-            content.live("partition", one_partition(front, &view, ring, &cluster, partition).await)
+            content.live("partition", partition_panel(api, &view, ring, &cluster, partition).await)
         }
         (None, Some(number)) => content.fixed(html! {
             p class="notice" { "There is no partition " (number) " in this ring." }
@@ -71,7 +71,7 @@ fn no_ring(cluster: &ClusterStatus) -> Markup {
              join on a member: " code { "stator cluster plan" } ", or use the page Ring changes there."
         }
         @if !cluster.members.is_empty() {
-            ul { @for member in &cluster.members { li { (member.name) " " (show::badge(show::state(member.state))) } } }
+            ul { @for member in &cluster.members { li { (member.name) " " (format::badge(format::state(member.state))) } } }
         }
     }
 }
@@ -89,10 +89,10 @@ fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
         members.iter().map(|member| vec![member]).collect()
     };
     let share = |row: &[&MemberStatus]| row.iter().map(|member| member.share).sum::<f64>();
-    let replicas = |row: &[&MemberStatus], places: Range<usize>| {
-        row.iter().map(|member| owned(ring, member.id, places.clone())).sum::<usize>()
+    let replicas = |row: &[&MemberStatus], ranks: Range<usize>| {
+        row.iter().map(|member| count_owned(ring, member.id, ranks.clone())).sum::<usize>()
     };
-    let most = rows.iter().map(|row| share(row)).fold(f64::MIN_POSITIVE, f64::max);
+    let max_share = rows.iter().map(|row| share(row)).fold(f64::MIN_POSITIVE, f64::max);
     html! {
         div class="owners" {
             table {
@@ -107,23 +107,23 @@ fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
                 } }
                 tbody {
                     @for row in &rows {
-                        @let (member, colour) = (row[0], show::colour(members, row[0].id));
+                        @let (member, colour) = (row[0], format::colour(members, row[0].id));
                         tr {
                             @if is_by_zone {
                                 th scope="row" { (capacity::zone_link(members, member)) }
-                                td { (capacity::states(row.iter().copied())) }
+                                td { (capacity::state_badges(row.iter().copied())) }
                             } @else {
                                 th scope="row" {
                                     span class={ "swatch " (colour) } {}
                                     a href={ "/console/nodes#" (member.id) } { (member.name) }
                                     " " span class="quiet" { (member.zone) }
                                 }
-                                td { (show::badge(show::state(member.state))) }
+                                td { (format::badge(format::state(member.state))) }
                             }
                             td class="number" { (replicas(row, 0..usize::MAX)) }
                             td class="number" { (replicas(row, 0..1)) }
-                            td class="number" { (show::percent(share(row))) }
-                            td class="wide" { (plot::bar(share(row) / most, &colour)) }
+                            td class="number" { (format::percent(share(row))) }
+                            td class="wide" { (plot::bar(share(row) / max_share, &colour)) }
                         }
                     }
                 }
@@ -132,22 +132,22 @@ fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
     }
 }
 
-/// The number of partitions whose preference list has the node at one of these places.
-fn owned(ring: &Ring, node: NodeId, places: Range<usize>) -> usize {
-    let at = |owners: &Vec<NodeId>| owners.iter().position(|owner| *owner == node);
-    ring.table.iter().filter_map(at).filter(|place| places.contains(place)).count()
+/// Counts the partitions in whose preference list `node` has one of these ranks.
+fn count_owned(ring: &Ring, node: NodeId, ranks: Range<usize>) -> usize {
+    let rank_in = |owners: &Vec<NodeId>| owners.iter().position(|owner| *owner == node);
+    ring.table.iter().filter_map(rank_in).filter(|rank| ranks.contains(rank)).count()
 }
 
 /// Lets users choose a partition with the keyboard.
-fn choose(ring: &Ring, asked: &Asked) -> Markup {
+fn partition_picker(ring: &Ring, params: &RingParams) -> Markup {
     let last = ring.partitions.get() - 1;
     html! {
         form class="line" action="/console/ring" method="get" {
             label for="choose" { "Partition" }
             input id="choose" name="partition" type="number" min="0" max=(last) required
-                value=[asked.partition];
+                value=[params.partition];
             button { "Show" }
-            @if let Some(number) = asked.partition {
+            @if let Some(number) = params.partition {
                 a class="button" href={ "/console/ring?partition=" (number.checked_sub(1).unwrap_or(last)) } { "Before" }
                 a class="button" href={ "/console/ring?partition=" (if number >= last { 0 } else { number + 1 }) } { "Next" }
             } @else {
@@ -157,8 +157,8 @@ fn choose(ring: &Ring, asked: &Asked) -> Markup {
     }
 }
 
-async fn one_partition(
-    front: &Front,
+async fn partition_panel(
+    api: &ApiState,
     view: &View,
     ring: &Ring,
     cluster: &ClusterStatus,
@@ -171,43 +171,43 @@ async fn one_partition(
         .iter()
         .map(|node| (*node, cluster.members.iter().find(|member| member.id == *node)))
         .collect();
-    let asked = owners.iter().map(async |(_, member)| match member {
-        Some(member) => own_replica(front, member, partition).await,
+    let requests = owners.iter().map(async |(_, member)| match member {
+        Some(member) => fetch_partition(api, member, partition).await,
         None => Err("the node is unknown".to_owned()),
     });
-    let said = join_all(asked).await;
-    let stand_ins = ring.fallbacks(partition, ring.replicas);
+    let reports = join_all(requests).await;
+    let fallbacks = ring.fallbacks(partition, ring.replicas);
     html! {
         section class="panel" {
-            h2 { "Partition " (partition.get()) " " (agreement(&said)) }
+            h2 { "Partition " (partition.get()) " " (agreement_badge(&reports)) }
             p class="quiet" {
-                "tokens " code { (show::short(&first.to_string())) "…" } " to " code { (show::short(&last.to_string())) "…" }
+                "tokens " code { (format::short_hex(&first.to_string())) "…" } " to " code { (format::short_hex(&last.to_string())) "…" }
             }
-            @if let Some(level) = level { p class="notice" { "Moving: " (moving(level)) } }
+            @if let Some(level) = level { p class="notice" { "Moving: " (describe_move(level)) } }
             div class="scroll" { table {
                 thead { tr {
                     th scope="col" { "" } th scope="col" { "node" } th scope="col" { "state" } th scope="col" { "Merkle root" }
                     th scope="col" class="number" { "bytes" } th scope="col" class="number" { "round" } th scope="col" { "reads" }
                 } }
                 tbody {
-                    @for (place, ((node, member), said)) in owners.iter().zip(&said).enumerate() {
+                    @for (index, ((node, member), report)) in owners.iter().zip(&reports).enumerate() {
                         tr {
-                            th scope="row" { (place + 1) }
+                            th scope="row" { (index + 1) }
                             td class="name" {
-                                span class={ "swatch " (show::colour(&cluster.members, *node)) } {}
+                                span class={ "swatch " (format::colour(&cluster.members, *node)) } {}
                                 @match member { Some(member) => (member.name), None => (node) }
                             }
-                            td { (show::badge(member.map_or("down", |member| show::state(member.state)))) }
-                            (replica_cells(said))
+                            td { (format::badge(member.map_or("down", |member| format::state(member.state)))) }
+                            (replica_cells(report))
                         }
                     }
                 }
             } }
             p {
                 "Fallbacks, in order: "
-                @if stand_ins.is_empty() { "none" }
-                @for (place, node) in stand_ins.iter().enumerate() {
-                    @if place > 0 { ", " }
+                @if fallbacks.is_empty() { "none" }
+                @for (index, node) in fallbacks.iter().enumerate() {
+                    @if index > 0 { ", " }
                     @match cluster.members.iter().find(|member| member.id == *node) {
                         Some(member) => {
                             (member.name)
@@ -222,48 +222,50 @@ async fn one_partition(
     }
 }
 
-fn replica_cells(said: &Result<PartitionDocument, String>) -> Markup {
+fn replica_cells(report: &Result<PartitionDocument, String>) -> Markup {
     html! {
-        @match said {
+        @match report {
             Ok(replica) => {
                 td {
                     @match &replica.root {
-                        Some(root) => code { (show::short(root)) },
+                        Some(root) => code { (format::short_hex(root)) },
                         None => span class="quiet" { "being built" },
                     }
                     @if replica.set_aside > 0 { " " span class="bad" { (replica.set_aside) " damaged" } }
                 }
-                td class="number" { (show::bytes(replica.bytes)) }
+                td class="number" { (format::bytes(replica.bytes)) }
                 td class="number" { (replica.round) }
                 td { @if replica.counts { "counts" } @else { span class="bad" { "not until refilled" } } }
             },
-            Err(why) => td class="quiet" colspan="4" { (why) },
+            Err(reason) => td class="quiet" colspan="4" { (reason) },
         }
     }
 }
 
-/// Whether all replicas that could be queried have the same Merkle tree.
-fn agreement(said: &[Result<PartitionDocument, String>]) -> Markup {
-    let known: Vec<_> = said.iter().filter_map(|said| said.as_ref().ok()?.root.as_ref()).collect();
-    let same = known.windows(2).all(|pair| pair[0] == pair[1]);
+/// Renders a badge that shows whether the replicas that responded have the same Merkle root.
+fn agreement_badge(reports: &[Result<PartitionDocument, String>]) -> Markup {
+    let roots: Vec<_> =
+        reports.iter().filter_map(|report| report.as_ref().ok()?.root.as_ref()).collect();
+    let all_equal = roots.windows(2).all(|pair| pair[0] == pair[1]);
     html! {
-        @if !same { span class="badge down" { "replicas differ" } }
-        @else if known.len() == said.len() { span class="badge up" { "replicas agree" } }
-        @else { span class="badge joining" { (known.len()) " of " (said.len()) " asked" @if known.len() > 1 { ", and they agree" } } }
+        @if !all_equal { span class="badge down" { "replicas differ" } }
+        @else if roots.len() == reports.len() { span class="badge up" { "replicas agree" } }
+        @else { span class="badge joining" { (roots.len()) " of " (reports.len()) " asked" @if roots.len() > 1 { ", and they agree" } } }
     }
 }
 
-async fn own_replica(
-    front: &Front,
+async fn fetch_partition(
+    api: &ApiState,
     member: &MemberStatus,
     partition: Partition,
 ) -> Result<PartitionDocument, String> {
-    let said = survey::partitions(front, member).await?;
-    let mut found = said.partitions.into_iter().filter(|one| one.partition == partition.get());
-    found.next().ok_or_else(|| "it has no copy of the partition".to_owned())
+    let report = survey::partitions(api, member).await?;
+    let mut matching =
+        report.partitions.into_iter().filter(|entry| entry.partition == partition.get());
+    matching.next().ok_or_else(|| "it has no copy of the partition".to_owned())
 }
 
-const fn moving(level: MoveLevel) -> &'static str {
+const fn describe_move(level: MoveLevel) -> &'static str {
     match level {
         MoveLevel::Old => "reads and writes still use the old ring.",
         MoveLevel::Both => "writes go to old and new owners, reads to the old ones.",

@@ -12,20 +12,20 @@ use stator_core::ring::Ring;
 use stator_core::ring::view::View;
 use stator_core::token::Partition;
 
-use super::show;
+use super::format;
 
 const SIZE: f64 = 400.0;
 const CENTRE: f64 = SIZE / 2.0;
-/// The middle of the outermost band, and the width of all bands together.
-const OUTER: f64 = 172.0;
+/// The centre radius of the outermost band, and the total width of all bands.
+const OUTER_RADIUS: f64 = 172.0;
 const BANDS_WIDTH: f64 = 84.0;
 const GAP: f64 = 2.0;
-/// The radius of the mark on partitions that move.
-const MOVING: f64 = 190.0;
-/// With more partitions than this, only first replicas are drawn, and with more than the second
-/// number, none at all: nobody could tell the bands apart.
-const ALL_BANDS: u32 = 512;
-const ONE_BAND: u32 = 2048;
+/// The radius of the marker on moving partitions.
+const MOVING_RADIUS: f64 = 190.0;
+/// Partition counts above which the bands become too small to see: first only the outer band is drawn, then
+/// no diagram at all.
+const MAX_PARTITIONS_ALL_BANDS: u32 = 512;
+const MAX_PARTITIONS_DRAWN: u32 = 2048;
 
 pub(super) struct RingDiagram<'a> {
     pub(super) ring: &'a Ring,
@@ -37,14 +37,14 @@ pub(super) struct RingDiagram<'a> {
 impl RingDiagram<'_> {
     pub(super) fn draw(&self) -> Markup {
         let partitions = self.ring.partitions.get();
-        if partitions > ONE_BAND {
+        if partitions > MAX_PARTITIONS_DRAWN {
             return html! {
                 p class="notice" { "The ring has " (partitions) " partitions: too many to draw." }
             };
         }
         let members = &self.cluster.members;
         let colours =
-            members.iter().map(|member| (member.id, show::colour(members, member.id))).collect();
+            members.iter().map(|member| (member.id, format::colour(members, member.id))).collect();
         let down = self.cluster.members.iter().filter(|m| m.state == MemberState::Down).count();
         html! {
             svg class="wheel" viewBox={ "0 0 " (SIZE) " " (SIZE) } {
@@ -64,23 +64,23 @@ impl RingDiagram<'_> {
     fn partition(&self, partition: Partition, colours: &BTreeMap<NodeId, String>) -> Markup {
         let owners = &self.ring.table[partition.index()];
         let names: Vec<&str> = owners.iter().map(|owner| self.name(*owner)).collect();
-        let bands = if self.ring.partitions.get() > ALL_BANDS { 1 } else { owners.len() };
+        let bands =
+            if self.ring.partitions.get() > MAX_PARTITIONS_ALL_BANDS { 1 } else { owners.len() };
         let width = (BANDS_WIDTH / bands.max(1) as f64).min(26.0);
-        let moves = self.view.is_moving(partition);
-        // With the keyboard, a partition is chosen by its number: a tab stop for each would be too
-        // many.
+        let is_moving = self.view.is_moving(partition);
+        // A tab stop per partition would be too many; keyboard users enter the partition number instead.
         html! {
             a href={ "/console/ring?partition=" (partition.get()) } tabindex="-1" {
                 title {
                     "partition " (partition.get()) ": " (names.join(", "))
-                    @if moves { ", moving" }
+                    @if is_moving { ", moving" }
                 }
                 @for (band, owner) in owners.iter().take(bands).enumerate() {
-                    path class={ "band w" (bands) " " (colours.get(owner).map_or("c-none", String::as_str)) @if self.is_gone(*owner) { " down" } }
+                    path class={ "band w" (bands) " " (colours.get(owner).map_or("c-none", String::as_str)) @if self.is_down(*owner) { " down" } }
                         stroke-width=(round(width - GAP))
-                        d=(self.arc(partition, OUTER - width * band as f64)) {}
+                        d=(self.arc(partition, OUTER_RADIUS - width * band as f64)) {}
                 }
-                @if moves { path class="moving" d=(self.arc(partition, MOVING)) {} }
+                @if is_moving { path class="moving" d=(self.arc(partition, MOVING_RADIUS)) {} }
             }
         }
     }
@@ -88,14 +88,14 @@ impl RingDiagram<'_> {
     /// A frame around a partition.
     fn outline(&self, partition: Partition) -> Markup {
         let (from, to) = self.angles(partition);
-        let (outer, inner) = (OUTER + 15.0, OUTER - BANDS_WIDTH + 12.0);
+        let (outer, inner) = (OUTER_RADIUS + 15.0, OUTER_RADIUS - BANDS_WIDTH + 12.0);
         let mut path = String::new();
-        for (lead, radius, angle) in
+        for (command, radius, angle) in
             [("M", outer, from), ("L", outer, to), ("L", inner, to), ("L", inner, from)]
         {
             let (x, y) = point(radius, angle);
             // Writing to a string can't fail.
-            let _ = write!(path, "{lead}{x:.1} {y:.1}");
+            let _ = write!(path, "{command}{x:.1} {y:.1}");
         }
         path.push('Z');
         html! { path class="selected" d=(path) {} }
@@ -110,10 +110,10 @@ impl RingDiagram<'_> {
 
     /// The angles where a partition begins and ends, with a gap before the next one.
     fn angles(&self, partition: Partition) -> (f64, f64) {
-        let whole = TAU / f64::from(self.ring.partitions.get());
-        let from = whole * f64::from(partition.get());
-        let gap = (whole * 0.1).clamp(0.0005, 0.01);
-        (from, from + whole - gap)
+        let span = TAU / f64::from(self.ring.partitions.get());
+        let from = span * f64::from(partition.get());
+        let gap = (span * 0.1).clamp(0.0005, 0.01);
+        (from, from + span - gap)
     }
 
     fn member(&self, node: NodeId) -> Option<&MemberStatus> {
@@ -124,11 +124,11 @@ impl RingDiagram<'_> {
         self.member(node).map_or("?", |member| &member.name)
     }
 
-    fn is_gone(&self, node: NodeId) -> bool {
-        let is_gone = |member: &MemberStatus| {
+    fn is_down(&self, node: NodeId) -> bool {
+        let is_down = |member: &MemberStatus| {
             matches!(member.state, MemberState::Down | MemberState::Removed)
         };
-        self.member(node).is_none_or(is_gone)
+        self.member(node).is_none_or(is_down)
     }
 }
 

@@ -4,36 +4,36 @@ use std::collections::BTreeMap;
 
 use stator_client::StepDocument;
 
+use super::format;
 use super::plot::Series;
-use super::show;
-use crate::http::console_state::Surveyed;
+use crate::http::console_state::SurveyEntry;
 use crate::http::history;
 
 /// The number of steps in ten minutes.
-pub(super) const STEPS: usize = history::KEPT / history::STEP - 1;
-const MINUTE: usize = 60 / history::STEP;
+pub(super) const STEPS: usize = history::MAX_SAMPLES / history::SAMPLES_PER_STEP - 1;
+const STEPS_PER_MINUTE: usize = 60 / history::SAMPLES_PER_STEP;
 
-/// Counts of operations by the end of their class of durations, in microseconds.
+/// A latency histogram: operation counts by bucket upper bound, in microseconds.
 pub(super) type Latencies = BTreeMap<u64, u64>;
 
-/// The last minute as one step, or as much of it as was recorded.
+/// The sum of the steps recorded in the last minute.
 pub(super) struct LastMinute {
     pub(super) sum: StepDocument,
     seconds: f64,
 }
 
 impl LastMinute {
-    pub(super) fn of(steps: &[StepDocument]) -> Self {
+    pub(super) fn from_steps(steps: &[StepDocument]) -> Self {
         let mut sum = StepDocument::default();
-        let last = &steps[steps.len().saturating_sub(MINUTE)..];
+        let last = &steps[steps.len().saturating_sub(STEPS_PER_MINUTE)..];
         for step in last {
             add(&mut sum, step);
         }
-        Self { sum, seconds: (last.len() * history::STEP).max(1) as f64 }
+        Self { sum, seconds: (last.len() * history::SAMPLES_PER_STEP).max(1) as f64 }
     }
 
     pub(super) fn per_second(&self, count: u64) -> String {
-        show::figure(count as f64 / self.seconds)
+        format::number(count as f64 / self.seconds)
     }
 }
 
@@ -45,14 +45,17 @@ pub(super) const fn failures(step: &StepDocument) -> u64 {
     step.gets_failed + step.puts_refused + step.puts_indeterminate
 }
 
-/// A count in each step, per second.
+/// Builds a series of per-second rates from a counter in each step.
 pub(super) fn rates(
     steps: &[StepDocument],
     name: &'static str,
     class: &'static str,
     count: fn(&StepDocument) -> u64,
 ) -> Series {
-    let values = steps.iter().map(|step| Some(count(step) as f64 / history::STEP as f64)).collect();
+    let values = steps
+        .iter()
+        .map(|step| Some(count(step) as f64 / history::SAMPLES_PER_STEP as f64))
+        .collect();
     Series { name, class, values }
 }
 
@@ -74,17 +77,19 @@ pub(super) fn quantiles(
 /// A quantile with its unit.
 pub(super) fn latency(micros: &Latencies, fraction: f64) -> String {
     quantile(micros, fraction)
-        .map_or_else(|| "–".to_owned(), |ms| format!("{} ms", show::figure(ms)))
+        .map_or_else(|| "–".to_owned(), |ms| format!("{} ms", format::number(ms)))
 }
 
 /// The sum of several nodes' steps, aligned at the newest one.
-pub(super) fn together(nodes: &[&Surveyed]) -> Vec<StepDocument> {
-    let told: Vec<&[StepDocument]> =
-        nodes.iter().filter_map(|node| Some(&node.said.as_ref().ok()?.history.steps[..])).collect();
-    let longest = told.iter().map(|steps| steps.len()).max().unwrap_or(0);
-    let mut sums = vec![StepDocument::default(); longest];
-    for steps in told {
-        let aligned = sums.iter_mut().skip(longest - steps.len());
+pub(super) fn aggregate(nodes: &[&SurveyEntry]) -> Vec<StepDocument> {
+    let histories: Vec<&[StepDocument]> = nodes
+        .iter()
+        .filter_map(|node| Some(&node.report.as_ref().ok()?.history.steps[..]))
+        .collect();
+    let max_len = histories.iter().map(|steps| steps.len()).max().unwrap_or(0);
+    let mut sums = vec![StepDocument::default(); max_len];
+    for steps in histories {
+        let aligned = sums.iter_mut().skip(max_len - steps.len());
         aligned.zip(steps).for_each(|(sum, step)| add(sum, step));
     }
     sums
@@ -110,17 +115,16 @@ fn add(sum: &mut StepDocument, step: &StepDocument) {
     }
 }
 
-/// The time in milliseconds within which this fraction of the operations ended; none if there were
-/// none.
+/// Returns a latency quantile in milliseconds, or `None` for an empty histogram.
 fn quantile(micros: &Latencies, fraction: f64) -> Option<f64> {
-    let all: u64 = micros.values().sum();
-    let wanted = (all as f64 * fraction).ceil().max(1.0) as u64;
+    let total: u64 = micros.values().sum();
+    let rank = (total as f64 * fraction).ceil().max(1.0) as u64;
     let mut seen = 0;
-    let found = micros.iter().find(|(_, count)| {
+    let bucket = micros.iter().find(|(_, count)| {
         seen += *count;
-        seen >= wanted
+        seen >= rank
     });
-    found.map(|(end, _)| *end as f64 / 1000.0)
+    bucket.map(|(end, _)| *end as f64 / 1000.0)
 }
 
 #[cfg(test)]
@@ -128,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quantile_is_the_end_of_the_class_that_reaches_it() {
+    fn quantile_is_bucket_upper_bound() {
         let micros = BTreeMap::from([(1000, 98), (4000, 1), (9000, 1)]);
         assert_eq!(quantile(&micros, 0.5), Some(1.0));
         assert_eq!(quantile(&micros, 0.98), Some(1.0));
@@ -138,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_those_of_the_last_minute_or_of_the_time_since_the_start() {
+    fn rates_cover_last_minute_or_uptime() {
         let step =
             |gets| StepDocument { gets, puts: 5, puts_refused: 5, ..StepDocument::default() };
         let rate = |steps: &[StepDocument]| {
-            let minute = LastMinute::of(steps);
+            let minute = LastMinute::from_steps(steps);
             minute.per_second(requests(&minute.sum))
         };
-        assert_eq!(rate(&[vec![step(9000)], vec![step(40); MINUTE]].concat()), "10");
+        assert_eq!(rate(&[vec![step(9000)], vec![step(40); STEPS_PER_MINUTE]].concat()), "10");
         assert_eq!(rate(&[step(90)]), "20");
         assert_eq!(rate(&[]), "0");
     }

@@ -1,5 +1,5 @@
-//! Traffic over the last ten minutes, of the whole cluster or of one node: operations by outcome,
-//! their latencies, how often reads found an outdated replica, and the work of repair.
+//! The traffic page: operations by outcome, latencies, stale reads and repair activity over the last ten
+//! minutes, for the cluster or one node.
 
 mod staleness;
 
@@ -9,22 +9,22 @@ use stator_client::zones::is_large;
 
 use super::content::Content;
 use super::form::{self, Form};
+use super::format;
 use super::plot::{Plot, Series};
-use super::show;
-use super::steps::{LastMinute, STEPS, latency, quantiles, rates, together};
+use super::steps::{LastMinute, STEPS, aggregate, latency, quantiles, rates};
 use super::survey;
-use crate::http::console_state::Surveyed;
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
+use crate::http::console_state::SurveyEntry;
 use crate::http::history;
 use crate::http::problem::Problem;
 
 /// The requested node; none for the whole cluster.
-pub(super) struct Asked {
+pub(super) struct TrafficParams {
     node: Option<String>,
 }
 
-impl Asked {
-    pub(super) fn read(form: &Form) -> Self {
+impl TrafficParams {
+    pub(super) fn parse(form: &Form) -> Self {
         Self { node: form.get("node").map(str::to_owned) }
     }
 
@@ -33,41 +33,41 @@ impl Asked {
     }
 }
 
-pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
-    let survey = survey::all(front).await?;
-    let is_asked =
-        |node: &&Surveyed| asked.node.as_ref().is_none_or(|name| *name == node.member.name);
-    let nodes: Vec<&Surveyed> = survey.nodes.iter().filter(is_asked).collect();
-    let steps = together(&nodes);
+pub(super) async fn content(api: &ApiState, params: &TrafficParams) -> Result<Content, Problem> {
+    let survey = survey::all(api).await?;
+    let is_selected =
+        |node: &&SurveyEntry| params.node.as_ref().is_none_or(|name| *name == node.member.name);
+    let nodes: Vec<&SurveyEntry> = survey.nodes.iter().filter(is_selected).collect();
+    let steps = aggregate(&nodes);
     let missing: Vec<&str> = nodes
         .iter()
-        .filter(|node| node.said.is_err())
+        .filter(|node| node.report.is_err())
         .map(|node| node.member.name.as_str())
         .collect();
     let names: Vec<&str> = survey.nodes.iter().map(|node| node.member.name.as_str()).collect();
-    Ok(Content::new("Traffic").fixed(choose(asked, &names)).live("traffic", html! {
+    Ok(Content::new("Traffic").fixed(node_picker(params, &names)).live("traffic", html! {
         @if !missing.is_empty() {
             p class="quiet" { "Without " (missing.join(", ")) ", which can’t be asked." }
         }
-        (figures(&steps))
+        (summary_table(&steps))
         (staleness::table(&nodes))
         div class="plots" { @for plot in plots(&steps) { (plot.draw()) } }
         p class="quiet" {
-            "Each node counts the requests that it coordinated, in steps of " (history::STEP) " s, and keeps \
+            "Each node counts the requests that it coordinated, in steps of " (history::SAMPLES_PER_STEP) " s, and keeps \
              ten minutes in memory. Latencies are rounded up to fixed steps, three of them between 1 and \
              10 ms. Stale: replicas that a read found to be behind and repaired, per hundred reads."
         }
     }))
 }
 
-fn choose(asked: &Asked, names: &[&str]) -> Markup {
+fn node_picker(params: &TrafficParams, names: &[&str]) -> Markup {
     if is_large(names.len()) {
         return html! {
             form class="line" action="/console/traffic" method="get" {
                 label for="node" { "Node" }
                 select id="node" name="node" {
                     option value="" { "all nodes" }
-                    @for &name in names { option value=(name) selected[asked.node.as_deref() == Some(name)] { (name) } }
+                    @for &name in names { option value=(name) selected[params.node.as_deref() == Some(name)] { (name) } }
                 }
                 button { "Show" }
             }
@@ -75,22 +75,22 @@ fn choose(asked: &Asked, names: &[&str]) -> Markup {
     }
     html! {
         nav class="choice" aria-label="Show traffic of" {
-            a href="/console/traffic" aria-current=[asked.node.is_none().then_some("true")] { "all nodes" }
+            a href="/console/traffic" aria-current=[params.node.is_none().then_some("true")] { "all nodes" }
             @for &name in names {
-                @let current = (asked.node.as_deref() == Some(name)).then_some("true");
+                @let current = (params.node.as_deref() == Some(name)).then_some("true");
                 a href={ "/console/traffic?" (form::query(&[("node", Some(name))])) } aria-current=[current] { (name) }
             }
         }
     }
 }
 
-fn stale(step: &StepDocument) -> Option<f64> {
+fn stale_percent(step: &StepDocument) -> Option<f64> {
     let reads = step.gets + step.gets_failed;
     (reads > 0).then(|| step.read_repairs as f64 * 100.0 / reads as f64)
 }
 
-fn figures(steps: &[StepDocument]) -> Markup {
-    let last = LastMinute::of(steps);
+fn summary_table(steps: &[StepDocument]) -> Markup {
+    let last = LastMinute::from_steps(steps);
     let (minute, rate) = (&last.sum, |count| last.per_second(count));
     html! {
         div class="scroll" { table class="figures" {
@@ -103,13 +103,13 @@ fn figures(steps: &[StepDocument]) -> Markup {
             tbody {
                 tr {
                     th scope="row" { "gets" } td class="number" { (rate(minute.gets)) }
-                    td class="number" colspan="2" { (show::count(minute.gets_failed)) " without an answer" }
+                    td class="number" colspan="2" { (format::count(minute.gets_failed)) " without an answer" }
                     @for fraction in [0.5, 0.99, 0.999] { td class="number" { (latency(&minute.get_micros, fraction)) } }
                 }
                 tr {
                     th scope="row" { "puts" } td class="number" { (rate(minute.puts)) }
-                    td class="number" { (show::count(minute.puts_refused)) }
-                    td class="number" { (show::count(minute.puts_indeterminate)) }
+                    td class="number" { (format::count(minute.puts_refused)) }
+                    td class="number" { (format::count(minute.puts_indeterminate)) }
                     @for fraction in [0.5, 0.99, 0.999] { td class="number" { (latency(&minute.put_micros, fraction)) } }
                 }
             }
@@ -118,14 +118,14 @@ fn figures(steps: &[StepDocument]) -> Markup {
 }
 
 fn plots(steps: &[StepDocument]) -> Vec<Plot> {
-    let series = |name, class, of: &dyn Fn(&StepDocument) -> Option<f64>| Series {
+    let series = |name, class, metric: &dyn Fn(&StepDocument) -> Option<f64>| Series {
         name,
         class,
-        values: steps.iter().map(of).collect(),
+        values: steps.iter().map(metric).collect(),
     };
-    let rate = |name, class, of| rates(steps, name, class, of);
-    let time = |name, class, of, fraction| quantiles(steps, name, class, of, fraction);
-    let plot = |title, unit, series| Plot { title, unit, places: STEPS, series };
+    let rate = |name, class, metric| rates(steps, name, class, metric);
+    let time = |name, class, metric, fraction| quantiles(steps, name, class, metric, fraction);
+    let plot = |title, unit, series| Plot { title, unit, slots: STEPS, series };
     vec![
         plot(
             "Gets",
@@ -161,7 +161,11 @@ fn plots(steps: &[StepDocument]) -> Vec<Plot> {
                 time("p99", "second", |step| &step.put_micros, 0.99),
             ],
         ),
-        plot("Staleness", "stale replicas per 100 reads", vec![series("stale", "warn", &stale)]),
+        plot(
+            "Staleness",
+            "stale replicas per 100 reads",
+            vec![series("stale", "warn", &stale_percent)],
+        ),
         plot(
             "Repair",
             "objects/s",
@@ -184,10 +188,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn staleness_is_told_of_reads_alone() {
+    fn stale_percent_requires_reads() {
         let step =
             StepDocument { gets: 150, gets_failed: 50, read_repairs: 3, ..StepDocument::default() };
-        assert_eq!(stale(&step), Some(1.5));
-        assert_eq!(stale(&StepDocument { read_repairs: 3, ..StepDocument::default() }), None);
+        assert_eq!(stale_percent(&step), Some(1.5));
+        assert_eq!(
+            stale_percent(&StepDocument { read_repairs: 3, ..StepDocument::default() }),
+            None
+        );
     }
 }

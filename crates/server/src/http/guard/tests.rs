@@ -8,75 +8,74 @@ fn request(headers: &[(&str, &str)]) -> Request<()> {
     builder.body(()).expect("the test's own headers")
 }
 
-fn loopback(headers: &[(&str, &str)]) -> bool {
+fn allowed_on_loopback(headers: &[(&str, &str)]) -> bool {
     check(&HttpConfig::default(), &request(headers), (RouteClass::Admin, false)).is_ok()
 }
 
 #[test]
-fn a_loopback_listener_answers_loopback_names_only() {
+fn loopback_accepts_only_loopback_hosts() {
     for host in ["localhost", "LocalHost:7411", "127.0.0.1:7411", "127.8.9.1", "[::1]:7411"] {
-        assert!(loopback(&[("host", host)]), "{host}");
+        assert!(allowed_on_loopback(&[("host", host)]), "{host}");
     }
     for host in ["evil.example", "127.0.0.1.evil.example", "192.168.0.1:7411", "", "a b"] {
-        assert!(!loopback(&[("host", host)]), "{host}");
+        assert!(!allowed_on_loopback(&[("host", host)]), "{host}");
     }
 }
 
 #[test]
-fn a_loopback_listener_refuses_foreign_pages() {
+fn loopback_rejects_foreign_origins() {
     for origin in ["http://localhost:3000", "http://127.0.0.1:7411", "http://[::1]:7411"] {
-        assert!(loopback(&[("host", "localhost"), ("origin", origin)]), "{origin}");
+        assert!(allowed_on_loopback(&[("host", "localhost"), ("origin", origin)]), "{origin}");
     }
     for origin in ["null", "http://evil.example", "https://localhost.evil.example", "file://"] {
-        assert!(!loopback(&[("host", "localhost"), ("origin", origin)]), "{origin}");
+        assert!(!allowed_on_loopback(&[("host", "localhost"), ("origin", origin)]), "{origin}");
     }
 }
 
 #[test]
-fn a_second_host_header_does_not_hide_the_first() {
-    assert!(!loopback(&[("host", "localhost"), ("host", "evil.example")]));
+fn every_host_header_is_checked() {
+    assert!(!allowed_on_loopback(&[("host", "localhost"), ("host", "evil.example")]));
 }
 
 #[test]
-fn the_authority_of_the_target_counts_as_a_host() {
+fn target_authority_is_checked_as_host() {
     let foreign = Request::builder().uri("http://evil.example/livez").body(()).expect("a request");
     assert!(check(&HttpConfig::default(), &foreign, (RouteClass::Data, false)).is_err());
 }
 
 #[test]
-fn off_loopback_administration_wants_the_token() {
+fn remote_admin_requires_token() {
     let config = HttpConfig {
         is_loopback: false,
         admin_token: Some("s3cret".to_owned()),
         ..HttpConfig::default()
     };
-    let ask =
+    let is_allowed =
         |headers: &[(&str, &str)], class| check(&config, &request(headers), (class, false)).is_ok();
-    assert!(ask(&[("host", "n1.example")], RouteClass::Data));
-    assert!(!ask(&[], RouteClass::Admin));
+    assert!(is_allowed(&[("host", "n1.example")], RouteClass::Data));
+    assert!(!is_allowed(&[], RouteClass::Admin));
     for wrong in ["Bearer s3cres", "Bearer s3cre", "Bearer s3crett", "Basic s3cret", "Bearer", ""] {
-        assert!(!ask(&[("authorization", wrong)], RouteClass::Admin), "{wrong}");
+        assert!(!is_allowed(&[("authorization", wrong)], RouteClass::Admin), "{wrong}");
     }
-    assert!(ask(&[("authorization", "bearer s3cret")], RouteClass::Admin));
+    assert!(is_allowed(&[("authorization", "bearer s3cret")], RouteClass::Admin));
 
-    let none = HttpConfig { is_loopback: false, ..HttpConfig::default() };
-    let tried = request(&[("authorization", "Bearer ")]);
-    assert!(check(&none, &tried, (RouteClass::Admin, false)).is_err());
+    let no_secret = HttpConfig { is_loopback: false, ..HttpConfig::default() };
+    let empty_token = request(&[("authorization", "Bearer ")]);
+    assert!(check(&no_secret, &empty_token, (RouteClass::Admin, false)).is_err());
 }
 
-/// The headers of a browser or a proxy, and whether a node that is not on loopback accepts a change
-/// with them.
+/// Covers the header combinations that browsers and proxies send.
 #[test]
-fn off_loopback_only_pages_of_the_same_host_change_something() {
+fn remote_writes_require_same_origin() {
     let config = HttpConfig { is_loopback: false, ..HttpConfig::default() };
-    let ask = |method: &str, headers: &[(&str, &str)]| {
-        let mut asked = request(&[&[("host", "n1.example:7411")], headers].concat());
-        *asked.method_mut() = method.parse().expect("a method");
-        check(&config, &asked, (RouteClass::Data, false)).is_ok()
+    let is_allowed = |method: &str, headers: &[(&str, &str)]| {
+        let mut req = request(&[&[("host", "n1.example:7411")], headers].concat());
+        *req.method_mut() = method.parse().expect("a method");
+        check(&config, &req, (RouteClass::Data, false)).is_ok()
     };
     let site = |site| ("sec-fetch-site", site);
     let origin = |origin| ("origin", origin);
-    for own in [
+    for same_origin in [
         &[][..],
         &[origin("http://n1.example:7411")],
         &[origin("http://N1.example:7411"), ("content-type", "text/plain")],
@@ -85,7 +84,7 @@ fn off_loopback_only_pages_of_the_same_host_change_something() {
         &[origin("https://data.example:8443"), ("x-forwarded-host", "data.example")],
         &[origin("https://data.example"), ("forwarded", "for=10.0.0.1;Host=\"data.example\"")],
     ] {
-        assert!(ask("POST", own), "{own:?}");
+        assert!(is_allowed("POST", same_origin), "{same_origin:?}");
     }
     for foreign in [
         &[origin("http://evil.example")][..],
@@ -99,26 +98,26 @@ fn off_loopback_only_pages_of_the_same_host_change_something() {
         &[origin("https://evil.example"), ("x-forwarded-host", "data.example")],
     ] {
         for method in ["POST", "PUT", "DELETE"] {
-            assert!(!ask(method, foreign), "{method} {foreign:?}");
+            assert!(!is_allowed(method, foreign), "{method} {foreign:?}");
         }
-        assert!(ask("GET", foreign), "reading changes nothing, and no page sees the answer");
+        assert!(is_allowed("GET", foreign), "reading changes nothing, and no page sees the answer");
     }
 }
 
 #[test]
-fn on_loopback_a_page_that_hides_its_origin_changes_nothing() {
-    let ask = |method: &str, site: &str| {
-        let mut asked = request(&[("host", "localhost"), ("sec-fetch-site", site)]);
-        *asked.method_mut() = method.parse().expect("a method");
-        check(&HttpConfig::default(), &asked, (RouteClass::Data, false)).is_ok()
+fn loopback_rejects_cross_site_write_without_origin() {
+    let is_allowed = |method: &str, site: &str| {
+        let mut req = request(&[("host", "localhost"), ("sec-fetch-site", site)]);
+        *req.method_mut() = method.parse().expect("a method");
+        check(&HttpConfig::default(), &req, (RouteClass::Data, false)).is_ok()
     };
-    assert!(!ask("POST", "cross-site"));
-    assert!(ask("GET", "cross-site") && ask("POST", "same-origin"));
-    // To a browser, another port of this machine is another site, but it is allowed.
-    let own = [
+    assert!(!is_allowed("POST", "cross-site"));
+    assert!(is_allowed("GET", "cross-site") && is_allowed("POST", "same-origin"));
+    // Browsers treat another loopback origin as cross-site, but it is allowed.
+    let headers = [
         ("host", "127.0.0.1"),
         ("origin", "http://localhost:3000"),
         ("sec-fetch-site", "cross-site"),
     ];
-    assert!(loopback(&own));
+    assert!(allowed_on_loopback(&headers));
 }

@@ -1,5 +1,4 @@
-//! Recent events, as this node saw them. They are found by comparing the node's view with that of a
-//! second before.
+//! Detects events by comparing the node's view of the cluster with that of a second earlier.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +7,8 @@ use stator_core::membership::admin::{ClusterStatus, MemberState};
 use stator_core::protocol::status::ShardStatus;
 use stator_core::time::WallTime;
 
-/// Hints are reported as an event once they have been there for this many comparisons.
-const LASTING: u32 = 3;
+/// Hints are reported once they have persisted for this many comparisons.
+const HINT_EVENT_THRESHOLD: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::http) struct Event {
@@ -18,112 +17,112 @@ pub(in crate::http) struct Event {
     pub(in crate::http) text: String,
 }
 
-/// What the last comparison saw.
+/// Holds the state at the last comparison.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct EventDetector {
     members: BTreeMap<NodeId, (String, MemberState)>,
     ring: Option<u64>,
     moving: Option<u64>,
-    /// The owners of hints that are stored here, and for how many comparisons there have been some.
+    /// For each owner with hints on this node, the number of consecutive comparisons that found some.
     hints: BTreeMap<NodeId, u32>,
-    not_counting: usize,
+    unreadable_partitions: usize,
 }
 
-impl Seen {
+impl EventDetector {
     /// Describes what has changed since the last comparison, and remembers the present state.
     pub(super) fn compare(
         &mut self,
         (id, me): (NodeId, &str),
         cluster: &ClusterStatus,
-        condition: &ShardStatus,
+        status: &ShardStatus,
     ) -> Vec<String> {
-        let mut told = Vec::new();
+        let mut events = Vec::new();
         // Without a ring nothing is known: the node has just started, or membership was too slow.
         if let Some(ring) = &cluster.ring {
-            self.compare_ring(ring.version.0, &mut told);
-            self.compare_members(cluster, &mut told);
-            self.compare_change(cluster, &mut told);
-            self.compare_hints(me, condition, &mut told);
+            self.compare_ring(ring.version.0, &mut events);
+            self.compare_members(cluster, &mut events);
+            self.compare_change(cluster, &mut events);
+            self.compare_hints(me, status, &mut events);
         }
-        let refill = self.compare_refill((id, me), cluster, condition);
+        let refill = self.compare_refill((id, me), cluster, status);
         // Logged here for all partitions together; shards would log one line for each.
         if let Some(refill) = &refill {
             tracing::info!("{refill}");
         }
-        told.extend(refill);
-        told
+        events.extend(refill);
+        events
     }
 
-    fn compare_ring(&mut self, ring: u64, told: &mut Vec<String>) {
+    fn compare_ring(&mut self, ring: u64, events: &mut Vec<String>) {
         if self.ring.is_some_and(|before| before != ring) {
-            told.push(format!("ring {ring} is in use"));
+            events.push(format!("ring {ring} is in use"));
         }
         self.ring = Some(ring);
     }
 
-    fn compare_members(&mut self, cluster: &ClusterStatus, told: &mut Vec<String>) {
-        let now: BTreeMap<NodeId, (String, MemberState)> = cluster
+    fn compare_members(&mut self, cluster: &ClusterStatus, events: &mut Vec<String>) {
+        let current: BTreeMap<NodeId, (String, MemberState)> = cluster
             .members
             .iter()
             .map(|member| (member.id, (member.name.clone(), member.state)))
             .collect();
-        for (node, (name, state)) in &now {
+        for (node, (name, state)) in &current {
             let before = self.members.get(node).map(|(_, state)| *state);
             if before != Some(*state) && !self.members.is_empty() {
-                told.push(format!("{name} {}", became(*state)));
+                events.push(format!("{name} {}", describe_state(*state)));
             }
         }
-        self.members = now;
+        self.members = current;
     }
 
-    fn compare_change(&mut self, cluster: &ClusterStatus, told: &mut Vec<String>) {
-        let now = cluster.change.as_ref();
-        match (self.moving, now) {
-            (None, Some(change)) => told.push(format!(
+    fn compare_change(&mut self, cluster: &ClusterStatus, events: &mut Vec<String>) {
+        let current = cluster.change.as_ref();
+        match (self.moving, current) {
+            (None, Some(change)) => events.push(format!(
                 "{} partitions start to move to their owners in ring {}",
                 change.partitions, change.version.0
             )),
             (Some(version), None) => {
-                told.push(format!("all partitions moved by ring {version} are settled"));
+                events.push(format!("all partitions moved by ring {version} are settled"));
             }
             _ => {}
         }
-        self.moving = now.map(|change| change.version.0);
+        self.moving = current.map(|change| change.version.0);
     }
 
-    /// Hints that are delivered at once are no event: a peer was slow for a moment.
-    fn compare_hints(&mut self, me: &str, condition: &ShardStatus, told: &mut Vec<String>) {
-        let named = |node: &NodeId| {
+    /// Promptly delivered hints aren't reported: the peer was only briefly slow.
+    fn compare_hints(&mut self, me: &str, status: &ShardStatus, events: &mut Vec<String>) {
+        let name_of = |node: &NodeId| {
             self.members.get(node).map_or_else(|| node.to_string(), |(name, _)| name.clone())
         };
-        let looks = |owner: &NodeId| self.hints.get(owner).copied().unwrap_or(0);
-        let now: BTreeMap<NodeId, u32> =
-            condition.hints.keys().map(|owner| (*owner, looks(owner).saturating_add(1))).collect();
-        for (owner, _) in now.iter().filter(|(_, looks)| **looks == LASTING) {
-            told.push(format!("{me} keeps hints for {}", named(owner)));
+        let age = |owner: &NodeId| self.hints.get(owner).copied().unwrap_or(0);
+        let current: BTreeMap<NodeId, u32> =
+            status.hints.keys().map(|owner| (*owner, age(owner).saturating_add(1))).collect();
+        for (owner, _) in current.iter().filter(|(_, age)| **age == HINT_EVENT_THRESHOLD) {
+            events.push(format!("{me} keeps hints for {}", name_of(owner)));
         }
-        for (owner, looks) in self.hints.iter().filter(|(owner, _)| !now.contains_key(owner)) {
-            if *looks >= LASTING {
-                told.push(format!("{me} has no more hints for {}", named(owner)));
+        for (owner, age) in self.hints.iter().filter(|(owner, _)| !current.contains_key(owner)) {
+            if *age >= HINT_EVENT_THRESHOLD {
+                events.push(format!("{me} has no more hints for {}", name_of(owner)));
             }
         }
-        self.hints = now;
+        self.hints = current;
     }
 
     fn compare_refill(
         &mut self,
         (id, me): (NodeId, &str),
         cluster: &ClusterStatus,
-        condition: &ShardStatus,
+        status: &ShardStatus,
     ) -> Option<String> {
-        let now = condition.partitions.values().filter(|partition| !partition.is_readable).count();
-        match (std::mem::replace(&mut self.not_counting, now), now) {
+        let current = status.partitions.values().filter(|partition| !partition.is_readable).count();
+        match (std::mem::replace(&mut self.unreadable_partitions, current), current) {
             (0, 1..) if cluster.change.is_some() => Some(format!(
                 "{me} takes over {} partitions: they count in reads once they have been copied",
-                to_copy(id, cluster, condition).max(now)
+                partitions_to_copy(id, cluster, status).max(current)
             )),
             (0, 1..) => Some(format!(
-                "{me} lost {now} partitions: they count in reads once the other owners have refilled them"
+                "{me} lost {current} partitions: they count in reads once the other owners have refilled them"
             )),
             (1.., 0) => Some(format!("all partitions of {me} are filled and count in reads")),
             _ => None,
@@ -131,15 +130,19 @@ impl Seen {
     }
 }
 
-/// The number of partitions that a node owns and has yet to copy. Its shards learn of a new ring one after
-/// the other, so their own reports may lack some of them.
-fn to_copy(me: NodeId, cluster: &ClusterStatus, condition: &ShardStatus) -> usize {
+/// Counts the partitions that a node owns but has yet to copy. Uses the ring, because shards learn of it at
+/// different times and their reports may omit some partitions.
+fn partitions_to_copy(me: NodeId, cluster: &ClusterStatus, status: &ShardStatus) -> usize {
     let Some(ring) = &cluster.ring else { return 0 };
-    let has = |partition| condition.partitions.get(&partition).is_some_and(|own| own.is_readable);
-    ring.partitions.all().filter(|&partition| ring.owns(me, partition) && !has(partition)).count()
+    let is_copied =
+        |partition| status.partitions.get(&partition).is_some_and(|replica| replica.is_readable);
+    ring.partitions
+        .all()
+        .filter(|&partition| ring.owns(me, partition) && !is_copied(partition))
+        .count()
 }
 
-const fn became(state: MemberState) -> &'static str {
+const fn describe_state(state: MemberState) -> &'static str {
     match state {
         MemberState::Up => "is up",
         MemberState::Down => "is down",

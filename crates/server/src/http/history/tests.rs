@@ -28,24 +28,24 @@ fn gets(history: &History) -> Vec<u64> {
 }
 
 #[test]
-fn a_step_tells_what_happened_within_it_once_it_is_over() {
+fn only_complete_steps_are_reported() {
     assert_eq!(gets(&history([])), [0; 0]);
-    assert_eq!(gets(&history([7; STEP])), [0; 0], "no step is over yet");
+    assert_eq!(gets(&history([7; SAMPLES_PER_STEP])), [0; 0], "no step is over yet");
     // One get per second from the first sample on.
     assert_eq!(gets(&history(0..=10)), [5, 5]);
     assert_eq!(gets(&history(0..=14)), [5, 5], "the third step is not over");
 }
 
 #[test]
-fn steps_stay_where_they_are_when_samples_are_forgotten() {
+fn step_boundaries_survive_eviction() {
     // Between the samples s and s + 5 there are 10 s + 25 gets, which shows where a step begins.
     let squares = |samples: u64| history((0..samples).map(|second| second * second));
-    for more in [0, 1, 4, 5, 17] {
-        let told = gets(&squares(KEPT as u64 + more));
-        assert!(told.iter().all(|gets| gets % 50 == 25), "{more}: {told:?}");
-        assert!(told.len() >= KEPT / STEP - 2, "{more}: {}", told.len());
+    for extra in [0, 1, 4, 5, 17] {
+        let counts = gets(&squares(MAX_SAMPLES as u64 + extra));
+        assert!(counts.iter().all(|gets| gets % 50 == 25), "{extra}: {counts:?}");
+        assert!(counts.len() >= MAX_SAMPLES / SAMPLES_PER_STEP - 2, "{extra}: {}", counts.len());
     }
-    assert_eq!(squares(KEPT as u64 + 17).lock().samples.len(), KEPT);
+    assert_eq!(squares(MAX_SAMPLES as u64 + 17).lock().samples.len(), MAX_SAMPLES);
 }
 
 fn member(id: u64, name: &str, state: MemberState) -> MemberStatus {
@@ -72,25 +72,26 @@ fn cluster(state: MemberState, change: Option<ChangeStatus>) -> ClusterStatus {
 }
 
 #[test]
-fn events_are_what_changed_since_the_last_look() {
-    let mut seen = Seen::default();
-    let calm = ShardStatus::default();
+fn events_report_changes_since_last_comparison() {
+    let mut detector = EventDetector::default();
+    let idle = ShardStatus::default();
     let up = cluster(MemberState::Up, None);
-    assert_eq!(seen.compare(N1, &up, &calm), [""; 0], "the first look compares with nothing");
-    assert_eq!(seen.compare(N1, &up, &calm), [""; 0]);
-    let held = HintStats { objects: 3, bytes: 9, oldest: Some(WallTime::from_millis(1)) };
-    let hints = ShardStatus { hints: [(NodeId::new(2), held)].into(), ..ShardStatus::default() };
+    assert_eq!(detector.compare(N1, &up, &idle), [""; 0], "the first look compares with nothing");
+    assert_eq!(detector.compare(N1, &up, &idle), [""; 0]);
+    let hint_stats = HintStats { objects: 3, bytes: 9, oldest: Some(WallTime::from_millis(1)) };
+    let hints =
+        ShardStatus { hints: [(NodeId::new(2), hint_stats)].into(), ..ShardStatus::default() };
     let down = cluster(MemberState::Down, None);
-    assert_eq!(seen.compare(N1, &down, &hints), ["n2 is down"]);
-    assert_eq!(seen.compare(N1, &down, &hints), [""; 0], "hints may go home at once");
-    assert_eq!(seen.compare(N1, &down, &hints), ["n1 keeps hints for n2"]);
-    assert_eq!(seen.compare(N1, &down, &hints), [""; 0], "that was told");
+    assert_eq!(detector.compare(N1, &down, &hints), ["n2 is down"]);
+    assert_eq!(detector.compare(N1, &down, &hints), [""; 0], "hints may go home at once");
+    assert_eq!(detector.compare(N1, &down, &hints), ["n1 keeps hints for n2"]);
+    assert_eq!(detector.compare(N1, &down, &hints), [""; 0], "that was told");
     assert_eq!(
-        seen.compare(N1, &ClusterStatus::default(), &calm),
+        detector.compare(N1, &ClusterStatus::default(), &idle),
         [""; 0],
         "membership did not say in time: nothing is concluded"
     );
-    assert_eq!(seen.compare(N1, &up, &calm), ["n2 is up", "n1 has no more hints for n2"]);
+    assert_eq!(detector.compare(N1, &up, &idle), ["n2 is up", "n1 has no more hints for n2"]);
     let change = ChangeStatus {
         version: RingVersion(2),
         partitions: 9,
@@ -98,14 +99,14 @@ fn events_are_what_changed_since_the_last_look() {
         replicas_left: 3,
         waits_for: Vec::new(),
     };
-    let moving = seen.compare(N1, &cluster(MemberState::Up, Some(change)), &calm);
+    let moving = detector.compare(N1, &cluster(MemberState::Up, Some(change)), &idle);
     assert_eq!(moving, ["9 partitions start to move to their owners in ring 2"]);
-    assert_eq!(seen.compare(N1, &up, &calm), ["all partitions moved by ring 2 are settled"]);
+    assert_eq!(detector.compare(N1, &up, &idle), ["all partitions moved by ring 2 are settled"]);
 }
 
 /// Only one of the shards has learned of the new ring so far.
 #[test]
-fn a_new_owner_tells_of_all_partitions_that_it_takes_over() {
+fn new_owner_reports_all_incoming_partitions() {
     let change = ChangeStatus {
         version: RingVersion(2),
         partitions: 4,
@@ -113,7 +114,7 @@ fn a_new_owner_tells_of_all_partitions_that_it_takes_over() {
         replicas_left: 4,
         waits_for: Vec::new(),
     };
-    let arrived = PartitionStatus {
+    let incoming = PartitionStatus {
         root: None,
         is_readable: false,
         actor: None,
@@ -124,18 +125,21 @@ fn a_new_owner_tells_of_all_partitions_that_it_takes_over() {
         scrubbed_at: None,
         last_comparison: LastComparison::ByPeers,
     };
-    let condition =
-        ShardStatus { partitions: [(Partition::new(2), arrived)].into(), ..ShardStatus::default() };
-    let told = Seen::default().compare(N1, &cluster(MemberState::Up, Some(change)), &condition);
-    assert!(told.iter().any(|text| text.starts_with("n1 takes over 4 partitions")), "{told:?}");
+    let status = ShardStatus {
+        partitions: [(Partition::new(2), incoming)].into(),
+        ..ShardStatus::default()
+    };
+    let events =
+        EventDetector::default().compare(N1, &cluster(MemberState::Up, Some(change)), &status);
+    assert!(events.iter().any(|text| text.starts_with("n1 takes over 4 partitions")), "{events:?}");
 }
 
 #[test]
-fn only_the_last_events_are_kept() {
+fn old_events_are_evicted() {
     let history = History::default();
     let at = WallTime::from_millis(0);
-    history.lock().tell((0..EVENTS + 5).map(|n| Event { at, text: n.to_string() }));
+    history.lock().push_events((0..MAX_EVENTS + 5).map(|n| Event { at, text: n.to_string() }));
     let texts: Vec<String> = history.events(2).into_iter().map(|event| event.text).collect();
     assert_eq!(texts, ["104", "103"]);
-    assert_eq!(history.events(usize::MAX).len(), EVENTS);
+    assert_eq!(history.events(usize::MAX).len(), MAX_EVENTS);
 }

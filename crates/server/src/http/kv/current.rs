@@ -1,4 +1,4 @@
-//! The present values of an object, as the change feed and listings show them.
+//! An object's current values, as returned by the change feed and by listings.
 
 use serde::{Serialize, Serializer};
 use stator_core::object::ObjectKey;
@@ -6,10 +6,10 @@ use stator_core::protocol::request::{GetResponse, RequestError};
 use stator_core::types::Kind;
 use stator_db::{Error, context, json, outline};
 
+use super::documents::Version;
 use super::strong;
-use super::told::Version;
 use crate::clock;
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 use crate::http::query::DbOptions;
 
 /// The values of an object.
@@ -39,51 +39,52 @@ fn kind_name<S: Serializer>(kind: &Option<Kind>, serializer: S) -> Result<S::Ok,
 }
 
 impl Current {
-    /// Completes the reply to a get of one row. None if the object has no value.
+    /// Builds the values from a single-row get, reading a collection's members if needed. Returns `None` if
+    /// the object has no value.
     pub(in crate::http) async fn read(
-        front: &Front,
+        api: &ApiState,
         key: &ObjectKey,
         reply: &GetResponse,
         options: DbOptions,
     ) -> Result<Option<Self>, Error> {
-        let whole = async {
-            let scope = front.budget().scope();
-            let whole =
-                front.db(options).with_budget(&scope).load_full_value(key, reply.clone()).await?;
+        let read_full = async {
+            let scope = api.budget().scope();
+            let full =
+                api.db(options).with_budget(&scope).load_full_value(key, reply.clone()).await?;
             drop(scope);
-            // The values, their text, and the line.
+            // Covers the values, their encoded form, and the serialised line.
             let bytes: usize =
-                whole.state.siblings().iter().map(|sibling| sibling.content.bytes()).sum();
-            front.budget().reserve(3 * bytes).await.map(|()| whole)
+                full.state.siblings().iter().map(|sibling| sibling.content.bytes()).sum();
+            api.budget().reserve(3 * bytes).await.map(|()| full)
         };
-        match whole.await {
+        match read_full.await {
             Err(Error::OverBudget | Error::Request(RequestError::Type(_))) => {
                 Ok(Self::without_members(key, reply))
             }
-            whole => Ok(Self::of(key, &whole?, false)),
+            result => Ok(Self::from_reply(key, &result?, false)),
         }
     }
 
-    /// The same without reading the members of a set or a map.
+    /// Like [`Self::read`], but doesn't read the members of a set or map.
     pub(in crate::http) fn without_members(key: &ObjectKey, reply: &GetResponse) -> Option<Self> {
         let is_head = !reply.state.entries().is_empty();
-        Self::of(
+        Self::from_reply(
             key,
             &GetResponse { state: outline(reply.state.clone(), false), ..reply.clone() },
             is_head,
         )
     }
 
-    fn of(key: &ObjectKey, reply: &GetResponse, is_head: bool) -> Option<Self> {
-        let (at, mut values, mut paged) = (clock::now(), Vec::new(), None);
-        for sibling in reply.state.visible(at).siblings() {
-            let Some(value) = sibling.live(at) else { continue };
+    fn from_reply(key: &ObjectKey, reply: &GetResponse, is_head: bool) -> Option<Self> {
+        let (now, mut values, mut paged) = (clock::now(), Vec::new(), None);
+        for sibling in reply.state.visible(now).siblings() {
+            let Some(value) = sibling.live(now) else { continue };
             let kind = json::kind_of(value).filter(|kind| is_head && kind.container().is_some());
-            let version = Version::of(sibling, at);
+            let version = Version::from_sibling(sibling, now);
             values.push(if kind.is_some() { version.without_value() } else { version });
             paged = paged.or(kind);
         }
-        let etag = key.bucket().is_strong().then(|| strong::tag_of(&reply.digest));
+        let etag = key.bucket().is_strong().then(|| strong::etag_from_digest(&reply.digest));
         let etag = etag.and_then(|tag| tag.to_str().ok().map(str::to_owned));
         let context = reply.context.as_ref().map(context::encode);
         (!values.is_empty()).then_some(Self { values, context, etag, paged })

@@ -1,4 +1,4 @@
-//! Reads an object. Returns its value, or all siblings, or the reason why there is nothing.
+//! Reads an object and returns its value, its siblings, or a 404 with the reason.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -11,39 +11,44 @@ use stator_core::object::{ObjectKey, Sibling, Value};
 use stator_core::protocol::request::GetResponse;
 use stator_core::time::WallTime;
 
-use super::siblings::{self, Form};
-use super::{headers, no_conditions, replicas, strong};
+use super::siblings::{self, SiblingFormat};
+use super::{headers, reject_conditions, replicas_header, strong};
 use crate::clock;
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 use crate::http::path;
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::QueryParams;
 
 /// `GET` and `HEAD` of one object. The server itself omits the body of a `HEAD`.
 pub(super) async fn get(
-    front: &Front,
+    api: &ApiState,
     key: ObjectKey,
     params: &QueryParams,
     headers: &HeaderMap,
-) -> Answer {
-    no_conditions(headers, &[IF_MATCH, IF_UNMODIFIED_SINCE])?;
-    let reply = front.db(params.db_options()?).get(&key).await.map_err(Problem::of_read)?;
+) -> HandlerResult {
+    reject_conditions(headers, &[IF_MATCH, IF_UNMODIFIED_SINCE])?;
+    let reply = api.db(params.db_options()?).get(&key).await.map_err(Problem::from_read)?;
     respond(&key, &reply, headers, clock::now())
 }
 
-/// The answer: one value, all versions if there are several values, or why there is nothing.
-fn respond(key: &ObjectKey, reply: &GetResponse, headers: &HeaderMap, at: WallTime) -> Answer {
-    let mut common = common(reply);
-    let shown = reply.state.visible(at);
-    if shown.versions().values == 0 {
-        return Err(nothing(key, reply).extend_headers(&common));
+/// Builds the response: a single value, all siblings, or a 404.
+fn respond(
+    key: &ObjectKey,
+    reply: &GetResponse,
+    headers: &HeaderMap,
+    now: WallTime,
+) -> HandlerResult {
+    let mut common = common_headers(reply);
+    let visible = reply.state.visible(now);
+    if visible.versions().values == 0 {
+        return Err(not_found(key, reply).extend_headers(&common));
     }
-    common.extend(headers::versions(shown.versions()));
-    let form = Form::preferred(headers);
+    common.extend(headers::versions(visible.versions()));
+    let format = SiblingFormat::preferred(headers);
     let tag = if key.bucket().is_strong() {
-        strong::tag_of(&reply.digest)
+        strong::etag_from_digest(&reply.digest)
     } else {
-        headers::etag(&shown.digest(&reply.digest, form.name()))
+        headers::etag(&visible.digest(&reply.digest, format.name()))
     };
     if none_match(headers, &tag) {
         let mut response = Response::new(Body::empty());
@@ -52,21 +57,20 @@ fn respond(key: &ObjectKey, reply: &GetResponse, headers: &HeaderMap, at: WallTi
         response.headers_mut().insert(ETAG, tag);
         return Ok(response);
     }
-    let mut response = match shown.single_value() {
-        Some((sibling, value)) => one(sibling, value),
-        None => siblings::respond(shown.siblings(), reply, form, at),
+    let mut response = match visible.single_value() {
+        Some((sibling, value)) => value_response(sibling, value),
+        None => siblings::respond(visible.siblings(), reply, format, now),
     };
     response.headers_mut().extend(common);
     response.headers_mut().insert(ETAG, tag);
     Ok(response)
 }
 
-/// The headers of every answer to a get. Caches must not keep a stored value, since they would hand
-/// out old contexts. Browsers must not run a stored page as one of the node's own, since it could
-/// administer the node.
-pub(super) fn common(reply: &GetResponse) -> HeaderMap {
+/// Headers for every get response. Caching is disabled, since a cache would serve stale contexts. Stored HTML
+/// is sandboxed, since it could otherwise administer the node from the node's own origin.
+pub(super) fn common_headers(reply: &GetResponse) -> HeaderMap {
     let mut common = HeaderMap::new();
-    common.insert(headers::REPLICAS, replicas(reply.replicas, Intent::Read));
+    common.insert(headers::REPLICAS, replicas_header(reply.replicas, Intent::Read));
     if let Some(context) = &reply.context {
         common.insert(headers::CONTEXT, headers::context_value(context));
     }
@@ -76,35 +80,35 @@ pub(super) fn common(reply: &GetResponse) -> HeaderMap {
     common
 }
 
-fn one(sibling: &Sibling, value: &Value) -> Response {
+fn value_response(sibling: &Sibling, value: &Value) -> Response {
     let mut response = Response::new(Body::from(value.bytes.clone()));
     *response.headers_mut() = headers::describe(value);
     response.headers_mut().insert(LAST_MODIFIED, headers::last_modified(sibling));
     response
 }
 
-/// Why there is no value.
-pub(in crate::http) fn nothing(key: &ObjectKey, reply: &GetResponse) -> Problem {
+/// Builds a 404 that explains why the object has no value.
+pub(in crate::http) fn not_found(key: &ObjectKey, reply: &GetResponse) -> Problem {
     let detail = if key.bucket().is_strong() {
-        format!("{} does not exist", shortened(key))
+        format!("{} does not exist", display_name(key))
     } else if reply.context.is_some() {
         format!(
             "{} was deleted or has expired; to store it again, put it with the Stator-Context of \
              this answer",
-            shortened(key)
+            display_name(key)
         )
     } else {
-        format!("{} was never written, according to the replicas that answered", shortened(key))
+        format!("{} was never written, according to the replicas that answered", display_name(key))
     };
     Problem::new(kind::NOT_FOUND, detail)
 }
 
-/// The object's name, shortened if it is too long to read.
-fn shortened(key: &ObjectKey) -> String {
-    let bucket = path::shown_bucket(key.bucket().as_bytes());
-    let name = format!("{bucket}/{}", path::shown(key.key().as_bytes()));
+/// The object's name, truncated for display.
+fn display_name(key: &ObjectKey) -> String {
+    let bucket = path::encode_bucket(key.bucket().as_bytes());
+    let name = format!("{bucket}/{}", path::encode_key(key.key().as_bytes()));
     match name.char_indices().nth(200) {
-        Some((cut, _)) => format!("{}…", &name[..cut]),
+        Some((end, _)) => format!("{}…", &name[..end]),
         None => name,
     }
 }
@@ -113,7 +117,9 @@ fn shortened(key: &ObjectKey) -> String {
 fn none_match(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     let tag = tag.as_bytes();
     headers.get_all(IF_NONE_MATCH).iter().any(|value| {
-        let mut listed = value.as_bytes().split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
-        listed.any(|given| given == b"*" || given.strip_prefix(b"W/").unwrap_or(given) == tag)
+        let mut candidates = value.as_bytes().split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
+        candidates.any(|candidate| {
+            candidate == b"*" || candidate.strip_prefix(b"W/").unwrap_or(candidate) == tag
+        })
     })
 }

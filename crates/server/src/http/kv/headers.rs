@@ -1,4 +1,4 @@
-//! Headers in requests for objects and in their answers.
+//! Request and response headers for objects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use stator_core::time::WallTime;
 use stator_db::Expiry;
 
 use crate::http::problem::{Problem, kind};
-use crate::http::when;
+use crate::http::timestamp;
 use stator_db::context;
 
 pub(in crate::http) const CONTEXT: HeaderName = HeaderName::from_static("stator-context");
@@ -24,8 +24,8 @@ pub(in crate::http) const TTL: HeaderName = HeaderName::from_static("stator-ttl"
 pub(super) const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 pub(in crate::http) const META: &str = "stator-meta-";
 
-/// The maximum size of a value's metadata, in bytes: content type, names and texts.
-const METADATA_BYTES: usize = 16 * 1024;
+/// The maximum total size of a value's content type and user metadata.
+const MAX_METADATA_BYTES: usize = 16 * 1024;
 
 pub(in crate::http) fn context(headers: &HeaderMap) -> Result<Option<SealedContext>, Problem> {
     let mut values = headers.get_all(CONTEXT).iter();
@@ -38,13 +38,13 @@ pub(in crate::http) fn context(headers: &HeaderMap) -> Result<Option<SealedConte
                       the one that a get or a put returned";
         return Err(invalid_context(detail));
     }
-    let read = context::decode(value.as_bytes()).ok_or_else(|| {
+    let sealed = context::decode(value.as_bytes()).ok_or_else(|| {
         invalid_context(
             "Stator-Context is not base64url: send back the whole context of a get or a put, \
              unchanged",
         )
     })?;
-    Ok(Some(read))
+    Ok(Some(sealed))
 }
 
 fn invalid_context(detail: &str) -> Problem {
@@ -55,11 +55,11 @@ pub(super) fn context_value(context: &SealedContext) -> HeaderValue {
     HeaderValue::from_str(&context::encode(context)).expect("base64url is a header's value")
 }
 
-/// The metadata in a put's headers. Values are stored exactly as they are sent. With a content
-/// coding, every reader would have to know it, so it is refused.
+/// Parses the metadata in a put's headers. `Content-Encoding` is rejected: values are stored verbatim, so
+/// every reader would have to support the encoding.
 pub(in crate::http) fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem> {
-    let coded = headers.get_all(CONTENT_ENCODING).iter().find(|value| *value != "identity");
-    if let Some(coding) = coded {
+    let encoding = headers.get_all(CONTENT_ENCODING).iter().find(|value| *value != "identity");
+    if let Some(coding) = encoding {
         let detail = format!(
             "Content-Encoding {:?} is not supported: leave the header out, and describe the \
              encoding in Content-Type or in a Stator-Meta-* header",
@@ -67,13 +67,17 @@ pub(in crate::http) fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem
         );
         return Err(Problem::new(kind::CODING_UNSUPPORTED, detail));
     }
-    let metadata =
-        Metadata { content_type: content_type(headers)?, user: user(headers)?, expires_at: None };
-    let texts = metadata.user.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>();
-    let size = metadata.content_type.len() + texts;
-    if size > METADATA_BYTES {
+    let metadata = Metadata {
+        content_type: content_type(headers)?,
+        user: user_metadata(headers)?,
+        expires_at: None,
+    };
+    let user_bytes =
+        metadata.user.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>();
+    let size = metadata.content_type.len() + user_bytes;
+    if size > MAX_METADATA_BYTES {
         let detail = format!(
-            "Content-Type and Stator-Meta-* have {size} bytes together: at most {METADATA_BYTES} \
+            "Content-Type and Stator-Meta-* have {size} bytes together: at most {MAX_METADATA_BYTES} \
              are allowed"
         );
         return Err(Problem::new(kind::METADATA_TOO_LARGE, detail));
@@ -91,26 +95,27 @@ fn content_type(headers: &HeaderMap) -> Result<Bytes, Problem> {
 }
 
 /// User metadata, sorted by name. A header that appears several times becomes one list, as in HTTP.
-fn user(headers: &HeaderMap) -> Result<Vec<(Bytes, Bytes)>, Problem> {
-    let mut found: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
+fn user_metadata(headers: &HeaderMap) -> Result<Vec<(Bytes, Bytes)>, Problem> {
+    let mut entries: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
     for (name, value) in headers {
         let Some(name) = name.as_str().strip_prefix(META) else { continue };
         if name.is_empty() {
             let detail = "the header Stator-Meta- has no name: add one after the last dash";
             return Err(Problem::new(kind::METADATA_INVALID, detail));
         }
-        let text = found.entry(name).or_default();
+        let text = entries.entry(name).or_default();
         if !text.is_empty() {
             text.extend_from_slice(b", ");
         }
         text.extend_from_slice(value.as_bytes());
     }
-    let own =
+    let to_owned =
         |(name, text): (&str, Vec<u8>)| (Bytes::copy_from_slice(name.as_bytes()), text.into());
-    Ok(found.into_iter().map(own).collect())
+    Ok(entries.into_iter().map(to_owned).collect())
 }
 
-/// The expiry in a put's headers: its own, or that of an earlier answer, sent back.
+/// Parses a put's expiry from `Stator-TTL`, or from a `Stator-Expires` that may be echoed from an earlier
+/// response.
 pub(in crate::http) fn expiry(headers: &HeaderMap, now: WallTime) -> Result<Expiry, Problem> {
     let ttl = ttl(headers)?;
     let mut values = headers.get_all(EXPIRES).iter();
@@ -124,7 +129,7 @@ pub(in crate::http) fn expiry(headers: &HeaderMap, now: WallTime) -> Result<Expi
     if value == "never" {
         return Ok(Expiry::Never);
     }
-    let at = value.to_str().ok().and_then(when::parse).filter(|at| *at > now);
+    let at = value.to_str().ok().and_then(timestamp::parse).filter(|at| *at > now);
     at.map(Expiry::At).ok_or_else(|| {
         let detail = "Stator-Expires is invalid: send a time in the future, such as \
                       2030-01-31T12:00:00Z, or never";
@@ -146,20 +151,20 @@ fn ttl(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     Err(Problem::new(kind::TTL_INVALID, detail))
 }
 
-/// The headers that describe a stored value, in a whole response or in a part of one.
+/// The headers that describe a stored value, for a response or a multipart section.
 pub(in crate::http) fn describe(value: &Value) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    let content_type = Some(&value.metadata.content_type).filter(|given| !given.is_empty());
+    let content_type = Some(&value.metadata.content_type).filter(|stored| !stored.is_empty());
     let content_type =
-        content_type.and_then(|given| HeaderValue::from_maybe_shared(given.clone()).ok());
-    let unknown = HeaderValue::from_static("application/octet-stream");
-    headers.insert(CONTENT_TYPE, content_type.unwrap_or(unknown));
+        content_type.and_then(|stored| HeaderValue::from_maybe_shared(stored.clone()).ok());
+    let fallback = HeaderValue::from_static("application/octet-stream");
+    headers.insert(CONTENT_TYPE, content_type.unwrap_or(fallback));
     if let Some(at) = value.metadata.expires_at {
-        let text = HeaderValue::from_str(&when::rfc3339(at));
+        let text = HeaderValue::from_str(&timestamp::rfc3339(at));
         headers.insert(EXPIRES, text.expect("a time is a header's value"));
     }
     for (name, text) in &value.metadata.user {
-        // Another API may have stored a name or a text that HTTP can't express.
+        // Another API may have stored a name or value that isn't valid in a header.
         let name = HeaderName::from_bytes(&[META.as_bytes(), name].concat());
         let text = HeaderValue::from_maybe_shared(text.clone());
         if let (Ok(name), Ok(text)) = (name, text) {
@@ -177,7 +182,7 @@ pub(super) fn versions(versions: VersionCounts) -> Option<(HeaderName, HeaderVal
     (versions.total() > 1).then_some((VERSIONS, value))
 }
 
-/// The entity tag of an answer, from its digest.
+/// Builds an entity tag from a digest.
 pub(in crate::http) fn etag(digest: &ObjectDigest) -> HeaderValue {
     HeaderValue::from_str(&format!("\"{digest}\"")).expect("hex in quotes is a header's value")
 }
@@ -189,6 +194,6 @@ pub(in crate::http) fn sibling_etag(sibling: &Sibling) -> String {
 
 /// The time when a version was written, as a header's value.
 pub(super) fn last_modified(sibling: &Sibling) -> HeaderValue {
-    let date = when::http_date(sibling.stamp.wall());
+    let date = timestamp::http_date(sibling.stamp.wall());
     HeaderValue::from_str(&date).expect("a date is a header's value")
 }

@@ -16,53 +16,53 @@ use stator_core::object::BucketName;
 use stator_core::protocol::request::ListEntry;
 use stator_db::{Error, KeyScan, Scan, Throttle, has_members};
 
-use self::line::{Include, Line, Names};
+use self::line::{Include, KeyFormat, Line};
 use super::current::Current;
 use crate::clock;
+use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::body;
-use crate::http::front::{Front, Shared};
 use crate::http::ndjson::{self, Source};
 use crate::http::path::{self, PREFIX, Target};
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
 pub(in crate::http) const PARAMS: &[&str] =
     &[PREFIX, "order", "values", "limit", "after", "include", "r", "pr", "quorum", "timeout"];
 
-const PAGE: u32 = Throttle::PAGE_SIZE;
+const PAGE_SIZE: u32 = Throttle::PAGE_SIZE;
 
-/// How many values are read at a time, and about how many bytes they have at most.
-const VALUES_IN_FLIGHT: usize = 32;
-const BYTES_IN_FLIGHT: u64 = 1 << 20;
+/// Limits on the number and approximate total size of values read concurrently.
+const MAX_VALUES_IN_FLIGHT: usize = 32;
+const MAX_BYTES_IN_FLIGHT: u64 = 1 << 20;
 
-/// Marks the answer as a scan of the whole bucket, whose cost grows with the bucket.
+/// Marks the response as a full scan, whose cost grows with the bucket.
 const SCAN: HeaderName = HeaderName::from_static("stator-scan");
 
 /// `GET` and `HEAD` of `/v1/kv/{bucket}`. The server itself omits the body of a `HEAD`.
-pub(super) async fn answer(
-    front: Shared,
+pub(super) async fn handle(
+    api: SharedApi,
     bucket: BucketName,
     target: Target<'_>,
     headers: &HeaderMap,
-) -> Answer {
+) -> HandlerResult {
     let params = QueryParams::parse(target.query, PARAMS)?;
-    front.check_in_use(&bucket)?;
-    let (prefix, with_values) = (path::bytes_in(target.query, PREFIX)?, params.flag("values")?);
+    api.check_not_replaced(&bucket)?;
+    let (prefix, with_values) = (path::query_bytes(target.query, PREFIX)?, params.flag("values")?);
     if with_values {
-        let allowed = front.client.may_watch(&bucket, &prefix.clone().unwrap_or_default());
+        let allowed = api.client.authorize_watch(&bucket, &prefix.clone().unwrap_or_default());
         allowed.map_err(|denied| Problem::from(&denied))?;
     }
     let listing = Listing {
-        order: Order::parse(&front, bucket, prefix, &params)?,
+        order: Order::parse(&api, bucket, prefix, &params)?,
         options: params.db_options()?,
         include: Include::parse(params.get("include"))?,
-        names: Names::asked(headers),
+        key_format: KeyFormat::for_client(headers),
         with_values,
-        left: params.number("limit", 1..=u64::MAX)?,
+        remaining: params.number("limit", 1..=u64::MAX)?,
         throttle: Throttle::default(),
         entries: VecDeque::new(),
         has_skipped: false,
-        front,
+        api,
     };
     let is_scan = matches!(listing.order, Order::Token(_));
     let mut response = ndjson::respond(listing).await?;
@@ -76,25 +76,25 @@ enum Order {
 }
 
 impl Order {
-    /// A prefix, and the cursor of a listing in key order, imply that order.
+    /// Parses the listing order. A prefix or a key-order cursor implies key order.
     fn parse(
-        front: &Front,
+        api: &ApiState,
         bucket: BucketName,
         prefix: Option<Bytes>,
         params: &QueryParams,
     ) -> Result<Self, Problem> {
-        let view = front.backend.view();
+        let view = api.backend.view();
         let Some(ring) = &view.ring else {
             let detail = "the node doesn't know the ring yet: commit its join, or ask another node";
             return Err(Problem::new(kind::NOT_MEMBER, detail));
         };
         let after = params.get("after");
         let is_by_key = match params.choice("order", &["key", "token"])? {
-            Some(place) => place == 0,
-            None => prefix.is_some() || after.is_some_and(cursor::is_of_key),
+            Some(index) => index == 0,
+            None => prefix.is_some() || after.is_some_and(cursor::is_key_order),
         };
         if is_by_key {
-            let after = after.map(cursor::read_key).transpose()?;
+            let after = after.map(cursor::decode_key).transpose()?;
             return Ok(Self::Key(KeyScan::new(bucket, prefix.unwrap_or_default(), after)));
         }
         if prefix.is_some() {
@@ -103,55 +103,65 @@ impl Order {
                 "a listing with prefix= is in key order: leave out order=token",
             ));
         }
-        Ok(Self::Token(Scan::new(ring, bucket, after.map(cursor::read).transpose()?)))
+        Ok(Self::Token(Scan::new(ring, bucket, after.map(cursor::decode).transpose()?)))
     }
 }
 
 struct Listing {
-    front: Shared,
+    api: SharedApi,
     include: Include,
-    names: Names,
+    key_format: KeyFormat,
     with_values: bool,
-    /// How many lines are still wanted; none for all keys.
-    left: Option<u64>,
+    /// The number of lines left to send; `None` for no limit.
+    remaining: Option<u64>,
     order: Order,
     throttle: Throttle,
-    /// For each page.
+    /// The options for each page's read.
     options: DbOptions,
-    /// Those of the last page that are to be listed.
+    /// Entries of the current page that have yet to be sent.
     entries: VecDeque<ListEntry>,
-    /// Whether a page had keys that are not listed, so that the next one should have spare keys.
+    /// Whether keys were filtered out of the last page, in which case the next page over-fetches.
     has_skipped: bool,
 }
 
 impl Listing {
     async fn next_page(&mut self) -> Result<(), Error> {
-        let db = self.front.db(self.options);
-        let wanted = self.left.and_then(|left| u32::try_from(left).ok()).unwrap_or(PAGE).min(PAGE);
+        let db = self.api.db(self.options);
+        let page_size = self
+            .remaining
+            .and_then(|remaining| u32::try_from(remaining).ok())
+            .unwrap_or(PAGE_SIZE)
+            .min(PAGE_SIZE);
         let entries = match &mut self.order {
             Order::Token(scan) => {
-                let limit = if self.include.everything() { wanted } else { PAGE };
+                let limit = if self.include.is_all() { page_size } else { PAGE_SIZE };
                 self.throttle.run(&db, scan.next_page(&db, limit)).await?.entries
             }
             Order::Key(scan) => {
                 self.throttle
-                    .run(&db, scan.next_page(&db, if self.has_skipped { PAGE } else { wanted }))
+                    .run(
+                        &db,
+                        scan.next_page(&db, if self.has_skipped { PAGE_SIZE } else { page_size }),
+                    )
                     .await?
             }
         };
-        let (found, at) = (entries.len(), clock::now());
-        self.entries.extend(entries.into_iter().filter(|entry| self.include.lists(entry, at)));
-        self.has_skipped = self.entries.len() < found;
+        let (fetched, now) = (entries.len(), clock::now());
+        self.entries.extend(entries.into_iter().filter(|entry| self.include.matches(entry, now)));
+        self.has_skipped = self.entries.len() < fetched;
         Ok(())
     }
 
     /// Takes the entries whose lines are sent together.
     fn next_entries(&mut self) -> Vec<ListEntry> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        let limit = self.left.and_then(|left| usize::try_from(left).ok()).unwrap_or(usize::MAX);
-        let limit = if self.with_values { limit.min(VALUES_IN_FLIGHT) } else { limit };
+        let limit = self
+            .remaining
+            .and_then(|remaining| usize::try_from(remaining).ok())
+            .unwrap_or(usize::MAX);
+        let limit = if self.with_values { limit.min(MAX_VALUES_IN_FLIGHT) } else { limit };
         while entries.len() < limit
-            && bytes < BYTES_IN_FLIGHT
+            && bytes < MAX_BYTES_IN_FLIGHT
             && let Some(entry) = self.entries.pop_front()
         {
             if self.with_values {
@@ -161,36 +171,36 @@ impl Listing {
                     .siblings()
                     .iter()
                     .filter_map(|sibling| sibling.live(clock::now()));
-                bytes += if values.any(has_members) { BYTES_IN_FLIGHT } else { entry.bytes };
+                bytes += if values.any(has_members) { MAX_BYTES_IN_FLIGHT } else { entry.bytes };
             }
             entries.push(entry);
         }
         entries
     }
 
-    /// The lines of some entries with their values. A key that was deleted since it was listed has none.
+    /// Reads the entries' values and builds their lines. Skips keys that were deleted after being listed.
     async fn lines_with_values(&self, entries: Vec<ListEntry>) -> Result<Vec<Vec<u8>>, Error> {
         let (options, lines) =
             (self.options, entries.iter().map(|entry| self.line(entry)).collect::<Vec<_>>());
-        let read = async move |front: Shared| {
+        let read = async move |api: SharedApi| {
             let read = async |(entry, mut line): (ListEntry, Line)| {
-                let reply = front.db(options).get_row(entry.key.clone()).await?;
-                line.current = Current::read(&front, &entry.key, &reply, options).await?;
+                let reply = api.db(options).get_row(entry.key.clone()).await?;
+                line.current = Current::read(&api, &entry.key, &reply, options).await?;
                 Ok((line.current.is_some() || line.is_deleted()).then(|| ndjson::line(&line)))
             };
             let lines: Result<Vec<_>, Error> =
                 try_join_all(entries.into_iter().zip(lines).map(read)).await;
             Ok(lines?.into_iter().flatten().collect())
         };
-        self.front.execute(None, |front| Box::pin(read(front))).await.0
+        self.api.execute(None, |api| Box::pin(read(api))).await.0
     }
 
     fn line(&self, entry: &ListEntry) -> Line {
         let cursor = match self.order {
-            Order::Token(_) => cursor::write(&entry.position),
-            Order::Key(_) => cursor::write_key(entry.key.key()),
+            Order::Token(_) => cursor::encode(&entry.position),
+            Order::Key(_) => cursor::encode_key(entry.key.key()),
         };
-        Line::of(entry, self.names, cursor, clock::now())
+        Line::new(entry, self.key_format, cursor, clock::now())
     }
 }
 
@@ -198,34 +208,34 @@ impl Source for Listing {
     const INTENT: Intent = Intent::Read;
 
     fn is_done(&self) -> bool {
-        let is_read = match &self.order {
+        let scan_done = match &self.order {
             Order::Token(scan) => scan.is_done(),
             Order::Key(scan) => scan.is_done(),
         };
-        self.left == Some(0) || is_read && self.entries.is_empty()
+        self.remaining == Some(0) || scan_done && self.entries.is_empty()
     }
 
     async fn step(&mut self) -> Result<Bytes, Problem> {
         if self.entries.is_empty() {
-            self.next_page().await.map_err(Problem::of_read)?;
+            self.next_page().await.map_err(Problem::from_read)?;
         }
         let entries = self.next_entries();
         let lines = if self.with_values {
-            self.lines_with_values(entries).await.map_err(Problem::of_read)?
+            self.lines_with_values(entries).await.map_err(Problem::from_read)?
         } else {
             entries.iter().map(|entry| ndjson::line(&self.line(entry))).collect()
         };
-        self.left = self.left.map(|left| left - lines.len() as u64);
+        self.remaining = self.remaining.map(|remaining| remaining - lines.len() as u64);
         if lines.is_empty() {
             return Ok(Bytes::new());
         }
-        // The lines may wait for a slow client.
+        // Reserve memory, since a slow client may keep the lines buffered.
         let lines = lines.concat();
-        let part = if self.with_values {
-            self.front.memory.make_room_for_answer(lines.len()).await
+        let reservation = if self.with_values {
+            self.api.memory.reserve_response(lines.len()).await
         } else {
-            self.front.memory.take(lines.len())
+            self.api.memory.try_reserve(lines.len())
         };
-        Ok(part.ok_or_else(body::no_memory)?.until_gone(lines.into()))
+        Ok(reservation.ok_or_else(body::no_memory)?.attach_to(lines.into()))
     }
 }

@@ -17,8 +17,8 @@ use stator_db::{Error, json, outline};
 
 use super::{get, headers};
 use crate::clock;
-use crate::http::front::Front;
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::api_state::ApiState;
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 
 /// The cursor of the next page; absent after the last one.
@@ -27,15 +27,15 @@ const NEXT: HeaderName = HeaderName::from_static("stator-next");
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 4096;
 
-/// The parameters that ask for a range of scores.
-const BY_SCORE: [&str; 3] = ["order", "min", "max"];
+/// The parameters that select a score range.
+const SCORE_PARAMS: [&str; 3] = ["order", "min", "max"];
 
-/// Whether a get asks for some members of a collection.
-pub(super) fn is_asked(params: &QueryParams) -> bool {
-    BY_SCORE.iter().chain(&["limit", "after"]).any(|name| params.get(name).is_some())
+/// Whether a get requests a page of a collection's members.
+pub(super) fn is_requested(params: &QueryParams) -> bool {
+    SCORE_PARAMS.iter().chain(&["limit", "after"]).any(|name| params.get(name).is_some())
 }
 
-pub(super) async fn answer(front: &Front, key: ObjectKey, params: &QueryParams) -> Answer {
+pub(super) async fn handle(api: &ApiState, key: ObjectKey, params: &QueryParams) -> HandlerResult {
     if params.get("member").is_some() {
         return Err(Problem::new(
             kind::QUERY_INVALID,
@@ -43,38 +43,39 @@ pub(super) async fn answer(front: &Front, key: ObjectKey, params: &QueryParams) 
         ));
     }
     let limit = params.number("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT);
-    if BY_SCORE.iter().any(|name| params.get(name).is_some()) {
-        by_score(front, &key, params, limit as usize).await
+    if SCORE_PARAMS.iter().any(|name| params.get(name).is_some()) {
+        by_score(api, &key, params, limit as usize).await
     } else {
-        page(front, &key, params, limit as u32).await
+        page(api, &key, params, limit as u32).await
     }
 }
 
-/// Some members as a document of the collection's type, with the headers of the whole object.
-async fn page(front: &Front, key: &ObjectKey, params: &QueryParams, limit: u32) -> Answer {
+/// Returns a page of members as a document of the collection's type, with the object's headers.
+async fn page(api: &ApiState, key: &ObjectKey, params: &QueryParams, limit: u32) -> HandlerResult {
     let cursor = params.get("after").map_or(Ok(0), str::parse).map_err(|_| invalid_cursor())?;
-    let db = front.db(params.db_options()?);
-    let reply = db.get_row(key.clone()).await.map_err(Problem::of_read)?;
-    let (head, at) =
+    let db = api.db(params.db_options()?);
+    let reply = db.get_row(key.clone()).await.map_err(Problem::from_read)?;
+    let (head, now) =
         (GetResponse { state: outline(reply.state.clone(), false), ..reply }, clock::now());
-    let not_found = || get::nothing(key, &head).extend_headers(&get::common(&head));
-    let mut living =
-        head.state.siblings().iter().filter_map(|sibling| Some((sibling, sibling.live(at)?)));
-    let (sibling, value) = living.next().ok_or_else(not_found)?;
+    let not_found = || get::not_found(key, &head).extend_headers(&get::common_headers(&head));
+    let mut live =
+        head.state.siblings().iter().filter_map(|sibling| Some((sibling, sibling.live(now)?)));
+    let (sibling, value) = live.next().ok_or_else(not_found)?;
     let kind = json::kind_of(value).and_then(|kind| Some((kind, kind.container()?)));
-    let (kind, container) = kind.ok_or_else(|| Problem::of_read(Error::NoMembers))?;
-    let page = db.scan_members(key, kind, cursor, limit).await.map_err(Problem::of_read)?;
+    let (kind, container) = kind.ok_or_else(|| Problem::from_read(Error::NoMembers))?;
+    let page = db.scan_members(key, kind, cursor, limit).await.map_err(Problem::from_read)?;
     let members = page.members.unwrap_or_else(|| Document::empty(container));
     if members.is_empty() && (cursor, page.next_cursor) == (0, 0) {
         return Err(not_found());
     }
-    let body = db.to_value(&members, None).await.map_err(Problem::of_read)?.bytes;
+    let body = db.to_value(&members, None).await.map_err(Problem::from_read)?.bytes;
     let mut response = Response::new(Body::from(body));
-    let all = response.headers_mut();
-    all.extend(headers::describe(value));
-    all.extend(get::common(&head));
-    all.insert(LAST_MODIFIED, headers::last_modified(sibling));
-    all.extend((page.next_cursor != 0).then(|| (NEXT, HeaderValue::from(page.next_cursor))));
+    let response_headers = response.headers_mut();
+    response_headers.extend(headers::describe(value));
+    response_headers.extend(get::common_headers(&head));
+    response_headers.insert(LAST_MODIFIED, headers::last_modified(sibling));
+    response_headers
+        .extend((page.next_cursor != 0).then(|| (NEXT, HeaderValue::from(page.next_cursor))));
     Ok(response)
 }
 
@@ -88,25 +89,33 @@ pub(in crate::http) struct ScoredMember {
     score: serde_json::Value,
 }
 
-async fn by_score(front: &Front, key: &ObjectKey, params: &QueryParams, limit: usize) -> Answer {
+async fn by_score(
+    api: &ApiState,
+    key: &ObjectKey,
+    params: &QueryParams,
+    limit: usize,
+) -> HandlerResult {
     let is_descending = params.choice("order", &["asc", "desc"])? == Some(1);
     let mut range = ScoreRange::new(bound(params, "min")?, bound(params, "max")?, is_descending);
-    range.after = params.get("after").map(read_cursor).transpose()?;
-    // One more shows whether there is a next page.
-    let ranked = front.db(params.db_options()?).range_by_score(key, &range, limit + 1).await;
-    let mut ranked = ranked.map_err(Problem::of_read)?;
-    let next = ranked.get(limit).and(ranked.get(limit - 1)).map(write_cursor);
+    range.after = params.get("after").map(decode_cursor).transpose()?;
+    // Fetch one extra member to detect a next page.
+    let ranked = api.db(params.db_options()?).range_by_score(key, &range, limit + 1).await;
+    let mut ranked = ranked.map_err(Problem::from_read)?;
+    let next = ranked.get(limit).and(ranked.get(limit - 1)).map(encode_cursor);
     ranked.truncate(limit);
     let members: Vec<ScoredMember> = ranked
         .iter()
-        .map(|(score, name)| ScoredMember { member: json::text(name), score: shown(*score) })
+        .map(|(score, name)| ScoredMember {
+            member: json::text(name),
+            score: score_to_json(*score),
+        })
         .collect();
     let mut response = crate::http::json::response(StatusCode::OK, &members);
     response.headers_mut().extend(next.and_then(|next| Some((NEXT, next.try_into().ok()?))));
     Ok(response)
 }
 
-fn shown(score: Score) -> serde_json::Value {
+fn score_to_json(score: Score) -> serde_json::Value {
     let text = score.get().to_string();
     text.parse::<serde_json::Number>().map_or_else(|_| text.into(), Into::into)
 }
@@ -121,11 +130,11 @@ fn bound(params: &QueryParams, name: &str) -> Result<Bound<f64>, Problem> {
     })
 }
 
-fn write_cursor((Score(score), name): &Rank) -> String {
+fn encode_cursor((Score(score), name): &Rank) -> String {
     URL_SAFE_NO_PAD.encode([&score.to_be_bytes(), &name[..]].concat())
 }
 
-fn read_cursor(text: &str) -> Result<Rank, Problem> {
+fn decode_cursor(text: &str) -> Result<Rank, Problem> {
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid_cursor())?;
     let (score, name) = bytes.split_first_chunk().ok_or_else(invalid_cursor)?;
     Ok((Score(u64::from_be_bytes(*score)), Bytes::copy_from_slice(name)))

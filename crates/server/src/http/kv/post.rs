@@ -14,30 +14,31 @@ use stator_db::{Mutation, json};
 use super::strong::Conditions;
 use super::{headers, respond};
 use crate::clock;
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::{DbOptions, POST_PARAMS, QueryParams};
-use crate::http::{body, when};
+use crate::http::{body, timestamp};
 
-/// `POST …?add=N` adds to a number, `POST …?renew=SECONDS` lets a value expire later, and a body updates a typed object.
-pub(super) async fn post(front: &Front, key: ObjectKey, request: Request) -> Answer {
-    let params = QueryParams::parse(Target::of(&request).query, POST_PARAMS)?;
+/// `POST …?add=N` adds to a number, `POST …?renew=SECONDS` extends a value's expiry, and a body updates a
+/// typed object.
+pub(super) async fn post(api: &ApiState, key: ObjectKey, request: Request) -> HandlerResult {
+    let params = QueryParams::parse(Target::from_request(&request).query, POST_PARAMS)?;
     let (parts, mut body) = request.into_parts();
     let (add, renew, options) = (params.get("add"), params.get("renew"), params.db_options()?);
-    front.db(options).check_quorum(&key).map_err(Problem::of_write)?;
+    api.db(options).check_quorum(&key).map_err(Problem::from_write)?;
     let conditions = match (add, renew) {
-        (None, None) => Conditions::of_update(&parts.headers)?,
-        (Some(_), _) => Conditions::of_add(&key, &parts.headers)?,
+        (None, None) => Conditions::for_update(&parts.headers)?,
+        (Some(_), _) => Conditions::for_add(&key, &parts.headers)?,
         (None, Some(_)) => Conditions::parse(&key, &parts.headers)?,
     };
-    let held = body::object(front, &parts.headers, &mut body).await?;
+    let buffered = body::read_object(api, &parts.headers, &mut body).await?;
     let expiry = || headers::expiry(&parts.headers, clock::now());
-    let mutation = match (add, renew, &held.bytes[..]) {
-        (Some(text), None, []) => Mutation::Add(amount(text)?, expiry()?),
-        (None, Some(text), []) => Mutation::Renew(time(text)?),
+    let mutation = match (add, renew, &buffered.bytes[..]) {
+        (Some(text), None, []) => Mutation::Add(parse_amount(text)?, expiry()?),
+        (None, Some(text), []) => Mutation::Renew(parse_renewal(text)?),
         (None, None, body @ [_, ..]) => {
-            Mutation::Update(update(front, &parts.headers, body).await?, expiry()?)
+            Mutation::Update(parse_update(api, &parts.headers, body).await?, expiry()?)
         }
         _ => {
             return Err(invalid(
@@ -45,23 +46,24 @@ pub(super) async fn post(front: &Front, key: ObjectKey, request: Request) -> Ans
             ));
         }
     };
-    let guard = conditions.guard(front, &parts.headers, &params, &mutation);
-    let written = front.db(options).write(key, mutation, guard).await;
-    respond(written.map_err(Problem::of_write)?, add.is_some())
+    let guard = conditions.into_guard(api, &parts.headers, &params, &mutation);
+    let result = api.db(options).write(key, mutation, guard).await;
+    respond(result.map_err(Problem::from_write)?, add.is_some())
 }
 
 fn invalid(detail: &str) -> Problem {
     Problem::new(kind::QUERY_INVALID, detail)
 }
 
-fn amount(text: &str) -> Result<Amount, Problem> {
+fn parse_amount(text: &str) -> Result<Amount, Problem> {
     let amount = Amount::parse(text.strip_prefix('+').unwrap_or(text).as_bytes());
     amount.ok_or_else(|| invalid("add takes a number of at most 64 bits, such as 1, -1 or 0.5"))
 }
 
-fn time(text: &str) -> Result<Option<WallTime>, Problem> {
+fn parse_renewal(text: &str) -> Result<Option<WallTime>, Problem> {
     let duration = human::duration(text, Duration::from_secs).filter(|time| !time.is_zero());
-    let at = duration.map(|duration| clock::now().after(duration)).or_else(|| when::parse(text));
+    let at =
+        duration.map(|duration| clock::now().after(duration)).or_else(|| timestamp::parse(text));
     if at.is_none() && text != "never" {
         return Err(invalid(
             "renew takes a time above 0, such as 30 or 5m, a date in UTC such as 2030-01-31T12:00:00Z, or never",
@@ -70,14 +72,14 @@ fn time(text: &str) -> Result<Option<WallTime>, Problem> {
     Ok(at)
 }
 
-/// An update, or a set or a map whose members are added.
-async fn update(front: &Front, headers: &HeaderMap, body: &[u8]) -> Result<Update, Problem> {
+/// Parses the body as an update, or as a set or map whose members are to be added.
+async fn parse_update(api: &ApiState, headers: &HeaderMap, body: &[u8]) -> Result<Update, Problem> {
     let is_value =
         headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == json::MEDIA_TYPE);
-    let read: fn(&[u8]) -> _ = if is_value {
+    let parse: fn(&[u8]) -> _ = if is_value {
         |body| json::read(body).map(Update::with_members_of)
     } else {
         json::read_update
     };
-    front.db(DbOptions::default()).parse(body, read).await.map_err(Problem::of_write)
+    api.db(DbOptions::default()).parse(body, parse).await.map_err(Problem::from_write)
 }

@@ -11,20 +11,20 @@ use stator_core::protocol::request::Outcome;
 use stator_db::{Error, KeyScan, Mutation, Preconditions, Throttle};
 
 use crate::clock;
-use crate::http::front::Shared;
+use crate::http::api_state::SharedApi;
 use crate::http::ndjson::{self, Source};
 use crate::http::path::{self, PREFIX, Target};
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
 pub(in crate::http) const PARAMS: &[&str] =
     &[PREFIX, "r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout"];
 
-/// How many deletes are in flight.
-const BATCH: usize = 32;
+/// The maximum number of concurrent deletes.
+const BATCH_SIZE: usize = 32;
 
-/// The pause before a delete that a limit of requests has held back.
-const LIMITED_PAUSE: Duration = Duration::from_millis(50);
+/// The delay before retrying a rate-limited delete.
+const RATE_LIMIT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// How far a deletion by prefix has come.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -37,7 +37,7 @@ pub(in crate::http) struct Progress {
 }
 
 pub(in crate::http) struct PrefixDelete {
-    front: Shared,
+    api: SharedApi,
     options: DbOptions,
     scan: KeyScan,
     /// Listed keys that are yet to be deleted.
@@ -45,15 +45,19 @@ pub(in crate::http) struct PrefixDelete {
     pub(in crate::http) progress: Progress,
 }
 
-pub(super) async fn answer(front: Shared, bucket: BucketName, target: Target<'_>) -> Answer {
+pub(super) async fn handle(
+    api: SharedApi,
+    bucket: BucketName,
+    target: Target<'_>,
+) -> HandlerResult {
     let options = QueryParams::parse(target.query, PARAMS)?.db_options()?;
-    let prefix = path::bytes_in(target.query, PREFIX)?.unwrap_or_default();
-    ndjson::respond(PrefixDelete::new(front, bucket, prefix, options)?).await
+    let prefix = path::query_bytes(target.query, PREFIX)?.unwrap_or_default();
+    ndjson::respond(PrefixDelete::new(api, bucket, prefix, options)?).await
 }
 
 impl PrefixDelete {
     pub(in crate::http) fn new(
-        front: Shared,
+        api: SharedApi,
         bucket: BucketName,
         prefix: Bytes,
         options: DbOptions,
@@ -64,24 +68,24 @@ impl PrefixDelete {
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         }
         let allowed =
-            front.client.may_on_prefix(&[Permission::List, Permission::Delete], &bucket, &prefix);
+            api.client.authorize_prefix(&[Permission::List, Permission::Delete], &bucket, &prefix);
         allowed.map_err(|denied| Problem::from(&denied))?;
-        front.check_in_use(&bucket)?;
+        api.check_not_replaced(&bucket)?;
         let scan = KeyScan::new(bucket, prefix, None);
-        Ok(Self { front, options, scan, keys: Vec::new(), progress: Progress::default() })
+        Ok(Self { api, options, scan, keys: Vec::new(), progress: Progress::default() })
     }
 
     async fn delete_batch(&mut self) -> Result<(), Error> {
         if self.keys.is_empty() {
             let mut entries =
-                self.scan.next_page(&self.front.db(self.options), Throttle::PAGE_SIZE).await?;
+                self.scan.next_page(&self.api.db(self.options), Throttle::PAGE_SIZE).await?;
             entries.retain(|entry| entry.outline.outlined_versions(clock::now()).values > 0);
             self.keys = entries.into_iter().rev().map(|entry| entry.key).collect();
         }
         let batch = self.next_batch().await;
         let results = join_all(batch.into_iter().map(|key| self.delete(key))).await;
         self.progress.deleted += results.iter().flatten().count() as u64;
-        // An error that leaves the outcome open comes first.
+        // Report an indeterminate error in preference to a refusal.
         if let Some(error) = results
             .into_iter()
             .filter_map(Result::err)
@@ -93,14 +97,15 @@ impl PrefixDelete {
         Ok(())
     }
 
-    /// Each key counts as a request. At the limit, batches shrink instead of taking longer: if bytes follow the request, only
-    /// the next line of progress reveals that the client has left.
+    /// Takes the next batch, counting each key against the rate limit. When limited, returns a smaller batch
+    /// instead of waiting: if the client sent bytes after its request, a disconnect is only detected by
+    /// writing the next progress line.
     async fn next_batch(&mut self) -> Vec<ObjectKey> {
         let mut batch = Vec::new();
-        while let Some(key) = self.keys.last().filter(|_| batch.len() < BATCH) {
-            match self.front.client.count(|| [(key.bucket().clone(), 1)].into()) {
+        while let Some(key) = self.keys.last().filter(|_| batch.len() < BATCH_SIZE) {
+            match self.api.client.charge_requests(|| [(key.bucket().clone(), 1)].into()) {
                 Err(Denied::RateLimited { .. }) if batch.is_empty() => {
-                    tokio::time::sleep(LIMITED_PAUSE).await;
+                    tokio::time::sleep(RATE_LIMIT_BACKOFF).await;
                 }
                 Err(Denied::RateLimited { .. }) => break,
                 _ => batch.extend(self.keys.pop()),
@@ -110,8 +115,8 @@ impl PrefixDelete {
     }
 
     async fn delete(&self, key: ObjectKey) -> Result<(), Error> {
-        let scope = self.front.budget().scope();
-        let db = self.front.db(self.options).with_budget(&scope);
+        let scope = self.api.budget().scope();
+        let db = self.api.db(self.options).with_budget(&scope);
         db.write(key, Mutation::Delete, Preconditions::default()).await.map(drop)
     }
 }
@@ -126,8 +131,10 @@ impl Source for PrefixDelete {
     async fn step(&mut self) -> Result<Bytes, Problem> {
         match self.delete_batch().await {
             Ok(()) => Ok(ndjson::line(&self.progress).into()),
-            Err(error) if self.progress.deleted > 0 => Err(Problem::of_write(error.after_write())),
-            Err(error) => Err(Problem::of_write(error)),
+            Err(error) if self.progress.deleted > 0 => {
+                Err(Problem::from_write(error.after_write()))
+            }
+            Err(error) => Err(Problem::from_write(error)),
         }
     }
 }

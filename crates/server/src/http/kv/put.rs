@@ -9,25 +9,25 @@ use stator_db::{Expiry, Mutation};
 use super::strong::Conditions;
 use super::{headers, respond};
 use crate::clock;
+use crate::http::api_state::ApiState;
 use crate::http::body;
-use crate::http::front::Front;
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Problem};
+use crate::http::problem::{HandlerResult, Problem};
 use crate::http::query::{KEYED_PARAMS, QueryParams};
 
-/// `PUT`. If possible, errors are found before the body is read.
-pub(super) async fn put(front: &Front, key: ObjectKey, request: Request) -> Answer {
-    let params = QueryParams::parse(Target::of(&request).query, KEYED_PARAMS)?;
+/// `PUT`. Validates as much as possible before reading the body.
+pub(super) async fn put(api: &ApiState, key: ObjectKey, request: Request) -> HandlerResult {
+    let params = QueryParams::parse(Target::from_request(&request).query, KEYED_PARAMS)?;
     let (parts, mut body) = request.into_parts();
     let conditions = Conditions::parse(&key, &parts.headers)?;
     let options = params.db_options()?;
-    front.db(options).check_quorum(&key).map_err(Problem::of_write)?;
+    api.db(options).check_quorum(&key).map_err(Problem::from_write)?;
     let (mut value, expiry) = value(&parts.headers, Bytes::new())?;
-    let held = body::object(front, &parts.headers, &mut body).await?;
-    value.bytes = held.bytes.clone();
+    let buffered = body::read_object(api, &parts.headers, &mut body).await?;
+    value.bytes = buffered.bytes.clone();
     let mutation = Mutation::Put(value, expiry);
-    let guard = conditions.guard(front, &parts.headers, &params, &mutation);
-    respond(front.db(options).write(key, mutation, guard).await.map_err(Problem::of_write)?, false)
+    let guard = conditions.into_guard(api, &parts.headers, &params, &mutation);
+    respond(api.db(options).write(key, mutation, guard).await.map_err(Problem::from_write)?, false)
 }
 
 /// A value with the metadata in these headers, and its expiry.
@@ -42,12 +42,13 @@ pub(in crate::http) fn value(
 /// `DELETE`: deletes the versions that the context covers; without a context, those that the
 /// coordinator reads first.
 pub(super) async fn delete(
-    front: &Front,
+    api: &ApiState,
     key: ObjectKey,
     params: &QueryParams,
     headers: &HeaderMap,
-) -> Answer {
-    let guard = Conditions::parse(&key, headers)?.guard(front, headers, params, &Mutation::Delete);
-    let db = front.db(params.db_options()?);
-    respond(db.write(key, Mutation::Delete, guard).await.map_err(Problem::of_write)?, false)
+) -> HandlerResult {
+    let guard =
+        Conditions::parse(&key, headers)?.into_guard(api, headers, params, &Mutation::Delete);
+    let db = api.db(params.db_options()?);
+    respond(db.write(key, Mutation::Delete, guard).await.map_err(Problem::from_write)?, false)
 }

@@ -1,8 +1,7 @@
-//! `300 Multiple Choices`: all versions of an object in one answer, in multipart form as in Riak, or
-//! as JSON.
+//! `300 Multiple Choices`: all versions of an object in one response, as multipart (like Riak) or as JSON.
 
-mod form;
-mod pieces;
+mod chunks;
+mod format;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -13,60 +12,63 @@ use stator_core::object::{ObjectDigest, Sibling, Value};
 use stator_core::protocol::request::GetResponse;
 use stator_core::time::WallTime;
 
-pub(super) use self::form::Form;
-use self::pieces::Pieces;
-use super::{headers, told};
+use self::chunks::ChunksBody;
+pub(super) use self::format::SiblingFormat;
+use super::{documents, headers};
 use crate::http::json;
 use stator_db::context;
 
-/// All versions, in the form that the request prefers. If it accepts neither form, the answer is
-/// `multipart/mixed`, since an answer in the wrong form is better than none.
+/// Returns all versions in the preferred format. If the client accepts neither, falls back to
+/// `multipart/mixed`, which is more useful than an error.
 pub(super) fn respond(
     siblings: &[&Sibling],
     reply: &GetResponse,
-    form: Form,
-    at: WallTime,
+    format: SiblingFormat,
+    now: WallTime,
 ) -> Response {
-    let mut response = match form {
-        Form::Json => as_json(siblings, reply, at),
-        Form::Multipart => as_multipart(siblings, &reply.digest, at),
+    let mut response = match format {
+        SiblingFormat::Json => as_json(siblings, reply, now),
+        SiblingFormat::Multipart => as_multipart(siblings, &reply.digest, now),
     };
     *response.status_mut() = StatusCode::MULTIPLE_CHOICES;
     response.headers_mut().insert(VARY, HeaderValue::from_static("accept"));
     response
 }
 
-fn as_json(siblings: &[&Sibling], reply: &GetResponse, at: WallTime) -> Response {
-    let document = told::Siblings {
+fn as_json(siblings: &[&Sibling], reply: &GetResponse, now: WallTime) -> Response {
+    let document = documents::Siblings {
         context: reply.context.as_ref().map(context::encode),
-        siblings: siblings.iter().map(|sibling| told::Version::of(sibling, at)).collect(),
+        siblings: siblings
+            .iter()
+            .map(|sibling| documents::Version::from_sibling(sibling, now))
+            .collect(),
     };
-    let mut response = Response::new(Body::from(json::text(&document)));
+    let mut response = Response::new(Body::from(json::to_vec(&document)));
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, json);
     response
 }
 
-/// The versions as parts. Values are not copied, and the length is known in advance.
-fn as_multipart(siblings: &[&Sibling], digest: &ObjectDigest, at: WallTime) -> Response {
+/// Builds a multipart body of known length, without copying the values.
+fn as_multipart(siblings: &[&Sibling], digest: &ObjectDigest, now: WallTime) -> Response {
     let boundary = boundary(siblings, digest);
-    let mut pieces: Vec<Bytes> = Vec::with_capacity(siblings.len() * 3 + 1);
+    let mut chunks: Vec<Bytes> = Vec::with_capacity(siblings.len() * 3 + 1);
     for sibling in siblings {
-        let value = sibling.live(at);
-        pieces.push(part_head(&boundary, sibling, value));
-        pieces.extend(value.map(|value| value.bytes.clone()));
-        pieces.push(Bytes::from_static(b"\r\n"));
+        let value = sibling.live(now);
+        chunks.push(part_head(&boundary, sibling, value));
+        chunks.extend(value.map(|value| value.bytes.clone()));
+        chunks.push(Bytes::from_static(b"\r\n"));
     }
-    pieces.push(Bytes::from(format!("--{boundary}--\r\n")));
+    chunks.push(Bytes::from(format!("--{boundary}--\r\n")));
 
-    let mut response = Response::new(Body::new(Pieces::of(pieces)));
+    let mut response = Response::new(Body::new(ChunksBody::new(chunks)));
     let content_type = format!("multipart/mixed; boundary={boundary}");
     let content_type = HeaderValue::from_str(&content_type).expect("a boundary is letters");
     response.headers_mut().insert(CONTENT_TYPE, content_type);
     response
 }
 
-/// Everything before a part's bytes. The part of a tombstone has no bytes and a header that says so.
+/// Encodes a part's boundary and headers. A tombstone has an empty body and `Stator-Deleted`.
 fn part_head(boundary: &str, sibling: &Sibling, value: Option<&Value>) -> Bytes {
     let mut headers = value.map(headers::describe).unwrap_or_default();
     if value.is_none() {
@@ -79,7 +81,7 @@ fn part_head(boundary: &str, sibling: &Sibling, value: Option<&Value>) -> Bytes 
 
     let mut head = format!("--{boundary}\r\n").into_bytes();
     for (name, text) in &headers {
-        head.extend_from_slice(written_out(name).as_bytes());
+        head.extend_from_slice(title_case(name).as_bytes());
         head.extend_from_slice(b": ");
         head.extend_from_slice(text.as_bytes());
         head.extend_from_slice(b"\r\n");
@@ -88,8 +90,8 @@ fn part_head(boundary: &str, sibling: &Sibling, value: Option<&Value>) -> Bytes 
     head.into()
 }
 
-/// The name of a header with a capital letter in each word, as people write it.
-fn written_out(name: &HeaderName) -> String {
+/// Formats a header name in conventional title case.
+fn title_case(name: &HeaderName) -> String {
     if *name == ETAG {
         return "ETag".to_owned();
     }
@@ -101,7 +103,7 @@ fn written_out(name: &HeaderName) -> String {
     out
 }
 
-/// A boundary that is in none of the values.
+/// Picks a boundary that occurs in none of the values.
 fn boundary(siblings: &[&Sibling], digest: &ObjectDigest) -> String {
     let mut attempt = 0_u32;
     loop {

@@ -17,41 +17,41 @@ use stator_core::strong::{Condition, Refusal};
 use stator_core::time::WallTime;
 use stator_db::{HAS_SIBLINGS, Idempotency, Mutation, Preconditions};
 
-use super::{headers, no_conditions, replicas};
+use super::{headers, reject_conditions, replicas_header};
 use crate::clock;
-use crate::http::front::Front;
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::api_state::ApiState;
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::QueryParams;
 
 const FENCE: HeaderName = HeaderName::from_static("stator-fence");
 /// How far a client's clock may be ahead.
-const MOST_AHEAD: Duration = Duration::from_mins(1);
-const ONCE: HeaderName = HeaderName::from_static("idempotency-key");
+const MAX_CLOCK_SKEW: Duration = Duration::from_mins(1);
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Headers that no write supports: conditions on dates, and changes to a part of a value.
+/// Headers that no write supports: date preconditions and partial updates.
 static UNSUPPORTED: [HeaderName; 4] =
     [IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE, IF_RANGE, CONTENT_RANGE];
 /// Headers that only strong keys support.
 static CONDITIONS: [HeaderName; 3] = [IF_MATCH, IF_NONE_MATCH, FENCE];
 
-/// The headers of a write that limit when it applies.
+/// The preconditions of a write, parsed from its headers.
 pub(super) struct Conditions {
     guard: Preconditions,
-    /// The `Idempotency-Key`, and when it was drawn.
+    /// The `Idempotency-Key` and its timestamp.
     idempotency_key: Option<(u128, WallTime)>,
 }
 
 impl Conditions {
-    /// Parses the headers that a key supports, and refuses other conditions: none must be ignored.
+    /// Parses the conditions that the key supports. Others are rejected, never ignored.
     pub(super) fn parse(key: &ObjectKey, headers: &HeaderMap) -> Result<Self, Problem> {
         if !key.bucket().is_strong() {
-            no_conditions(headers, &CONDITIONS)?;
-            no_conditions(headers, &UNSUPPORTED)?;
+            reject_conditions(headers, &CONDITIONS)?;
+            reject_conditions(headers, &UNSUPPORTED)?;
             let guard =
                 Preconditions { context: headers::context(headers)?, ..Preconditions::default() };
             return Ok(Self { guard, idempotency_key: None });
         }
-        no_conditions(headers, &UNSUPPORTED)?;
+        reject_conditions(headers, &UNSUPPORTED)?;
         let (condition, context) = (condition(headers)?, headers::context(headers)?);
         if context.is_some() && condition != Condition::None {
             let detail = "send either Stator-Context or If-Match and If-None-Match, not both";
@@ -61,39 +61,39 @@ impl Conditions {
         Ok(Self { guard, idempotency_key: idempotency_key(headers)? })
     }
 
-    /// An update of a typed object has no conditions in any bucket, but may be repeated.
-    pub(super) fn of_update(headers: &HeaderMap) -> Result<Self, Problem> {
-        no_conditions(headers, &CONDITIONS)?;
-        no_conditions(headers, &UNSUPPORTED)?;
+    /// Updates of typed objects accept an idempotency key, but no conditions in any bucket.
+    pub(super) fn for_update(headers: &HeaderMap) -> Result<Self, Problem> {
+        reject_conditions(headers, &CONDITIONS)?;
+        reject_conditions(headers, &UNSUPPORTED)?;
         Ok(Self { guard: Preconditions::default(), idempotency_key: idempotency_key(headers)? })
     }
 
-    pub(super) fn of_add(key: &ObjectKey, headers: &HeaderMap) -> Result<Self, Problem> {
-        if key.bucket().is_strong() { Self::parse(key, headers) } else { Self::of_update(headers) }
+    pub(super) fn for_add(key: &ObjectKey, headers: &HeaderMap) -> Result<Self, Problem> {
+        if key.bucket().is_strong() { Self::parse(key, headers) } else { Self::for_update(headers) }
     }
 
-    pub(super) fn guard(
+    pub(super) fn into_guard(
         self,
-        front: &Front,
+        api: &ApiState,
         headers: &HeaderMap,
         params: &QueryParams,
         mutation: &Mutation,
     ) -> Preconditions {
-        let idempotency = self.idempotency_key.map(|(key, sent)| {
-            let is_mixed = !front.backend.view().outdated.is_empty();
+        let idempotency = self.idempotency_key.map(|(key, sent_at)| {
+            let is_mixed_version = !api.backend.view().outdated.is_empty();
             Idempotency {
                 key,
-                sent_at: sent,
-                id: write_id(key, headers, params, mutation, is_mixed),
+                sent_at,
+                id: write_id(key, headers, params, mutation, is_mixed_version),
             }
         });
         Preconditions { idempotency, ..self.guard }
     }
 }
 
-pub(super) fn respond(done: &StrongResponse, is_sum: bool) -> Answer {
-    let StrongResponse { outcome: reply, context, replicas: answered } = done;
-    let (version, sum) = match reply {
+pub(super) fn respond(result: &StrongResponse, returns_sum: bool) -> HandlerResult {
+    let StrongResponse { outcome, context, replicas } = result;
+    let (version, sum) = match outcome {
         StrongOutcome::State(state) => {
             let sum = state.value().map(|value| String::from_utf8_lossy(&value.bytes).into_owned());
             (state.visible_version(), sum)
@@ -103,12 +103,12 @@ pub(super) fn respond(done: &StrongResponse, is_sum: bool) -> Answer {
     };
     let mut common = HeaderMap::new();
     common.insert(headers::CONTEXT, headers::context_value(context));
-    common.insert(headers::REPLICAS, replicas(*answered, Intent::Write));
+    common.insert(headers::REPLICAS, replicas_header(*replicas, Intent::Write));
     common.extend(tag(version).map(|tag| (ETAG, tag)));
-    if let StrongOutcome::Refused(why, state) = reply {
-        return Err(refused(*why, state).extend_headers(&common));
+    if let StrongOutcome::Refused(refusal, state) = outcome {
+        return Err(refusal_problem(*refusal, state).extend_headers(&common));
     }
-    let sum = sum.filter(|_| is_sum);
+    let sum = sum.filter(|_| returns_sum);
     let status = if sum.is_some() { StatusCode::OK } else { StatusCode::NO_CONTENT };
     if sum.is_some() {
         common.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
@@ -118,18 +118,18 @@ pub(super) fn respond(done: &StrongResponse, is_sum: bool) -> Answer {
     Ok(response)
 }
 
-fn refused(why: Refusal, state: &StrongState) -> Problem {
+fn refusal_problem(refusal: Refusal, state: &StrongState) -> Problem {
     let (version, has_siblings) = (state.visible_version(), state.has_siblings(clock::now()));
-    let now = if version == 0 {
+    let current = if version == 0 {
         "the object does not exist".to_owned()
     } else if has_siblings {
         format!("its version is {version}, and {HAS_SIBLINGS}")
     } else {
         format!("its version is {version}")
     };
-    match why {
+    match refusal {
         Refusal::Condition => {
-            let detail = format!("the condition does not hold: {now}");
+            let detail = format!("the condition does not hold: {current}");
             Problem::new(kind::CONDITION_FAILED, detail)
         }
         Refusal::Fence(highest) => {
@@ -162,37 +162,40 @@ fn tag(version: u64) -> Option<HeaderValue> {
     (version > 0).then_some(tag)
 }
 
-/// The entity tag of a strong key that was read. Its digest ends with the version.
-pub(in crate::http) fn tag_of(digest: &ObjectDigest) -> HeaderValue {
+/// The entity tag of a strong key, whose version is in the last 8 bytes of its digest.
+pub(in crate::http) fn etag_from_digest(digest: &ObjectDigest) -> HeaderValue {
     let version = digest.as_bytes()[8..].iter().fold(0, |sum, &byte| sum << 8 | u64::from(byte));
     tag(version).unwrap_or_else(|| HeaderValue::from_static("\"0\""))
 }
 
 /// The condition in `If-Match` or `If-None-Match` (RFC 9110, 13.1).
 fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
-    let (matches, differs) = (listed(headers, &IF_MATCH), listed(headers, &IF_NONE_MATCH));
+    let (if_match, if_none_match) =
+        (entity_tags(headers, &IF_MATCH), entity_tags(headers, &IF_NONE_MATCH));
     // An empty variable in a script must not make a write unconditional.
     let is_empty =
         |name: &HeaderName, tags: &[&[u8]]| headers.contains_key(name) && tags.is_empty();
-    if is_empty(&IF_MATCH, &matches) || is_empty(&IF_NONE_MATCH, &differs) {
+    if is_empty(&IF_MATCH, &if_match) || is_empty(&IF_NONE_MATCH, &if_none_match) {
         let detail =
             "If-Match or If-None-Match is empty: send the ETag of an answer, or leave it out";
         return Err(Problem::new(kind::CONDITION_INVALID, detail));
     }
-    let unweakened = |tag: &&[u8]| version(tag.strip_prefix(b"W/").unwrap_or(tag));
-    let is_version = |tag: &&[u8]| unweakened(tag).is_some();
-    match (&matches[..], &differs[..]) {
+    let weak_version = |tag: &&[u8]| parse_version(tag.strip_prefix(b"W/").unwrap_or(tag));
+    let is_version = |tag: &&[u8]| weak_version(tag).is_some();
+    match (&if_match[..], &if_none_match[..]) {
         ([], []) => Ok(Condition::None),
         ([b"*"], []) => Ok(Condition::Exists),
         ([], [b"*"]) => Ok(Condition::absent()),
-        // A star in quotes would always hold, and let one client take another's lock.
+        // Reject anything else: a quoted `*` would always hold, letting one client take another's lock.
         (tags, []) | ([], tags) if !tags.iter().all(is_version) => {
             let detail = "If-Match and If-None-Match take the ETag of an answer, such as \"17\", or * without quotes";
             Err(Problem::new(kind::CONDITION_INVALID, detail))
         }
-        // Only strong tags match here: a weak one never does.
-        (tags, []) => Ok(Condition::Versions(tags.iter().filter_map(|tag| version(tag)).collect())),
-        ([], tags) => Ok(Condition::Not(tags.iter().filter_map(unweakened).collect())),
+        // `If-Match` uses strong comparison, so weak tags never match.
+        (tags, []) => {
+            Ok(Condition::Versions(tags.iter().filter_map(|tag| parse_version(tag)).collect()))
+        }
+        ([], tags) => Ok(Condition::Not(tags.iter().filter_map(weak_version).collect())),
         _ => {
             let detail = "send either If-Match or If-None-Match, not both";
             Err(Problem::new(kind::CONDITION_INVALID, detail))
@@ -201,14 +204,14 @@ fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
 }
 
 /// The entity tags in all headers of this name.
-fn listed<'a>(asked: &'a HeaderMap, name: &HeaderName) -> Vec<&'a [u8]> {
-    let values = asked.get_all(name).iter();
+fn entity_tags<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<&'a [u8]> {
+    let values = headers.get_all(name).iter();
     let tags = values.flat_map(|value| value.as_bytes().split(|&byte| byte == b','));
     tags.map(<[u8]>::trim_ascii).filter(|tag| !tag.is_empty()).collect()
 }
 
-/// The version that a tag names. Many forget its quotes.
-fn version(tag: &[u8]) -> Option<u64> {
+/// Parses the version in an entity tag. Quotes are optional, since users often omit them.
+fn parse_version(tag: &[u8]) -> Option<u64> {
     let quoted = tag.strip_prefix(b"\"").and_then(|tag| tag.strip_suffix(b"\""));
     let digits = quoted.unwrap_or(tag);
     std::str::from_utf8(digits).ok()?.parse().ok()
@@ -217,12 +220,14 @@ fn version(tag: &[u8]) -> Option<u64> {
 fn fence(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     let Some(value) = headers.get(FENCE) else { return Ok(None) };
     let detail = "Stator-Fence is a fencing token: the ETag that a lock had when it was taken, such as \"17\"";
-    version(value.as_bytes()).map(Some).ok_or_else(|| Problem::new(kind::CONDITION_INVALID, detail))
+    parse_version(value.as_bytes())
+        .map(Some)
+        .ok_or_else(|| Problem::new(kind::CONDITION_INVALID, detail))
 }
 
-/// The id of a request that may be repeated, and when it was first sent. A `UUIDv7` has both.
+/// Parses `Idempotency-Key`, a `UUIDv7`, into the request's id and the time when it was first sent.
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<(u128, WallTime)>, Problem> {
-    let Some(value) = headers.get(ONCE) else { return Ok(None) };
+    let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let text: String = value.to_str().unwrap_or_default().replace(['-', '"'], "");
     let id = u128::from_str_radix(&text, 16).ok().filter(|_| text.len() == 32);
     let id = id.filter(|id| id >> 76 & 0xf == 7).ok_or_else(|| {
@@ -230,22 +235,22 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<(u128, WallTime)>, Prob
                       first sent";
         Problem::new(kind::CONDITION_INVALID, detail)
     })?;
-    let at = WallTime::from_millis((id >> 80) as u64);
-    if at > clock::now().after(MOST_AHEAD) {
+    let sent_at = WallTime::from_millis((id >> 80) as u64);
+    if sent_at > clock::now().after(MAX_CLOCK_SKEW) {
         let detail = "the time in Idempotency-Key is in the future: set the clock of this machine";
         return Err(Problem::new(kind::CONDITION_INVALID, detail));
     }
-    Ok(Some((id, at)))
+    Ok(Some((id, sent_at)))
 }
 
-/// The id of a write that may be repeated, which also depends on what is written. While the cluster `is_mixed`, it leaves out
-/// the parts that older releases don't cover, so that a repetition at another node has the same id.
+/// Derives the id of a retryable write from its idempotency key and content. In a mixed-version cluster,
+/// omits the inputs that older releases don't hash, so that a retry on another node gets the same id.
 fn write_id(
     key: u128,
     headers: &HeaderMap,
     params: &QueryParams,
     mutation: &Mutation,
-    is_mixed: bool,
+    is_mixed_version: bool,
 ) -> WriteId {
     let names = [IF_MATCH, IF_NONE_MATCH, headers::CONTEXT, FENCE, headers::TTL, headers::EXPIRES];
     let number = if let Mutation::Add(amount, _) = mutation { amount.whole() } else { None };
@@ -259,7 +264,7 @@ fn write_id(
         Mutation::Renew(_) => [&b"renew"[..], b""],
         Mutation::Update(..) => [&b"update"[..], b""],
     });
-    if !is_mixed {
+    if !is_mixed_version {
         parts.extend(params.get("renew").map(str::as_bytes));
         if let Mutation::Put(value, _) = mutation {
             parts.push(&value.metadata.content_type);

@@ -1,4 +1,4 @@
-//! Answers updates of typed objects, and reads single members.
+//! Responses to updates of typed objects, and reads of single members.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -8,36 +8,36 @@ use stator_core::object::ObjectKey;
 use stator_core::types::Document;
 use stator_db::{UpdateOutcome, json};
 
-use super::{headers, replicas};
-use crate::http::front::Front;
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use super::{headers, replicas_header};
+use crate::http::api_state::ApiState;
+use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::QueryParams;
 
-/// The answer to an update: the new value, as plain text for `?add=`.
-pub(super) fn updated(updated: &UpdateOutcome, is_sum: bool) -> Response {
+/// Builds the response to an update: the new value, as plain text for `?add=`.
+pub(super) fn updated(updated: &UpdateOutcome, returns_sum: bool) -> Response {
     let mut response = respond(updated.after.as_ref());
-    if is_sum {
+    if returns_sum {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     }
-    // Clients tell a node's answers from a proxy's by its headers.
-    let answered = updated.ack.as_ref().map(|written| written.replicas).unwrap_or_default();
-    response.headers_mut().insert(headers::REPLICAS, replicas(answered, Intent::Write));
+    // Always set: clients use this header to distinguish a node's response from a proxy's.
+    let acks = updated.ack.as_ref().map(|put| put.replicas).unwrap_or_default();
+    response.headers_mut().insert(headers::REPLICAS, replicas_header(acks, Intent::Write));
     response
 }
 
 /// `GET …?member=NAME`: one field of a map, or `true` for a member of a set.
 pub(super) async fn member(
-    front: &Front,
+    api: &ApiState,
     key: ObjectKey,
     params: &QueryParams,
     name: &str,
-) -> Answer {
+) -> HandlerResult {
     let name =
         json::bytes(name).map_err(|error| Problem::new(kind::QUERY_INVALID, error.to_string()))?;
-    let found = front.db(params.db_options()?).member(&key, &name).await;
-    let (value, answered) = found.map_err(Problem::of_read)?;
+    let result = api.db(params.db_options()?).member(&key, &name).await;
+    let (value, counts) = result.map_err(Problem::from_read)?;
     let mut common = HeaderMap::new();
-    common.insert(headers::REPLICAS, replicas(answered, Intent::Read));
+    common.insert(headers::REPLICAS, replicas_header(counts, Intent::Read));
     common.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if value.is_none() {
         return Err(

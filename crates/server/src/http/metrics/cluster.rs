@@ -1,19 +1,19 @@
-//! The cluster as this node sees it: its members, how much may still be lost, and what moves.
+//! Cluster metrics as seen by this node: members, fault tolerance and ring changes.
 
 use std::fmt;
 
 use stator_core::membership::admin::{ChangeStatus, ClusterStatus, MemberState};
 
-use super::page::{Page, by, flag, seconds};
-use super::reading::Reading;
+use super::page::{MetricsPage, flag, label, seconds};
 use super::replicas::name_of;
-use crate::endurance::Endurance;
+use super::snapshot::MetricsSnapshot;
+use crate::fault_tolerance::FaultTolerance;
 
-pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    members(reading, page)?;
-    peers(reading, page)?;
-    endurance(reading, page)?;
-    change(reading, page)
+pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    members(snapshot, page)?;
+    peers(snapshot, page)?;
+    fault_tolerance(snapshot, page)?;
+    change(snapshot, page)
 }
 
 const STATES: [(&str, MemberState); 5] = [
@@ -24,12 +24,12 @@ const STATES: [(&str, MemberState); 5] = [
     ("removed", MemberState::Removed),
 ];
 
-fn members(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let ring = reading.view.ring.as_ref();
+fn members(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let ring = snapshot.view.ring.as_ref();
     page.gauge(
         "stator_ready",
         "1 if the node is ready: it is a member and has reached enough others for a put and a get.",
-        flag(reading.is_ready),
+        flag(snapshot.is_ready),
     )?;
     page.gauge(
         "stator_ring_version",
@@ -39,7 +39,7 @@ fn members(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.gauge(
         "stator_ring_share_ratio",
         "The fraction of all replicas that this node owns.",
-        ring.map_or(0.0, |ring| ring.share(reading.me)),
+        ring.map_or(0.0, |ring| ring.share(snapshot.me)),
     )?;
     let count = |cluster: &ClusterStatus, state| {
         cluster.members.iter().filter(|member| member.state == state).count() as f64
@@ -47,33 +47,33 @@ fn members(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.gauges(
         "stator_members",
         "Nodes of the cluster as seen by this node, by state.",
-        reading.cluster.iter().flat_map(|cluster| {
-            STATES.map(|(name, state)| (by("state", name), count(cluster, state)))
+        snapshot.cluster.iter().flat_map(|cluster| {
+            STATES.map(|(name, state)| (label("state", name), count(cluster, state)))
         }),
     )
 }
 
-fn peers(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let known = reading.cluster.iter().flat_map(|cluster| &cluster.members);
-    let others: Vec<_> = known.filter(|member| member.id != reading.me).collect();
-    let each = || others.iter().map(|member| (by("peer", member.name.clone()), *member));
+fn peers(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let members = snapshot.cluster.iter().flat_map(|cluster| &cluster.members);
+    let others: Vec<_> = members.filter(|member| member.id != snapshot.me).collect();
+    let per_peer = || others.iter().map(|member| (label("peer", member.name.clone()), *member));
     page.gauges(
         "stator_peer_up",
         "1 if this node considers the peer up.",
-        each().map(|(labels, member)| (labels, flag(member.state == MemberState::Up))),
+        per_peer().map(|(labels, member)| (labels, flag(member.state == MemberState::Up))),
     )?;
     page.gauges(
         "stator_peer_phi",
         "Suspicion by the phi-accrual detector, the worse of both directions; a peer at 8 or more \
          is considered down.",
-        each().map(|(labels, member)| (labels, finite(member.phi))),
+        per_peer().map(|(labels, member)| (labels, finite(member.phi))),
     )?;
     page.gauges(
         "stator_peer_silence_seconds",
         "Time since the peer was last heard from; missing if it never was.",
-        each().filter_map(|(labels, member)| Some((labels, seconds(member.silent_for?)))),
+        per_peer().filter_map(|(labels, member)| Some((labels, seconds(member.silent_for?)))),
     )?;
-    let stats = &reading.stats;
+    let stats = &snapshot.stats;
     page.counter("stator_peers_down", "Times that a peer was considered down.", stats.peers_down)?;
     page.counter("stator_peers_back", "Times that a peer came back up.", stats.peers_up)?;
     page.counter(
@@ -94,69 +94,71 @@ fn peers(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     )
 }
 
-fn endurance(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let shards = &reading.condition.total;
-    let found = reading.view.ring.as_ref().map(|ring| Endurance::of(ring, &reading.view, shards));
-    let each = |of: fn(&stator_core::ring::Tolerance) -> u32| {
-        found.iter().flat_map(move |found| {
-            [("data", &found.data), ("quorum", &found.quorum)]
-                .map(|(keeps, tolerance)| (by("keeps", keeps), f64::from(of(tolerance))))
+fn fault_tolerance(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let shards = &snapshot.node_status.total;
+    let summary =
+        snapshot.view.ring.as_ref().map(|ring| FaultTolerance::new(ring, &snapshot.view, shards));
+    let samples = |field: fn(&stator_core::ring::Tolerance) -> u32| {
+        summary.iter().flat_map(move |summary| {
+            [("data", &summary.data), ("quorum", &summary.quorum)]
+                .map(|(keeps, tolerance)| (label("keeps", keeps), f64::from(field(tolerance))))
         })
     };
     page.gauges(
         "stator_tolerable_node_losses",
         "How many more nodes may be lost, whichever they are, while each partition keeps a copy in \
          sync (data) or a majority of its copies (quorum), as far as this node knows.",
-        each(|tolerance| tolerance.nodes),
+        samples(|tolerance| tolerance.nodes),
     )?;
     page.gauges(
         "stator_tolerable_zone_losses",
         "How many more zones may be lost, by the same rules as nodes.",
-        each(|tolerance| tolerance.zones),
+        samples(|tolerance| tolerance.zones),
     )?;
     page.gauges(
         "stator_partitions_short",
         "Partitions of which no copy (data) or no majority of copies (quorum) is in sync and \
          reachable.",
-        each(|tolerance| tolerance.under_replicated),
+        samples(|tolerance| tolerance.under_replicated),
     )?;
     page.gauge(
         "stator_partitions_under_replicated",
         "Partitions of this node that have fewer copies in sync than they should, because other \
          nodes are down, catching up or being filled.",
-        found.map_or(0.0, |found| found.under_replicated as f64),
+        summary.map_or(0.0, |summary| summary.under_replicated as f64),
     )
 }
 
-/// A change of the ring under way, and which nodes it waits for: why a partition does not move.
-fn change(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let change = reading.cluster.as_ref().and_then(|cluster| cluster.change.as_ref());
-    let figure = |of: fn(&ChangeStatus) -> usize| change.map_or(0.0, |change| of(change) as f64);
+/// The ring change in progress, and the nodes that are holding it up.
+fn change(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let change = snapshot.cluster.as_ref().and_then(|cluster| cluster.change.as_ref());
+    let value =
+        |field: fn(&ChangeStatus) -> usize| change.map_or(0.0, |change| field(change) as f64);
     page.gauge(
         "stator_transition_partitions",
         "Partitions that change owners; 0 if no change of the ring is in progress.",
-        figure(|change| change.partitions),
+        value(|change| change.partitions),
     )?;
     page.gauge(
         "stator_transition_partitions_left",
         "Partitions that change owners and are not settled yet.",
-        figure(|change| change.partitions_left),
+        value(|change| change.partitions_left),
     )?;
     page.gauge(
         "stator_transition_replicas_left",
         "Replicas that their new owners still have to copy.",
-        figure(|change| change.replicas_left),
+        value(|change| change.replicas_left),
     )?;
     let awaited = change.iter().flat_map(|change| &change.waits_for);
     page.gauges(
         "stator_transition_waits_for",
         "1 for each node that the change waits for: it has partitions to copy, confirm or hand \
          over.",
-        awaited.map(|&node| (by("peer", name_of(reading, node)), 1.0)),
+        awaited.map(|&node| (label("peer", name_of(snapshot, node)), 1.0)),
     )
 }
 
-/// Prometheus gets the largest number instead of infinity.
+/// Replaces a non-finite phi with `f64::MAX`.
 fn finite(phi: f64) -> f64 {
     if phi.is_finite() { phi } else { f64::MAX }
 }

@@ -1,4 +1,4 @@
-//! The three kinds of metrics, as samples with labels. `prometheus-client` writes them.
+//! Writes counters, gauges and histograms through `prometheus-client`.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,17 +8,17 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::exemplar::Exemplar;
 use stator_node::Distribution;
 
-/// The labels of one sample; a metric without labels has one sample with none.
+/// The labels of one sample, which may be empty.
 pub(super) type Labels = Vec<(&'static str, String)>;
 
-pub(super) struct Page<'a>(DescriptorEncoder<'a>);
+pub(super) struct MetricsPage<'a>(DescriptorEncoder<'a>);
 
-impl<'a> Page<'a> {
+impl<'a> MetricsPage<'a> {
     pub(super) const fn new(encoder: DescriptorEncoder<'a>) -> Self {
         Self(encoder)
     }
 
-    /// Metrics that only grow. `_total` is appended to the name.
+    /// Writes a counter family. `_total` is appended to the name.
     pub(super) fn counters(
         &mut self,
         name: &str,
@@ -33,12 +33,12 @@ impl<'a> Page<'a> {
         Ok(())
     }
 
-    /// The same, with one sample that has no labels.
+    /// Writes a counter without labels.
     pub(super) fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
         self.counters(name, help, [(Labels::new(), value as f64)])
     }
 
-    /// Metrics that go up and down.
+    /// Writes a gauge family.
     pub(super) fn gauges(
         &mut self,
         name: &str,
@@ -52,12 +52,12 @@ impl<'a> Page<'a> {
         Ok(())
     }
 
-    /// The same, with one sample that has no labels.
+    /// Writes a gauge without labels.
     pub(super) fn gauge(&mut self, name: &str, help: &str, value: f64) -> fmt::Result {
         self.gauges(name, help, [(Labels::new(), value)])
     }
 
-    /// Distributions of values. Bounds and sum are divided by `unit` to match the unit in the name.
+    /// Writes a histogram family. Bounds and sum are divided by `unit` to match the unit in the name.
     pub(super) fn histograms<'d>(
         &mut self,
         name: &str,
@@ -83,14 +83,14 @@ impl<'a> Page<'a> {
 }
 
 /// Histograms that count microseconds are reported in seconds.
-pub(super) const MICROS_IN_A_SECOND: f64 = 1e6;
+pub(super) const MICROS_PER_SECOND: f64 = 1e6;
 
-pub(super) fn by(name: &'static str, value: impl Into<String>) -> Labels {
+pub(super) fn label(name: &'static str, value: impl Into<String>) -> Labels {
     vec![(name, value.into())]
 }
 
-pub(super) const fn flag(holds: bool) -> f64 {
-    if holds { 1.0 } else { 0.0 }
+pub(super) const fn flag(value: bool) -> f64 {
+    if value { 1.0 } else { 0.0 }
 }
 
 pub(super) const fn seconds(time: Duration) -> f64 {

@@ -1,12 +1,12 @@
-//! The process itself, as Linux reports it, with the metric names of all Prometheus clients.
+//! Process metrics from Linux's `/proc`, under the standard Prometheus names.
 
 use std::fmt;
 use std::fs;
 
-use super::page::{Labels, Page, seconds};
-use super::reading::Reading;
+use super::page::{Labels, MetricsPage, seconds};
+use super::snapshot::MetricsSnapshot;
 
-/// What the system reports of this process.
+/// This process's resource usage.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Process {
     cpu_seconds: f64,
@@ -19,7 +19,7 @@ impl Process {
     /// Reads `/proc/self`; none if it does not exist.
     pub(super) fn read() -> Option<Self> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        let (user_ticks, system_ticks, threads, pages) = fields(&stat)?;
+        let (user_ticks, system_ticks, threads, pages) = parse_stat(&stat)?;
         let ticks = (user_ticks + system_ticks) as f64;
         let open_files = fs::read_dir("/proc/self/fd").ok()?.count() as u64;
         Some(Self {
@@ -32,54 +32,57 @@ impl Process {
     }
 }
 
-/// Times, threads and pages from `/proc/PID/stat`. The process name, in parentheses, may contain
-/// anything.
-fn fields(stat: &str) -> Option<(u64, u64, u64, u64)> {
-    let behind_the_name = stat.rsplit_once(") ")?.1;
-    let fields: Vec<&str> = behind_the_name.split(' ').collect();
+/// Parses user ticks, system ticks, threads and resident pages from `/proc/PID/stat`. The process name, in
+/// parentheses, may contain any character.
+fn parse_stat(stat: &str) -> Option<(u64, u64, u64, u64)> {
+    let after_name = stat.rsplit_once(") ")?.1;
+    let fields: Vec<&str> = after_name.split(' ').collect();
     // The state, field 3 of proc(5), is the first here.
     let number = |field: usize| fields.get(field - 3)?.trim().parse().ok();
     Some((number(14)?, number(15)?, number(20)?, number(24)?))
 }
 
-pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
+pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     page.gauges(
         "stator_build_info",
         "Always 1; the labels are the node's name and version.",
         [(
-            vec![("node", reading.name.clone()), ("version", env!("CARGO_PKG_VERSION").to_owned())],
+            vec![
+                ("node", snapshot.name.clone()),
+                ("version", env!("CARGO_PKG_VERSION").to_owned()),
+            ],
             1.0,
         )],
     )?;
-    page.gauge("stator_uptime_seconds", "Time since the start.", seconds(reading.stats.uptime))?;
+    page.gauge("stator_uptime_seconds", "Time since the start.", seconds(snapshot.stats.uptime))?;
     page.gauge(
         "stator_clock_offset_seconds",
         "How far the system's clock is ahead of the cluster's time; beyond 1 s either way, the node uses the cluster's.",
-        reading.stats.clock_offset_millis as f64 / 1000.0,
+        snapshot.stats.clock_offset_millis as f64 / 1000.0,
     )?;
     page.gauges(
         "stator_certificate_expiry_timestamp_seconds",
         "When the certificate for TLS expires, in seconds since 1970.",
-        reading.certificate_expires.map(|at| (Labels::new(), at as f64)),
+        snapshot.certificate_expires.map(|at| (Labels::new(), at as f64)),
     )?;
-    let one = |of: fn(&Process) -> f64| {
-        reading.process.as_ref().map(|process| (Labels::new(), of(process)))
+    let sample = |field: fn(&Process) -> f64| {
+        snapshot.process.as_ref().map(|process| (Labels::new(), field(process)))
     };
     page.counters(
         "process_cpu_seconds",
         "CPU time, user and system.",
-        one(|process| process.cpu_seconds),
+        sample(|process| process.cpu_seconds),
     )?;
     page.gauges(
         "process_resident_memory_bytes",
         "Memory in use.",
-        one(|process| process.resident_bytes as f64),
+        sample(|process| process.resident_bytes as f64),
     )?;
-    page.gauges("process_threads", "Threads.", one(|process| process.threads as f64))?;
+    page.gauges("process_threads", "Threads.", sample(|process| process.threads as f64))?;
     page.gauges(
         "process_open_fds",
         "Open files and connections.",
-        one(|process| process.open_files as f64),
+        sample(|process| process.open_files as f64),
     )
 }
 
@@ -88,18 +91,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_spaces_and_parentheses_moves_no_field() {
+    fn parses_name_with_spaces_and_parentheses() {
         // Each field after the name has its own number as its value, as proc(5) counts them.
         let rest: Vec<String> = (4..=30).map(|number| number.to_string()).collect();
         let stat = format!("4711 (stator (a) b) S {}\n", rest.join(" "));
-        assert_eq!(fields(&stat), Some((14, 15, 20, 24)));
-        assert_eq!(fields("4711 (stator) S 1 2"), None);
-        assert_eq!(fields(""), None);
+        assert_eq!(parse_stat(&stat), Some((14, 15, 20, 24)));
+        assert_eq!(parse_stat("4711 (stator) S 1 2"), None);
+        assert_eq!(parse_stat(""), None);
     }
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
-    fn this_process_uses_memory_and_threads() {
+    fn reads_own_process_stats() {
         let Some(process) = Process::read() else { return };
         assert!(process.resident_bytes > 1 << 20, "{process:?}");
         assert!(process.threads >= 1 && process.open_files >= 1, "{process:?}");

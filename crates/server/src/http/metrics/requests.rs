@@ -1,48 +1,48 @@
-//! Requests of clients and their results.
+//! Metrics for client requests and their outcomes.
 
 use std::fmt;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use stator_node::{ApiStats, RequestOutcome, RequestStats};
 
-use super::page::{Labels, MICROS_IN_A_SECOND, Page, by};
-use super::reading::Reading;
+use super::page::{Labels, MICROS_PER_SECOND, MetricsPage, label};
+use super::snapshot::MetricsSnapshot;
 
 /// The label of all buckets that are not counted by name.
 const OTHER_BUCKETS: &str = "*";
-/// What would break a label, or make it ambiguous.
+/// Characters that would break a label or make it ambiguous.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'*').add(b'"').add(b'\\');
 
-pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    asked(reading, page)?;
-    buckets(reading, page)?;
+pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    client_requests(snapshot, page)?;
+    buckets(snapshot, page)?;
     page.counter(
         "stator_failed_sign_ins",
         "Sign-ins with a wrong name, password or token, through any API.",
-        reading.failed_sign_ins,
+        snapshot.failed_sign_ins,
     )?;
-    coordinated(reading, page)?;
-    shortfalls(reading, page)
+    coordinated(snapshot, page)?;
+    shortfalls(snapshot, page)
 }
 
 fn labels(api: &ApiStats, kind: &RequestStats) -> Labels {
     vec![("door", api.api.name().to_owned()), ("operation", kind.kind.name().to_owned())]
 }
 
-/// Whether an operation can have this result: only gets find nothing, or several versions.
-fn can_be(kind: &RequestStats, outcome: RequestOutcome) -> bool {
+/// Whether an operation can have this outcome. Only gets end in not-found or conflict.
+fn is_possible(kind: &RequestStats, outcome: RequestOutcome) -> bool {
     kind.kind == stator_node::OperationKind::Get
         || !matches!(outcome, RequestOutcome::NotFound | RequestOutcome::Conflict)
 }
 
-fn asked(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let stats = &reading.stats;
+fn client_requests(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let stats = &snapshot.stats;
     let kinds = || stats.apis.iter().flat_map(|api| api.requests.iter().map(move |k| (api, k)));
     page.counters(
         "stator_requests",
         "Operations that clients requested from this node, by API and outcome.",
         kinds().flat_map(|(api, kind)| {
-            kind.outcomes.iter().filter(|(outcome, _)| can_be(kind, *outcome)).map(
+            kind.outcomes.iter().filter(|(outcome, _)| is_possible(kind, *outcome)).map(
                 move |&(outcome, count)| {
                     let mut labels = labels(api, kind);
                     labels.push(("outcome", outcome.name().to_owned()));
@@ -54,34 +54,34 @@ fn asked(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.histograms(
         "stator_request_duration_seconds",
         "Duration of client operations within this node and its peers, whatever the outcome.",
-        MICROS_IN_A_SECOND,
+        MICROS_PER_SECOND,
         kinds().map(|(api, kind)| (labels(api, kind), &kind.micros)),
     )?;
     page.counters(
         "stator_slow_requests",
         "Client operations that took longer than the slow log's threshold.",
-        stats.apis.iter().map(|api| (by("door", api.api.name()), api.slow as f64)),
+        stats.apis.iter().map(|api| (label("door", api.api.name()), api.slow as f64)),
     )?;
     page.gauge(
         "stator_requests_in_flight",
         "Client operations in progress.",
         stats.in_flight as f64,
     )?;
-    let classes = ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(reading.responses);
+    let classes = ["1xx", "2xx", "3xx", "4xx", "5xx"].into_iter().zip(snapshot.responses);
     page.counters(
         "stator_http_responses",
         "HTTP responses to any request, by class of status.",
-        classes.map(|(class, count)| (by("status", class), count as f64)),
+        classes.map(|(class, count)| (label("status", class), count as f64)),
     )
 }
 
-fn buckets(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let stats = &reading.stats.buckets;
-    let named = stats.by_name.iter();
-    let named =
-        named.map(|(name, load)| (percent_encode(name.as_bytes(), ESCAPED).to_string(), load));
+fn buckets(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let stats = &snapshot.stats.buckets;
+    let by_name = stats.by_name.iter();
+    let by_name =
+        by_name.map(|(name, load)| (percent_encode(name.as_bytes(), ESCAPED).to_string(), load));
     let samples =
-        named.chain([(OTHER_BUCKETS.to_owned(), &stats.other)]).flat_map(|(name, load)| {
+        by_name.chain([(OTHER_BUCKETS.to_owned(), &stats.other)]).flat_map(|(name, load)| {
             [("read", load.reads), ("write", load.writes)].map(|(access, count)| {
                 (vec![("bucket", name.clone()), ("access", access.to_owned())], count as f64)
             })
@@ -93,9 +93,9 @@ fn buckets(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     )
 }
 
-fn coordinated(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let stats = &reading.stats;
-    let of = |operation: &str, outcome: &str, count: u64| {
+fn coordinated(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let stats = &snapshot.stats;
+    let sample = |operation: &str, outcome: &str, count: u64| {
         let labels = vec![("operation", operation.to_owned()), ("outcome", outcome.to_owned())];
         (labels, count as f64)
     };
@@ -104,18 +104,21 @@ fn coordinated(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "Gets and puts that this node coordinated, for its own clients and for other nodes; a \
          delete counts as a put.",
         [
-            of("get", "done", stats.gets),
-            of("get", "failed", stats.gets_failed),
-            of("put", "done", stats.puts),
-            of("put", "refused", stats.puts_refused),
-            of("put", "indeterminate", stats.puts_indeterminate),
+            sample("get", "done", stats.gets),
+            sample("get", "failed", stats.gets_failed),
+            sample("put", "done", stats.puts),
+            sample("put", "refused", stats.puts_refused),
+            sample("put", "indeterminate", stats.puts_indeterminate),
         ],
     )?;
     page.histograms(
         "stator_coordination_duration_seconds",
         "Time that the coordinator of a get or put took, from start to answer.",
-        MICROS_IN_A_SECOND,
-        [(by("operation", "get"), &stats.get_micros), (by("operation", "put"), &stats.put_micros)],
+        MICROS_PER_SECOND,
+        [
+            (label("operation", "get"), &stats.get_micros),
+            (label("operation", "put"), &stats.put_micros),
+        ],
     )?;
     page.histograms(
         "stator_siblings",
@@ -123,8 +126,8 @@ fn coordinated(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
          was minted here.",
         1.0,
         [
-            (by("operation", "get"), &stats.get_siblings),
-            (by("operation", "put"), &stats.put_siblings),
+            (label("operation", "get"), &stats.get_siblings),
+            (label("operation", "put"), &stats.put_siblings),
         ],
     )?;
     page.counter("stator_minted", "Writes that this node minted as a replica.", stats.minted)?;
@@ -136,9 +139,9 @@ fn coordinated(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     )
 }
 
-fn shortfalls(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let short = &reading.stats.shortfalls;
-    let of = |operation: &str, reason: &str, count: u64| {
+fn shortfalls(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let counts = &snapshot.stats.shortfalls;
+    let sample = |operation: &str, reason: &str, count: u64| {
         let labels = vec![("operation", operation.to_owned()), ("reason", reason.to_owned())];
         (labels, count as f64)
     };
@@ -149,12 +152,12 @@ fn shortfalls(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
          ring has fewer nodes than the bucket's number of replicas (small_ring); the last two were \
          acknowledged.",
         [
-            of("get", "unreachable", short.gets_unreachable),
-            of("get", "late", short.gets_timed_out),
-            of("put", "unreachable", short.puts_unreachable),
-            of("put", "late", short.puts_timed_out),
-            of("put", "fallbacks", short.puts_on_fallbacks),
-            of("put", "small_ring", short.puts_on_fewer_nodes),
+            sample("get", "unreachable", counts.gets_unreachable),
+            sample("get", "late", counts.gets_timed_out),
+            sample("put", "unreachable", counts.puts_unreachable),
+            sample("put", "late", counts.puts_timed_out),
+            sample("put", "fallbacks", counts.puts_on_fallbacks),
+            sample("put", "small_ring", counts.puts_on_fewer_nodes),
         ],
     )
 }

@@ -1,22 +1,22 @@
-//! How stale reads may be, as the node estimates it.
+//! Metrics for the node's estimate of read staleness.
 
 use std::fmt;
 
 use stator_client::EstimateDocument;
 
-use super::page::{Labels, Page};
-use super::reading::Reading;
+use super::page::{Labels, MetricsPage};
+use super::snapshot::MetricsSnapshot;
 
-pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let told = &reading.staleness;
+pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let report = &snapshot.staleness;
     page.gauges(
         "stator_staleness_probability",
         "The probability that a get through another node misses a put through this one that was \
          acknowledged after_ms milliseconds before the get began, with n replicas of which r are \
          read and w written, while all of them can be reached.",
-        told.estimates.iter().flat_map(|estimate| {
+        report.estimates.iter().flat_map(|estimate| {
             estimate.stale.iter().map(|step| {
-                let mut labels = setting(estimate);
+                let mut labels = quorum_labels(estimate);
                 labels.push(("after_ms", step.after_ms.to_string()));
                 (labels, step.probability)
             })
@@ -25,18 +25,19 @@ pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.gauges(
         "stator_staleness_window_seconds",
         "Time after its acknowledgement at which 99.9 % of such gets see a put.",
-        told.estimates
+        report
+            .estimates
             .iter()
-            .map(|estimate| (setting(estimate), estimate.seen_by_999_per_mille_ms / 1e3)),
+            .map(|estimate| (quorum_labels(estimate), estimate.seen_by_999_per_mille_ms / 1e3)),
     )?;
     page.gauge(
         "stator_staleness_watched_puts",
         "Puts on which the estimates are based; the newest have the most weight.",
-        f64::from(told.watched_puts),
+        f64::from(report.watched_puts),
     )
 }
 
-fn setting(estimate: &EstimateDocument) -> Labels {
+fn quorum_labels(estimate: &EstimateDocument) -> Labels {
     let EstimateDocument { n, r, w, .. } = estimate;
     vec![("n", n.to_string()), ("r", r.to_string()), ("w", w.to_string())]
 }

@@ -4,22 +4,22 @@ use std::fmt;
 
 use stator_node::{DiskSpace, QueueStats};
 
-use super::page::{Labels, MICROS_IN_A_SECOND, Page, flag};
-use super::reading::Reading;
+use super::page::{Labels, MICROS_PER_SECOND, MetricsPage, flag};
+use super::snapshot::MetricsSnapshot;
 
-pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    store(reading, page)?;
-    disk(reading, page)?;
+pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    store(snapshot, page)?;
+    disk(snapshot, page)?;
     page.gauge(
         "stator_backup_completed_timestamp_seconds",
         "When the last complete backup ended, in seconds since 1970; 0 if no backup was reported to this node.",
-        reading.stats.last_backup.map_or(0, |time| time.as_millis() / 1000) as f64,
+        snapshot.stats.last_backup.map_or(0, |time| time.as_millis() / 1000) as f64,
     )?;
-    queues(reading, page)
+    queues(snapshot, page)
 }
 
-fn store(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let (store, writer) = (&reading.stats.store, &reading.stats.writer);
+fn store(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let (store, writer) = (&snapshot.stats.store, &snapshot.stats.writer);
     page.gauge(
         "stator_store_disk_bytes",
         "Bytes of the store on disk (in memory, for the memory engine).",
@@ -30,7 +30,7 @@ fn store(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "Approximate number of stored objects.",
         store.approximate_objects as f64,
     )?;
-    let cache = &reading.condition.total.cache;
+    let cache = &snapshot.node_status.total.cache;
     page.gauge(
         "stator_object_cache_bytes",
         "Bytes of cached objects; the limit is cache_bytes less a part for the engine.",
@@ -55,30 +55,31 @@ fn store(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.histograms(
         "stator_store_sync_duration_seconds",
         "Duration of each sync of the store's log.",
-        MICROS_IN_A_SECOND,
+        MICROS_PER_SECOND,
         [(Labels::new(), &writer.sync_micros)],
     )?;
     page.histograms(
         "stator_store_write_duration_seconds",
         "Time that the engine took to write the batches of each sync.",
-        MICROS_IN_A_SECOND,
+        MICROS_PER_SECOND,
         [(Labels::new(), &writer.write_micros)],
     )?;
     page.gauge(
         "stator_disk_stalled",
         "1 while the disk has not answered for 5 s; the node is not ready then.",
-        flag(reading.stats.is_disk_stalled),
+        flag(snapshot.stats.is_disk_stalled),
     )?;
     page.gauge(
         "stator_disk_reserve_reached",
         "1 while new values are refused because the disk is nearly full.",
-        flag(reading.condition.total.disk_reserved),
+        flag(snapshot.node_status.total.disk_reserved),
     )
 }
 
-fn disk(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let sample =
-        |of: fn(DiskSpace) -> u64| reading.stats.disk.map(|disk| (Labels::new(), of(disk) as f64));
+fn disk(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let sample = |field: fn(DiskSpace) -> u64| {
+        snapshot.stats.disk.map(|disk| (Labels::new(), field(disk) as f64))
+    };
     page.gauges(
         "stator_disk_free_bytes",
         "Free space on the file system of the store.",
@@ -96,21 +97,21 @@ fn disk(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     )
 }
 
-fn queues(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let stats = &reading.stats;
-    let each = |queue: &'static str, of: fn(&QueueStats) -> u64| {
+fn queues(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
+    let stats = &snapshot.stats;
+    let samples = |queue: &'static str, field: fn(&QueueStats) -> u64| {
         stats.queues.iter().enumerate().map(move |(shard, queues)| {
             let labels = vec![("queue", queue.to_owned()), ("shard", shard.to_string())];
-            (labels, of(queues) as f64)
+            (labels, field(queues) as f64)
         })
     };
     page.gauges(
         "stator_shard_queue_length",
         "Work that waits for a shard: client requests (calls), news from other threads (events) \
          and messages from peers (messages).",
-        each("calls", |queues| queues.calls)
-            .chain(each("events", |queues| queues.events))
-            .chain(each("messages", |queues| queues.messages)),
+        samples("calls", |queues| queues.calls)
+            .chain(samples("events", |queues| queues.events))
+            .chain(samples("messages", |queues| queues.messages)),
     )?;
     page.gauges(
         "stator_shard_unsynced_bytes",

@@ -9,50 +9,50 @@ use stator_client::HistoryDocument;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::http::front::{Front, Shared};
-use crate::http::history::STEP;
+use crate::http::api_state::{ApiState, SharedApi};
+use crate::http::history::SAMPLES_PER_STEP;
 use crate::http::json;
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Problem};
+use crate::http::problem::{HandlerResult, Problem};
 use crate::http::query::QueryParams;
 
 /// How often a sample is taken.
-const EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long membership may take to report the cluster's status.
-const PATIENCE: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Takes samples until the API is gone.
-pub(in crate::http) async fn keep(front: Weak<Front>) {
-    let mut ticks = interval(EVERY);
+/// Takes samples until the API state is dropped.
+pub(in crate::http) async fn run_sampler(api: Weak<ApiState>) {
+    let mut ticks = interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Some(front) = front.upgrade() else { return };
-        let condition = front.backend.inspect().await;
-        let cluster = match front.backend.admin(AdminRequest::Status, PATIENCE).await {
+        let Some(api) = api.upgrade() else { return };
+        let status = api.backend.inspect().await;
+        let cluster = match api.backend.admin(AdminRequest::Status, STATUS_TIMEOUT).await {
             Ok(AdminResponse::Status(cluster)) => cluster,
             _ => ClusterStatus::default(),
         };
-        let (me, stats) = ((front.backend.me(), front.backend.name()), front.backend.stats());
-        front.history.record(me, stats, &condition, &cluster);
+        let (me, stats) = ((api.backend.me(), api.backend.name()), api.backend.stats());
+        api.history.record(me, stats, &status, &cluster);
     }
 }
 
 /// `GET /v1/node/history`.
-pub(in crate::http) async fn answer(front: Shared, request: Request) -> Answer {
+pub(in crate::http) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed(request.method(), "GET, HEAD"));
     }
-    QueryParams::parse(Target::of(&request).query, &[])?;
-    Ok(json::response(StatusCode::OK, &told(&front)))
+    QueryParams::parse(Target::from_request(&request).query, &[])?;
+    Ok(json::response(StatusCode::OK, &report(&api)))
 }
 
-/// The last ten minutes of this node.
-pub(in crate::http) fn told(front: &Front) -> HistoryDocument {
+/// Builds the report of this node's last ten minutes.
+pub(in crate::http) fn report(api: &ApiState) -> HistoryDocument {
     HistoryDocument {
-        name: front.backend.name().to_owned(),
-        id: front.backend.me().to_string(),
-        step_seconds: STEP as u64,
-        steps: front.history.steps(),
+        name: api.backend.name().to_owned(),
+        id: api.backend.me().to_string(),
+        step_seconds: SAMPLES_PER_STEP as u64,
+        steps: api.history.steps(),
     }
 }

@@ -1,8 +1,8 @@
-//! Makes the description of the HTTP API from the code that answers requests.
+//! Generates the OpenAPI document from the handlers' types.
 //!
-//! Schemas come from the types that are serialized as JSON. Query parameters and kinds of problems come from
-//! the tables that requests are checked against. Tests compare the texts and examples here with real answers
-//! (`crates/server/tests/http/openapi.rs`).
+//! Schemas are derived from the types that are serialised as JSON. Query parameters and problem kinds come
+//! from the tables used to validate requests. Tests check the descriptions and examples against real
+//! responses (`crates/server/tests/http/openapi.rs`).
 
 mod backup;
 mod batch;
@@ -30,9 +30,9 @@ use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, Secur
 use utoipa::openapi::{ComponentsBuilder, InfoBuilder, OpenApi, OpenApiBuilder, PathItem, RefOr};
 
 /// The paths of a route, with their descriptions.
-pub(in crate::http) type Described = Vec<(&'static str, PathItem)>;
+pub(in crate::http) type PathItems = Vec<(&'static str, PathItem)>;
 
-pub(in crate::http) fn described() -> Described {
+pub(in crate::http) fn path_items() -> PathItems {
     [
         objects::objects(),
         batch::batch(),
@@ -69,13 +69,13 @@ pub(in crate::http) fn described() -> Described {
     .concat()
 }
 
-/// The whole description.
+/// Generates the complete document as JSON.
 fn document() -> String {
     let mut paths = Paths::new();
     paths.paths.extend(
-        described()
+        path_items()
             .into_iter()
-            .map(|(path, item)| (path.to_owned(), request_id::on(end_mark::on(item)))),
+            .map(|(path, item)| (path.to_owned(), request_id::add_to(end_mark::add_to(item)))),
     );
     let document: OpenApi = OpenApiBuilder::new()
         .info(
@@ -90,8 +90,10 @@ fn document() -> String {
         .security(Some(security()))
         .build();
     let mut text = Vec::new();
-    let lines = PrettyFormatter::with_indent(b" ");
-    document.serialize(&mut Serializer::with_formatter(&mut text, lines)).expect("names are text");
+    let formatter = PrettyFormatter::with_indent(b" ");
+    document
+        .serialize(&mut Serializer::with_formatter(&mut text, formatter))
+        .expect("names are text");
     text.push(b'\n');
     String::from_utf8(text).expect("JSON is text")
 }
@@ -110,42 +112,42 @@ fn security() -> [SecurityRequirement; 3] {
     [scheme(TOKEN), scheme(PASSWORD), SecurityRequirement::default()]
 }
 
-/// The types of all requests and answers.
+/// The schemas of all requests and responses.
 fn components() -> ComponentsBuilder {
     use crate::http::{backup, batch, bucket, changes, cluster, kv, node, problem, staleness, top};
-    let mut parts = Parts::default();
-    parts.add::<backup::Document>();
-    parts.add::<batch::operation::Written<'static>>();
-    parts.add::<batch::outcome::Line>();
-    parts.add::<bucket::list::Document>();
-    parts.add::<bucket::properties::Document>();
-    parts.add_flattened::<changes::Line>(&[]);
-    parts.add::<cluster::Committed>();
-    parts.add::<cluster::Staged>();
-    parts.add::<cluster::members::Document>();
-    parts.add::<cluster::plan::Document>();
-    parts.add::<kv::told::Siblings>();
-    parts.add::<kv::members::ScoredMember>();
-    parts.add::<kv::prefix_delete::Progress>();
-    parts.add_flattened::<kv::listing::line::Line>(&["values"]);
-    parts.add::<problem::Document>();
-    parts.add::<top::Document>();
-    parts.add::<RescueResponse>();
-    parts.add::<UserChanges>();
-    parts.add_complete::<HistoryDocument>();
-    parts.add_complete::<LocateDocument>();
-    parts.add_complete::<ReplicaDocument>();
-    parts.add_complete::<StoredBucketsDocument>();
-    parts.add_complete::<StoredLevelDocument>();
-    parts.add_complete::<StoredPartReport>();
-    parts.add_complete::<UserDocument>();
-    parts.add_complete::<UsersDocument>();
-    parts.add_complete::<cluster::status::Document>();
-    parts.add_complete::<node::Document>();
-    parts.add_complete::<staleness::Document<'static>>();
+    let mut schemas = Schemas::default();
+    schemas.add::<backup::Document>();
+    schemas.add::<batch::operation::Written<'static>>();
+    schemas.add::<batch::outcome::Line>();
+    schemas.add::<bucket::list::Document>();
+    schemas.add::<bucket::properties::Document>();
+    schemas.add_flattened::<changes::Line>(&[]);
+    schemas.add::<cluster::Committed>();
+    schemas.add::<cluster::Staged>();
+    schemas.add::<cluster::members::Document>();
+    schemas.add::<cluster::plan::Document>();
+    schemas.add::<kv::documents::Siblings>();
+    schemas.add::<kv::members::ScoredMember>();
+    schemas.add::<kv::prefix_delete::Progress>();
+    schemas.add_flattened::<kv::listing::line::Line>(&["values"]);
+    schemas.add::<problem::Document>();
+    schemas.add::<top::Document>();
+    schemas.add::<RescueResponse>();
+    schemas.add::<UserChanges>();
+    schemas.add_required::<HistoryDocument>();
+    schemas.add_required::<LocateDocument>();
+    schemas.add_required::<ReplicaDocument>();
+    schemas.add_required::<StoredBucketsDocument>();
+    schemas.add_required::<StoredLevelDocument>();
+    schemas.add_required::<StoredPartReport>();
+    schemas.add_required::<UserDocument>();
+    schemas.add_required::<UsersDocument>();
+    schemas.add_required::<cluster::status::Document>();
+    schemas.add_required::<node::Document>();
+    schemas.add_required::<staleness::Document<'static>>();
     let sign_in = |scheme| SecurityScheme::Http(Http::new(scheme));
     ComponentsBuilder::new()
-        .schemas_from_iter(parts.0)
+        .schemas_from_iter(schemas.0)
         .schemas_from_iter(requests::schemas())
         .security_scheme(TOKEN, sign_in(HttpAuthScheme::Bearer))
         .security_scheme(PASSWORD, sign_in(HttpAuthScheme::Basic))
@@ -153,32 +155,32 @@ fn components() -> ComponentsBuilder {
 
 /// Schemas by name.
 #[derive(Default)]
-struct Parts(Vec<(String, RefOr<Schema>)>);
+struct Schemas(Vec<(String, RefOr<Schema>)>);
 
-impl Parts {
+impl Schemas {
     /// Adds the schema of a type, and those that it refers to.
     fn add<T: ToSchema>(&mut self) {
         self.0.push((T::name().into_owned(), T::schema()));
         T::schemas(&mut self.0);
     }
 
-    /// Adds a type with flattened fields, of which these may be absent.
+    /// Adds a type with flattened fields, and marks the fields in `optional` as not required.
     fn add_flattened<T: ToSchema>(&mut self, optional: &[&str]) {
-        let place = self.0.len();
+        let index = self.0.len();
         self.add::<T>();
-        let schema = &mut self.0[place].1;
+        let schema = &mut self.0[index].1;
         flatten(schema);
-        if let RefOr::T(Schema::Object(whole)) = schema {
-            whole.required.retain(|name| !optional.contains(&name.as_str()));
+        if let RefOr::T(Schema::Object(object)) = schema {
+            object.required.retain(|name| !optional.contains(&name.as_str()));
         }
     }
 
-    /// Adds a document of the client's types. The client does without fields that older nodes lack, but
-    /// this node always sends them.
-    fn add_complete<T: ToSchema>(&mut self) {
-        let known = self.0.len();
+    /// Adds a type from the client crate with its fields marked as required. The client tolerates fields
+    /// missing from older nodes, but this node always sends them.
+    fn add_required<T: ToSchema>(&mut self) {
+        let start = self.0.len();
         self.add::<T>();
-        self.0[known..].iter_mut().for_each(|(_, schema)| complete(schema));
+        self.0[start..].iter_mut().for_each(|(_, schema)| require_fields(schema));
     }
 }
 
@@ -187,27 +189,27 @@ fn flatten(schema: &mut RefOr<Schema>) {
     match schema {
         RefOr::T(Schema::OneOf(alternatives)) => alternatives.items.iter_mut().for_each(flatten),
         RefOr::T(Schema::AllOf(parts)) => {
-            let mut whole = ObjectBuilder::new().description(parts.description.take()).build();
+            let mut object = ObjectBuilder::new().description(parts.description.take()).build();
             for mut part in parts.items.drain(..) {
                 // A flattened field with a description has parts of its own.
                 flatten(&mut part);
                 if let RefOr::T(Schema::Object(part)) = part {
-                    whole.properties.extend(part.properties);
-                    whole.required.extend(part.required);
+                    object.properties.extend(part.properties);
+                    object.required.extend(part.required);
                 }
             }
-            *schema = RefOr::T(Schema::Object(whole));
+            *schema = RefOr::T(Schema::Object(object));
         }
         _ => {}
     }
 }
 
-/// Makes a document's schema one object that requires all fields except those that may be null.
-fn complete(schema: &mut RefOr<Schema>) {
+/// Flattens a schema and marks all non-nullable fields as required.
+fn require_fields(schema: &mut RefOr<Schema>) {
     flatten(schema);
-    let RefOr::T(Schema::Object(whole)) = schema else { return };
-    whole.required.clear();
-    for (name, field) in &mut whole.properties {
+    let RefOr::T(Schema::Object(object)) = schema else { return };
+    object.required.clear();
+    for (name, field) in &mut object.properties {
         let (default, kind) = match field {
             RefOr::T(Schema::Object(field)) => (&mut field.default, &field.schema_type),
             RefOr::T(Schema::Array(field)) => (&mut field.default, &field.schema_type),
@@ -217,21 +219,22 @@ fn complete(schema: &mut RefOr<Schema>) {
         };
         *default = None;
         if !matches!(kind, SchemaType::Array(kinds) if kinds.contains(&Type::Null)) {
-            whole.required.push(name.clone());
+            object.required.push(name.clone());
         }
     }
 }
 
 #[test]
-fn the_file_has_what_the_code_says() {
+fn openapi_json_is_up_to_date() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http/openapi/openapi.json");
-    let made = document();
+    let generated = document();
     if std::env::var_os("UPDATE_OPENAPI").is_some() {
-        std::fs::write(file, &made).expect("the file can be written");
+        std::fs::write(file, &generated).expect("the file can be written");
     }
-    let kept = std::fs::read_to_string(file).expect("the file can be read").replace("\r\n", "\n");
+    let checked_in =
+        std::fs::read_to_string(file).expect("the file can be read").replace("\r\n", "\n");
     assert!(
-        kept == made,
+        checked_in == generated,
         "the API has changed, and {file} has not: run this test again with UPDATE_OPENAPI=1, and look at the \
          difference"
     );

@@ -1,4 +1,4 @@
-//! The kinds of problems: the only table of their slugs, statuses and titles.
+//! The table of problem kinds, with their slugs, statuses and titles.
 
 /// A kind of problem. Its slug is the end of `type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,8 @@ pub(crate) const UNAUTHORIZED: Kind = kind(401, "unauthorized", "Administration 
 pub(crate) const NOT_SIGNED_IN: Kind = kind(401, "not-signed-in", "Sign in first");
 pub(crate) const WRONG_PASSWORD: Kind =
     kind(401, "wrong-password", "The user, the password or the token is wrong");
-pub(crate) const NO_RIGHT: Kind = kind(403, "no-right", "The user has no right to do this");
+pub(crate) const PERMISSION_DENIED: Kind =
+    kind(403, "no-right", "The user has no right to do this");
 pub(crate) const USER_UNKNOWN: Kind = kind(404, "user-unknown", "No such user");
 pub(crate) const USER_INVALID: Kind =
     kind(400, "user-invalid", "The user can't be changed like this");
@@ -53,7 +54,7 @@ pub(crate) const LOCKED_OUT: Kind =
     kind(409, "locked-out", "Nobody could administer the cluster any more");
 pub(crate) const OLD_NODES: Kind = kind(409, "old-nodes", "Some nodes run an older version");
 pub(crate) const BUCKET_FULL: Kind = kind(429, "bucket-full", "The bucket has reached its size");
-pub(crate) const TOO_FAST: Kind = kind(429, "too-fast", "Too many requests a second");
+pub(crate) const RATE_LIMITED: Kind = kind(429, "too-fast", "Too many requests a second");
 pub(crate) const FORBIDDEN: Kind = kind(403, "forbidden", "The token is wrong");
 pub(crate) const ADMIN_DISABLED: Kind =
     kind(403, "administration-disabled", "Administration is disabled on this address");
@@ -71,11 +72,11 @@ pub(crate) const BUCKET_FIXED: Kind =
     kind(409, "bucket-fixed", "Fixed when the bucket was created");
 pub(crate) const TOO_MANY_BUCKETS: Kind =
     kind(409, "too-many-buckets", "The cluster has reached its limit of buckets");
-pub(crate) const COMMIT_UNDER_WAY: Kind =
+pub(crate) const COMMIT_IN_PROGRESS: Kind =
     kind(409, "commit-under-way", "Another commit is in progress");
-pub(crate) const MAJORITY_LIVES: Kind =
+pub(crate) const MAJORITY_REACHABLE: Kind =
     kind(409, "majority-lives", "A majority of the members can be reached");
-pub(crate) const CHANGE_UNDER_WAY: Kind =
+pub(crate) const CHANGE_IN_PROGRESS: Kind =
     kind(409, "change-under-way", "Partitions are still moving to their new owners");
 pub(crate) const NOT_EMPTY: Kind = kind(409, "not-empty", "The database has keys");
 pub(crate) const DATABASE_STRONG: Kind =
@@ -110,7 +111,7 @@ pub(crate) const METADATA_TOO_LARGE: Kind =
     kind(431, "metadata-too-large", "The metadata is too large");
 
 pub(crate) const INTERNAL: Kind = kind(500, "internal", "Internal error");
-pub(crate) const NOT_BUILT: Kind = kind(501, "not-built", "Not supported");
+pub(crate) const UNSUPPORTED: Kind = kind(501, "not-built", "Not supported");
 pub(crate) const DAMAGED: Kind = kind(503, "damaged", "The object can't be read here");
 pub(crate) const EXPIRED: Kind =
     kind(503, "expired", "The deadline passed before the request started");

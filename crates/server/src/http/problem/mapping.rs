@@ -24,8 +24,8 @@ impl From<NameError> for Problem {
     }
 }
 
-/// How clients can sign in.
-pub(crate) fn schemes() -> HeaderValue {
+/// The `WWW-Authenticate` value, listing the supported schemes.
+pub(crate) fn auth_schemes() -> HeaderValue {
     HeaderValue::from_static("Basic realm=\"Stator\", charset=\"UTF-8\", Bearer")
 }
 
@@ -33,8 +33,8 @@ impl From<&Denied> for Problem {
     fn from(denied: &Denied) -> Self {
         let kind = match denied {
             Denied::NotSignedIn(_) | Denied::NoUser | Denied::SignedOut(_) => kind::NOT_SIGNED_IN,
-            Denied::NoPermission { .. } => kind::NO_RIGHT,
-            Denied::RateLimited { .. } => kind::TOO_FAST,
+            Denied::NoPermission { .. } => kind::PERMISSION_DENIED,
+            Denied::RateLimited { .. } => kind::RATE_LIMITED,
             Denied::Full { .. } => kind::BUCKET_FULL,
             Denied::TooLarge { .. } => kind::OBJECT_TOO_LARGE,
             Denied::TooManyBuckets { .. } => kind::TOO_MANY_BUCKETS,
@@ -42,13 +42,13 @@ impl From<&Denied> for Problem {
         };
         let problem = Self::new(kind, denied.to_string());
         match kind.status {
-            401 => problem.with_header(WWW_AUTHENTICATE, schemes()),
-            // A full bucket stays full until somebody deletes something.
+            401 => problem.with_header(WWW_AUTHENTICATE, auth_schemes()),
+            // A full bucket stays full until objects are deleted, so suggest a long delay.
             429 if matches!(denied, Denied::Full { .. }) => {
                 problem.with_header(RETRY_AFTER, HeaderValue::from_static("60"))
             }
-            429 if let Denied::RateLimited { retry_after_secs: seconds, .. } = denied => {
-                problem.with_header(RETRY_AFTER, HeaderValue::from(*seconds))
+            429 if let Denied::RateLimited { retry_after_secs, .. } = denied => {
+                problem.with_header(RETRY_AFTER, HeaderValue::from(*retry_after_secs))
             }
             _ => problem,
         }
@@ -56,18 +56,18 @@ impl From<&Denied> for Problem {
 }
 
 impl Problem {
-    pub(crate) fn of_read(error: Error) -> Self {
-        Self::of_db(error, Intent::Read)
+    pub(crate) fn from_read(error: Error) -> Self {
+        Self::from_db(error, Intent::Read)
     }
 
-    pub(crate) fn of_write(error: impl Into<Error>) -> Self {
-        Self::of_db(error.into(), Intent::Write)
+    pub(crate) fn from_write(error: impl Into<Error>) -> Self {
+        Self::from_db(error.into(), Intent::Write)
     }
 
-    fn of_db(error: Error, intent: Intent) -> Self {
+    fn from_db(error: Error, intent: Intent) -> Self {
         let kind = match error {
-            Error::Request(error) => return Self::of_request(error, intent),
-            Error::UnexpectedResponse => return Self::mismatched(intent),
+            Error::Request(error) => return Self::from_request(error, intent),
+            Error::UnexpectedResponse => return Self::unexpected_response(intent),
             Error::TooLarge { bytes, limit } => {
                 let detail =
                     format!("the value has {bytes} bytes, but {} is {}", limit.bytes, limit.name);
@@ -75,7 +75,7 @@ impl Problem {
             }
             Error::OverBudget => kind::TYPED_INVALID,
             Error::Contended => kind::REFUSED,
-            Error::NotStrong => kind::NOT_BUILT,
+            Error::NotStrong => kind::UNSUPPORTED,
             Error::NotInteger => kind::QUERY_INVALID,
             Error::NotFound => kind::NOT_FOUND,
             Error::NotRenewable | Error::NoMembers => kind::WRONG_TYPE,
@@ -83,7 +83,7 @@ impl Problem {
         Self::new(kind, error.to_string())
     }
 
-    pub(crate) fn of_request(error: RequestError, intent: Intent) -> Self {
+    pub(crate) fn from_request(error: RequestError, intent: Intent) -> Self {
         if let RequestError::Denied(denied) = &error {
             return (&**denied).into();
         }
@@ -94,9 +94,9 @@ impl Problem {
         Self::new(request_kind(&error, intent), detail).with_outcome(error.outcome())
     }
 
-    /// The problem for an error of an administrative request. [`crate::http::cluster`], which knows
-    /// the nodes' names, adds the current plan to a stale version.
-    pub(crate) fn of_admin(error: &AdminError) -> Self {
+    /// Converts an admin error. For a stale version, [`crate::http::cluster`] adds the current plan, since it
+    /// knows the node names.
+    pub(crate) fn from_admin(error: &AdminError) -> Self {
         if let AdminError::Denied(denied) = error {
             return (&**denied).into();
         }
@@ -160,9 +160,9 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::Danger { .. } => kind::DATA_LOSS,
         AdminError::NothingStaged => kind::NOTHING_STAGED,
         AdminError::Plan(_) => kind::PLAN_IMPOSSIBLE,
-        AdminError::ChangeInProgress { .. } => kind::CHANGE_UNDER_WAY,
+        AdminError::ChangeInProgress { .. } => kind::CHANGE_IN_PROGRESS,
         AdminError::MajorityAlive { .. } | AdminError::SecretMismatch { .. } => {
-            kind::MAJORITY_LIVES
+            kind::MAJORITY_REACHABLE
         }
         AdminError::Unreachable { .. }
         | AdminError::NoMajority { .. }
@@ -170,7 +170,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::UnknownBucket(_) => kind::BUCKET_UNKNOWN,
         AdminError::NotEmpty { .. } => kind::NOT_EMPTY,
         AdminError::InvalidChange(_) => kind::CHANGE_INVALID,
-        AdminError::Unsupported(_) => kind::NOT_BUILT,
+        AdminError::Unsupported(_) => kind::UNSUPPORTED,
         AdminError::BucketFixed { .. } => kind::BUCKET_FIXED,
         AdminError::InvalidBucket(_) => kind::BUCKET_INVALID,
         AdminError::User(ChangeError::Exists(_)) => kind::USER_EXISTS,
@@ -181,7 +181,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         | AdminError::LifecyclesUnsupported { .. }
         | AdminError::ResizingUnsupported { .. }
         | AdminError::VersionUnknown { .. } => kind::OLD_NODES,
-        AdminError::Busy => kind::COMMIT_UNDER_WAY,
+        AdminError::Busy => kind::COMMIT_IN_PROGRESS,
         _ => kind::INTERNAL,
     }
 }

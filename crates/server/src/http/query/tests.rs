@@ -13,7 +13,7 @@ fn parse(raw: &str) -> Result<QueryParams, Problem> {
 }
 
 #[test]
-fn a_query_says_what_a_request_wants() {
+fn parses_quorum_options_and_timeout() {
     let params =
         parse("r=2&pr=one&w=quorum&pw=0&dw=all&node_confirms=%33&quorum=strict&timeout=50");
     let params = params.expect("all of it is known");
@@ -31,7 +31,7 @@ fn a_query_says_what_a_request_wants() {
 }
 
 #[test]
-fn what_is_not_said_is_left_to_the_bucket() {
+fn empty_query_uses_defaults() {
     for raw in ["", "&&"] {
         let params = parse(raw).expect("it says nothing");
         assert_eq!(params.quorum().expect("nothing"), QuorumOptions::default());
@@ -40,7 +40,7 @@ fn what_is_not_said_is_left_to_the_bucket() {
 }
 
 #[test]
-fn unknown_words_are_named_with_the_known_ones() {
+fn unknown_param_error_lists_known_params() {
     let problem = parse("W=3").expect_err("words are lower case").document(Intent::Read);
     let detail = problem.detail;
     assert!(detail.contains("\"W\"") && detail.contains("node_confirms"), "{detail}");
@@ -49,7 +49,7 @@ fn unknown_words_are_named_with_the_known_ones() {
 }
 
 #[test]
-fn doubled_and_malformed_words_are_refused() {
+fn duplicate_and_malformed_params_are_rejected() {
     assert_eq!(slug(parse("w=1&w=1")), "query-invalid");
     assert_eq!(slug(parse("w=%f")), "query-invalid");
     assert_eq!(slug(parse("w=%ff")), "query-invalid");
@@ -60,12 +60,12 @@ fn doubled_and_malformed_words_are_refused() {
         let timeout = parse(raw).and_then(|params| params.timeout(DEFAULT_TIMEOUT));
         assert_eq!(slug(timeout), "query-invalid", "{raw}");
     }
-    let longest = parse("timeout=10000").and_then(|params| params.timeout(DEFAULT_TIMEOUT));
-    assert_eq!(longest.expect("the bound is inclusive"), Duration::from_secs(10));
+    let max_timeout = parse("timeout=10000").and_then(|params| params.timeout(DEFAULT_TIMEOUT));
+    assert_eq!(max_timeout.expect("the bound is inclusive"), Duration::from_secs(10));
 }
 
 #[test]
-fn more_replicas_than_any_bucket_has_is_impossible_rather_than_malformed() {
+fn huge_replica_count_is_impossible_quorum() {
     for raw in ["w=256", "r=99999999999999999999999"] {
         let slug = slug(parse(raw).and_then(|params| params.quorum()));
         assert_eq!(slug, "impossible-quorum", "{raw}");

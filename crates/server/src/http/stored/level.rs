@@ -1,7 +1,7 @@
-//! Reads a bucket's keys for a limited time, and adds them up by their prefixes, one level deep, as `du` does with
-//! folders.
+//! Scans a bucket's keys for a limited time and sums them by prefix, one level deep, like `du` for
+//! directories.
 //!
-//! Keys come in the order of their hashes, so those that were read are a fair sample of the whole bucket.
+//! Keys arrive in hash order, so a partial scan is an unbiased sample of the bucket.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,76 +18,76 @@ use stator_db::{Scan, ThrottledScan};
 use tokio::time::Instant;
 
 use super::members;
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 use crate::http::problem::{Problem, kind};
 use crate::http::query::DbOptions;
 
-/// The most prefixes that are counted separately, and the most bytes of their names. Keys come in the order of their
-/// hashes, so large prefixes are found first.
-const MOST_PREFIXES: usize = 1000;
-const MOST_PREFIX_BYTES: usize = 1 << 20;
+/// Limits on the number and total length of separately counted prefixes. Keys arrive in hash order, so large
+/// prefixes tend to be found first.
+const MAX_PREFIXES: usize = 1000;
+const MAX_PREFIX_BYTES: usize = 1 << 20;
 
-/// The prefix of the keys that are meant, and what ends the next level.
+/// The key prefix to summarise, and the delimiter between levels.
 #[derive(Clone, Debug, Default)]
-pub(in crate::http) struct Asked {
+pub(in crate::http) struct LevelQuery {
     pub(in crate::http) prefix: Bytes,
     /// If it is empty, there are no further levels.
     pub(in crate::http) delimiter: Bytes,
 }
 
-impl Asked {
-    /// The rest of a key that has the prefix.
-    fn rest<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+impl LevelQuery {
+    /// Strips the prefix from `key`, or returns `None` if it doesn't match.
+    fn strip_prefix<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         key.strip_prefix(&self.prefix[..])
     }
 
-    /// The length of the longer prefix to which a key belongs; none if it has no further delimiter.
+    /// The length of the key's next-level prefix, or `None` if it has no further delimiter.
     fn next_level(&self, rest: &[u8]) -> Option<usize> {
         let delimiter = &self.delimiter[..];
         if delimiter.is_empty() {
             return None;
         }
-        let at = memmem::find(rest, delimiter)?;
-        Some(self.prefix.len() + at + delimiter.len())
+        let offset = memmem::find(rest, delimiter)?;
+        Some(self.prefix.len() + offset + delimiter.len())
     }
 }
 
-/// What was read of a level.
+/// The usage accumulated for one level of prefixes.
 #[derive(Clone, Debug, Default)]
-pub(in crate::http) struct Level {
-    pub(in crate::http) asked: Asked,
-    /// Everything with the prefix.
-    pub(in crate::http) all: StorageUsage,
+pub(in crate::http) struct LevelUsage {
+    pub(in crate::http) query: LevelQuery,
+    /// All objects under the prefix.
+    pub(in crate::http) total: StorageUsage,
     /// The objects without a further delimiter.
     pub(in crate::http) keys: StorageUsage,
     pub(in crate::http) prefixes: BTreeMap<Bytes, StorageUsage>,
     prefix_bytes: usize,
-    /// How many objects came without their size, from nodes of the first release.
+    /// The number of objects listed without a size, by nodes of the first release.
     without_size: u64,
-    /// What belongs to prefixes that are too many.
+    /// Objects under prefixes beyond the limits.
     pub(in crate::http) others: StorageUsage,
 }
 
-impl Level {
-    pub(in crate::http) fn of(asked: Asked) -> Self {
-        Self { asked, ..Self::default() }
+impl LevelUsage {
+    pub(in crate::http) fn new(query: LevelQuery) -> Self {
+        Self { query, ..Self::default() }
     }
 
     pub(in crate::http) fn add(&mut self, entry: &ListEntry) {
         let key = entry.key.key().as_bytes();
-        let Some(rest) = self.asked.rest(key) else { return };
-        // At the beginning of time, nothing had expired.
+        let Some(rest) = self.query.strip_prefix(key) else { return };
+        // Evaluate at the epoch, so that expired values still count.
         let values = entry.outline.outlined_versions(WallTime::default()).values;
         let object = StorageUsage::object(values, entry.bytes);
         self.without_size += u64::from(entry.bytes == 0);
-        self.all = self.all.plus(object);
-        let place = match self.asked.next_level(rest) {
+        self.total = self.total.plus(object);
+        let slot = match self.query.next_level(rest) {
             None => &mut self.keys,
             Some(end) => {
                 let prefix = &key[..end];
-                let has_room =
-                    self.prefixes.len() < MOST_PREFIXES && self.prefix_bytes < MOST_PREFIX_BYTES;
-                if has_room && !self.prefixes.contains_key(prefix) {
+                let has_capacity =
+                    self.prefixes.len() < MAX_PREFIXES && self.prefix_bytes < MAX_PREFIX_BYTES;
+                if has_capacity && !self.prefixes.contains_key(prefix) {
                     self.prefix_bytes += end;
                     // A copy, since the key may share the memory of a whole page.
                     self.prefixes.insert(Bytes::copy_from_slice(prefix), StorageUsage::default());
@@ -95,65 +95,69 @@ impl Level {
                 self.prefixes.get_mut(prefix).unwrap_or(&mut self.others)
             }
         };
-        *place = place.plus(object);
+        *slot = slot.plus(object);
     }
 
-    /// How many objects were found.
+    /// The number of matching keys scanned.
     pub(in crate::http) const fn read_keys(&self) -> u64 {
-        self.all.objects + self.all.deletions
+        self.total.objects + self.total.deletions
     }
 
     /// Whether all objects were read, with their sizes.
-    pub(in crate::http) fn is_exact(&self, reading: &Reading) -> bool {
-        reading.is_whole() && !reading.has_estimates && self.without_size == 0
+    pub(in crate::http) fn is_exact(&self, scan: &TimedScan) -> bool {
+        scan.is_complete() && !scan.has_estimates && self.without_size == 0
     }
 
-    /// What the whole bucket has, if this was found in what was read.
-    pub(in crate::http) fn estimate(&self, found: StorageUsage, reading: &Reading) -> StorageUsage {
-        let whole = if reading.is_whole() { found } else { found.scaled(reading.read(), u64::MAX) };
-        let (sized, all) = (self.read_keys() - self.without_size, self.read_keys());
-        StorageUsage { bytes: whole.scaled(sized, all).bytes, ..whole }
+    /// Extrapolates `sample`, counted in the scanned part, to the whole bucket.
+    pub(in crate::http) fn estimate(&self, sample: StorageUsage, scan: &TimedScan) -> StorageUsage {
+        let scaled = if scan.is_complete() {
+            sample
+        } else {
+            sample.scaled(scan.scanned_tokens(), u64::MAX)
+        };
+        let (sized, total) = (self.read_keys() - self.without_size, self.read_keys());
+        StorageUsage { bytes: scaled.scaled(sized, total).bytes, ..scaled }
     }
 }
 
-/// Reads a bucket's keys until the time is up.
-pub(in crate::http) struct Reading {
+/// A time-limited scan of a bucket's keys.
+pub(in crate::http) struct TimedScan {
     scan: ThrottledScan,
-    began: u64,
-    until: Instant,
+    start: u64,
+    deadline: Instant,
     /// Whether the size of some object's members is an estimate.
     has_estimates: bool,
 }
 
-impl Reading {
-    pub(in crate::http) fn begin(
-        front: &Front,
+impl TimedScan {
+    pub(in crate::http) fn new(
+        api: &ApiState,
         bucket: BucketName,
         after: Option<(Token, ListPosition)>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Self, Problem> {
-        let view = front.backend.view();
+        let view = api.backend.view();
         let Some(ring) = &view.ring else {
             let detail = "the node doesn't know the ring yet: commit its join, or ask another node";
             return Err(Problem::new(kind::NOT_MEMBER, detail));
         };
         let scan = Scan::new(ring, bucket, after);
         Ok(Self {
-            began: scan.progress(),
+            start: scan.progress(),
             scan: ThrottledScan::new(scan),
-            until: Instant::now() + patience,
+            deadline: Instant::now() + time_limit,
             has_estimates: false,
         })
     }
 
-    /// The next keys; none at the end of the bucket, or if the time is up. At least one page is read. The size of an entry
-    /// is what counts for its bucket: with its key and all its members.
+    /// Returns the next page, or `None` at the end of the bucket or after the deadline. Always reads at least
+    /// one page. Entry sizes include the key and all members, as in the bucket's totals.
     pub(in crate::http) async fn next(
         &mut self,
-        front: &Front,
+        api: &ApiState,
     ) -> Result<Option<ListPage>, Problem> {
-        let has_begun = self.scan.scan.progress() > self.began;
-        if self.is_at_end() || has_begun && Instant::now() >= self.until {
+        let has_started = self.scan.scan.progress() > self.start;
+        if self.is_done() || has_started && Instant::now() >= self.deadline {
             return Ok(None);
         }
         // One replica is enough for an overview.
@@ -161,13 +165,13 @@ impl Reading {
         let after = self.position();
         let page = self
             .scan
-            .next_page(&front.db(DbOptions { quorum, timeout: None }), ThrottledScan::PAGE_SIZE)
+            .next_page(&api.db(DbOptions { quorum, timeout: None }), ThrottledScan::PAGE_SIZE)
             .await;
-        let mut page = page.map_err(Problem::of_read)?;
+        let mut page = page.map_err(Problem::from_read)?;
         for entry in page.entries.iter_mut().filter(|entry| entry.bytes > 0) {
             entry.bytes += entry.key.counted_bytes();
             if after.iter().chain(&page.next).any(|end| end.splits(&entry.key)) {
-                let members = members::measure(front, &entry.key, quorum, self.until).await;
+                let members = members::measure(api, &entry.key, quorum, self.deadline).await;
                 entry.bytes = entry.bytes.saturating_add(members.bytes);
                 self.has_estimates |= !members.is_exact;
             }
@@ -175,31 +179,31 @@ impl Reading {
         Ok(Some(page))
     }
 
-    pub(in crate::http) fn is_at_end(&self) -> bool {
+    pub(in crate::http) fn is_done(&self) -> bool {
         self.scan.scan.is_done()
     }
 
-    /// Where another reading could continue; none at the end.
+    /// The position at which another scan can resume; `None` at the end.
     pub(in crate::http) fn position(&self) -> Option<ListPosition> {
         self.scan.scan.position()
     }
 
     /// Whether all of the bucket was read.
-    fn is_whole(&self) -> bool {
-        self.is_at_end() && self.began == 0
+    fn is_complete(&self) -> bool {
+        self.is_done() && self.start == 0
     }
 
-    fn read(&self) -> u64 {
-        self.scan.scan.progress() - self.began
+    fn scanned_tokens(&self) -> u64 {
+        self.scan.scan.progress() - self.start
     }
 
-    /// How much of the bucket was read.
-    pub(in crate::http) fn share(&self) -> f64 {
-        self.read() as f64 / u64::MAX as f64
+    /// The fraction of the bucket that this scan has covered.
+    pub(in crate::http) fn scanned_fraction(&self) -> f64 {
+        self.scanned_tokens() as f64 / u64::MAX as f64
     }
 
-    /// How much of the bucket is behind the last key, also if this reading began later.
-    pub(in crate::http) fn reached(&self) -> f64 {
+    /// The current position as a fraction of the bucket, including any part before this scan's start.
+    pub(in crate::http) fn progress(&self) -> f64 {
         self.scan.scan.progress() as f64 / u64::MAX as f64
     }
 }

@@ -9,30 +9,31 @@ use stator_core::protocol::stored::StorageUsage;
 use stator_core::quorum::QuorumOptions;
 use tokio::time::Instant;
 
-use crate::http::front::Front;
+use crate::http::api_state::ApiState;
 
-const PAGE: u32 = 1000;
+const PAGE_SIZE: u32 = 1000;
 
 pub(super) struct Size {
     pub(super) bytes: u64,
     pub(super) is_exact: bool,
 }
 
-/// Reads members until the time is up or a page fails, and estimates the rest. They come in the order of their hashes.
+/// Scans members until the deadline or an error, and extrapolates the rest, which works because they arrive
+/// in hash order.
 pub(super) async fn measure(
-    front: &Front,
+    api: &ApiState,
     key: &ObjectKey,
     quorum: QuorumOptions,
-    until: Instant,
+    deadline: Instant,
 ) -> Size {
-    let Some(ring) = front.backend.view().ring.clone() else {
+    let Some(ring) = api.backend.view().ring.clone() else {
         return Size { bytes: 0, is_exact: false };
     };
     let mut request = ListRequest {
         bucket: key.bucket().clone(),
         partition: ring.partition_of(key.token()),
         after: None,
-        limit: PAGE,
+        limit: PAGE_SIZE,
         quorum,
         members: Some(MemberListing {
             key: key.key().clone(),
@@ -40,23 +41,23 @@ pub(super) async fn measure(
             query: None,
         }),
     };
-    let (mut bytes, timeout) = (0, front.config.request_timeout);
-    // A client that may list the key learns its size, even without the right to read the members.
+    let (mut bytes, timeout) = (0, api.config.request_timeout);
+    // Permission to list a key is enough to learn its size, even without read permission.
     while let Ok(Response::List(page)) =
-        front.unguarded.request(Operation::List(Box::new(request.clone())), timeout).await
+        api.unguarded.request(Operation::List(Box::new(request.clone())), timeout).await
     {
         bytes += page.entries.iter().map(|row| row.key.counted_bytes() + row.bytes).sum::<u64>();
         request.after = page.next;
         if request.after.is_none() {
             return Size { bytes, is_exact: true };
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             break;
         }
     }
     let (first, _) = key.token().member_range();
-    let reached = request.after.as_ref().and_then(ListPosition::token).unwrap_or(first);
-    let read = u64::try_from(reached.get().saturating_sub(first.get())).unwrap_or(u64::MAX);
-    let bytes = StorageUsage { bytes, ..StorageUsage::default() }.scaled(read, u64::MAX).bytes;
+    let last = request.after.as_ref().and_then(ListPosition::token).unwrap_or(first);
+    let scanned = u64::try_from(last.get().saturating_sub(first.get())).unwrap_or(u64::MAX);
+    let bytes = StorageUsage { bytes, ..StorageUsage::default() }.scaled(scanned, u64::MAX).bytes;
     Size { bytes, is_exact: false }
 }

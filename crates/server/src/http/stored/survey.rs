@@ -1,7 +1,7 @@
-//! Adds up what all nodes have counted ([`stator_core::protocol::stored`]).
+//! Sums the storage counts of all nodes ([`stator_core::protocol::stored`]).
 //!
-//! Each partition is counted by the first of its primaries that answers. If one doesn't, because it is down or of a
-//! release that doesn't count, the nodes are asked once more, and others that have the same objects count them.
+//! Each partition is counted by the first of its primaries that responds. If a node is down or too old to
+//! count, the query is repeated without it, so that other replicas count its partitions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,94 +16,102 @@ use stator_core::protocol::query::Query;
 use stator_core::protocol::stored::{BucketPart, PartialUsage, StorageUsage};
 use tokio::time::Instant;
 
-use crate::access::Shown;
-use crate::http::counted::Counted;
-use crate::http::front::Front;
+use crate::access::PeerScope;
+use crate::http::api_state::ApiState;
 use crate::http::path;
-use crate::http::peer::{self, AT_ONCE};
+use crate::http::peer::{self, MAX_CONCURRENCY};
 use crate::http::problem::Problem;
+use crate::http::usage_snapshot::UsageSnapshot;
 
-/// How long an answer is used, so that many readers cause no more requests than one.
-const GOOD_FOR: Duration = Duration::from_secs(2);
+/// How long a result is cached, so that the number of requests doesn't grow with the number of readers.
+const CACHE_TTL: Duration = Duration::from_secs(2);
 
-/// Asks all nodes, unless that has just been done.
-pub(in crate::http) async fn all(front: &Front) -> Result<Arc<Counted>, Problem> {
-    let mut last = front.stored.lock().await;
-    if let Some(last) = last.as_ref().filter(|counted| counted.at.elapsed() < GOOD_FOR) {
-        return Ok(Arc::clone(last));
+/// Queries all nodes, or returns a recent cached result.
+pub(in crate::http) async fn all(api: &ApiState) -> Result<Arc<UsageSnapshot>, Problem> {
+    let mut cached = api.usage.lock().await;
+    if let Some(cached) =
+        cached.as_ref().filter(|snapshot| snapshot.fetched_at.elapsed() < CACHE_TTL)
+    {
+        return Ok(Arc::clone(cached));
     }
-    let members = peer::cluster(front).await?.members;
-    let away = members.iter().filter(|member| peer::is_away(member));
-    let mut without: BTreeSet<NodeId> = away.map(|member| member.id).collect();
-    let mut sum = ask(front, &members, &without).await;
-    if !sum.silent.is_empty() {
-        without.extend(sum.silent);
-        sum = ask(front, &members, &without).await;
+    let members = peer::cluster(api).await?.members;
+    let unavailable = members.iter().filter(|member| peer::is_unavailable(member));
+    let mut excluded: BTreeSet<NodeId> = unavailable.map(|member| member.id).collect();
+    let mut sum = query_members(api, &members, &excluded).await;
+    if !sum.unresponsive.is_empty() {
+        excluded.extend(sum.unresponsive);
+        sum = query_members(api, &members, &excluded).await;
     }
-    let Sum { part, lacks_names, silent } = sum;
-    without.extend(silent);
+    let Sum { part, omits_names, unresponsive } = sum;
+    excluded.extend(unresponsive);
     // A node that was removed has no objects any more.
-    let is_missed =
-        |it: &&MemberStatus| without.contains(&it.id) && it.state != MemberState::Removed;
-    let not_asked = members.iter().filter(is_missed).map(|member| member.name.clone()).collect();
-    let view = front.backend.view();
+    let is_missing = |member: &&MemberStatus| {
+        excluded.contains(&member.id) && member.state != MemberState::Removed
+    };
+    let unreachable = members.iter().filter(is_missing).map(|member| member.name.clone()).collect();
+    let view = api.backend.view();
     let partitions = view.ring.as_ref().map_or(0, |ring| ring.partitions.get().into());
-    let at = Instant::now();
-    let counted = Arc::new(Counted { at, part, partitions, lacks_names, not_asked });
-    *last = Some(Arc::clone(&counted));
-    Ok(counted)
+    let fetched_at = Instant::now();
+    let snapshot =
+        Arc::new(UsageSnapshot { fetched_at, part, partitions, omits_names, unreachable });
+    *cached = Some(Arc::clone(&snapshot));
+    Ok(snapshot)
 }
 
-/// The answers of several nodes.
+/// The combined reports of several nodes.
 #[derive(Default)]
 struct Sum {
     part: PartialUsage,
-    lacks_names: bool,
-    /// The nodes that did not answer.
-    silent: BTreeSet<NodeId>,
+    omits_names: bool,
+    /// The nodes that did not respond.
+    unresponsive: BTreeSet<NodeId>,
 }
 
-/// Asks all members but those `without`.
-async fn ask(front: &Front, members: &[MemberStatus], without: &BTreeSet<NodeId>) -> Sum {
-    let ids: Vec<String> = without.iter().map(NodeId::to_string).collect();
-    let asked = members.iter().filter(|member| !without.contains(&member.id)).cloned();
-    let asked: Vec<MemberStatus> = asked.collect();
-    let answers = stream::iter(asked).map(async |member: MemberStatus| {
-        if member.id == front.backend.me() {
-            let query = Query::Stored { excluded: without.clone() };
-            let part = front.unguarded.query(query).await.into_stored();
+/// Queries all members except those in `excluded`.
+async fn query_members(
+    api: &ApiState,
+    members: &[MemberStatus],
+    excluded: &BTreeSet<NodeId>,
+) -> Sum {
+    let ids: Vec<String> = excluded.iter().map(NodeId::to_string).collect();
+    let targets = members.iter().filter(|member| !excluded.contains(&member.id)).cloned();
+    let targets: Vec<MemberStatus> = targets.collect();
+    let responses = stream::iter(targets).map(async |member: MemberStatus| {
+        if member.id == api.backend.me() {
+            let query = Query::Stored { excluded: excluded.clone() };
+            let part = api.unguarded.query(query).await.into_stored();
             return Sum { part, ..Sum::default() };
         }
-        let said = peer::ask(front, &member, Shown::Stored, async |client| {
-            let said = client.stored_part_report(&ids).await?;
-            Ok((said.part.id.clone(), said))
+        let report = peer::call(api, &member, PeerScope::BucketSizes, async |client| {
+            let report = client.stored_part_report(&ids).await?;
+            Ok((report.part.id.clone(), report))
         });
-        let silent = || Sum { silent: [member.id].into(), ..Sum::default() };
-        said.await.ok().and_then(read).unwrap_or_else(silent)
+        let unresponsive = || Sum { unresponsive: [member.id].into(), ..Sum::default() };
+        report.await.ok().and_then(parse_report).unwrap_or_else(unresponsive)
     });
-    let answers: Vec<Sum> = answers.buffered(AT_ONCE).collect().await;
+    let responses: Vec<Sum> = responses.buffered(MAX_CONCURRENCY).collect().await;
     let mut sum = Sum::default();
-    for answer in answers {
-        sum.part.merge(&answer.part);
-        sum.lacks_names |= answer.lacks_names;
-        sum.silent.extend(answer.silent);
+    for response in responses {
+        sum.part.merge(&response.part);
+        sum.omits_names |= response.omits_names;
+        sum.unresponsive.extend(response.unresponsive);
     }
     sum
 }
 
-/// What another node has counted; none if its answer has no sense.
-fn read(said: StoredPartReport) -> Option<Sum> {
+/// Parses another node's report. Returns `None` if it is malformed.
+fn parse_report(report: StoredPartReport) -> Option<Sum> {
     let bucket = |part: BucketPartDocument| {
-        let stored = StorageUsage {
+        let usage = StorageUsage {
             objects: part.stored.objects,
             conflicts: part.stored.conflicts,
             deletions: part.stored.deletions,
             bytes: part.stored.bytes,
         };
         let name = path::bucket(part.bucket.as_bytes()).ok()?;
-        Some((name, BucketPart { usage: stored, partitions: part.partitions }))
+        Some((name, BucketPart { usage, partitions: part.partitions }))
     };
-    let buckets = said.part.buckets.into_iter().map(bucket).collect::<Option<_>>()?;
-    let part = PartialUsage { buckets, complete_partitions: said.part.others_empty };
-    Some(Sum { part, lacks_names: !said.counts_names, silent: BTreeSet::new() })
+    let buckets = report.part.buckets.into_iter().map(bucket).collect::<Option<_>>()?;
+    let part = PartialUsage { buckets, complete_partitions: report.part.others_empty };
+    Some(Sum { part, omits_names: !report.counts_names, unresponsive: BTreeSet::new() })
 }

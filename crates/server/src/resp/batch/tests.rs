@@ -3,90 +3,90 @@ use stator_redis::Reply;
 
 use super::*;
 
-fn touched(access: Access, keys: &[&'static str]) -> Touched {
+fn footprint(access: Access, keys: &[&'static str]) -> Footprint {
     let keys = keys.iter().map(|key| FixedState::default().hash_one(key)).collect();
-    Touched { access, keys, bytes: 1 }
+    Footprint { access, keys, bytes: 1 }
 }
 
-fn add(batch: &mut Batch, touched: Touched) {
-    batch.add(touched, Box::pin(std::future::ready(Ok(Reply::OK).into())));
+fn add(batch: &mut Batch, footprint: Footprint) {
+    batch.add(footprint, Box::pin(std::future::ready(Ok(Reply::OK).into())));
 }
 
 #[test]
-fn commands_on_other_keys_go_on_at_a_time_and_those_on_one_key_in_turn() {
+fn only_conflicting_commands_wait() {
     use Access::{Reads, Scans, Writes};
     let mut batch = Batch::default();
-    add(&mut batch, touched(Writes, &["a", "b"]));
-    add(&mut batch, touched(Reads, &["c"]));
-    for (next, has_room) in [
-        (touched(Reads, &["a"]), false),
-        (touched(Writes, &["b"]), false),
-        (touched(Reads, &["c"]), true),
-        (touched(Writes, &["c"]), false),
-        (touched(Writes, &["d", "c"]), false),
-        (touched(Writes, &["d"]), true),
-        (touched(Reads, &[]), true),
-        (touched(Scans, &[]), false),
+    add(&mut batch, footprint(Writes, &["a", "b"]));
+    add(&mut batch, footprint(Reads, &["c"]));
+    for (next, expected) in [
+        (footprint(Reads, &["a"]), false),
+        (footprint(Writes, &["b"]), false),
+        (footprint(Reads, &["c"]), true),
+        (footprint(Writes, &["c"]), false),
+        (footprint(Writes, &["d", "c"]), false),
+        (footprint(Writes, &["d"]), true),
+        (footprint(Reads, &[]), true),
+        (footprint(Scans, &[]), false),
     ] {
-        assert_eq!(batch.has_room_for(&next), has_room, "{next:?}");
+        assert_eq!(batch.can_start(&next), expected, "{next:?}");
     }
 }
 
 #[test]
-fn nothing_goes_on_beside_a_scan() {
+fn scan_runs_exclusively() {
     let mut batch = Batch::default();
-    assert!(batch.has_room_for(&touched(Access::Scans, &[])));
-    add(&mut batch, touched(Access::Scans, &[]));
-    assert!(!batch.has_room_for(&touched(Access::Reads, &["a"])));
+    assert!(batch.can_start(&footprint(Access::Scans, &[])));
+    add(&mut batch, footprint(Access::Scans, &[]));
+    assert!(!batch.can_start(&footprint(Access::Reads, &["a"])));
 }
 
 #[test]
-fn commands_are_bounded_in_number_and_in_bytes() {
+fn batch_limits_commands_and_bytes() {
     let mut batch = Batch::default();
-    let huge = Touched { bytes: usize::MAX, ..touched(Access::Writes, &["a"]) };
-    assert!(batch.has_room_for(&huge), "alone, any request that was taken goes on");
-    for _ in 0..MOST_COMMANDS {
-        assert!(batch.has_room_for(&touched(Access::Reads, &["a"])));
-        add(&mut batch, touched(Access::Reads, &["a"]));
+    let huge = Footprint { bytes: usize::MAX, ..footprint(Access::Writes, &["a"]) };
+    assert!(batch.can_start(&huge), "alone, any request that was taken goes on");
+    for _ in 0..MAX_COMMANDS {
+        assert!(batch.can_start(&footprint(Access::Reads, &["a"])));
+        add(&mut batch, footprint(Access::Reads, &["a"]));
     }
-    assert!(!batch.has_room_for(&touched(Access::Reads, &["a"])));
+    assert!(!batch.can_start(&footprint(Access::Reads, &["a"])));
 
     let mut batch = Batch::default();
-    add(&mut batch, Touched { bytes: MOST_BYTES, ..touched(Access::Writes, &["a"]) });
-    assert!(!batch.has_room_for(&touched(Access::Reads, &["b"])));
+    add(&mut batch, Footprint { bytes: MAX_BYTES, ..footprint(Access::Writes, &["a"]) });
+    assert!(!batch.can_start(&footprint(Access::Reads, &["b"])));
 }
 
 #[tokio::test]
-async fn commands_go_on_while_something_else_is_waited_for() {
+async fn drive_until_completes_commands() {
     let mut batch = Batch::default();
     for number in 0..3 {
-        let answer = async move {
+        let command = async move {
             tokio::task::yield_now().await;
             Ok(Reply::Integer(number))
         };
-        batch.add(touched(Access::Reads, &["a"]), Box::pin(answer.map(Response::from)));
+        batch.add(footprint(Access::Reads, &["a"]), Box::pin(command.map(Response::from)));
     }
     let other = async {
         for _ in 0..10 {
             tokio::task::yield_now().await;
         }
     };
-    batch.go_on_until(other).await;
+    batch.drive_until(other).await;
     for number in 0..3 {
-        let answer = batch.next().now_or_never().flatten().expect("it was answered").answer;
-        assert!(matches!(answer, Ok(Reply::Integer(found)) if found == number));
+        let result = batch.next().now_or_never().flatten().expect("it was answered").result;
+        assert!(matches!(result, Ok(Reply::Integer(actual)) if actual == number));
     }
     assert!(batch.next().await.is_none());
     assert!(batch.is_empty());
 }
 
 #[tokio::test]
-async fn what_was_answered_is_in_nobodys_way() {
+async fn completed_commands_do_not_conflict() {
     let mut batch = Batch::default();
-    add(&mut batch, touched(Access::Writes, &["a"]));
+    add(&mut batch, footprint(Access::Writes, &["a"]));
     assert!(batch.next().await.is_some());
     assert!(batch.next().await.is_none());
-    assert!(batch.has_room_for(&touched(Access::Writes, &["a"])));
-    add(&mut batch, touched(Access::Reads, &["b"]));
-    assert!(batch.has_room_for(&touched(Access::Writes, &["a"])));
+    assert!(batch.can_start(&footprint(Access::Writes, &["a"])));
+    add(&mut batch, footprint(Access::Reads, &["b"]));
+    assert!(batch.can_start(&footprint(Access::Writes, &["a"])));
 }

@@ -4,7 +4,7 @@ const MIB: usize = 1 << 20;
 
 fn subscribe(channels: &Arc<Channels>, name: &str) -> Subscriber {
     let mut subscriber = channels.subscriber();
-    subscriber.add(Kind::Channel, name.as_bytes());
+    subscriber.add(SubscriptionKind::Channel, name.as_bytes());
     subscriber
 }
 
@@ -13,7 +13,7 @@ fn queued(channels: &Channels) -> usize {
 }
 
 #[test]
-fn a_slow_subscriber_loses_its_queue_and_a_fast_one_nothing() {
+fn only_slow_subscriber_loses_its_queue() {
     let channels = Arc::<Channels>::default();
     let (slow, fast) = (subscribe(&channels, "news"), subscribe(&channels, "news"));
     let payload = vec![0; MIB];
@@ -41,18 +41,18 @@ fn many_slow_subscribers_share_one_limit() {
 }
 
 #[test]
-fn nothing_is_delivered_or_kept_after_a_subscription_ends() {
+fn unsubscribe_stops_delivery_and_frees_memory() {
     let channels = Arc::<Channels>::default();
     let mut subscriber = subscribe(&channels, "news");
-    subscriber.add(Kind::Pattern, b"n*");
+    subscriber.add(SubscriptionKind::Pattern, b"n*");
     assert_eq!(channels.deliver(b"news", b"1"), 2);
-    subscriber.remove(Kind::Channel, &"news".into());
-    let matched =
+    subscriber.remove(SubscriptionKind::Channel, &"news".into());
+    let expected =
         Delivery { pattern: Some("n*".into()), channel: "news".into(), payload: "1".into() };
-    assert_eq!(subscriber.take(), Ok(vec![matched]));
+    assert_eq!(subscriber.take(), Ok(vec![expected]));
     assert_eq!(channels.deliver(b"news", b"2"), 1);
     drop(subscriber);
     let registry = lock(&channels.registry);
-    assert!(registry.all.is_empty() && registry.channels.is_empty());
+    assert!(registry.inboxes.is_empty() && registry.channels.is_empty());
     assert_eq!((registry.patterns.len(), queued(&channels)), (0, 0));
 }

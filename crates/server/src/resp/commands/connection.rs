@@ -1,4 +1,4 @@
-//! Commands about the connection itself: the handshake, and what a client can choose.
+//! Connection commands: the handshake, authentication and per-connection settings.
 
 use std::sync::Arc;
 
@@ -7,20 +7,20 @@ use stator_core::access::{Permission, User, UserName};
 use stator_redis::database::DATABASE_COUNT;
 use stator_redis::{CommandResult, Failure, Protocol, Reply, parse_integer};
 
-use super::about;
-use crate::access::{Caller, Credentials, Needs};
+use super::info;
+use crate::access::{Caller, Credentials, Requirement};
+use crate::resp::api_state::ApiState;
 use crate::resp::client::Client;
-use crate::resp::front::Front;
 
 /// `QUIT`.
 pub(super) fn quit(client: &mut Client) -> Reply {
-    client.leaves = true;
+    client.should_close = true;
     Reply::OK
 }
 
 /// `RESET`.
 pub(super) fn reset(client: &mut Client) -> Reply {
-    client.node.become_somebody_else(Caller::Anonymous);
+    client.node.set_caller(Caller::Anonymous);
     *client = Client::new(client.id, Arc::clone(&client.node));
     Reply::Simple("RESET")
 }
@@ -36,23 +36,23 @@ pub(super) fn select(client: &mut Client, arguments: &[Bytes]) -> CommandResult 
 
 /// The password or token in `AUTH` or `HELLO`. A password without a name is that of the user `default`, as in Redis.
 pub(crate) fn credentials<'a>(command: &str, arguments: &'a [Bytes]) -> Option<Credentials<'a>> {
-    let of = |name: &'a [u8], password: &'a Bytes| {
+    let credentials = |name: &'a [u8], password: &'a Bytes| {
         // No user has a name that is not UTF-8.
         Credentials::Password(std::str::from_utf8(name).unwrap_or("\0"), password)
     };
     match (command, arguments) {
-        ("AUTH", [_, password]) => Some(of(b"default", password)),
-        ("AUTH", [_, name, password]) => Some(of(name, password)),
+        ("AUTH", [_, password]) => Some(credentials(b"default", password)),
+        ("AUTH", [_, name, password]) => Some(credentials(name, password)),
         ("HELLO", [_, _, rest @ ..]) => {
-            let at = rest.iter().position(|word| word.eq_ignore_ascii_case(b"AUTH"))?;
-            Some(of(rest.get(at + 1)?, rest.get(at + 2)?))
+            let index = rest.iter().position(|word| word.eq_ignore_ascii_case(b"AUTH"))?;
+            Some(credentials(rest.get(index + 1)?, rest.get(index + 2)?))
         }
         _ => None,
     }
 }
 
-/// `AUTH [username] password`. The connection has signed the client in already if the cluster has users. Without
-/// users, this answers as a Redis without passwords does, where the default user may log in with any.
+/// `AUTH [username] password`. If the cluster has users, the connection has already signed the client in.
+/// Otherwise this behaves like a Redis without passwords, where the default user accepts any password.
 pub(super) fn auth(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [_, _] | [_, _, _] if client.node.is_enforced() => Ok(Reply::OK),
@@ -74,19 +74,19 @@ fn log_in(client: &Client, user: &[u8]) -> Result<(), Failure> {
 }
 
 /// `ACL WHOAMI | USERS | LIST`.
-pub(super) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn acl(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let subcommand = arguments.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
-    let access = Arc::clone(&front.backend.view().access);
-    let only_for_operators = || client.node.may(Needs::Cluster(Permission::Cluster));
+    let access = Arc::clone(&api.backend.view().access);
+    let require_operator = || client.node.require(Requirement::Cluster(Permission::Cluster));
     match (&subcommand[..], &arguments[2..]) {
         (b"WHOAMI", []) if access.is_enforced() => Ok(Reply::text(client.node.caller().name())),
         (b"WHOAMI", []) => Ok(Reply::text("default")),
         (b"USERS", []) => {
-            only_for_operators()?;
+            require_operator()?;
             Ok(Reply::Array(access.users().map(|(name, _)| Reply::text(name.as_str())).collect()))
         }
         (b"LIST", []) => {
-            only_for_operators()?;
+            require_operator()?;
             if !access.is_enforced() {
                 return Ok(Reply::Array(vec![Reply::text("user default on nopass ~* &* +@all")]));
             }
@@ -96,7 +96,7 @@ pub(super) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Co
             };
             Ok(Reply::Array(access.users().map(line).collect()))
         }
-        _ => about::other_subcommand("ACL", &["LIST", "USERS", "WHOAMI"], &arguments[1..]),
+        _ => info::other_subcommand("ACL", &["LIST", "USERS", "WHOAMI"], &arguments[1..]),
     }
 }
 
@@ -123,8 +123,8 @@ pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
                 log_in(client, user)?;
                 after
             }
-            [given, after @ ..] if word.eq_ignore_ascii_case(b"SETNAME") => {
-                name = checked_name(given)?;
+            [new_name, after @ ..] if word.eq_ignore_ascii_case(b"SETNAME") => {
+                name = checked_name(new_name)?;
                 after
             }
             _ => {
@@ -133,7 +133,7 @@ pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
             }
         };
     }
-    if client.node.may(Needs::User).is_err() {
+    if client.node.require(Requirement::User).is_err() {
         return Err(Failure::other(
             "NOAUTH",
             "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
@@ -145,7 +145,7 @@ pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let pair = |key: &str, value| (Reply::text(key), value);
     Ok(Reply::Map(vec![
         pair("server", Reply::text("redis")),
-        pair("version", Reply::text(about::REDIS_VERSION)),
+        pair("version", Reply::text(info::REDIS_VERSION)),
         pair("proto", Reply::Integer(protocol.number())),
         pair("id", id(client)),
         pair("mode", Reply::text("standalone")),
@@ -175,8 +175,8 @@ pub(super) fn client(client: &mut Client, arguments: &[Bytes]) -> CommandResult 
             Err(Failure::wrong_arity(&format!("client|{subcommand}")))
         }
         _ => {
-            let known = ["GETNAME", "ID", "SETINFO <option> <value>", "SETNAME <name>"];
-            about::other_subcommand("CLIENT", &known, &arguments[1..])
+            let usage = ["GETNAME", "ID", "SETINFO <option> <value>", "SETNAME <name>"];
+            info::other_subcommand("CLIENT", &usage, &arguments[1..])
         }
     }
 }
@@ -188,7 +188,7 @@ fn checked_name(name: &Bytes) -> Result<Bytes, Failure> {
     Err(Failure::err("Client names cannot contain spaces, newlines or special characters."))
 }
 
-/// The name of a client's library has no use here, but it is checked as Redis does.
+/// `CLIENT SETINFO`. The value is ignored, but validated as in Redis.
 fn set_info(option: &Bytes, value: &Bytes) -> CommandResult {
     let name = String::from_utf8_lossy(option).into_owned();
     let is_known = ["lib-name", "lib-ver"].iter().any(|known| name.eq_ignore_ascii_case(known));

@@ -1,4 +1,4 @@
-//! `SCRIPT`, which is about the scripts that this node keeps.
+//! `SCRIPT`, which manages this node's script cache.
 
 use std::time::Duration;
 
@@ -6,19 +6,20 @@ use bytes::Bytes;
 use stator_redis::{CommandResult, Failure, Reply, script_body};
 use stator_script::ScriptError;
 
-use super::about::other_subcommand;
-use crate::resp::front::Front;
+use super::info::other_subcommand;
+use crate::resp::api_state::ApiState;
 
-/// Compiling can take quadratic time. A script that takes longer is kept unchecked, and its run reports any error.
+/// Compilation can take quadratic time. A script that exceeds this is cached unchecked, and reports any error
+/// when it runs.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// `SCRIPT LOAD script`, `SCRIPT EXISTS digest …` and `SCRIPT FLUSH`.
-pub(super) fn script(front: &Front, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn script(api: &ApiState, arguments: &[Bytes]) -> CommandResult {
     let rest = arguments.get(2..).unwrap_or_default();
     let name = arguments.get(1).map(|name| name.to_ascii_uppercase()).unwrap_or_default();
     match (&name[..], rest) {
         (b"LOAD", [source]) => {
-            let digest = front.scripts.keep(source)?;
+            let digest = api.scripts.insert(source)?;
             if let Err(ScriptError::Raised(text)) =
                 stator_script::check(&script_body(source)?.0, CHECK_TIMEOUT)
             {
@@ -27,16 +28,16 @@ pub(super) fn script(front: &Front, arguments: &[Bytes]) -> CommandResult {
             Ok(Reply::text(digest))
         }
         (b"EXISTS", [_, ..]) => {
-            let is_known = |digest: &Bytes| front.scripts.find(digest).is_some();
+            let is_known = |digest: &Bytes| api.scripts.get(digest).is_some();
             Ok(Reply::Array(rest.iter().map(|digest| Reply::flag(is_known(digest))).collect()))
         }
         (b"FLUSH", [] | [_]) => {
-            front.scripts.forget_all();
+            api.scripts.clear();
             Ok(Reply::OK)
         }
         (b"LOAD" | b"EXISTS" | b"FLUSH", _) => Err(Failure::wrong_arity("script")),
         _ => {
-            let known = [
+            let usage = [
                 "EXISTS <sha1> [<sha1> ...]",
                 "    Return whether the node has these scripts.",
                 "FLUSH",
@@ -44,7 +45,7 @@ pub(super) fn script(front: &Front, arguments: &[Bytes]) -> CommandResult {
                 "LOAD <script>",
                 "    Keep a script for EVALSHA.",
             ];
-            other_subcommand("SCRIPT", &known, arguments.get(1..).unwrap_or_default())
+            other_subcommand("SCRIPT", &usage, arguments.get(1..).unwrap_or_default())
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `SENTINEL` and `ROLE`, so that clients that are configured for Redis Sentinel fail over.
 //!
-//! Every node is a sentinel, and names itself as the master while it is ready. A client that loses its node asks the next
-//! sentinel, and so finds a node that it can reach, without waiting for failure detection.
+//! Every node acts as a sentinel and names itself as the master while it is ready. A client that loses its
+//! node queries the next sentinel, and so finds a reachable node without waiting for failure detection.
 
 use std::net::IpAddr;
 
@@ -11,9 +11,9 @@ use stator_core::protocol::request::RequestError;
 use stator_node::Readiness;
 use stator_redis::{CommandResult, Failure, Reply, glob};
 
-use super::about::other_subcommand;
-use crate::resp::channels::Kind;
-use crate::resp::front::Front;
+use super::info::other_subcommand;
+use crate::resp::api_state::ApiState;
+use crate::resp::channels::SubscriptionKind;
 
 /// The names in `SENTINEL MASTERS`. The other subcommands accept any name.
 const MASTER_NAMES: [&str; 2] = ["mymaster", "stator"];
@@ -27,7 +27,7 @@ const SUBCOMMANDS: [&str; 6] = [
     "SLAVES <name>",
 ];
 
-/// The channels on which clients expect a sentinel's events. They stay silent.
+/// The channels on which clients expect Sentinel events. Nothing is ever published on them.
 const EVENTS: [&str; 11] = [
     "+switch-master",
     "switch-master",
@@ -42,11 +42,11 @@ const EVENTS: [&str; 11] = [
     "+failover-end",
 ];
 
-/// Whether a subscription asks for a sentinel's events.
-pub(super) fn is_event(kind: Kind, name: &[u8]) -> bool {
+/// Whether a subscription matches a Sentinel event channel.
+pub(super) fn is_event(kind: SubscriptionKind, name: &[u8]) -> bool {
     EVENTS.iter().any(|event| match kind {
-        Kind::Channel => name == event.as_bytes(),
-        Kind::Pattern => glob::matches(name, event.as_bytes()),
+        SubscriptionKind::Channel => name == event.as_bytes(),
+        SubscriptionKind::Pattern => glob::matches(name, event.as_bytes()),
     })
 }
 
@@ -71,22 +71,22 @@ pub(super) fn role() -> Reply {
 }
 
 /// `SENTINEL subcommand [name]`.
-pub(super) async fn sentinel(front: &Front, arguments: &[Bytes]) -> CommandResult {
+pub(super) async fn sentinel(api: &ApiState, arguments: &[Bytes]) -> CommandResult {
     let subcommand = String::from_utf8_lossy(&arguments[1]).to_ascii_uppercase();
     match (subcommand.as_str(), &arguments[2..]) {
         ("GET-MASTER-ADDR-BY-NAME", [_]) => {
             let address = |Endpoint { host, port, .. }| [host, port].map(Reply::text).into();
-            Ok(Topology::of(front)
+            Ok(Topology::fetch(api)
                 .await?
                 .master
                 .map(address)
                 .map_or(Reply::NullArray, Reply::Array))
         }
-        ("MASTER", [name]) => Topology::of(front).await?.describe_master(name).ok_or_else(|| {
+        ("MASTER", [name]) => Topology::fetch(api).await?.describe_master(name).ok_or_else(|| {
             Failure::refused("this node is not ready and reaches no other: ask another sentinel")
         }),
         ("MASTERS", []) => {
-            let topology = Topology::of(front).await?;
+            let topology = Topology::fetch(api).await?;
             let describe = |name: &&str| topology.describe_master(name.as_bytes());
             Ok(Reply::Array(MASTER_NAMES.iter().filter_map(describe).collect()))
         }
@@ -95,7 +95,7 @@ pub(super) async fn sentinel(front: &Front, arguments: &[Bytes]) -> CommandResul
                 let flags = if node.is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
                 Reply::Map(node.fields(node.id.as_bytes(), flags))
             };
-            Ok(Reply::Array(Topology::of(front).await?.sentinels.iter().map(describe).collect()))
+            Ok(Reply::Array(Topology::fetch(api).await?.sentinels.iter().map(describe).collect()))
         }
         // Clients check that a replica's role is `slave`, and read from the master if there is none.
         ("REPLICAS" | "SLAVES", [_]) => Ok(Reply::Array(Vec::new())),
@@ -107,31 +107,31 @@ pub(super) async fn sentinel(front: &Front, arguments: &[Bytes]) -> CommandResul
 }
 
 impl Topology {
-    async fn of(front: &Front) -> Result<Self, Failure> {
-        let reply = front.backend.admin(AdminRequest::Status, front.config.request_timeout).await;
+    async fn fetch(api: &ApiState) -> Result<Self, Failure> {
+        let reply = api.backend.admin(AdminRequest::Status, api.config.request_timeout).await;
         let Ok(AdminResponse::Status(status)) = reply else {
             return Err(RequestError::Overloaded.into());
         };
-        let (own, others): (Vec<_>, Vec<_>) =
-            status.members.iter().partition(|member| member.id == front.backend.me());
-        let mut own = own.into_iter().find_map(Endpoint::of);
+        let (local, others): (Vec<_>, Vec<_>) =
+            status.members.iter().partition(|member| member.id == api.backend.me());
+        let mut local = local.into_iter().find_map(Endpoint::from_member);
         let mut sentinels: Vec<Endpoint> = others
             .into_iter()
             .filter(|member| matches!(member.state, MemberState::Up | MemberState::Down))
-            .filter_map(Endpoint::of)
+            .filter_map(Endpoint::from_member)
             .collect();
         // By default the Redis protocol listens only on loopback, whichever host the node advertises to its peers.
-        if let Some(own) = &mut own
-            && front.listens_on.is_loopback()
-            && own.host != "localhost"
+        if let Some(local) = &mut local
+            && api.listen_ip.is_loopback()
+            && local.host != "localhost"
         {
-            if !own.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
+            if !local.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
                 sentinels.clear();
             }
-            own.host = front.listens_on.to_string();
+            local.host = api.listen_ip.to_string();
         }
-        let master = match front.backend.readiness() {
-            Readiness::Ready => own,
+        let master = match api.backend.readiness() {
+            Readiness::Ready => local,
             Readiness::NotReady(_) => sentinels.iter().find(|node| node.is_up).cloned(),
         };
         Ok(Self { master, sentinels })
@@ -151,7 +151,7 @@ impl Topology {
 }
 
 impl Endpoint {
-    fn of(member: &MemberStatus) -> Option<Self> {
+    fn from_member(member: &MemberStatus) -> Option<Self> {
         let (host, port) = member.addresses.resp.rsplit_once(':')?;
         Some(Self {
             id: member.id.to_string(),

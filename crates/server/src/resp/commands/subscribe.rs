@@ -1,4 +1,4 @@
-//! `SUBSCRIBE` and its relatives, for published messages and keyspace notifications.
+//! `SUBSCRIBE` and related commands, for published messages and keyspace notifications.
 
 use std::collections::BTreeMap;
 
@@ -9,45 +9,49 @@ use stator_redis::database::{self, DATABASE_COUNT};
 use stator_redis::{Command, CommandResult, Failure, Reply, SessionCommand};
 
 use super::sentinel;
-use crate::access::{Guarded, On, WATCH};
-use crate::resp::channels::{self, Kind};
+use crate::access::{GuardedBackend, Resource, WATCH_PERMISSIONS};
+use crate::resp::api_state::ApiState;
+use crate::resp::channels::{self, SubscriptionKind};
 use crate::resp::client::Client;
-use crate::resp::front::Front;
 
 /// `SUBSCRIBE channel [channel …]` and `PSUBSCRIBE pattern [pattern …]`.
-pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn subscribe(api: &ApiState, client: &mut Client, arguments: &[Bytes]) -> CommandResult {
     let (kind, names) = (kind(arguments), &arguments[1..]);
-    client.subscriptions.check_room_for(kind, names)?;
-    front.backend.view().ring_as_member().ok_or(RequestError::NotMember)?;
+    client.subscriptions.check_limits(kind, names)?;
+    api.backend.view().ring_as_member().ok_or(RequestError::NotMember)?;
     let (mut followers, mut wants_keys) = (BTreeMap::new(), false);
     let mut registered = Vec::new();
     for name in names {
-        let numbers: Vec<u8> = (0..DATABASE_COUNT).filter(|&it| kind.concerns(name, it)).collect();
-        let gets_messages = gets_messages(&client.node, kind, name, !numbers.is_empty())?;
+        let databases: Vec<u8> =
+            (0..DATABASE_COUNT).filter(|&database| kind.matches_database(name, database)).collect();
+        let gets_messages = gets_messages(&client.node, kind, name, !databases.is_empty())?;
         registered.extend(gets_messages.then_some(name));
-        wants_keys |= !numbers.is_empty() && (!gets_messages || name.starts_with(b"__key"));
-        let is_named = numbers.len() == 1;
-        for number in numbers {
-            let bucket = database::bucket(front.database(number));
-            if is_named {
-                client.node.may_all(WATCH, On::Some(&bucket))?;
+        wants_keys |= !databases.is_empty() && (!gets_messages || name.starts_with(b"__key"));
+        let is_explicit = databases.len() == 1;
+        for number in databases {
+            let bucket = database::bucket(api.database(number));
+            if is_explicit {
+                client.node.authorize(WATCH_PERMISSIONS, Resource::AnyKey(&bucket))?;
             }
-            if client.node.allows(WATCH, On::Some(&bucket)) {
-                let is_named = is_named || number == client.database;
-                followers.insert(number, front.notifier.follow(bucket, is_named));
+            if client.node.allows(WATCH_PERMISSIONS, Resource::AnyKey(&bucket)) {
+                let is_explicit = is_explicit || number == client.database;
+                followers.insert(number, api.notifier.follow(bucket, is_explicit));
             }
         }
     }
     if wants_keys && followers.is_empty() {
-        // `PSUBSCRIBE *` would be allowed with either permission, and that for channels grants less.
+        // Either permission would allow `PSUBSCRIBE *`, so report the narrower channel permission first.
         if !names.iter().any(|name| name.starts_with(b"__key")) {
-            client.node.may_all(&[Permission::Read], On::Some(&channels::bucket()))?;
+            client.node.authorize(&[Permission::Read], Resource::AnyKey(&channels::bucket()))?;
         }
-        client.node.may_all(WATCH, On::Some(&database::bucket(front.database(client.database))))?;
+        client.node.authorize(
+            WATCH_PERMISSIONS,
+            Resource::AnyKey(&database::bucket(api.database(client.database))),
+        )?;
     }
-    client.subscriptions.listen(&front.notifier, followers);
+    client.subscriptions.listen(&api.notifier, followers);
     for name in registered {
-        client.subscriptions.register(&front.channels, kind, name);
+        client.subscriptions.register(&api.channels, kind, name);
     }
     let confirm = |name: &Bytes| {
         client.subscriptions.add(kind, name);
@@ -56,19 +60,24 @@ pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
     Ok(Reply::Sequence(names.iter().map(confirm).collect()))
 }
 
-/// Whether a subscription gets published messages. If it is good for nothing else, the client needs the permission.
+/// Whether a subscription receives published messages. A missing permission is an error, unless the
+/// subscription also matches keyspace or Sentinel events.
 fn gets_messages(
-    node: &Guarded,
-    kind: Kind,
+    node: &GuardedBackend,
+    kind: SubscriptionKind,
     name: &Bytes,
-    concerns_keys: bool,
+    matches_keyspace: bool,
 ) -> Result<bool, Failure> {
     let (read, bucket) = (&[Permission::Read], channels::bucket());
-    match (kind, concerns_keys || sentinel::is_event(kind, name)) {
-        (Kind::Channel, true) => return Ok(false),
-        (Kind::Pattern, true) => return Ok(node.allows(read, On::Some(&bucket))),
-        (Kind::Channel, false) => node.may_all(read, On::Key(&channels::key(name)?))?,
-        (Kind::Pattern, false) => node.may_all(read, On::Some(&bucket))?,
+    match (kind, matches_keyspace || sentinel::is_event(kind, name)) {
+        (SubscriptionKind::Channel, true) => return Ok(false),
+        (SubscriptionKind::Pattern, true) => {
+            return Ok(node.allows(read, Resource::AnyKey(&bucket)));
+        }
+        (SubscriptionKind::Channel, false) => {
+            node.authorize(read, Resource::Key(&channels::key(name)?))?
+        }
+        (SubscriptionKind::Pattern, false) => node.authorize(read, Resource::AnyKey(&bucket))?,
     }
     Ok(true)
 }
@@ -89,8 +98,9 @@ pub(super) fn unsubscribe(client: &mut Client, arguments: &[Bytes]) -> Reply {
     Reply::Sequence(names.into_iter().map(confirm).collect())
 }
 
-/// Answers a `PING` in the form of a message, and refuses a command whose reply the client could not tell from one.
-pub(crate) fn answer_subscriber(
+/// Applies subscriber mode: replies to `PING` in message format, and rejects commands whose reply would be
+/// indistinguishable from a message.
+pub(crate) fn subscriber_mode_reply(
     client: &Client,
     command: &Command,
     arguments: &[Bytes],
@@ -101,7 +111,7 @@ pub(crate) fn answer_subscriber(
             client.transaction.is_open().then(refusal)
         }
         Some(SessionCommand::Quit | SessionCommand::Reset) => None,
-        _ if !client.only_listens() => None,
+        _ if !client.is_subscriber_mode() => None,
         _ if command.name == "PING" => (arguments.len() <= 2).then(|| {
             let message = Reply::Bulk(arguments.get(1).cloned().unwrap_or_default());
             Ok(Reply::Array(vec![Reply::text("pong"), message]))
@@ -113,8 +123,12 @@ pub(crate) fn answer_subscriber(
     }
 }
 
-fn kind(arguments: &[Bytes]) -> Kind {
-    if arguments[0][0].eq_ignore_ascii_case(&b'p') { Kind::Pattern } else { Kind::Channel }
+fn kind(arguments: &[Bytes]) -> SubscriptionKind {
+    if arguments[0][0].eq_ignore_ascii_case(&b'p') {
+        SubscriptionKind::Pattern
+    } else {
+        SubscriptionKind::Channel
+    }
 }
 
 fn confirmation(client: &Client, arguments: &[Bytes], name: Reply) -> Reply {

@@ -1,5 +1,5 @@
-//! Executes flushes and other writes of many keys, for as long as their client waits. They can take minutes, and a client
-//! that has given up may write the same keys again.
+//! Executes flushes and other many-key writes, stopping them if the client disconnects. They can take
+//! minutes, and a client that has given up may write the same keys again.
 
 use std::future::poll_fn;
 use std::io;
@@ -13,14 +13,14 @@ use tokio::time::{Instant, timeout};
 
 use super::Connection;
 
-/// A write of more keys than this is watched.
+/// Writes of more keys than this are stopped when the client disconnects.
 const MAX_UNWATCHED_KEYS: usize = 1000;
 
-/// A flush begins once its client has been quiet for one such pause, or after so many of them.
-const PAUSE: Duration = Duration::from_millis(10);
-const MAX_PAUSES: usize = 20;
+/// A flush starts once its client has been idle for one interval, or after the maximum number of checks.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_IDLE_CHECKS: usize = 20;
 
-/// More than a client's and the node's socket usually hold together.
+/// Exceeds the typical combined socket buffers of client and node.
 const MAX_READ_AHEAD_BYTES: usize = 8 << 20;
 
 const STOPPED: &str = "the command stopped because the client closed its connection: send it again, and wait for the reply";
@@ -34,27 +34,29 @@ pub(super) fn is_long(command: &Command, arguments: &[Bytes]) -> bool {
 }
 
 impl Connection {
-    /// If the client leaves, the commands behind this one are abandoned too, so the connection ends.
+    /// Executes a long write. If the client disconnects, abandons it and all later commands, and closes the
+    /// connection.
     pub(super) async fn execute_long(
         &mut self,
         database: u8,
         command: &'static Command,
         arguments: Vec<Bytes>,
     ) -> io::Result<()> {
-        // Any write may land within its timeout, which began no later than the last traffic.
-        let deadline = self.stream.moved() + self.front.config.request_timeout;
-        self.settle().await?;
-        self.stream.write_at_once(&mut self.written)?;
-        // A flush deletes keys that its client has never named, so it gets no such grace if that client gives up.
+        // Like any write, this one may still apply until its timeout, which started no later than the last
+        // traffic.
+        let deadline = self.stream.last_activity() + self.api.config.request_timeout;
+        self.drain_batch().await?;
+        self.stream.try_write(&mut self.write_buf)?;
+        // A flush deletes keys that the client never named, so it gets no such grace period.
         let is_flush = command.access == Access::Clears;
-        let stops_at_once = is_flush && !self.ends_without_waiting().await;
+        let stops_immediately = is_flush && !self.half_closes_immediately().await;
         let mut write = Arc::clone(&self.executor).execute(database, command, arguments);
-        // The command starts writes only when it is polled, so the close needs no wake-up of its own.
+        // The command only starts writes when polled, so a disconnect needs no separate wake-up.
         let response = poll_fn(|context| {
             // Reading ahead of every bulk load would take too much memory.
-            let has_ended =
+            let is_eof =
                 is_flush && self.has_input_ended(context) || self.stream.is_closed_by_client();
-            if has_ended && (stops_at_once || Instant::now() >= deadline) {
+            if is_eof && (stops_immediately || Instant::now() >= deadline) {
                 return Poll::Ready(None);
             }
             write.as_mut().poll(context).map(Some)
@@ -62,39 +64,39 @@ impl Connection {
         .await;
         drop(write);
         let Some(response) = response else {
-            self.leave(Failure::Indeterminate(STOPPED.to_owned())).await?;
+            self.close_with_error(Failure::Indeterminate(STOPPED.to_owned())).await?;
             return Err(io::ErrorKind::ConnectionAborted.into());
         };
         self.send(response).await?;
-        self.executor.has_answered();
+        self.executor.record_reply();
         Ok(())
     }
 
-    /// Whether the input ends right behind the commands. Such a client, like `nc -N`, may still read its replies.
-    async fn ends_without_waiting(&mut self) -> bool {
-        for _ in 0..MAX_PAUSES {
-            let received = self.read.len();
-            let ended = poll_fn(|context| {
+    /// Whether EOF immediately follows the commands. Such a client, like `nc -N`, may still read its replies.
+    async fn half_closes_immediately(&mut self) -> bool {
+        for _ in 0..MAX_IDLE_CHECKS {
+            let received = self.read_buf.len();
+            let eof = poll_fn(|context| {
                 if self.has_input_ended(context) { Poll::Ready(()) } else { Poll::Pending }
             });
-            if timeout(PAUSE, ended).await.is_ok() {
+            if timeout(IDLE_CHECK_INTERVAL, eof).await.is_ok() {
                 return true;
             }
-            if self.read.len() == received {
+            if self.read_buf.len() == received {
                 break;
             }
         }
         false
     }
 
-    /// Reads ahead, since the end of the input can't pass a pipeline that fills the socket.
+    /// Checks for EOF by reading ahead, since it can't arrive while a pipeline fills the socket.
     fn has_input_ended(&mut self, context: &mut Context<'_>) -> bool {
-        while self.read.len() < MAX_READ_AHEAD_BYTES
-            && self.reads_ahead()
-            && let Poll::Ready(read) = self.stream.poll_read(context, &mut self.read)
+        while self.read_buf.len() < MAX_READ_AHEAD_BYTES
+            && self.can_read_ahead()
+            && let Poll::Ready(read) = self.stream.poll_read(context, &mut self.read_buf)
         {
-            self.has_ended = !matches!(read, Ok(1..));
+            self.is_eof = !matches!(read, Ok(1..));
         }
-        self.has_ended || self.stream.is_closed_by_client()
+        self.is_eof || self.stream.is_closed_by_client()
     }
 }

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn an_empty_buffer_is_freed_by_its_size_before_it_was_consumed() {
+fn shrink_counts_consumed_capacity() {
     let mut buffer = BytesMut::zeroed(1000);
     shrink(&mut buffer, 999);
     assert_eq!(buffer.len(), 1000, "it is not empty");

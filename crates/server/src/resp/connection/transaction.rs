@@ -1,4 +1,4 @@
-//! Executes the transactions that are more than one atomic step.
+//! Executes transactions that don't fit into one atomic step.
 
 use std::io;
 use std::sync::Arc;
@@ -16,29 +16,29 @@ impl Connection {
         for QueuedCommand { command, arguments } in queued {
             self.spend(arguments.len() * ARGUMENT_STEPS).await;
             self.start(command, arguments).await?;
-            self.settle().await?;
+            self.drain_batch().await?;
         }
         Ok(())
     }
 
     pub(super) async fn execute_mixed(&mut self, database: u8, plan: MixedPlan) -> io::Result<()> {
         let MixedPlan { before, step, deferred, after, len } = plan;
-        let (has_begun, remaining) = (!before.is_empty(), len - before.len());
-        if has_begun {
-            self.answer(Ok(Reply::ArrayHeader(len))).await?;
+        let (header_sent, remaining) = (!before.is_empty(), len - before.len());
+        if header_sent {
+            self.reply(Ok(Reply::ArrayHeader(len))).await?;
             self.execute_in_order(before).await?;
         }
-        let Response { answer, memory } = Arc::clone(&self.executor).run(database, step).await;
-        self.executor.has_answered();
-        let Ok(Reply::Array(replies)) = answer else {
-            // An array that has begun needs an element for each command.
-            for _ in 0..if has_begun { remaining } else { 1 } {
-                self.answer(answer.clone()).await?;
+        let Response { result, memory } = Arc::clone(&self.executor).run(database, step).await;
+        self.executor.record_reply();
+        let Ok(Reply::Array(replies)) = result else {
+            // Once the array header is sent, each command needs an element.
+            for _ in 0..if header_sent { remaining } else { 1 } {
+                self.reply(result.clone()).await?;
             }
             return Ok(());
         };
-        if !has_begun {
-            self.answer(Ok(Reply::ArrayHeader(len))).await?;
+        if !header_sent {
+            self.reply(Ok(Reply::ArrayHeader(len))).await?;
         }
         let mut deferred = deferred.into_iter();
         for reply in replies {
@@ -46,7 +46,7 @@ impl Connection {
                 let queued = deferred.next().expect("each placeholder has its command");
                 self.execute_in_order([queued]).await?;
             } else {
-                self.send(Response { answer: Ok(reply), memory: memory.clone() }).await?;
+                self.send(Response { result: Ok(reply), memory: memory.clone() }).await?;
             }
         }
         // A scan may need this memory.

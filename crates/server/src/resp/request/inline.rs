@@ -20,10 +20,10 @@ fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     while let Some((&byte, after)) = rest.split_first() {
         match byte {
             b'"' | b'\'' => {
-                let behind = take_quoted(byte, after, word)?;
+                let tail = take_quoted(byte, after, word)?;
                 // A closing quote must be the end of the word.
-                let ends = behind.first().is_none_or(u8::is_ascii_whitespace);
-                return ends.then_some(behind);
+                let ends_word = tail.first().is_none_or(u8::is_ascii_whitespace);
+                return ends_word.then_some(tail);
             }
             byte if byte.is_ascii_whitespace() => break,
             byte => word.push(byte),
@@ -48,7 +48,7 @@ fn take_quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<
                 after
             }
             [b'\\', escaped, after @ ..] if quote == b'"' => {
-                word.push(unescaped(*escaped));
+                word.push(unescape(*escaped));
                 after
             }
             [byte, after @ ..] if *byte == quote => return Some(after),
@@ -65,7 +65,7 @@ fn digit(hex: u8) -> u8 {
     char::from(hex).to_digit(16).map_or(0, |digit| digit as u8)
 }
 
-const fn unescaped(byte: u8) -> u8 {
+const fn unescape(byte: u8) -> u8 {
     match byte {
         b'n' => b'\n',
         b'r' => b'\r',

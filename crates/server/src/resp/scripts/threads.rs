@@ -1,4 +1,5 @@
-//! The threads that run scripts, so that none holds up a shard. Nobody gets all of them.
+//! Runs scripts on separate threads, so that they can't block a shard. No single owner can occupy all
+//! threads.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +15,7 @@ const MAX_THREADS_PER_OWNER: usize = MAX_THREADS - 1;
 /// How long a script waits for a thread.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whose scripts wait behind each other.
+/// The unit of fairness: scripts with the same owner share a queue.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Owner {
     User(String),
@@ -34,7 +35,7 @@ pub(super) struct Threads {
     shares: Arc<Shares>,
 }
 
-/// Has only the owners whose scripts run or wait.
+/// Per-owner shares, only for owners with running or queued scripts.
 #[derive(Default)]
 struct Shares(Mutex<HashMap<Owner, Share>>);
 
@@ -71,8 +72,8 @@ impl Threads {
                 Priority::Normal => share.queue.acquire().await.ok(),
                 Priority::High => None,
             };
-            let own = Arc::clone(&share.permits).acquire_owned().await.ok();
-            (own, Arc::clone(&self.permits).acquire_owned().await.ok())
+            let owner_permit = Arc::clone(&share.permits).acquire_owned().await.ok();
+            (owner_permit, Arc::clone(&self.permits).acquire_owned().await.ok())
         };
         let permits = timeout(QUEUE_TIMEOUT, acquire).await.map_err(|_| {
             Failure::refused(format!(
@@ -81,8 +82,8 @@ impl Threads {
             ))
         })?;
         let thread = spawn_blocking(move || {
-            // The thread goes on if the request is cancelled.
-            let _held = (permits, lease);
+            // The thread keeps running if the request is cancelled, so it owns the permits.
+            let _guards = (permits, lease);
             work()
         });
         thread.await.map_err(|_| stator_db::Error::UnexpectedResponse.into())
@@ -128,30 +129,30 @@ mod tests {
     use super::*;
 
     /// A script that runs or waits. It ends once `finish` is dropped.
-    struct Blocked<'a> {
+    struct BlockedScript<'a> {
         request: BoxFuture<'a, Result<(), Failure>>,
         finish: Sender<()>,
     }
 
-    fn start<'a>(threads: &'a Threads, user: &str, priority: Priority) -> Blocked<'a> {
+    fn start<'a>(threads: &'a Threads, user: &str, priority: Priority) -> BlockedScript<'a> {
         let (finish, finished) = channel();
         let work = move || finished.recv().unwrap_or_default();
         let mut request = threads.run(Owner::User(user.into()), priority, work).boxed();
         assert_eq!((&mut request).now_or_never(), None);
-        Blocked { request, finish }
+        BlockedScript { request, finish }
     }
 
-    fn start_many<'a>(threads: &'a Threads, user: &str, count: usize) -> Vec<Blocked<'a>> {
+    fn start_many<'a>(threads: &'a Threads, user: &str, count: usize) -> Vec<BlockedScript<'a>> {
         (0..count).map(|_| start(threads, user, Priority::Normal)).collect()
     }
 
-    async fn finish(Blocked { request, finish }: Blocked<'_>) {
+    async fn finish(BlockedScript { request, finish }: BlockedScript<'_>) {
         drop(finish);
         assert_eq!(request.await, Ok(()));
     }
 
     #[tokio::test]
-    async fn a_user_leaves_a_thread_to_others() {
+    async fn one_user_cannot_occupy_all_threads() {
         let threads = Threads::new();
         let greedy = start_many(&threads, "ann", 8);
         assert_eq!(threads.permits.available_permits(), 1);
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_script_that_holds_memory_skips_the_queue() {
+    async fn high_priority_script_skips_queue() {
         let threads = Threads::new();
         let mut scripts = start_many(&threads, "ann", 8);
         let large = start(&threads, "ann", Priority::High);
@@ -174,23 +175,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cancelled_request_keeps_its_thread() {
+    async fn cancelled_request_keeps_its_thread() {
         let threads = Threads::new();
-        let Blocked { request, finish: _running } = start(&threads, "ann", Priority::Normal);
+        let BlockedScript { request, finish: _running } = start(&threads, "ann", Priority::Normal);
         drop(request);
         assert_eq!(threads.permits.available_permits(), 3);
-        let _more = start_many(&threads, "ann", 3);
+        let _others = start_many(&threads, "ann", 3);
         assert_eq!(threads.permits.available_permits(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_has_a_timeout() {
+    async fn queued_script_times_out() {
         let threads = Threads::new();
         let mut scripts = start_many(&threads, "ann", 4);
         tokio::time::advance(Duration::from_secs(9)).await;
         assert_eq!((&mut scripts[3].request).now_or_never(), None);
         tokio::time::advance(Duration::from_secs(2)).await;
-        let answer = (&mut scripts[3].request).now_or_never();
-        assert!(matches!(answer, Some(Err(Failure::Refused(_)))), "{answer:?}");
+        let result = (&mut scripts[3].request).now_or_never();
+        assert!(matches!(result, Some(Err(Failure::Refused(_)))), "{result:?}");
     }
 }

@@ -1,11 +1,11 @@
-//! Heads that are too long, too many, or never end.
+//! Request heads that are too long, have too many headers, or never end.
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stator_server::{ConnectionLimits, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{PATIENCE, read_to_close, statuses, told};
+use super::{TIMEOUT, read_to_close, send_raw, statuses};
 use crate::client::Api;
 use crate::fake::Fake;
 
@@ -16,30 +16,30 @@ async fn too_many_headers_are_refused() {
         let headers: Vec<_> = (0..count).map(|number| format!("X-{number}: y\r\n")).collect();
         let headers = headers.concat();
         let head = format!("GET /livez HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n");
-        let told = told(&api, head.as_bytes()).await;
-        assert_eq!(statuses(&told), [431], "{count}: {told}");
+        let response = send_raw(&api, head.as_bytes()).await;
+        assert_eq!(statuses(&response), [431], "{count}: {response}");
     }
     assert_eq!(api.get("/livez").await.status, 200);
 }
 
 #[tokio::test]
-async fn a_head_above_the_limit_is_refused() {
+async fn oversized_head_is_refused() {
     let api = Api::open(Fake::new()).await;
     for length in [200_000, 4_000_000] {
-        let long = "x".repeat(length);
-        let head = format!("GET /livez HTTP/1.1\r\nHost: localhost\r\nX: {long}\r\n\r\n");
-        let told = told(&api, head.as_bytes()).await;
-        assert_eq!(statuses(&told), [431], "{length}: {told}");
+        let long_value = "x".repeat(length);
+        let head = format!("GET /livez HTTP/1.1\r\nHost: localhost\r\nX: {long_value}\r\n\r\n");
+        let response = send_raw(&api, head.as_bytes()).await;
+        assert_eq!(statuses(&response), [431], "{length}: {response}");
     }
     assert_eq!(api.get("/livez").await.status, 200);
 }
 
 #[tokio::test]
-async fn a_target_that_never_ends_is_refused() {
+async fn endless_request_target_is_refused() {
     let fake = Fake::new();
     let api = Api::open(fake.clone()).await;
     let (mut reader, mut writer) = api.connect().await.into_split();
-    let sending = tokio::spawn(async move {
+    let sender = tokio::spawn(async move {
         let mut sent = 0;
         writer.write_all(b"GET /v1/kv/b/").await?;
         loop {
@@ -50,30 +50,30 @@ async fn a_target_that_never_ends_is_refused() {
         #[expect(unreachable_code, reason = "says what the block's errors are")]
         Ok::<(), std::io::Error>(())
     });
-    let mut told = vec![0; 12];
-    let read = reader.read_exact(&mut told);
-    tokio::time::timeout(PATIENCE, read).await.expect("in time").expect("an answer");
-    assert_eq!(told, b"HTTP/1.1 414");
-    let ended = tokio::time::timeout(PATIENCE, sending).await.expect("it is stopped");
-    assert!(ended.expect("it ends").is_err(), "the connection is closed");
+    let mut response = vec![0; 12];
+    let read = reader.read_exact(&mut response);
+    tokio::time::timeout(TIMEOUT, read).await.expect("in time").expect("an answer");
+    assert_eq!(response, b"HTTP/1.1 414");
+    let result = tokio::time::timeout(TIMEOUT, sender).await.expect("it is stopped");
+    assert!(result.expect("it ends").is_err(), "the connection is closed");
     assert!(fake.operations().is_empty());
 }
 
-/// Many long first lines at once: past the memory that is meant for them the next one is told that
-/// there is no room, and short requests go on.
+/// Once concurrent long request lines exhaust their memory, further ones get a 503, while short requests are
+/// still served.
 #[tokio::test]
-async fn long_lines_hold_a_bounded_part_of_the_memory() {
+async fn long_request_lines_use_bounded_memory() {
     let config =
-        HttpConfig { memory: stator_server::Memory::of(2 * 1024 * 1024), ..HttpConfig::default() };
-    let api = Api::with(Fake::new(), config, ConnectionLimits::default()).await;
-    let long = [&b"GET /v1/kv/b/"[..], &vec![b'k'; 150_000]].concat();
+        HttpConfig { memory: stator_server::Memory::new(2 * 1024 * 1024), ..HttpConfig::default() };
+    let api = Api::with_config(Fake::new(), config, ConnectionLimits::default()).await;
+    let long_line = [&b"GET /v1/kv/b/"[..], &vec![b'k'; 150_000]].concat();
     let mut streams = Vec::new();
     for _ in 0..10 {
         let mut stream = api.connect().await;
-        stream.write_all(&long).await.expect("it is taken or refused");
+        stream.write_all(&long_line).await.expect("it is taken or refused");
         streams.push(stream);
     }
-    let mut answers: FuturesUnordered<_> = streams
+    let mut responses: FuturesUnordered<_> = streams
         .into_iter()
         .map(|mut stream| async move {
             let mut status = [0; 12];
@@ -81,14 +81,14 @@ async fn long_lines_hold_a_bounded_part_of_the_memory() {
         })
         .collect();
     for _ in 0..5 {
-        let answer = tokio::time::timeout(PATIENCE, answers.next()).await.expect("in time");
-        assert_eq!(&answer.expect("one more").expect("an answer"), b"HTTP/1.1 503");
+        let response = tokio::time::timeout(TIMEOUT, responses.next()).await.expect("in time");
+        assert_eq!(&response.expect("one more").expect("an answer"), b"HTTP/1.1 503");
     }
     assert_eq!(api.get("/v1/kv/b/short").await.status, 404, "others are served");
 }
 
 #[tokio::test]
-async fn headers_of_http2_are_bounded_too() {
+async fn http2_headers_are_bounded() {
     use hyper_util::rt::{TokioExecutor, TokioIo};
     let api = Api::open(Fake::new()).await;
     let io = TokioIo::new(api.connect().await);
@@ -103,12 +103,12 @@ async fn headers_of_http2_are_bounded_too() {
     };
     assert_eq!(client.send_request(request(100)).await.expect("an answer").status(), 200);
     match client.send_request(request(200_000)).await {
-        Ok(answer) => assert_eq!(answer.status(), 431),
+        Ok(response) => assert_eq!(response.status(), 431),
         Err(error) => assert!(!error.is_timeout(), "{error}"),
     }
     assert_eq!(api.get("/livez").await.status, 200);
     let mut stream = api.connect().await;
-    // Frames that are none behind the preface.
+    // A valid preface followed by invalid frames.
     let garbage = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0xff; 4096]].concat();
     stream.write_all(&garbage).await.expect("it is taken");
     read_to_close(&mut stream).await;

@@ -1,5 +1,6 @@
-//! Every route of the OpenAPI description gets large counts, repeated parameters, long patterns and bodies that expand.
-//! The allocator of the connection's thread is the witness, so a new route is covered without an entry here.
+//! Sends large counts, repeated parameters, long patterns and expanding bodies to every route in the OpenAPI
+//! description. The test measures allocations on the connection's thread, so new routes are covered
+//! automatically.
 
 use serde_json::Value;
 use stator_server::{ConnectionLimits, HttpConfig, Memory};
@@ -7,17 +8,17 @@ use stator_server::{ConnectionLimits, HttpConfig, Memory};
 use crate::client::Api;
 use crate::fake::Fake;
 
-/// Beside copies of the request: what a route may allocate in all before it moves to a worker.
-const BYTES_ON_THREAD: usize = 4 << 20;
-/// The client's copies and the server's.
-const COPIES: usize = 12;
+/// The total that a route may allocate before it moves to a worker, excluding copies of the request.
+const MAX_BYTES_ON_THREAD: usize = 4 << 20;
+/// Copies of the request made by the client and the server together.
+const REQUEST_COPIES: usize = 12;
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 fn list(item: impl Fn(usize) -> String) -> String {
     (0..50_000).map(item).collect::<Vec<_>>().join(",")
 }
 
-/// Each takes more than twenty times its size once it is parsed.
+/// Bodies that grow more than twentyfold when parsed.
 fn expanding_bodies() -> [String; 3] {
     [
         format!(r#"{{"insert":[{}]}}"#, list(|n| format!(r#""{n}""#))),
@@ -59,41 +60,47 @@ fn requests(description: &Value) -> Vec<(String, String)> {
 }
 
 #[test]
-fn no_route_works_long_on_the_thread_of_its_connection() {
+fn routes_do_bounded_work_on_connection_thread() {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let api = runtime.block_on(Api::open(Fake::refusing(
         stator_core::protocol::request::RequestError::NotMember,
     )));
     let description = runtime.block_on(api.get("/openapi.json")).json();
-    let (requests, mut wrong) = (requests(&description), Vec::new());
+    let (requests, mut violations) = (requests(&description), Vec::new());
     assert!(requests.len() > 200, "{}", requests.len());
     for (line, body) in requests {
-        let mut answer = None;
-        let counted = allocation_counter::measure(|| {
-            answer = Some(runtime.block_on(api.send(&line, &[], body.as_bytes())));
+        let mut response = None;
+        let allocations = allocation_counter::measure(|| {
+            response = Some(runtime.block_on(api.send(&line, &[], body.as_bytes())));
         });
-        let (answer, allocated) = (answer.expect("it was sent"), counted.bytes_total as usize);
-        if allocated > BYTES_ON_THREAD + COPIES * (line.len() + body.len())
-            || answer.body.len() > MAX_RESPONSE_BYTES
-            || answer.status == 500
+        let (response, allocated) =
+            (response.expect("it was sent"), allocations.bytes_total as usize);
+        if allocated > MAX_BYTES_ON_THREAD + REQUEST_COPIES * (line.len() + body.len())
+            || response.body.len() > MAX_RESPONSE_BYTES
+            || response.status == 500
         {
-            wrong.push(format!("{line:.60} {body:.20}: {}, {allocated} bytes", answer.status));
+            violations
+                .push(format!("{line:.60} {body:.20}: {}, {allocated} bytes", response.status));
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[tokio::test]
-async fn an_update_is_refused_if_there_is_no_memory_to_parse_it() {
-    let config = HttpConfig { memory: Memory::of(4 << 20), ..HttpConfig::default() };
+async fn update_is_refused_without_memory_to_parse_it() {
+    let config = HttpConfig { memory: Memory::new(4 << 20), ..HttpConfig::default() };
     let fake = Fake::new();
-    let api = Api::with(std::sync::Arc::clone(&fake), config, ConnectionLimits::default()).await;
+    let api =
+        Api::with_config(std::sync::Arc::clone(&fake), config, ConnectionLimits::default()).await;
     let [members, ..] = expanding_bodies();
     assert_eq!(api.put("/v1/kv/carts/7", members.as_bytes()).await.status, 204);
-    let refused = api.post("/v1/kv/carts/7", &members).await;
+    let response = api.post("/v1/kv/carts/7", &members).await;
     assert_eq!(
-        (refused.status, refused.json()["type"].as_str().map(|kind| kind.ends_with("overloaded"))),
+        (
+            response.status,
+            response.json()["type"].as_str().map(|kind| kind.ends_with("overloaded"))
+        ),
         (503, Some(true))
     );
     assert_eq!(fake.operations().len(), 1);

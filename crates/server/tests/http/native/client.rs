@@ -1,4 +1,4 @@
-//! A native client that says exactly what the test wants, and an API for it.
+//! A low-level native client for tests, and an API for it to connect to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,66 +25,66 @@ use tokio::task::JoinHandle;
 
 use crate::fake::Fake;
 
-/// Nothing takes longer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout for every wait.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An API, open until it is closed or dropped.
 pub(super) struct Api {
     clients: mpsc::Sender<ClientConnection>,
     close: oneshot::Sender<()>,
-    served: JoinHandle<std::io::Result<()>>,
+    server: JoinHandle<std::io::Result<()>>,
 }
 
 impl Api {
     pub(super) fn open(backend: Arc<Fake>) -> Self {
-        Self::within(ConnectionLimits::default(), NativeConfig::default(), backend)
+        Self::with_limits(ConnectionLimits::default(), NativeConfig::default(), backend)
     }
 
-    pub(super) fn within(
+    pub(super) fn with_limits(
         limits: ConnectionLimits,
         config: NativeConfig,
         backend: Arc<Fake>,
     ) -> Self {
-        let (clients, arrivals) = mpsc::channel(16);
+        let (clients, incoming) = mpsc::channel(16);
         let (close, closed) = oneshot::channel::<()>();
-        let until = Box::pin(async move { drop(closed.await) });
-        let served = tokio::spawn(stator_server::native::serve_within(
-            limits, arrivals, backend, config, until,
+        let shutdown = Box::pin(async move { drop(closed.await) });
+        let server = tokio::spawn(stator_server::native::serve_with_limits(
+            limits, incoming, backend, config, shutdown,
         ));
-        Self { clients, close, served }
+        Self { clients, close, server }
     }
 
-    /// A client that has been greeted.
+    /// Returns a client that has completed the handshake.
     pub(super) async fn client(&self) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
         let address = listener.local_addr().expect("it is bound");
         let stream = TcpStream::connect(address).await.expect("it listens");
-        let (served, from) = listener.accept().await.expect("somebody has connected");
-        let (ours, theirs) = greeted();
+        let (server_stream, remote_addr) = listener.accept().await.expect("somebody has connected");
+        let (ours, theirs) = handshake();
         let connection = ClientConnection {
-            stream: served.into_std().expect("a socket"),
+            stream: server_stream.into_std().expect("a socket"),
             transport: theirs,
             raw: BytesMut::new(),
             plaintext: BytesMut::new(),
             name: "a test".to_owned(),
             protocol: CLIENT_PROTOCOLS.max,
-            remote_addr: from,
+            remote_addr,
             welcomed_at: std::time::Instant::now(),
         };
         self.clients.send(connection).await.expect("the API is open");
         Client { stream, transport: ours, raw: BytesMut::new(), frames: FrameReader::new() }
     }
 
-    /// Closes it and waits until it is closed.
+    /// Shuts the API down and waits for it to finish.
     pub(super) async fn close(self) {
         drop(self.close);
-        let served = tokio::time::timeout(PATIENCE, self.served).await.expect("it closes");
-        served.expect("it did not panic").expect("it ended well");
+        let result = tokio::time::timeout(TIMEOUT, self.server).await.expect("it closes");
+        result.expect("it did not panic").expect("it ended well");
     }
 }
 
-/// Both ends of a connection's encryption.
-fn greeted() -> (Transport, Transport) {
+/// Runs the handshake and returns the client's and the server's transports.
+fn handshake() -> (Transport, Transport) {
     let secret = Secret::new(*b"a secret of tests");
     let hello = ClientHello {
         protocols: CLIENT_PROTOCOLS,
@@ -96,8 +96,9 @@ fn greeted() -> (Transport, Transport) {
     };
     let (initiator, first) =
         ClientInitiator::new(&ClientKey::derive(&secret), &hello).expect("keys");
-    let met = accept_any(&Keyring::new(&secret, &[]), &message(first)).expect("the same secret");
-    let Incoming::Client(responder) = met else { panic!("a client was taken for a node") };
+    let incoming =
+        accept_any(&Keyring::new(&secret, &[]), &message(first)).expect("the same secret");
+    let Incoming::Client(responder) = incoming else { panic!("a client was taken for a node") };
     let welcome = Welcome {
         protocols: CLIENT_PROTOCOLS,
         node: NodeId::new(1),
@@ -107,8 +108,8 @@ fn greeted() -> (Transport, Transport) {
         cipher: Cipher::fastest(),
     };
     let reply = responder.reply(&welcome).expect("keys");
-    let admitted = initiator.finish(&message(reply.message)).expect("it is let in");
-    (admitted.transport, reply.outcome.expect("it is let in").0)
+    let session = initiator.finish(&message(reply.message)).expect("it is let in");
+    (session.transport, reply.outcome.expect("it is let in").0)
 }
 
 /// The client's end of a connection.
@@ -120,7 +121,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Sends one frame, whatever is in it.
+    /// Sends one frame with arbitrary contents.
     pub(super) async fn send_frame(&mut self, write: impl FnOnce(&mut BytesMut)) {
         let (mut plain, mut sealed) = (BytesMut::new(), BytesMut::new());
         append_frame(&mut plain, write).expect("it is short");
@@ -128,14 +129,14 @@ impl Client {
         self.stream.write_all(&sealed).await.expect("the node reads");
     }
 
-    pub(super) async fn send(&mut self, id: u64, ask: CallRequest) {
-        let call = ClientCall { id, timeout: Duration::from_secs(5), request: ask };
+    pub(super) async fn send(&mut self, id: u64, request: CallRequest) {
+        let call = ClientCall { id, timeout: Duration::from_secs(5), request };
         self.send_frame(|out| proto::encode_call(&call, out)).await;
     }
 
-    /// The next answer; none once the node has closed the connection.
-    pub(super) async fn hear(&mut self) -> Option<NodeResponse> {
-        tokio::time::timeout(PATIENCE, self.next()).await.expect("the node answers or hangs up")
+    /// Returns the next response, or `None` once the node has closed the connection.
+    pub(super) async fn recv(&mut self) -> Option<NodeResponse> {
+        tokio::time::timeout(TIMEOUT, self.next()).await.expect("the node answers or hangs up")
     }
 
     async fn next(&mut self) -> Option<NodeResponse> {
@@ -151,11 +152,11 @@ impl Client {
         }
     }
 
-    /// One call and its answer.
-    pub(super) async fn ask(&mut self, id: u64, ask: CallRequest) -> NodeResponse {
-        self.send(id, ask).await;
-        let answer = self.hear().await.expect("the node answers");
-        assert_eq!(answer.id, id);
-        answer
+    /// Sends one call and waits for its response.
+    pub(super) async fn call(&mut self, id: u64, call: CallRequest) -> NodeResponse {
+        self.send(id, call).await;
+        let response = self.recv().await.expect("the node answers");
+        assert_eq!(response.id, id);
+        response
     }
 }

@@ -1,4 +1,4 @@
-//! A client that sends just the bytes it is told, and reads replies with a parser that others wrote.
+//! A test client that sends raw bytes and decodes replies with a third-party parser.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use tokio::sync::oneshot;
 
 use crate::fake::Fake;
 
-/// How long anything in these tests may take.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for every wait in these tests.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Api {
     pub(super) address: SocketAddr,
     pub(super) stop: Option<oneshot::Sender<()>>,
-    pub(super) served: tokio::task::JoinHandle<std::io::Result<()>>,
+    pub(super) server: tokio::task::JoinHandle<std::io::Result<()>>,
 }
 
 impl Api {
     pub(super) async fn open(backend: Arc<Fake>) -> Self {
-        Self::with(backend, RespConfig::default(), ConnectionLimits::default()).await
+        Self::with_config(backend, RespConfig::default(), ConnectionLimits::default()).await
     }
 
-    pub(super) async fn with(
+    pub(super) async fn with_config(
         backend: Arc<Fake>,
         config: RespConfig,
         limits: ConnectionLimits,
@@ -39,64 +39,65 @@ impl Api {
         let address = listener.local_addr().expect("it is bound");
         let (stop, stopped) = oneshot::channel();
         let shutdown = Box::pin(async move { drop(stopped.await) });
-        let serving =
-            stator_server::resp::serve_within(limits, listener, backend, config, shutdown);
-        Self { address, stop: Some(stop), served: tokio::spawn(serving) }
+        let server =
+            stator_server::resp::serve_with_limits(limits, listener, backend, config, shutdown);
+        Self { address, stop: Some(stop), server: tokio::spawn(server) }
     }
 
-    pub(super) async fn connect(&self) -> Talk {
+    pub(super) async fn connect(&self) -> Connection {
         let stream = TcpStream::connect(self.address).await.expect("the API listens");
-        Talk { stream, read: BytesMut::new() }
+        Connection { stream, buffer: BytesMut::new() }
     }
 }
 
-pub(super) struct Talk {
+pub(super) struct Connection {
     pub(super) stream: TcpStream,
-    read: BytesMut,
+    buffer: BytesMut,
 }
 
-impl Talk {
+impl Connection {
     pub(super) async fn send(&mut self, bytes: &[u8]) {
-        let sent = tokio::time::timeout(PATIENCE, self.stream.write_all(bytes)).await;
-        sent.expect("the API reads").expect("the API is open");
+        let result = tokio::time::timeout(TIMEOUT, self.stream.write_all(bytes)).await;
+        result.expect("the API reads").expect("the API is open");
     }
 
-    /// The next reply, in short: see [`decoded`]. None if the API has closed.
+    /// Returns the next reply in the format of [`decode_reply`], or `None` if the API has closed the
+    /// connection.
     pub(super) async fn reply(&mut self) -> Option<String> {
         let reply = async {
             loop {
-                if let Some(told) = decoded(&mut self.read) {
-                    return Some(told);
+                if let Some(reply) = decode_reply(&mut self.buffer) {
+                    return Some(reply);
                 }
-                if self.stream.read_buf(&mut self.read).await.ok()? == 0 {
+                if self.stream.read_buf(&mut self.buffer).await.ok()? == 0 {
                     return None;
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, reply).await.expect("an answer in time")
+        tokio::time::timeout(TIMEOUT, reply).await.expect("an answer in time")
     }
 
-    /// Sends a command of these words, and reads its reply.
-    pub(super) async fn ask(&mut self, words: &[&str]) -> String {
-        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        self.send(&written(&words)).await;
+    /// Sends a command and reads its reply.
+    pub(super) async fn call_args(&mut self, args: &[&str]) -> String {
+        let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
+        self.send(&encode_command(&args)).await;
         self.reply().await.expect("the API answers")
     }
 
-    /// The same for words without spaces.
-    pub(super) async fn say(&mut self, line: &str) -> String {
-        self.ask(&line.split(' ').collect::<Vec<_>>()).await
+    /// Like [`Self::call_args`], but splits `line` at spaces.
+    pub(super) async fn call(&mut self, line: &str) -> String {
+        self.call_args(&line.split(' ').collect::<Vec<_>>()).await
     }
 
-    /// Each line's reply, checked.
-    pub(super) async fn play(&mut self, lines: &[(&str, &str)]) {
+    /// Sends each command and asserts its reply.
+    pub(super) async fn assert_replies(&mut self, lines: &[(&str, &str)]) {
         for (line, expected) in lines {
-            assert_eq!(&self.say(line).await, expected, "{line}");
+            assert_eq!(&self.call(line).await, expected, "{line}");
         }
     }
 
-    /// Waits until the API has closed; what came before that.
-    pub(super) async fn rest(mut self) -> Vec<String> {
+    /// Reads replies until the API closes the connection.
+    pub(super) async fn read_to_end(mut self) -> Vec<String> {
         let mut replies = Vec::new();
         while let Some(reply) = self.reply().await {
             replies.push(reply);
@@ -105,28 +106,28 @@ impl Talk {
     }
 }
 
-pub(super) fn written(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
+pub(super) fn encode_command(args: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        bytes.extend_from_slice(arg);
         bytes.extend_from_slice(b"\r\n");
     }
     bytes
 }
 
-/// The first reply in these bytes, if it is whole, in short: `+word`, `-error`, `:number`, the bytes
-/// of a string as text, `nil`, `[several, of, them]`, `{key: value}`.
-fn decoded(read: &mut BytesMut) -> Option<String> {
-    if let Ok(frame) = decode2(read) {
-        return frame.map(|(frame, _, _)| told2(&frame));
+/// Decodes the first reply, if it is complete, into a compact form: `+status`, `-error`, `:number`, a bulk
+/// string as text, `nil`, `[a, b]` or `{key: value}`.
+fn decode_reply(buffer: &mut BytesMut) -> Option<String> {
+    if let Ok(frame) = decode2(buffer) {
+        return frame.map(|(frame, _, _)| format_resp2(&frame));
     }
-    // What RESP2 does not have is RESP3.
-    let frame = decode3(read).expect("it is a reply");
-    frame.map(|(frame, _, _)| told3(&frame))
+    // Not RESP2, so it must be RESP3.
+    let frame = decode3(buffer).expect("it is a reply");
+    frame.map(|(frame, _, _)| format_resp3(&frame))
 }
 
-fn told2(frame: &Frame2) -> String {
+fn format_resp2(frame: &Frame2) -> String {
     match frame {
         Frame2::SimpleString(data) => format!("+{}", String::from_utf8_lossy(data)),
         Frame2::Error(data) => format!("-{data}"),
@@ -134,12 +135,12 @@ fn told2(frame: &Frame2) -> String {
         Frame2::BulkString(data) => data.escape_ascii().to_string(),
         Frame2::Null => "nil".to_owned(),
         Frame2::Array(data) => {
-            format!("[{}]", data.iter().map(told2).collect::<Vec<_>>().join(", "))
+            format!("[{}]", data.iter().map(format_resp2).collect::<Vec<_>>().join(", "))
         }
     }
 }
 
-fn told3(frame: &Frame3) -> String {
+fn format_resp3(frame: &Frame3) -> String {
     match frame {
         Frame3::SimpleString { data, .. } => format!("+{}", String::from_utf8_lossy(data)),
         Frame3::SimpleError { data, .. } => format!("-{data}"),
@@ -147,12 +148,12 @@ fn told3(frame: &Frame3) -> String {
         Frame3::BlobString { data, .. } => data.escape_ascii().to_string(),
         Frame3::Null => "null".to_owned(),
         Frame3::Array { data, .. } => {
-            format!("[{}]", data.iter().map(told3).collect::<Vec<_>>().join(", "))
+            format!("[{}]", data.iter().map(format_resp3).collect::<Vec<_>>().join(", "))
         }
         Frame3::Map { data, .. } => {
             let mut pairs: Vec<String> = data
                 .iter()
-                .map(|(key, value)| format!("{}: {}", told3(key), told3(value)))
+                .map(|(key, value)| format!("{}: {}", format_resp3(key), format_resp3(value)))
                 .collect();
             pairs.sort();
             format!("{{{}}}", pairs.join(", "))

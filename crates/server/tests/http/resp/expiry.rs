@@ -1,4 +1,4 @@
-//! When values expire: absolute, part of the version, absent for everybody once it is over.
+//! Expiry: an absolute time stored in the version, after which the value is absent for all readers.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,24 +6,24 @@ use stator_core::object::{Content, Metadata, ObjectState, Value};
 use stator_core::protocol::request::{NewValue, Operation, Precedence, RequestError};
 use stator_core::time::WallTime;
 
-use super::client::{Api, Talk};
-use super::shelf::{read_only, shelf};
+use super::client::{Api, Connection};
+use super::in_memory::{memory_node, read_only};
 use crate::fake::{expired, key, state};
 
 fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
-    since.as_millis() as u64
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
+    since_epoch.as_millis() as u64
 }
 
-async fn number(talk: &mut Talk, line: &str) -> i64 {
-    talk.say(line).await[1..].parse().expect("a number")
+async fn call_integer(conn: &mut Connection, line: &str) -> i64 {
+    conn.call(line).await[1..].parse().expect("a number")
 }
 
 #[tokio::test]
-async fn each_form_names_the_moment_at_which_the_value_expires() {
-    let fake = shelf();
+async fn all_expiry_options_set_absolute_time() {
+    let fake = memory_node();
     let api = Api::open(fake.clone()).await;
-    let mut talk = api.connect().await;
+    let mut conn = api.connect().await;
     let (seconds, millis) = (now() / 1000 + 100, now() + 100_000);
     for line in [
         "SET k v EX 100",
@@ -33,10 +33,10 @@ async fn each_form_names_the_moment_at_which_the_value_expires() {
         &format!("SET k v EXAT {seconds}"),
         &format!("SET k v PXAT {millis}"),
     ] {
-        assert_eq!(talk.say(line).await, "+OK", "{line}");
-        assert!((90..=100).contains(&number(&mut talk, "TTL k").await), "{line}");
-        assert!((90_000..=100_000).contains(&number(&mut talk, "PTTL k").await), "{line}");
-        assert_eq!(talk.say("GET k").await, "v");
+        assert_eq!(conn.call(line).await, "+OK", "{line}");
+        assert!((90..=100).contains(&call_integer(&mut conn, "TTL k").await), "{line}");
+        assert!((90_000..=100_000).contains(&call_integer(&mut conn, "PTTL k").await), "{line}");
+        assert_eq!(conn.call("GET k").await, "v");
     }
     let writes = fake.operations();
     let Some(Operation::Put(last)) =
@@ -49,10 +49,10 @@ async fn each_form_names_the_moment_at_which_the_value_expires() {
 }
 
 #[tokio::test]
-async fn a_value_keeps_its_expiry_only_if_that_is_asked_for() {
-    let api = Api::open(shelf()).await;
-    let mut talk = api.connect().await;
-    talk.play(&[
+async fn expiry_is_kept_only_on_request() {
+    let api = Api::open(memory_node()).await;
+    let mut conn = api.connect().await;
+    conn.assert_replies(&[
         ("TTL k", ":-2"),
         ("PTTL k", ":-2"),
         ("SET k v", "+OK"),
@@ -68,25 +68,32 @@ async fn a_value_keeps_its_expiry_only_if_that_is_asked_for() {
         ("GET k", "w"),
     ])
     .await;
-    assert!(number(&mut talk, "TTL k").await > 90);
-    talk.play(&[("PERSIST k", ":1"), ("TTL k", ":-1"), ("PEXPIRE k 100000", ":1")]).await;
-    assert!(number(&mut talk, "TTL k").await > 90);
-    talk.play(&[("SET k x", "+OK"), ("TTL k", ":-1"), ("GETEX k EX 100", "x")]).await;
-    assert!(number(&mut talk, "TTL k").await > 90);
-    talk.play(&[("GETEX k", "x"), ("GETEX k PERSIST", "x"), ("TTL k", ":-1")]).await;
-    talk.play(&[("GETEX x EX 5", "nil"), ("EXPIRE x 5", ":0"), ("PERSIST x", ":0")]).await;
+    assert!(call_integer(&mut conn, "TTL k").await > 90);
+    conn.assert_replies(&[("PERSIST k", ":1"), ("TTL k", ":-1"), ("PEXPIRE k 100000", ":1")]).await;
+    assert!(call_integer(&mut conn, "TTL k").await > 90);
+    conn.assert_replies(&[("SET k x", "+OK"), ("TTL k", ":-1"), ("GETEX k EX 100", "x")]).await;
+    assert!(call_integer(&mut conn, "TTL k").await > 90);
+    conn.assert_replies(&[("GETEX k", "x"), ("GETEX k PERSIST", "x"), ("TTL k", ":-1")]).await;
+    conn.assert_replies(&[("GETEX x EX 5", "nil"), ("EXPIRE x 5", ":0"), ("PERSIST x", ":0")])
+        .await;
 }
 
 #[tokio::test]
-async fn a_moment_that_has_passed_deletes() {
-    let api = Api::open(shelf()).await;
-    let mut talk = api.connect().await;
+async fn past_expiry_deletes_key() {
+    let api = Api::open(memory_node()).await;
+    let mut conn = api.connect().await;
     for line in ["EXPIRE k 0", "EXPIRE k -5", "PEXPIRE k 0"] {
-        talk.play(&[("SET k v", "+OK"), (line, ":1"), ("EXISTS k", ":0"), ("TTL k", ":-2")]).await;
+        conn.assert_replies(&[
+            ("SET k v", "+OK"),
+            (line, ":1"),
+            ("EXISTS k", ":0"),
+            ("TTL k", ":-2"),
+        ])
+        .await;
     }
-    talk.play(&[("SET k v EXAT 1", "+OK"), ("GET k", "nil")]).await;
-    talk.play(&[("SET k v", "+OK"), ("GETEX k PXAT 1", "v"), ("GET k", "nil")]).await;
-    for (line, told) in [
+    conn.assert_replies(&[("SET k v EXAT 1", "+OK"), ("GET k", "nil")]).await;
+    conn.assert_replies(&[("SET k v", "+OK"), ("GETEX k PXAT 1", "v"), ("GET k", "nil")]).await;
+    for (line, expected) in [
         ("SET k v EX 0", "-ERR invalid expire time in 'set' command"),
         ("SET k v PX -1", "-ERR invalid expire time in 'set' command"),
         ("SETEX k 0 v", "-ERR invalid expire time in 'setex' command"),
@@ -96,20 +103,20 @@ async fn a_moment_that_has_passed_deletes() {
         ("EXPIRE k 1 2", "-ERR Unsupported option 2"),
         ("EXPIRE k soon", "-ERR value is not an integer or out of range"),
     ] {
-        assert_eq!(talk.say(line).await, told, "{line}");
+        assert_eq!(conn.call(line).await, expected, "{line}");
     }
 }
 
-/// An expired value is absent to every command, and none brings it back: a command that needs a
-/// value writes nothing.
+/// Every command treats an expired value as absent. Those that need a value write nothing, so they can't
+/// resurrect it.
 #[tokio::test]
-async fn what_has_expired_is_absent_and_stays_so() {
+async fn expired_value_stays_absent() {
     let fake = read_only([(key("redis.0", b"k"), state([expired(b"old")]))], || {
         panic!("nothing may be written")
     });
     let api = Api::open(fake).await;
-    let mut talk = api.connect().await;
-    talk.play(&[
+    let mut conn = api.connect().await;
+    conn.assert_replies(&[
         ("GET k", "nil"),
         ("MGET k k", "[nil, nil]"),
         ("STRLEN k", ":0"),
@@ -127,18 +134,18 @@ async fn what_has_expired_is_absent_and_stays_so() {
     .await;
 }
 
-/// Changing the expiry writes the same value with what stands beside it.
+/// Changing the expiry rewrites the value together with its metadata.
 #[tokio::test]
-async fn a_new_expiry_keeps_what_stands_beside_the_value() {
+async fn expire_preserves_metadata() {
     let metadata = Metadata { content_type: "text/x-cart".into(), ..Metadata::default() };
     let value = Content::Value(Value { bytes: "v".into(), metadata });
     let stored: ObjectState = state([value]);
-    let refused = || Err(RequestError::Overloaded);
-    let fake = read_only([(key("redis.0", b"k"), stored)], refused);
+    let refuse = || Err(RequestError::Overloaded);
+    let fake = read_only([(key("redis.0", b"k"), stored)], refuse);
     let api = Api::open(fake.clone()).await;
-    assert!(api.connect().await.say("EXPIRE k 100").await.starts_with("-REFUSED "));
-    let asked = fake.operations();
-    let [_, Operation::Put(request)] = &asked[..] else { panic!("{asked:?}") };
+    assert!(api.connect().await.call("EXPIRE k 100").await.starts_with("-REFUSED "));
+    let operations = fake.operations();
+    let [_, Operation::Put(request)] = &operations[..] else { panic!("{operations:?}") };
     let NewValue::Value(value) = &request.value else { panic!("{request:?}") };
     assert_eq!(
         (&value.bytes[..], &value.metadata.content_type[..]),

@@ -1,4 +1,4 @@
-//! Values: set, read, measured, several at a time.
+//! String commands, on one or several keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +9,17 @@ use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::Operation;
 use stator_core::time::Stamp;
 
-use super::client::{Api, written};
-use super::shelf::shelf;
+use super::client::{Api, encode_command};
+use super::in_memory::memory_node;
 use crate::fake::{Fake, ME, key};
 
-const CONDITIONAL: &str = "depends on the current value: only databases 16 to 31 support that, which have keys of their own (SELECT 16). While this database is empty, `stator bucket make-strong redis.N` makes it one of them";
+const NEEDS_STRONG_ERROR: &str = "depends on the current value: only databases 16 to 31 support that, which have keys of their own (SELECT 16). While this database is empty, `stator bucket make-strong redis.N` makes it one of them";
 
 #[tokio::test]
-async fn what_was_set_is_what_is_read() {
-    let api = Api::open(shelf()).await;
-    let mut talk = api.connect().await;
-    talk.play(&[
+async fn set_and_get_round_trip() {
+    let api = Api::open(memory_node()).await;
+    let mut conn = api.connect().await;
+    conn.assert_replies(&[
         ("GET k", "nil"),
         ("STRLEN k", ":0"),
         ("SET k v1", "+OK"),
@@ -33,19 +33,19 @@ async fn what_was_set_is_what_is_read() {
     ])
     .await;
     let bytes = b"\0\r\n\xff*1\r\n$0";
-    talk.send(&written(&[b"SET", b"\xfe\0", bytes])).await;
-    assert_eq!(talk.reply().await.as_deref(), Some("+OK"));
-    talk.send(&written(&[b"GET", b"\xfe\0"])).await;
-    assert_eq!(talk.reply().await, Some(bytes.escape_ascii().to_string()));
-    assert_eq!(talk.ask(&["SET", "empty", ""]).await, "+OK");
-    talk.play(&[("GET empty", ""), ("STRLEN empty", ":0"), ("EXISTS empty", ":1")]).await;
+    conn.send(&encode_command(&[b"SET", b"\xfe\0", bytes])).await;
+    assert_eq!(conn.reply().await.as_deref(), Some("+OK"));
+    conn.send(&encode_command(&[b"GET", b"\xfe\0"])).await;
+    assert_eq!(conn.reply().await, Some(bytes.escape_ascii().to_string()));
+    assert_eq!(conn.call_args(&["SET", "empty", ""]).await, "+OK");
+    conn.assert_replies(&[("GET empty", ""), ("STRLEN empty", ":0"), ("EXISTS empty", ":1")]).await;
 }
 
 #[tokio::test]
-async fn a_part_of_a_value_is_read() {
-    let api = Api::open(shelf()).await;
-    let mut talk = api.connect().await;
-    talk.play(&[
+async fn getrange_returns_substring() {
+    let api = Api::open(memory_node()).await;
+    let mut conn = api.connect().await;
+    conn.assert_replies(&[
         ("SET k string", "+OK"),
         ("GETRANGE k 0 2", "str"),
         ("GETRANGE k 2 2", "r"),
@@ -65,30 +65,30 @@ async fn a_part_of_a_value_is_read() {
 }
 
 #[tokio::test]
-async fn several_values_are_set_and_read_in_the_order_in_which_they_are_named() {
-    let api = Api::open(shelf()).await;
-    let mut talk = api.connect().await;
-    talk.play(&[
+async fn mset_and_mget_follow_argument_order() {
+    let api = Api::open(memory_node()).await;
+    let mut conn = api.connect().await;
+    conn.assert_replies(&[
         ("MSET a 1 b 2 a 3", "+OK"),
         ("MGET b x a b", "[2, nil, 3, 2]"),
         ("MSET a 1 b", "-ERR wrong number of arguments for 'mset' command"),
     ])
     .await;
-    let many: Vec<String> = (0..500).map(|number| format!("key{number}")).collect();
+    let keys: Vec<String> = (0..500).map(|number| format!("key{number}")).collect();
     let mut set = vec!["MSET"];
-    set.extend(many.iter().flat_map(|name| [name.as_str(), name.as_str()]));
-    assert_eq!(talk.ask(&set).await, "+OK");
+    set.extend(keys.iter().flat_map(|name| [name.as_str(), name.as_str()]));
+    assert_eq!(conn.call_args(&set).await, "+OK");
     let mut get = vec!["MGET"];
-    get.extend(many.iter().map(String::as_str));
-    assert_eq!(talk.ask(&get).await, format!("[{}]", many.join(", ")));
+    get.extend(keys.iter().map(String::as_str));
+    assert_eq!(conn.call_args(&get).await, format!("[{}]", keys.join(", ")));
 }
 
 #[tokio::test]
-async fn a_database_is_a_bucket_and_a_set_carries_no_context() {
-    let fake = shelf();
+async fn set_writes_to_database_bucket_without_context() {
+    let fake = memory_node();
     let api = Api::open(fake.clone()).await;
-    let mut talk = api.connect().await;
-    talk.play(&[
+    let mut conn = api.connect().await;
+    conn.assert_replies(&[
         ("SET k v", "+OK"),
         ("SELECT 15", "+OK"),
         ("GET k", "nil"),
@@ -112,11 +112,11 @@ async fn a_database_is_a_bucket_and_a_set_carries_no_context() {
 }
 
 #[tokio::test]
-async fn what_would_need_linearizability_is_refused_and_writes_nothing() {
-    let fake = shelf();
+async fn commands_needing_linearizability_are_refused() {
+    let fake = memory_node();
     let api = Api::open(fake.clone()).await;
-    let mut talk = api.connect().await;
-    for (line, what) in [
+    let mut conn = api.connect().await;
+    for (line, command) in [
         ("SET k v NX", "SET NX"),
         ("SET k v EX 5 xx", "SET XX"),
         ("SETNX k v", "SETNX"),
@@ -126,16 +126,16 @@ async fn what_would_need_linearizability_is_refused_and_writes_nothing() {
         ("EXPIRE k 5 NX", "EXPIRE NX"),
         ("PEXPIRE k 5 gt", "PEXPIRE GT"),
     ] {
-        assert_eq!(talk.say(line).await, format!("-ERR {what} {CONDITIONAL}"), "{line}");
+        assert_eq!(conn.call(line).await, format!("-ERR {command} {NEEDS_STRONG_ERROR}"), "{line}");
     }
-    assert!(fake.operations().iter().all(|it| matches!(it, Operation::Get { .. })));
+    assert!(fake.operations().iter().all(|op| matches!(op, Operation::Get { .. })));
 }
 
 #[tokio::test]
-async fn options_that_contradict_each_other_are_refused() {
-    let fake = shelf();
+async fn conflicting_options_are_refused() {
+    let fake = memory_node();
     let api = Api::open(fake.clone()).await;
-    let mut talk = api.connect().await;
+    let mut conn = api.connect().await;
     for line in [
         "SET k v EX",
         "SET k v EX 1 PX 1",
@@ -146,13 +146,13 @@ async fn options_that_contradict_each_other_are_refused() {
         "GETEX k EX 1 PERSIST",
         "GETEX k NOW",
     ] {
-        assert_eq!(talk.say(line).await, "-ERR syntax error", "{line}");
+        assert_eq!(conn.call(line).await, "-ERR syntax error", "{line}");
     }
     assert!(fake.operations().is_empty());
 }
 
 #[tokio::test]
-async fn values_of_a_bucket_that_expires_expire() {
+async fn bucket_ttl_applies_to_values() {
     let fake = Fake::new();
     fake.set_view(|view| {
         let ttl = Some(Duration::from_mins(10));
@@ -166,9 +166,14 @@ async fn values_of_a_bucket_that_expires_expire() {
         Arc::make_mut(&mut view.buckets).insert(key("redis.0", b"k").bucket().clone(), fact);
     });
     let api = Api::open(fake.clone()).await;
-    let mut talk = api.connect().await;
-    talk.play(&[("SET k v", "+OK"), ("MSET k v", "+OK"), ("SELECT 1", "+OK"), ("SET k v", "+OK")])
-        .await;
+    let mut conn = api.connect().await;
+    conn.assert_replies(&[
+        ("SET k v", "+OK"),
+        ("MSET k v", "+OK"),
+        ("SELECT 1", "+OK"),
+        ("SET k v", "+OK"),
+    ])
+    .await;
     let expires: Vec<bool> = fake
         .operations()
         .into_iter()

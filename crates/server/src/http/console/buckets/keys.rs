@@ -1,37 +1,37 @@
-//! The keys that a page shows: those that match, up to a limit, and where the next page begins.
+//! Collects one page of matching keys, and the position of the next page.
 
 use bytes::Bytes;
 use memchr::memmem;
 use stator_core::protocol::request::{ListEntry, ListPosition};
 use stator_core::time::WallTime;
 
-/// How many keys are on a page.
-pub(super) const ON_A_PAGE: usize = 100;
-/// How many bytes the keys of a page have. Each is in the page several times.
-const BYTES_ON_A_PAGE: usize = 128 << 10;
+/// The maximum number of keys per page.
+pub(super) const MAX_PAGE_KEYS: usize = 100;
+/// The maximum total size of a page's keys. Each key appears several times in the HTML.
+const MAX_PAGE_BYTES: usize = 128 << 10;
 
-/// One of the keys.
+/// A row of the key table.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct KeyRow {
     pub(super) key: Bytes,
-    /// How many different values it has.
+    /// The number of distinct values.
     pub(super) values: u32,
     pub(super) bytes: u64,
-    pub(super) written: WallTime,
+    pub(super) written_at: WallTime,
 }
 
-/// What is looked for.
+/// Selects the keys to show.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct KeyFilter {
     pub(super) prefix: Bytes,
-    /// Keys that have this behind the prefix belong to a lower level. If it is empty, there are no levels.
+    /// Keys that contain this after the prefix belong to a deeper level. Empty disables levels.
     pub(super) delimiter: Bytes,
-    /// What the key has behind the prefix, in lower case. Letters of either case match.
+    /// Lowercase text that the key must contain after the prefix. Matching ignores case.
     pub(super) text: Vec<u8>,
 }
 
-impl Wanted {
-    fn is(&self, key: &[u8]) -> bool {
+impl KeyFilter {
+    fn matches(&self, key: &[u8]) -> bool {
         let Some(rest) = key.strip_prefix(&self.prefix[..]) else { return false };
         if !self.delimiter.is_empty() && memmem::find(rest, &self.delimiter).is_some() {
             return false;
@@ -44,43 +44,43 @@ impl Wanted {
 
 /// The keys of a page.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Keys {
-    pub(super) wanted: Wanted,
-    pub(super) found: Vec<Found>,
+pub(super) struct KeyPage {
+    pub(super) filter: KeyFilter,
+    pub(super) rows: Vec<KeyRow>,
     bytes: usize,
     last: Option<ListPosition>,
     /// Where the next page continues, if there are more such keys.
     pub(super) next: Option<ListPosition>,
 }
 
-impl Keys {
-    pub(super) fn of(wanted: Wanted) -> Self {
-        Self { wanted, ..Self::default() }
+impl KeyPage {
+    pub(super) fn new(filter: KeyFilter) -> Self {
+        Self { filter, ..Self::default() }
     }
 
-    /// Adds a key if it is wanted, has a value, and there is room.
-    pub(super) fn add(&mut self, entry: &ListEntry, at: WallTime) {
+    /// Adds a key if it matches the filter, has a value, and fits on the page.
+    pub(super) fn add(&mut self, entry: &ListEntry, now: WallTime) {
         let key = entry.key.key().as_bytes();
-        if self.next.is_some() || !self.wanted.is(key) {
+        if self.next.is_some() || !self.filter.matches(key) {
             return;
         }
-        let values = entry.outline.outlined_versions(at).values;
+        let values = entry.outline.outlined_versions(now).values;
         if values == 0 {
             return;
         }
-        let is_full = self.found.len() == ON_A_PAGE || self.bytes > BYTES_ON_A_PAGE;
+        let is_full = self.rows.len() == MAX_PAGE_KEYS || self.bytes > MAX_PAGE_BYTES;
         if is_full {
             self.next.clone_from(&self.last);
             return;
         }
         self.bytes += key.len();
         self.last = Some(entry.position.clone());
-        self.found.push(Found {
+        self.rows.push(KeyRow {
             // A copy, since the key may share the memory of a whole page.
             key: Bytes::copy_from_slice(key),
             values,
             bytes: entry.bytes,
-            written: entry.outline.newest_stamp().wall(),
+            written_at: entry.outline.newest_stamp().wall(),
         });
     }
 }

@@ -1,45 +1,45 @@
-//! The value of an object as the copies of its nodes show it, without a quorum read.
+//! Shows an object's value from the nodes' local copies, without a quorum read.
 
 use maud::{Markup, html};
 use stator_client::{StateDocument, VersionDocument};
 use stator_db::json;
 
-use super::super::show;
-use super::side::{self, Copies};
+use super::super::format;
+use super::replicas::{self, Copies};
 use crate::clock;
-use crate::http::when;
+use crate::http::timestamp;
 
-/// Whether only a read shows the value: a copy lacks the members of a set or a map, and does not say what several
-/// versions amount to.
+/// Whether showing the value needs a quorum read. A local copy doesn't include the members of a set or map,
+/// and doesn't resolve siblings.
 pub(super) fn needs_read(state: &StateDocument) -> bool {
     let is_partial = |version: &VersionDocument| {
-        side::is_typed(version) && json::read(&side::first_bytes(version)).is_err()
+        replicas::is_typed(version) && json::read(&replicas::first_bytes(version)).is_err()
     };
     state.siblings_count > 1 || state.siblings.iter().any(is_partial)
 }
 
-/// `address` is that of the object's page.
-pub(super) fn panel(copies: &Copies, address: &str) -> Markup {
+/// Renders the value panel. `url` is the object's page.
+pub(super) fn panel(copies: &Copies, url: &str) -> Markup {
     html! {
         section class="panel" {
-            h2 { "Value " (copies.verdict()) }
-            @match copies.most_recent() {
+            h2 { "Value " (copies.agreement_badge()) }
+            @match copies.newest() {
                 None => p { "No node that answered has a value." },
                 Some((node, state)) => {
                     (versions(state))
-                    @if copies.agreed().is_none() {
+                    @if copies.agreed_state().is_none() {
                         p class="quiet" { "This is the copy on " (node) ". A read may return more, and repairs replicas that are behind." }
                     }
                 },
             }
-            p class="actions" { a class="button strong" href={ (address) "&edit=yes" } { "Read and edit" } }
+            p class="actions" { a class="button strong" href={ (url) "&edit=yes" } { "Read and edit" } }
         }
     }
 }
 
 fn versions(state: &StateDocument) -> Markup {
     // Times in RFC 3339 and UTC sort as text.
-    let now = when::rfc3339(clock::now());
+    let now = timestamp::rfc3339(clock::now());
     let is_live = |version: &&VersionDocument| {
         !version.deleted && version.expires_at.as_ref().is_none_or(|expiry| *expiry > now)
     };
@@ -50,11 +50,11 @@ fn versions(state: &StateDocument) -> Markup {
         @if live.len() > 1 { p class="warn" { (live.len()) " concurrent versions" } }
         @for version in live {
             div class="version" {
-                (side::preview(version, usize::MAX))
+                (replicas::preview(version, usize::MAX))
                 p class="quiet" {
-                    @if !side::is_typed(version) {
-                        (show::bytes(version.bytes))
-                        @if let Some(kind) = &version.content_type { " " (kind) } ", "
+                    @if !replicas::is_typed(version) {
+                        (format::bytes(version.bytes))
+                        @if let Some(content_type) = &version.content_type { " " (content_type) } ", "
                     }
                     "written " (version.written_at)
                     @if let Some(expiry) = &version.expires_at { ", expires " (expiry) }

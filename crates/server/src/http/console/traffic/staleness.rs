@@ -1,17 +1,17 @@
-//! How stale reads may be, as nodes estimate it for the writes that they coordinate.
+//! Read staleness, which each node estimates from the writes it coordinates.
 
 use maud::{Markup, html};
 use stator_client::{EstimateDocument, StalenessDocument};
 
-use super::super::show;
-use crate::http::console_state::Surveyed;
+use super::super::format;
+use crate::http::console_state::SurveyEntry;
 
 /// The combined estimates of these nodes.
-pub(super) fn table(nodes: &[&Surveyed]) -> Markup {
-    let told: Vec<&StalenessDocument> =
-        nodes.iter().filter_map(|node| node.said.as_ref().ok()?.staleness.as_ref()).collect();
-    let watched: u64 = told.iter().map(|document| u64::from(document.watched_puts)).sum();
-    let estimates = EstimateDocument::together(told);
+pub(super) fn table(nodes: &[&SurveyEntry]) -> Markup {
+    let reports: Vec<&StalenessDocument> =
+        nodes.iter().filter_map(|node| node.report.as_ref().ok()?.staleness.as_ref()).collect();
+    let sampled_puts: u64 = reports.iter().map(|document| u64::from(document.watched_puts)).sum();
+    let estimates = EstimateDocument::together(reports);
     let Some(first) = estimates.first() else {
         return html! {
             p class="quiet" { "An estimate of how stale reads may be appears once these nodes have coordinated puts." }
@@ -20,7 +20,7 @@ pub(super) fn table(nodes: &[&Surveyed]) -> Markup {
     html! {
         div class="scroll" { table class="figures" {
             caption class="quiet" {
-                "Stale reads, estimated from " (show::count(watched)) " puts: the probability that a read through another node "
+                "Stale reads, estimated from " (format::count(sampled_puts)) " puts: the probability that a read through another node "
                 "misses a put that was acknowledged this long before"
             }
             thead { tr {
@@ -39,20 +39,20 @@ pub(super) fn table(nodes: &[&Surveyed]) -> Markup {
 
 fn row(estimate: &EstimateDocument) -> Markup {
     let EstimateDocument { n, r, w, .. } = estimate;
-    let never = r + w > *n;
+    let quorums_overlap = r + w > *n;
     html! {
         tr {
             th scope="row" { (n) ", " (r) ", " (w) }
-            @for step in &estimate.stale { td class="number" { (share(step.probability, never)) } }
-            td class="number" { (show::figure(estimate.seen_by_999_per_mille_ms)) " ms" }
+            @for step in &estimate.stale { td class="number" { (format_probability(step.probability, quorums_overlap)) } }
+            td class="number" { (format::number(estimate.seen_by_999_per_mille_ms)) " ms" }
         }
     }
 }
 
-/// A probability as a percentage. If none of the simulated reads was stale, stale reads may still
-/// happen.
-fn share(probability: f64, never: bool) -> String {
-    if never {
+/// Formats a probability as a percentage. Only overlapping quorums show 0: otherwise stale reads are possible
+/// even if the simulation found none.
+fn format_probability(probability: f64, quorums_overlap: bool) -> String {
+    if quorums_overlap {
         return "0".to_owned();
     }
     let percent = probability * 100.0;
@@ -64,9 +64,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_quorums_that_overlap_are_said_to_be_never_stale() {
-        assert_eq!(share(0.0, true), "0");
-        assert_eq!(share(0.0, false), "< 0.01 %");
-        assert_eq!(share(0.1234, false), "12.34 %");
+    fn only_overlapping_quorums_show_zero() {
+        assert_eq!(format_probability(0.0, true), "0");
+        assert_eq!(format_probability(0.0, false), "< 0.01 %");
+        assert_eq!(format_probability(0.1234, false), "12.34 %");
     }
 }

@@ -1,4 +1,4 @@
-//! Cursors of listings: a stored key in base64url, or `k.` and a key in base64url for key order.
+//! Listing cursors: a base64url store key for token order, or `k.` plus a base64url key for key order.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,29 +8,30 @@ use stator_core::token::Token;
 
 use crate::http::problem::{Problem, kind};
 
-const OF_KEY: &str = "k.";
+const KEY_ORDER_PREFIX: &str = "k.";
 
-pub(in crate::http) fn write(position: &ListPosition) -> String {
+pub(in crate::http) fn encode(position: &ListPosition) -> String {
     URL_SAFE_NO_PAD.encode(&position.0)
 }
 
 /// Parses a position, and the token that it begins with.
-pub(in crate::http) fn read(text: &str) -> Result<(Token, ListPosition), Problem> {
+pub(in crate::http) fn decode(text: &str) -> Result<(Token, ListPosition), Problem> {
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid())?;
     let token = bytes.first_chunk::<16>().ok_or_else(invalid)?;
     Ok((Token::new(u128::from_be_bytes(*token)), ListPosition(bytes.into())))
 }
 
-pub(in crate::http) fn is_of_key(text: &str) -> bool {
-    text.starts_with(OF_KEY)
+pub(in crate::http) fn is_key_order(text: &str) -> bool {
+    text.starts_with(KEY_ORDER_PREFIX)
 }
 
-pub(in crate::http) fn write_key(key: &Key) -> String {
-    format!("{OF_KEY}{}", URL_SAFE_NO_PAD.encode(key.as_bytes()))
+pub(in crate::http) fn encode_key(key: &Key) -> String {
+    format!("{KEY_ORDER_PREFIX}{}", URL_SAFE_NO_PAD.encode(key.as_bytes()))
 }
 
-pub(in crate::http) fn read_key(text: &str) -> Result<Key, Problem> {
-    let bytes = text.strip_prefix(OF_KEY).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
+pub(in crate::http) fn decode_key(text: &str) -> Result<Key, Problem> {
+    let bytes =
+        text.strip_prefix(KEY_ORDER_PREFIX).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
     bytes.and_then(|bytes| Key::new(bytes.into()).ok()).ok_or_else(invalid)
 }
 

@@ -1,4 +1,4 @@
-//! The lines of a listing, and which keys get one.
+//! The lines of a listing, and the filter that selects its keys.
 
 use http::HeaderMap;
 use http::header::{ACCEPT, ACCEPT_ENCODING, USER_AGENT};
@@ -23,7 +23,7 @@ enum KeyState {
 }
 
 impl KeyState {
-    const fn of(versions: VersionCounts) -> Self {
+    const fn from_versions(versions: VersionCounts) -> Self {
         match versions.values {
             0 => Self::Tombstone,
             1 => Self::Live,
@@ -67,39 +67,38 @@ impl Include {
     }
 
     /// Whether objects in every state are listed.
-    pub(super) fn everything(self) -> bool {
+    pub(super) fn is_all(self) -> bool {
         self.0.iter().all(Option::is_some)
     }
 
-    pub(super) fn lists(self, entry: &ListEntry, at: WallTime) -> bool {
-        self.0.contains(&Some(KeyState::of(entry.outline.outlined_versions(at))))
+    pub(super) fn matches(self, entry: &ListEntry, now: WallTime) -> bool {
+        self.0.contains(&Some(KeyState::from_versions(entry.outline.outlined_versions(now))))
     }
 }
 
 /// How keys are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Names {
+pub(super) enum KeyFormat {
     /// In a form that can be used in a URL.
     ForUrls,
     /// Only percent-encoded.
     Encoded,
 }
 
-impl Names {
-    /// The form that a request's client can read. Clients of the first release decode a key as a
-    /// whole and can't read `?key=…`. They send none of these headers, by which clients usually
-    /// describe themselves.
-    pub(super) fn asked(headers: &HeaderMap) -> Self {
-        let says =
+impl KeyFormat {
+    /// Picks the format that the client understands. Clients of the first release percent-decode the whole
+    /// key and can't parse `?key=…`. They are recognised by sending none of these common headers.
+    pub(super) fn for_client(headers: &HeaderMap) -> Self {
+        let is_recent_client =
             [USER_AGENT, ACCEPT, ACCEPT_ENCODING].iter().any(|name| headers.contains_key(name));
-        if says { Self::ForUrls } else { Self::Encoded }
+        if is_recent_client { Self::ForUrls } else { Self::Encoded }
     }
 
-    fn of(self, key: &[u8]) -> String {
-        let shown = path::shown(key);
-        match shown.strip_prefix("?key=") {
+    fn format(self, key: &[u8]) -> String {
+        let text = path::encode_key(key);
+        match text.strip_prefix("?key=") {
             Some(encoded) if self == Self::Encoded => encoded.to_owned(),
-            _ => shown,
+            _ => text,
         }
     }
 }
@@ -125,11 +124,16 @@ pub(in crate::http) struct Line {
 }
 
 impl Line {
-    pub(super) fn of(entry: &ListEntry, names: Names, cursor: String, at: WallTime) -> Self {
-        let versions = entry.outline.outlined_versions(at);
+    pub(super) fn new(
+        entry: &ListEntry,
+        key_format: KeyFormat,
+        cursor: String,
+        now: WallTime,
+    ) -> Self {
+        let versions = entry.outline.outlined_versions(now);
         Self {
-            key: names.of(entry.key.key().as_bytes()),
-            state: KeyState::of(versions).name(),
+            key: key_format.format(entry.key.key().as_bytes()),
+            state: KeyState::from_versions(versions).name(),
             siblings: versions.total(),
             token: entry.key.token().to_string(),
             cursor,

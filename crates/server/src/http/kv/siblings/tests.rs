@@ -12,27 +12,27 @@ fn sibling(bytes: &[u8]) -> Sibling {
 }
 
 #[test]
-fn a_boundary_occurs_in_no_value() {
+fn boundary_avoids_collisions_with_values() {
     let digest = ObjectDigest::new([7; 16]);
-    let innocent = sibling(b"innocent");
-    let first = boundary(&[&innocent], &digest);
-    let second = boundary(&[&innocent, &sibling(first.as_bytes())], &digest);
+    let plain = sibling(b"innocent");
+    let first = boundary(&[&plain], &digest);
+    let second = boundary(&[&plain, &sibling(first.as_bytes())], &digest);
     let both = [sibling(second.as_bytes()), sibling(format!("x{first}y").as_bytes())];
     let third = boundary(&both.each_ref(), &digest);
     assert!(first != second && third != first && third != second);
 }
 
 #[test]
-fn a_boundary_is_one_that_mime_allows() {
+fn boundary_is_valid_mime() {
     let boundary = boundary(&[], &ObjectDigest::new([255; 16]));
     assert!(boundary.len() <= 70, "RFC 2046 allows 70 characters");
     assert!(boundary.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
 }
 
 #[test]
-fn header_names_are_written_as_people_write_them() {
-    for (name, shown) in [("etag", "ETag"), ("content-type", "Content-Type"), ("x", "X")] {
+fn header_names_use_title_case() {
+    for (name, expected) in [("etag", "ETag"), ("content-type", "Content-Type"), ("x", "X")] {
         let name = HeaderName::from_static(name);
-        assert_eq!(written_out(&name), shown);
+        assert_eq!(title_case(&name), expected);
     }
 }

@@ -4,10 +4,10 @@ use serde_json::json;
 use utoipa::openapi::ResponseBuilder;
 use utoipa::openapi::path::{HttpMethod, PathItem};
 
-use super::Described;
+use super::PathItems;
 use super::parts::{
     self, ADMINISTRATION, BODY, NAME, PARAMS, READ, WRITE, bytes, document, in_path, operation,
-    with_problems, with_words,
+    with_problems, with_query_params,
 };
 use crate::http::backup;
 use crate::http::problem::{Intent, Kind, kind};
@@ -15,7 +15,7 @@ use crate::http::problem::{Intent, Kind, kind};
 const BUSY: &[Kind] = &[kind::OVERLOADED];
 
 /// `/v1/backup`.
-pub(super) fn settings() -> Described {
+pub(super) fn settings() -> PathItems {
     let read = operation(
         "backup",
         "What a backup has beside objects and buckets.",
@@ -23,7 +23,7 @@ pub(super) fn settings() -> Described {
     );
     let example = json!({ "users": "" });
     let read = read.response("200", document("The users.", "BackupSettings", example));
-    let mut item = parts::read(
+    let mut item = parts::get_and_head(
         "getBackupSettings",
         with_problems(read, Intent::Read, &[PARAMS, ADMINISTRATION]),
     );
@@ -40,8 +40,8 @@ pub(super) fn settings() -> Described {
             json!({ "versions_above": 1000 }),
         )))
         .response("204", ResponseBuilder::new().description("It is done."));
-    let more: &[Kind] = &[kind::OLD_NODES];
-    let write = with_problems(write, Intent::Write, &[more, PARAMS, BODY, ADMINISTRATION]);
+    let extra_errors: &[Kind] = &[kind::OLD_NODES];
+    let write = with_problems(write, Intent::Write, &[extra_errors, PARAMS, BODY, ADMINISTRATION]);
     item.merge_operations(PathItem::new(HttpMethod::Put, write));
     let complete = operation(
         "backup",
@@ -55,23 +55,23 @@ pub(super) fn settings() -> Described {
 }
 
 /// `/v1/backup/{partition}`.
-pub(super) fn replica() -> Described {
+pub(super) fn replica() -> PathItems {
     let read = operation(
         "backup",
         "This node's replica of a partition.",
         "For `stator backup`: the sums of its Merkle tree's leaves, or all objects of some leaves, in the \
          format of messages between nodes.",
     );
-    let answer =
+    let response =
         ResponseBuilder::new().description("An encoded message.").content(parts::BYTES, bytes());
-    let read = with_words(read, backup::PARAMS)
+    let read = with_query_params(read, backup::PARAMS)
         .parameter(in_path("partition", "The number of the partition, from 0.", "0"))
-        .response("200", answer);
-    parts::reads("/v1/backup/{partition}", "getBackup", read, &[NAME, PARAMS, BUSY])
+        .response("200", response);
+    parts::read_only_path("/v1/backup/{partition}", "getBackup", read, &[NAME, PARAMS, BUSY])
 }
 
 /// `/v1/cluster/rescue`.
-pub(super) fn rescue() -> Described {
+pub(super) fn rescue() -> PathItems {
     let example = json!({ "name": ["bGlrZXM=", "cG9zdA=="], "state": "…", "round": 4 });
     let response = document("The outcome.", "RescueResponse", json!({ "outcome": "merged" }));
     let write = operation(
@@ -82,8 +82,11 @@ pub(super) fn rescue() -> Described {
     .operation_id(Some("rescue"))
     .request_body(Some(parts::body("The row.", "RescueRequest", example)))
     .response("200", response);
-    let more: &[Kind] = &[kind::BATCH_TOO_LARGE];
-    let write =
-        with_problems(write, Intent::Write, &[more, PARAMS, BODY, READ, WRITE, ADMINISTRATION]);
+    let extra_errors: &[Kind] = &[kind::BATCH_TOO_LARGE];
+    let write = with_problems(
+        write,
+        Intent::Write,
+        &[extra_errors, PARAMS, BODY, READ, WRITE, ADMINISTRATION],
+    );
     vec![("/v1/cluster/rescue", PathItem::new(HttpMethod::Post, write))]
 }

@@ -6,19 +6,19 @@ use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, OneOfBuilder, Schema};
 use utoipa::openapi::{Content, ContentBuilder, Required, ResponseBuilder};
 
-use super::Described;
-use super::parts::{NAME, PARAMS, operation, reference, typed, with_problems, with_words};
+use super::PathItems;
+use super::parts::{NAME, PARAMS, operation, reference, typed, with_problems, with_query_params};
 use crate::http::problem::{Intent, Kind, kind};
 use crate::http::query::OBJECT_PARAMS;
 
 /// `POST /v1/batch`.
-pub(super) fn batch() -> Described {
+pub(super) fn batch() -> PathItems {
     let body = RequestBodyBuilder::new()
         .description(Some(
             "A list of operations, alone or as the member `operations`; as NDJSON, one operation \
              per line. At most 1,000, and 32 MiB unless objects may be larger than 8 MiB.",
         ))
-        .content("application/json", asked())
+        .content("application/json", request_content())
         .content("application/x-ndjson", typed("BatchOperation", operations()[0].clone()))
         .required(Some(Required::True))
         .build();
@@ -28,7 +28,7 @@ pub(super) fn batch() -> Described {
         .schema(Some(Schema::Object(results)))
         .example(Some(json!({ "results": outcomes() })))
         .build();
-    let answer = ResponseBuilder::new()
+    let response = ResponseBuilder::new()
         .description("One result for each operation, in the same order; as NDJSON, one per line.")
         .content("application/json", results)
         .content("application/x-ndjson", typed("BatchOutcome", outcomes()[0].clone()));
@@ -42,8 +42,8 @@ pub(super) fn batch() -> Described {
     )
     .operation_id(Some("batch"))
     .request_body(Some(body));
-    let batch = with_words(batch, OBJECT_PARAMS).response("200", answer);
-    let more: &[Kind] = &[
+    let batch = with_query_params(batch, OBJECT_PARAMS).response("200", response);
+    let extra_errors: &[Kind] = &[
         kind::BATCH_MALFORMED,
         kind::BODY_INCOMPLETE,
         kind::CONTEXT_INVALID,
@@ -54,11 +54,11 @@ pub(super) fn batch() -> Described {
         kind::IMPOSSIBLE_QUORUM,
         kind::OVERLOADED,
     ];
-    let batch = with_problems(batch, Intent::Write, &[more, PARAMS, &NAME[..3]]);
+    let batch = with_problems(batch, Intent::Write, &[extra_errors, PARAMS, &NAME[..3]]);
     vec![("/v1/batch", PathItem::new(HttpMethod::Post, batch))]
 }
 
-fn asked() -> Content {
+fn request_content() -> Content {
     let list = ArrayBuilder::new().items(reference("BatchOperation")).build();
     let object =
         ObjectBuilder::new().property("operations", list.clone()).required("operations").build();

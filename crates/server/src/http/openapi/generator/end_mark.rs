@@ -8,7 +8,7 @@ use super::parts;
 
 const NAME: &str = "Stator-End-Mark";
 
-pub(super) fn on(mut item: PathItem) -> PathItem {
+pub(super) fn add_to(mut item: PathItem) -> PathItem {
     let PathItem { get, post, delete, .. } = &mut item;
     [get, post, delete].into_iter().flatten().for_each(describe);
     item
@@ -19,10 +19,11 @@ fn describe(operation: &mut Operation) {
     if !response.content.contains_key("application/x-ndjson") {
         return;
     }
-    let promise = "The response is complete only if its last line is `{\"end\":true}`.";
-    let header = parts::header(promise, parts::text(), json!("true"));
+    let response_doc = "The response is complete only if its last line is `{\"end\":true}`.";
+    let header = parts::header(response_doc, parts::text(), json!("true"));
     response.headers.insert(NAME.to_owned(), RefOr::T(header));
-    let request = "With `true`, a complete response in NDJSON has one more line, `{\"end\":true}`.";
-    let parameter = parts::in_header(NAME, request, parts::text(), json!("true"));
+    let request_doc =
+        "With `true`, a complete response in NDJSON has one more line, `{\"end\":true}`.";
+    let parameter = parts::in_header(NAME, request_doc, parts::text(), json!("true"));
     operation.parameters.get_or_insert_default().push(RefOr::T(parameter));
 }

@@ -1,16 +1,16 @@
-//! What a node reports of itself.
+//! Node status, health, metrics and console routes.
 
 use serde_json::json;
 use utoipa::openapi::ResponseBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType, Type};
 use utoipa::openapi::{Content, ContentBuilder};
 
-use super::Described;
-use super::parts::{self, PARAMS, document, operation, text, with_words};
+use super::PathItems;
+use super::parts::{self, PARAMS, document, operation, text, with_query_params};
 use crate::http::problem::{Kind, kind};
 
 /// `GET /v1/node`.
-pub(super) fn node() -> Described {
+pub(super) fn node() -> PathItems {
     let partition = json!({
         "partition": 0, "root": "9fbf261b62c1d7c00db73afb81dd97fd", "counts": true,
         "in_sync": ["n1", "n2", "n3"], "wanted": 3, "compared_ms": 812_000, "bytes": 4096, "round": 1, "tombstones": 0, "oldest_tombstone_unix_ms": null,
@@ -38,9 +38,9 @@ pub(super) fn node() -> Described {
         "The condition of the node.",
         "The hints that it stores, the state of its replicas, and its background work.",
     );
-    let node = with_words(node, &["partitions"])
+    let node = with_query_params(node, &["partitions"])
         .response("200", document("Its condition.", "Node", example));
-    parts::reads("/v1/node", "getNode", node, &[PARAMS])
+    parts::read_only_path("/v1/node", "getNode", node, &[PARAMS])
 }
 
 fn plain(example: &str) -> Content {
@@ -48,16 +48,16 @@ fn plain(example: &str) -> Content {
 }
 
 /// `GET /livez`.
-pub(super) fn livez() -> Described {
+pub(super) fn livez() -> PathItems {
     let alive = ResponseBuilder::new()
         .description("The node answers.")
         .content("text/plain; charset=utf-8", plain("alive\n"));
     let livez = operation("health", "Is the node alive?", "Accepts any Host header.");
-    vec![("/livez", parts::read("livez", livez.response("200", alive)))]
+    vec![("/livez", parts::get_and_head("livez", livez.response("200", alive)))]
 }
 
 /// `GET /readyz`.
-pub(super) fn readyz() -> Described {
+pub(super) fn readyz() -> PathItems {
     let ready = ResponseBuilder::new()
         .description(
             "The node is a member and has reached enough others for a put and a get with \
@@ -66,40 +66,48 @@ pub(super) fn readyz() -> Described {
         .content("text/plain; charset=utf-8", plain("ready\n"));
     let readyz = operation("health", "Is the node ready?", "Accepts any Host header.");
     let readyz = readyz.response("200", ready);
-    let more: &[Kind] = &[kind::NOT_READY];
-    parts::reads("/readyz", "readyz", readyz, &[more])
+    let extra_errors: &[Kind] = &[kind::NOT_READY];
+    parts::read_only_path("/readyz", "readyz", readyz, &[extra_errors])
 }
 
 /// `GET /openapi.json`.
-pub(super) fn openapi() -> Described {
+pub(super) fn openapi() -> PathItems {
     let object = ObjectBuilder::new().schema_type(SchemaType::Type(Type::Object)).build();
     let content = ContentBuilder::new().schema(Some(Schema::Object(object))).build();
-    let this = ResponseBuilder::new()
+    let response = ResponseBuilder::new()
         .description("An OpenAPI 3.1 document.")
         .content("application/json", content);
     let openapi = operation("node", "This document.", "Made from the code that answers.");
-    parts::reads("/openapi.json", "getOpenapi", openapi.response("200", this), &[PARAMS])
+    parts::read_only_path(
+        "/openapi.json",
+        "getOpenapi",
+        openapi.response("200", response),
+        &[PARAMS],
+    )
 }
 
 /// `GET /metrics`.
-pub(super) fn metrics() -> Described {
+pub(super) fn metrics() -> PathItems {
     const PLAIN: &str = "# HELP stator_ready 1 if the node is ready: it is a member and has reached \
                          enough others for a put and a get.\n# TYPE stator_ready gauge\nstator_ready 1\n";
-    let open = format!("{PLAIN}# EOF\n");
+    let open_metrics = format!("{PLAIN}# EOF\n");
     let page = ResponseBuilder::new()
         .description("A page of metrics.")
         .content("text/plain; version=0.0.4; charset=utf-8", plain(PLAIN))
-        .content("application/openmetrics-text; version=1.0.0; charset=utf-8", plain(&open));
+        .content(
+            "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            plain(&open_metrics),
+        );
     let metrics = operation(
         "node",
         "Metrics for Prometheus.",
         "Prometheus' text format, or OpenMetrics if the client accepts it.",
     );
-    parts::reads("/metrics", "getMetrics", metrics.response("200", page), &[])
+    parts::read_only_path("/metrics", "getMetrics", metrics.response("200", page), &[])
 }
 
 /// `GET /v1/node/history`.
-pub(super) fn history() -> Described {
+pub(super) fn history() -> PathItems {
     let example = json!({
         "name": "n1", "id": "0123456789abcdef", "step_seconds": 5,
         "steps": [{
@@ -115,12 +123,11 @@ pub(super) fn history() -> Described {
         "In steps of five seconds, kept in memory: a node that has just started has few.",
     );
     let history = history.response("200", document("Its steps.", "History", example));
-    parts::reads("/v1/node/history", "getHistory", history, &[PARAMS])
+    parts::read_only_path("/v1/node/history", "getHistory", history, &[PARAMS])
 }
 
-/// `GET /console`. The pages and forms below it are for people and may change with any version, so
-/// they are not described.
-pub(super) fn console() -> Described {
+/// `GET /console`. The pages and forms below it aren't a stable API, so they are not described.
+pub(super) fn console() -> PathItems {
     let page = ResponseBuilder::new()
         .description("The first page of the console.")
         .content("text/html; charset=utf-8", plain("<!DOCTYPE html>…"));
@@ -131,5 +138,5 @@ pub(super) fn console() -> Described {
          they may change in any version.",
     );
     let console = console.response("200", page);
-    parts::reads("/console", "getConsole", console, &[])
+    parts::read_only_path("/console", "getConsole", console, &[])
 }

@@ -6,10 +6,10 @@ use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType};
 use utoipa::openapi::{ContentBuilder, Object, Required, ResponseBuilder, Schema};
 
-use super::Described;
+use super::PathItems;
 use super::parts::{
     self, BYTES, NAME, PARAMS, READ, WRITE, bytes, document, header, in_header, integer, operation,
-    text, typed, with_problems, with_words,
+    text, typed, with_problems, with_query_params,
 };
 use crate::http::kv::listing;
 use crate::http::kv::prefix_delete;
@@ -27,25 +27,25 @@ const META: &str = "Any header whose name begins with `Stator-Meta-` (the `*` st
                     is stored with the value and returned with it.";
 
 /// `/v1/kv/{bucket}/{key}` and the listing of `/v1/kv/{bucket}`.
-pub(super) fn objects() -> Described {
-    let mut object = parts::read("getObject", get());
+pub(super) fn objects() -> PathItems {
+    let mut object = parts::get_and_head("getObject", get());
     let methods =
         [(HttpMethod::Put, put()), (HttpMethod::Post, add()), (HttpMethod::Delete, delete())];
     for (method, operation) in methods {
         object.merge_operations(PathItem::new(method, operation));
     }
-    let mut bucket = parts::read("listKeys", list());
+    let mut bucket = parts::get_and_head("listKeys", list());
     bucket.merge_operations(PathItem::new(HttpMethod::Delete, delete_by_prefix()));
     vec![("/v1/kv/{bucket}/{key}", object), ("/v1/kv/{bucket}", bucket)]
 }
 
 fn object(summary: &str, description: &str) -> OperationBuilder {
-    let named = operation("objects", summary, description);
-    with_words(named.parameter(parts::bucket()).parameter(parts::key()), OBJECT_PARAMS)
+    let base = operation("objects", summary, description);
+    with_query_params(base.parameter(parts::bucket()).parameter(parts::key()), OBJECT_PARAMS)
 }
 
-/// The headers of all answers that concern an object's state.
-fn about_state(response: ResponseBuilder, replicas: &str) -> ResponseBuilder {
+/// Adds the headers common to all responses about an object's state.
+fn with_state_headers(response: ResponseBuilder, replicas: &str) -> ResponseBuilder {
     response
         .header("Stator-Context", header(CONTEXT, text(), json!(CONTEXT_EXAMPLE)))
         .header("Stator-Replicas", header("Which replicas answered.", text(), json!(replicas)))
@@ -61,7 +61,7 @@ fn get() -> OperationBuilder {
         json!("\"9fbf261b62c1d7c00db73afb81dd97fd\""),
     );
     let date = "Sun, 06 Nov 1994 08:49:37 GMT";
-    let one = ResponseBuilder::new()
+    let single_value = ResponseBuilder::new()
         .description("One value: its bytes, with the Content-Type that it was stored with. With `limit` or `after`, some members of a set or a map. With `order`, `min` or `max`, a JSON array of `ScoredMember`.")
 .header("Stator-Next", header("The `after` of the next page of members; absent after the last one.", text(), json!("42")))
         .content(BYTES, bytes())
@@ -70,7 +70,7 @@ fn get() -> OperationBuilder {
         .header("Last-Modified", header("When it was written.", text(), json!(date)))
         .header("Stator-Expires", header(EXPIRES, text(), json!(EXPIRES_EXAMPLE)))
         .header("Stator-Meta-*", header(META, text(), json!("red")));
-    let several = ResponseBuilder::new()
+    let multiple_choices = ResponseBuilder::new()
         .description(
             "Siblings: one part for each, or JSON if the client prefers it. A put with the context \
              of this answer resolves them.",
@@ -78,7 +78,7 @@ fn get() -> OperationBuilder {
         .content("multipart/mixed", bytes())
         .content("application/json", typed("Siblings", siblings()))
         .header("ETag", etag.clone());
-    let same = ResponseBuilder::new()
+    let not_modified = ResponseBuilder::new()
         .description("The object still matches If-None-Match.")
         .header("ETag", etag);
     let read = object(
@@ -99,15 +99,15 @@ fn get() -> OperationBuilder {
         text(),
         json!("\"9fbf261b62c1d7c00db73afb81dd97fd\""),
     ))
-    .response("200", about_state(one, replicas))
-    .response("300", about_state(several, replicas))
-    .response("304", about_state(same, replicas));
-    let read = with_words(read, &["member", "limit", "after", "order", "min", "max"]);
-    let more: &[Kind] =
-        &[kind::NOT_BUILT, kind::WRONG_TYPE, kind::TYPED_INVALID, kind::CURSOR_INVALID];
-    let nothing = parts::problem(Intent::Read, &[kind::NOT_FOUND]);
-    with_problems(read, Intent::Read, &[more, PARAMS, NAME, READ])
-        .response("404", about_state(nothing, replicas))
+    .response("200", with_state_headers(single_value, replicas))
+    .response("300", with_state_headers(multiple_choices, replicas))
+    .response("304", with_state_headers(not_modified, replicas));
+    let read = with_query_params(read, &["member", "limit", "after", "order", "min", "max"]);
+    let extra_errors: &[Kind] =
+        &[kind::UNSUPPORTED, kind::WRONG_TYPE, kind::TYPED_INVALID, kind::CURSOR_INVALID];
+    let not_found = parts::problem(Intent::Read, &[kind::NOT_FOUND]);
+    with_problems(read, Intent::Read, &[extra_errors, PARAMS, NAME, READ])
+        .response("404", with_state_headers(not_found, replicas))
 }
 
 fn siblings() -> serde_json::Value {
@@ -124,15 +124,15 @@ fn siblings() -> serde_json::Value {
     json!({ "context": CONTEXT_EXAMPLE, "siblings": [version(Some("YXBwbGU="), 1), version(None, 2)] })
 }
 
-fn written() -> ResponseBuilder {
+fn ack_response() -> ResponseBuilder {
     let version = format!("{STRONG}the key's version.");
-    let done = ResponseBuilder::new()
+    let response = ResponseBuilder::new()
         .description("Acknowledged, and on disk as `dw` requires.")
         .header("ETag", header(&version, text(), json!("\"7\"")));
-    about_state(done, "acked=3; primaries=3; fallbacks=0; durable=3")
+    with_state_headers(response, "acked=3; primaries=3; fallbacks=0; durable=3")
 }
 
-fn given_context(operation: OperationBuilder, description: &str) -> OperationBuilder {
+fn with_context_header(operation: OperationBuilder, description: &str) -> OperationBuilder {
     operation.parameter(in_header("Stator-Context", description, text(), json!(CONTEXT_EXAMPLE)))
 }
 
@@ -140,7 +140,7 @@ const TYPED: &[Kind] =
     &[kind::WRONG_TYPE, kind::TYPED_INVALID, kind::TOO_MANY_ENTRIES, kind::OLD_NODES];
 const STRONG: &str = "Only in buckets whose names begin with `strong.`: ";
 
-/// The headers by which writes to strong keys depend on what they find.
+/// Adds the precondition headers of writes to strong keys.
 fn with_conditions(operation: OperationBuilder) -> OperationBuilder {
     let headers = [
         ("If-Match", "the versions of which the key must have one, or `*` for any value.", "\"7\""),
@@ -158,15 +158,15 @@ fn with_conditions(operation: OperationBuilder) -> OperationBuilder {
     })
 }
 
-/// The answer if such a condition does not hold.
-fn has_changed() -> ResponseBuilder {
+/// The response to a failed precondition.
+fn precondition_failed() -> ResponseBuilder {
     let problem = parts::problem(Intent::Write, &[kind::CONDITION_FAILED]);
-    about_state(problem, "acked=2; primaries=2; fallbacks=0; durable=2")
+    with_state_headers(problem, "acked=2; primaries=2; fallbacks=0; durable=2")
         .header("ETag", header("The key's present version.", text(), json!("\"7\"")))
 }
 
 fn add() -> OperationBuilder {
-    let named = operation(
+    let base = operation(
         "objects",
         "Adds to a number, updates a typed object, or renews a lease.",
         "With `add`, `renew` or a body. An update creates the object if there is none. `renew` is for typed objects \
@@ -179,9 +179,11 @@ fn add() -> OperationBuilder {
             .build(),
     ))
     .operation_id(Some("addToObject"));
-    let named =
-        with_words(named.parameter(parts::bucket()).parameter(parts::key()), &["add", "renew"]);
-    let add = with_words(named, OBJECT_PARAMS);
+    let base = with_query_params(
+        base.parameter(parts::bucket()).parameter(parts::key()),
+        &["add", "renew"],
+    );
+    let add = with_query_params(base, OBJECT_PARAMS);
     let sum = ContentBuilder::new().schema(Some(Schema::Object(text()))).example(Some(json!("8")));
     let any = Schema::Object(Object::with_type(SchemaType::AnyValue));
     let value = ContentBuilder::new().schema(Some(any)).example(Some(json!({"visits": 8})));
@@ -190,19 +192,19 @@ fn add() -> OperationBuilder {
         .content(stator_client::types::json::MEDIA_TYPE, value.build())
         .content("text/plain", sum.build())
         .header("ETag", header("The key's version.", text(), json!("\"8\"")));
-    let add = with_conditions(given_context(add, "The key must not have changed since."))
-        .response("200", about_state(sum, "acked=2; primaries=2; fallbacks=0; durable=2"))
-        .response("204", written());
-    let more: &[Kind] =
-        &[kind::CONDITION_INVALID, kind::NOT_A_NUMBER, kind::TTL_INVALID, kind::NOT_BUILT];
+    let add = with_conditions(with_context_header(add, "The key must not have changed since."))
+        .response("200", with_state_headers(sum, "acked=2; primaries=2; fallbacks=0; durable=2"))
+        .response("204", ack_response());
+    let extra_errors: &[Kind] =
+        &[kind::CONDITION_INVALID, kind::NOT_A_NUMBER, kind::TTL_INVALID, kind::UNSUPPORTED];
     let body: &[Kind] = &[
         kind::BODY_INCOMPLETE,
         kind::BODY_TIMEOUT,
         kind::OBJECT_TOO_LARGE,
         kind::CODING_UNSUPPORTED,
     ];
-    with_problems(add, Intent::Write, &[more, body, TYPED, PARAMS, NAME, WRITE])
-        .response("412", has_changed())
+    with_problems(add, Intent::Write, &[extra_errors, body, TYPED, PARAMS, NAME, WRITE])
+        .response("412", precondition_failed())
 }
 
 fn put() -> OperationBuilder {
@@ -218,23 +220,24 @@ fn put() -> OperationBuilder {
     )
     .operation_id(Some("putObject"))
     .request_body(Some(body));
-    let put = given_context(put, "The versions that the writer has seen; the value replaces them.")
-        .parameter(in_header(
-            "Stator-TTL",
-            "How long to keep the value, in seconds; the default is the bucket's.",
-            integer(1),
-            json!(3600),
-        ))
-        .parameter(in_header(
-            "Stator-Expires",
-            "Instead of Stator-TTL: when the value expires, or `never`.",
-            text(),
-            json!(EXPIRES_EXAMPLE),
-        ))
-        .parameter(in_header("Stator-Meta-*", META, text(), json!("red")))
-        .response("204", written());
+    let put =
+        with_context_header(put, "The versions that the writer has seen; the value replaces them.")
+            .parameter(in_header(
+                "Stator-TTL",
+                "How long to keep the value, in seconds; the default is the bucket's.",
+                integer(1),
+                json!(3600),
+            ))
+            .parameter(in_header(
+                "Stator-Expires",
+                "Instead of Stator-TTL: when the value expires, or `never`.",
+                text(),
+                json!(EXPIRES_EXAMPLE),
+            ))
+            .parameter(in_header("Stator-Meta-*", META, text(), json!("red")))
+            .response("204", ack_response());
     let put = with_conditions(put);
-    let more: &[Kind] = &[
+    let extra_errors: &[Kind] = &[
         kind::BODY_INCOMPLETE,
         kind::METADATA_INVALID,
         kind::TTL_INVALID,
@@ -243,10 +246,10 @@ fn put() -> OperationBuilder {
         kind::CODING_UNSUPPORTED,
         kind::METADATA_TOO_LARGE,
         kind::CONDITION_INVALID,
-        kind::NOT_BUILT,
+        kind::UNSUPPORTED,
     ];
-    with_problems(put, Intent::Write, &[more, TYPED, PARAMS, NAME, WRITE])
-        .response("412", has_changed())
+    with_problems(put, Intent::Write, &[extra_errors, TYPED, PARAMS, NAME, WRITE])
+        .response("412", precondition_failed())
 }
 
 fn delete() -> OperationBuilder {
@@ -256,11 +259,12 @@ fn delete() -> OperationBuilder {
          coordinator reads first.",
     )
     .operation_id(Some("deleteObject"));
-    let delete = given_context(delete, "The versions to delete.").response("204", written());
+    let delete =
+        with_context_header(delete, "The versions to delete.").response("204", ack_response());
     let delete = with_conditions(delete);
-    let more: &[Kind] = &[kind::CONDITION_INVALID, kind::NOT_BUILT];
-    let delete = with_problems(delete, Intent::Write, &[more, PARAMS, NAME, WRITE]);
-    delete.response("412", has_changed())
+    let extra_errors: &[Kind] = &[kind::CONDITION_INVALID, kind::UNSUPPORTED];
+    let delete = with_problems(delete, Intent::Write, &[extra_errors, PARAMS, NAME, WRITE]);
+    delete.response("412", precondition_failed())
 }
 
 fn list() -> OperationBuilder {
@@ -281,15 +285,15 @@ fn list() -> OperationBuilder {
         "Streamed, in token order or in key order. A page costs in proportion to its size.",
     )
     .parameter(parts::bucket());
-    let list = with_words(list, listing::PARAMS).response("200", lines);
-    let more: &[Kind] = &[
+    let list = with_query_params(list, listing::PARAMS).response("200", lines);
+    let extra_errors: &[Kind] = &[
         kind::CURSOR_INVALID,
         kind::OLD_NODES,
         kind::BUCKET_EMPTY,
         kind::PATH_MALFORMED,
         kind::BUCKET_TOO_LARGE,
     ];
-    with_problems(list, Intent::Read, &[more, PARAMS, READ])
+    with_problems(list, Intent::Read, &[extra_errors, PARAMS, READ])
 }
 
 fn delete_by_prefix() -> OperationBuilder {
@@ -299,18 +303,18 @@ fn delete_by_prefix() -> OperationBuilder {
     let delete = operation("objects", "Deletes the keys with a prefix.", "One by one, for as long as the client reads the response. Keys that are written meanwhile may stay.")
 .operation_id(Some("deleteByPrefix"))
 .parameter(parts::bucket());
-    let delete = with_words(delete, prefix_delete::PARAMS).response("200", lines);
-    let more: &[Kind] =
+    let delete = with_query_params(delete, prefix_delete::PARAMS).response("200", lines);
+    let extra_errors: &[Kind] =
         &[kind::OLD_NODES, kind::BUCKET_EMPTY, kind::PATH_MALFORMED, kind::BUCKET_TOO_LARGE];
-    with_problems(delete, Intent::Write, &[more, PARAMS, WRITE])
+    with_problems(delete, Intent::Write, &[extra_errors, PARAMS, WRITE])
 }
 
 /// `/v1/locate/{bucket}/{key}`.
-pub(super) fn locate() -> Described {
-    let place = |number: u8| json!({ "name": format!("n{number}"), "id": format!("{number:016x}"), "state": "up" });
+pub(super) fn locate() -> PathItems {
+    let node = |number: u8| json!({ "name": format!("n{number}"), "id": format!("{number:016x}"), "state": "up" });
     let example = json!({
         "token": "8a2d0f4c6b1e7395d4c3b2a1f0e9d8c7", "partition": 138, "ring_version": 2,
-        "primaries": [place(1), place(2), place(3)], "fallbacks": [place(4)],
+        "primaries": [node(1), node(2), node(3)], "fallbacks": [node(4)],
     });
     let locate = operation(
         "objects",
@@ -320,12 +324,17 @@ pub(super) fn locate() -> Described {
     .parameter(parts::bucket())
     .parameter(parts::key())
     .response("200", document("Its token, partition and preference list.", "Located", example));
-    let more: &[Kind] = &[kind::NOT_MEMBER];
-    parts::reads("/v1/locate/{bucket}/{key}", "locateObject", locate, &[more, PARAMS, NAME])
+    let extra_errors: &[Kind] = &[kind::NOT_MEMBER];
+    parts::read_only_path(
+        "/v1/locate/{bucket}/{key}",
+        "locateObject",
+        locate,
+        &[extra_errors, PARAMS, NAME],
+    )
 }
 
 /// `/v1/replica/{bucket}/{key}`.
-pub(super) fn replica() -> Described {
+pub(super) fn replica() -> PathItems {
     let dot = json!({ "actor": "2e4f7a90c1b3d586", "counter": 7 });
     let state = json!({
         "digest": "9fbf261b62c1d7c00db73afb81dd97fd", "bytes": 68, "conflicts": "siblings",
@@ -349,6 +358,11 @@ pub(super) fn replica() -> Described {
     .parameter(parts::bucket())
     .parameter(parts::key())
     .response("200", document("Its copy, and its hints for other nodes.", "OwnCopy", example));
-    let more: &[Kind] = &[kind::NOT_MEMBER, kind::OVERLOADED];
-    parts::reads("/v1/replica/{bucket}/{key}", "getReplica", replica, &[more, PARAMS, NAME])
+    let extra_errors: &[Kind] = &[kind::NOT_MEMBER, kind::OVERLOADED];
+    parts::read_only_path(
+        "/v1/replica/{bucket}/{key}",
+        "getReplica",
+        replica,
+        &[extra_errors, PARAMS, NAME],
+    )
 }

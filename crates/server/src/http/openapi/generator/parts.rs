@@ -1,4 +1,4 @@
-//! The parts that make up the descriptions of operations.
+//! Building blocks for operation descriptions.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +13,23 @@ use utoipa::openapi::schema::{
 };
 use utoipa::openapi::{Content, ContentBuilder, Header, Ref, RefOr, Required, ResponseBuilder};
 
-use super::{Described, request_id};
+use super::{PathItems, request_id};
 use crate::http::problem::{Intent, Kind, Problem, kind};
 
-/// Errors that any request may get from a node on loopback, and any request for data.
-const GUARD: &[Kind] = &[
+/// Errors from the host, origin, authentication and limit checks, which apply to every operation.
+const GUARD_ERRORS: &[Kind] = &[
     kind::HOST_INVALID,
     kind::NOT_SIGNED_IN,
     kind::WRONG_PASSWORD,
-    kind::NO_RIGHT,
+    kind::PERMISSION_DENIED,
     kind::FOREIGN_HOST,
     kind::FOREIGN_ORIGIN,
-    kind::TOO_FAST,
+    kind::RATE_LIMITED,
     kind::BUCKET_FULL,
 ];
 
-/// An operation that means the same with `GET` and `HEAD`.
-pub(super) fn read(id: &str, operation: OperationBuilder) -> PathItem {
+/// Registers an operation for both `GET` and `HEAD`.
+pub(super) fn get_and_head(id: &str, operation: OperationBuilder) -> PathItem {
     let get = operation.operation_id(Some(id)).build();
     let mut head: Operation = get.clone();
     head.operation_id = Some(format!("{id}Head"));
@@ -38,31 +38,31 @@ pub(super) fn read(id: &str, operation: OperationBuilder) -> PathItem {
     item
 }
 
-/// A path that can only be read.
-pub(super) fn reads(
+/// Describes a read-only path.
+pub(super) fn read_only_path(
     path: &'static str,
     id: &str,
     operation: OperationBuilder,
     kinds: &[&[Kind]],
-) -> Described {
-    vec![(path, read(id, with_problems(operation, Intent::Read, kinds)))]
+) -> PathItems {
+    vec![(path, get_and_head(id, with_problems(operation, Intent::Read, kinds)))]
 }
 
 pub(super) fn operation(tag: &str, summary: &str, description: &str) -> OperationBuilder {
     OperationBuilder::new().tag(tag).summary(Some(summary)).description(Some(description))
 }
 
-/// The problems of an operation, in addition to those of every operation, grouped by status.
+/// Adds responses for `kinds` and the common guard errors, grouped by status.
 pub(super) fn with_problems(
     mut operation: OperationBuilder,
     intent: Intent,
     kinds: &[&[Kind]],
 ) -> OperationBuilder {
     let mut by_status: BTreeMap<u16, Vec<Kind>> = BTreeMap::new();
-    for kind in kinds.iter().copied().chain([GUARD]).flatten() {
-        let listed = by_status.entry(kind.status).or_default();
-        if !listed.contains(kind) {
-            listed.push(*kind);
+    for kind in kinds.iter().copied().chain([GUARD_ERRORS]).flatten() {
+        let group = by_status.entry(kind.status).or_default();
+        if !group.contains(kind) {
+            group.push(*kind);
         }
     }
     for (status, kinds) in by_status {
@@ -72,14 +72,14 @@ pub(super) fn with_problems(
 }
 
 pub(super) fn problem(intent: Intent, kinds: &[Kind]) -> ResponseBuilder {
-    let named: Vec<_> =
+    let descriptions: Vec<_> =
         kinds.iter().map(|kind| format!("`{}`: {}.", kind.slug, kind.title)).collect();
     let example = Problem::new(kinds[0], "what happened this time, and what to do about it");
-    let example = json!(example.document_of(intent, request_id::example()));
+    let example = json!(example.document_with_id(intent, request_id::example()));
     let content =
         ContentBuilder::new().schema(Some(reference("Problem"))).example(Some(example)).build();
     let mut response = ResponseBuilder::new()
-        .description(named.join(" "))
+        .description(descriptions.join(" "))
         .content("application/problem+json", content);
     if kinds[0].status == 503 {
         let seconds = header("How many seconds to wait before trying again.", integer(0), json!(1));
@@ -98,7 +98,7 @@ pub(super) fn typed(name: &str, example: Value) -> Content {
     ContentBuilder::new().schema(Some(reference(name))).example(Some(example)).build()
 }
 
-/// A request's JSON object, with the name of its schema.
+/// A JSON request body with the schema `name`.
 pub(super) fn body(description: &str, name: &str, example: Value) -> RequestBody {
     RequestBodyBuilder::new()
         .description(Some(description))
@@ -107,7 +107,7 @@ pub(super) fn body(description: &str, name: &str, example: Value) -> RequestBody
         .build()
 }
 
-/// Generators know this media type, and omit a body that has only `*/*`.
+/// Client generators recognise this media type, but omit a body declared only as `*/*`.
 pub(super) const BYTES: &str = "application/octet-stream";
 
 pub(super) fn bytes() -> Content {
@@ -131,14 +131,14 @@ pub(super) fn text() -> Object {
     Object::with_type(SchemaType::Type(Type::String))
 }
 
-pub(super) fn integer(least: u64) -> Object {
-    ObjectBuilder::new().schema_type(SchemaType::Type(Type::Integer)).minimum(Some(least)).build()
+pub(super) fn integer(min: u64) -> Object {
+    ObjectBuilder::new().schema_type(SchemaType::Type(Type::Integer)).minimum(Some(min)).build()
 }
 
-fn one_of(params: &[&str]) -> Object {
+fn one_of(values: &[&str]) -> Object {
     ObjectBuilder::new()
         .schema_type(SchemaType::Type(Type::String))
-        .enum_values(Some(params.iter().copied()))
+        .enum_values(Some(values.iter().copied()))
         .build()
 }
 
@@ -184,12 +184,15 @@ pub(super) fn in_header(
         .build()
 }
 
-/// The parameters of a query, from the same list by which requests are checked.
-pub(super) fn with_words(mut operation: OperationBuilder, params: &[&str]) -> OperationBuilder {
-    for word in params {
-        let (schema, description, example) = word_of(word);
+/// Adds query parameters, from the same list that validates requests.
+pub(super) fn with_query_params(
+    mut operation: OperationBuilder,
+    params: &[&str],
+) -> OperationBuilder {
+    for name in params {
+        let (schema, description, example) = describe_param(name);
         let parameter = ParameterBuilder::new()
-            .name(*word)
+            .name(*name)
             .parameter_in(ParameterIn::Query)
             .required(Required::False)
             .description(Some(description))
@@ -212,11 +215,11 @@ fn level() -> Schema {
     Schema::OneOf(levels.build())
 }
 
-/// The meaning of a parameter. A test finds parameters without a description.
-fn word_of(word: &str) -> (Schema, &'static str, Value) {
+/// Returns a parameter's schema, description and example. Panics if it has none, which fails the test.
+fn describe_param(name: &str) -> (Schema, &'static str, Value) {
     let plain = |object: Object| Schema::Object(object);
     let millis = || ObjectBuilder::from(integer(1)).maximum(Some(10_000_u64)).build();
-    match word {
+    match name {
         "n" => (
             plain(ObjectBuilder::from(integer(1)).maximum(Some(32_u64)).build()),
             "Number of replicas; the default is that of a new bucket.",

@@ -1,4 +1,4 @@
-//! The request id, which every answer has. It is described for all operations at once.
+//! Describes the request id, which every response carries, once for all operations.
 
 use serde_json::json;
 use stator_node::RequestTag;
@@ -7,13 +7,13 @@ use utoipa::openapi::{Header, RefOr};
 
 use super::parts;
 
-/// An id as a node gives it, for examples.
+/// An example of a node-assigned id.
 pub(super) fn example() -> RequestTag {
     RequestTag::from_u64(0x9d3f_0a6b_5c2e_4718)
 }
 
-/// Adds the id to the parameters and answers of all operations of a path.
-pub(super) fn on(mut item: PathItem) -> PathItem {
+/// Adds the id to the parameters and responses of all operations of a path.
+pub(super) fn add_to(mut item: PathItem) -> PathItem {
     let PathItem { get, put, post, patch, delete, head, .. } = &mut item;
     [get, put, post, patch, delete, head].into_iter().flatten().for_each(describe);
     item
@@ -21,16 +21,16 @@ pub(super) fn on(mut item: PathItem) -> PathItem {
 
 fn describe(operation: &mut Operation) {
     let parameters = operation.parameters.get_or_insert_default();
-    parameters.extend(chosen().map(RefOr::T));
+    parameters.extend(request_headers().map(RefOr::T));
     for response in operation.responses.responses.values_mut() {
         if let RefOr::T(response) = response {
-            response.headers.insert("Stator-Request-Id".to_owned(), RefOr::T(told()));
+            response.headers.insert("Stator-Request-Id".to_owned(), RefOr::T(response_header()));
         }
     }
 }
 
-/// The headers by which a client chooses the id.
-fn chosen() -> [Parameter; 2] {
+/// The headers with which a client can supply its own id.
+fn request_headers() -> [Parameter; 2] {
     [
         parts::in_header(
             "X-Request-Id",
@@ -49,7 +49,7 @@ fn chosen() -> [Parameter; 2] {
     ]
 }
 
-fn told() -> Header {
+fn response_header() -> Header {
     parts::header(
         "The id of this request, which the node's log names: the one that the client chose, or a \
          number.",

@@ -1,12 +1,12 @@
-//! The schemas of request bodies that are parsed member by member, and so have no type to derive one from.
+//! Explicit schemas for request bodies that are parsed field by field and have no type to derive from.
 //!
-//! A test checks the bodies that a real node accepts against them.
+//! A test validates the bodies that a real node accepts against these schemas.
 
 use serde_json::{Value, json};
 use utoipa::openapi::{RefOr, Schema};
 
 pub(super) fn schemas() -> impl Iterator<Item = (String, RefOr<Schema>)> {
-    let all = [
+    let schemas = [
         ("BackupChanges", backup_changes()),
         ("BucketChanges", bucket_changes()),
         ("CommitRequest", commit()),
@@ -17,7 +17,7 @@ pub(super) fn schemas() -> impl Iterator<Item = (String, RefOr<Schema>)> {
         ("Tally", tally()),
         ("TypedUpdate", typed_update()),
     ];
-    all.into_iter().map(|(name, schema)| {
+    schemas.into_iter().map(|(name, schema)| {
         (name.to_owned(), serde_json::from_value(schema).expect("a valid schema"))
     })
 }
@@ -30,7 +30,7 @@ fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-fn described(kind: impl Into<Value>, description: &str) -> Value {
+fn property(kind: impl Into<Value>, description: &str) -> Value {
     json!({ "type": kind.into(), "description": description })
 }
 
@@ -40,28 +40,28 @@ fn strings(description: &str) -> Value {
 
 fn typed_update() -> Value {
     let values = [
-        described("number", "A counter."),
-        described("boolean", "A flag."),
-        described("string", "A register."),
+        property("number", "A counter."),
+        property("boolean", "A flag."),
+        property("string", "A register."),
         strings("A set."),
-        described("object", "A map, or another type as a get returns it."),
+        property("object", "A map, or another type as a get returns it."),
     ];
     let properties = json!({
-        "add": described("number", "Adds to a counter."),
+        "add": property("number", "Adds to a counter."),
         "tally": reference("Tally"),
         "insert": strings("Members to insert into a set."),
         "remove": strings("Members to remove from a set."),
-        "fields": described(
+        "fields": property(
             "object",
             "Fields of a map. An object is an update of the field, null removes it, and any other value sets it.",
         ),
-        "scores": described(
+        "scores": property(
             "object",
             "Members of a sorted set. A number sets the score, `{\"add\": N}` adds to it, and null removes the member.",
         ),
         "set": { "oneOf": values, "description": "Replaces the value and its expiry." },
-        "min": described("integer", "Lowers a minimum."),
-        "max": described("integer", "Raises a maximum."),
+        "min": property("integer", "Lowers a minimum."),
+        "max": property("integer", "Raises a maximum."),
         "observe": strings("Items for a distinct counter."),
     });
     let mut update = object(&[], properties);
@@ -71,21 +71,21 @@ fn typed_update() -> Value {
 
 fn tally() -> Value {
     let properties = json!({
-        "writer": described("string", "A name that no other writer of this counter uses."),
-        "sequence": described("integer", "Rises with each new total."),
-        "total": described("number", "The sum of all increments of this writer."),
-        "since": described("integer", "When the writer began, in milliseconds since 1970."),
+        "writer": property("string", "A name that no other writer of this counter uses."),
+        "sequence": property("integer", "Rises with each new total."),
+        "total": property("number", "The sum of all increments of this writer."),
+        "since": property("integer", "When the writer began, in milliseconds since 1970."),
     });
     object(&["writer", "sequence", "total", "since"], properties)
 }
 
 fn bucket_changes() -> Value {
-    let amount = |description| described(["integer", "string", "null"].as_slice(), description);
-    let word = |description| described(["string", "null"].as_slice(), description);
+    let amount = |description| property(["integer", "string", "null"].as_slice(), description);
+    let keyword = |description| property(["string", "null"].as_slice(), description);
     let mut properties = json!({
-        "n": described("integer", "The number of replicas."),
-        "quorum": word("`sloppy` or `strict`."),
-        "conflicts": word("`siblings` or `lww`."),
+        "n": property("integer", "The number of replicas."),
+        "quorum": keyword("`sloppy` or `strict`."),
+        "conflicts": keyword("`siblings` or `lww`."),
         "ttl": amount("The default time to live: seconds, or a text such as `1h`."),
         "max_siblings": amount("The most siblings that an object may have."),
         "requests_per_second": amount("The most requests that each node accepts in a second."),
@@ -103,11 +103,11 @@ fn ring_change() -> Value {
         ["join", "leave", "remove-dead", "replace", "weight", "zone", "replicas", "rebalance"];
     let properties = json!({
         "kind": { "type": "string", "enum": kinds },
-        "node": described("string", "The node's name or id, for all kinds except `replicas` and `rebalance`."),
-        "replicas": described("integer", "For `replicas`: the new number, from 1 to 16."),
-        "with": described("string", "For `replace`: the new node."),
-        "weight": described("integer", "For `weight` and `join`."),
-        "zone": described("string", "For `zone` and `join`."),
+        "node": property("string", "The node's name or id, for all kinds except `replicas` and `rebalance`."),
+        "replicas": property("integer", "For `replicas`: the new number, from 1 to 16."),
+        "with": property("string", "For `replace`: the new node."),
+        "weight": property("integer", "For `weight` and `join`."),
+        "zone": property("string", "For `zone` and `join`."),
         "give_up": strings("For `remove-dead`: the nodes whose data may be lost."),
     });
     object(&["kind"], properties)
@@ -120,8 +120,8 @@ fn stage() -> Value {
 
 fn commit() -> Value {
     let properties = json!({
-        "version": described("integer", "The plan's version."),
-        "digest": described("string", "The plan's digest."),
+        "version": property("integer", "The plan's version."),
+        "digest": property("string", "The plan's digest."),
         "give_up": strings("The nodes whose data may be lost."),
     });
     object(&["version"], properties)
@@ -130,17 +130,17 @@ fn commit() -> Value {
 fn rescue() -> Value {
     let properties = json!({
         "name": strings("The two parts of the row's stored name, in base64."),
-        "state": described("string", "The encoded state, in base64."),
-        "round": described("integer", "The collection round of the row's partition on that node."),
-        "with_doubtful": described("boolean", "Merges the row even if it may have been deleted."),
+        "state": property("string", "The encoded state, in base64."),
+        "round": property("integer", "The collection round of the row's partition on that node."),
+        "with_doubtful": property("boolean", "Merges the row even if it may have been deleted."),
     });
     object(&["name", "state", "round"], properties)
 }
 
 fn backup_changes() -> Value {
     let properties = json!({
-        "users": described("string", "The users and the limits of buckets, as a node encodes them."),
-        "versions_above": described("integer", "Strong keys get versions above this one."),
+        "users": property("string", "The users and the limits of buckets, as a node encodes them."),
+        "versions_above": property("integer", "Strong keys get versions above this one."),
     });
     object(&[], properties)
 }

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use utoipa::openapi::{ContentBuilder, ResponseBuilder, Schema};
 
-use super::Described;
-use super::parts::{self, ADMINISTRATION, PARAMS, READ, document, operation, with_words};
+use super::PathItems;
+use super::parts::{self, ADMINISTRATION, PARAMS, READ, document, operation, with_query_params};
 use crate::http::changes;
 use crate::http::problem::{Kind, kind};
 use crate::http::stored::{LEVEL_PARAMS, PART_PARAMS};
@@ -17,7 +17,7 @@ fn stored(objects: u64, bytes: u64) -> Value {
 }
 
 /// `GET /v1/stored`.
-pub(super) fn buckets() -> Described {
+pub(super) fn buckets() -> PathItems {
     let example = json!({
         "buckets": [{
             "bucket": "carts",
@@ -34,11 +34,11 @@ pub(super) fn buckets() -> Described {
     );
     let buckets =
         buckets.response("200", document("The buckets, by name.", "StoredBuckets", example));
-    parts::reads("/v1/stored", "getStored", buckets, &[PARAMS, ADMINISTRATION])
+    parts::read_only_path("/v1/stored", "getStored", buckets, &[PARAMS, ADMINISTRATION])
 }
 
 /// `GET /v1/stored/{bucket}`.
-pub(super) fn level() -> Described {
+pub(super) fn level() -> PathItems {
     let example = json!({
         "bucket": "photos", "prefix": "2026/", "stored": stored(70, 71_680),
         "prefixes": [
@@ -54,15 +54,15 @@ pub(super) fn level() -> Described {
         "Reads keys until the time is up, in the order of their hashes, and estimates the rest from them. Only keys \
          count that the client may list.",
     );
-    let level = with_words(level.parameter(parts::bucket()), LEVEL_PARAMS)
+    let level = with_query_params(level.parameter(parts::bucket()), LEVEL_PARAMS)
         .response("200", document("The next level of prefixes, by name.", "StoredLevel", example));
-    parts::reads("/v1/stored/{bucket}", "getStoredLevel", level, &[PARAMS, NAME, READ])
+    parts::read_only_path("/v1/stored/{bucket}", "getStoredLevel", level, &[PARAMS, NAME, READ])
 }
 
 /// `GET /v1/changes/{bucket}`.
-pub(super) fn changes() -> Described {
+pub(super) fn changes() -> PathItems {
     let example = json!({ "event": "delete", "key": "alice" });
-    let sent = ContentBuilder::new()
+    let event_stream = ContentBuilder::new()
         .schema(Some(Schema::Object(parts::text())))
         .example(Some(format!("data: {example}\n\n").into()))
         .build();
@@ -72,20 +72,26 @@ pub(super) fn changes() -> Described {
              problem document whose `event` is `error`, and the connection is closed.",
         )
         .content("application/x-ndjson", parts::typed("ChangeEvent", example))
-        .content("text/event-stream", sent);
+        .content("text/event-stream", event_stream);
     let feed = operation(
         "objects",
         "Follows the changes of a bucket.",
         "Sends the newest state of every key that changes at least once. A client can continue from any position, on \
          any node.",
     );
-    let feed = with_words(feed.parameter(parts::bucket()), changes::PARAMS).response("200", events);
-    let own: &[Kind] = &[kind::POSITION_INVALID, kind::POSITION_EXPIRED, kind::NOT_READY];
-    parts::reads("/v1/changes/{bucket}", "getChanges", feed, &[own, PARAMS, NAME, READ])
+    let feed =
+        with_query_params(feed.parameter(parts::bucket()), changes::PARAMS).response("200", events);
+    let extra_errors: &[Kind] = &[kind::POSITION_INVALID, kind::POSITION_EXPIRED, kind::NOT_READY];
+    parts::read_only_path(
+        "/v1/changes/{bucket}",
+        "getChanges",
+        feed,
+        &[extra_errors, PARAMS, NAME, READ],
+    )
 }
 
 /// `GET /v1/node/stored`.
-pub(super) fn part() -> Described {
+pub(super) fn part() -> PathItems {
     let example = json!({
         "name": "n1", "id": "0123456789abcdef", "others_empty": 86, "counts_names": true,
         "buckets": [{ "bucket": "carts", "stored": stored(400, 409_600), "partitions": 86 }],
@@ -96,7 +102,7 @@ pub(super) fn part() -> Described {
         "Each partition is counted by the first of its owners that counts, so the sum over all nodes has each object \
          once. Buckets are left out if the client may not list all of their keys.",
     );
-    let part = with_words(part, PART_PARAMS)
+    let part = with_query_params(part, PART_PARAMS)
         .response("200", document("The node's part.", "StoredPart", example));
-    parts::reads("/v1/node/stored", "getNodeStored", part, &[PARAMS])
+    parts::read_only_path("/v1/node/stored", "getNodeStored", part, &[PARAMS])
 }

@@ -5,7 +5,7 @@ use utoipa::openapi::path::{HttpMethod, OperationBuilder, PathItem};
 use utoipa::openapi::request_body::{RequestBody, RequestBodyBuilder};
 use utoipa::openapi::{Required, ResponseBuilder};
 
-use super::Described;
+use super::PathItems;
 use super::parts::{self, ADMINISTRATION, BODY, PARAMS, document, operation, with_problems};
 use crate::http::problem::{Intent, Kind, kind};
 
@@ -13,7 +13,7 @@ const NAME: &[Kind] = &[kind::USER_INVALID, kind::USER_UNKNOWN];
 const CHANGE: &[Kind] = &[kind::USER_INVALID, kind::LOCKED_OUT, kind::OLD_NODES];
 
 /// `/v1/users`.
-pub(super) fn users() -> Described {
+pub(super) fn users() -> PathItems {
     let list = operation("users", "All users.", "Without users, everybody may do everything.")
         .response(
             "200",
@@ -23,8 +23,10 @@ pub(super) fn users() -> Described {
                 json!({ "enforced": true, "users": [example()] }),
             ),
         );
-    let mut item =
-        parts::read("listUsers", with_problems(list, Intent::Read, &[PARAMS, ADMINISTRATION]));
+    let mut item = parts::get_and_head(
+        "listUsers",
+        with_problems(list, Intent::Read, &[PARAMS, ADMINISTRATION]),
+    );
     let remove =
         operation("users", "Removes all users.", "From then on, everybody may do everything.")
             .operation_id(Some("removeAllUsers"))
@@ -35,36 +37,48 @@ pub(super) fn users() -> Described {
 }
 
 /// `/v1/users/{name}`.
-pub(super) fn user() -> Described {
-    let one = |summary, description| operation("users", summary, description).parameter(name());
-    let is_now = || document("The user.", "User", example());
-    let read = one("A user.", "Its rights, its limits, and the ids of its passwords and tokens.");
+pub(super) fn user() -> PathItems {
+    let user_operation =
+        |summary, description| operation("users", summary, description).parameter(name());
+    let user_response = || document("The user.", "User", example());
+    let read = user_operation(
+        "A user.",
+        "Its rights, its limits, and the ids of its passwords and tokens.",
+    );
     let read = with_problems(
-        read.response("200", is_now()),
+        read.response("200", user_response()),
         Intent::Read,
         &[NAME, PARAMS, ADMINISTRATION],
     );
-    let mut item = parts::read("getUser", read);
+    let mut item = parts::get_and_head("getUser", read);
 
-    let create = one("Creates a user.", "With the first user, requests without one are refused.")
-        .operation_id(Some("addUser"))
-        .response("201", is_now());
-    item.merge_operations(PathItem::new(HttpMethod::Post, changes(create, &[kind::USER_EXISTS])));
-    let change = one("Changes a user.", "What the document leaves out stays as it is.")
+    let create =
+        user_operation("Creates a user.", "With the first user, requests without one are refused.")
+            .operation_id(Some("addUser"))
+            .response("201", user_response());
+    item.merge_operations(PathItem::new(
+        HttpMethod::Post,
+        with_changes_body(create, &[kind::USER_EXISTS]),
+    ));
+    let change = user_operation("Changes a user.", "What the document leaves out stays as it is.")
         .operation_id(Some("setUser"))
-        .response("200", is_now());
-    item.merge_operations(PathItem::new(HttpMethod::Patch, changes(change, &[kind::USER_UNKNOWN])));
-    let remove = one("Removes a user.", "Its passwords and tokens end on all connections.")
-        .operation_id(Some("removeUser"))
-        .response("204", removed());
+        .response("200", user_response());
+    item.merge_operations(PathItem::new(
+        HttpMethod::Patch,
+        with_changes_body(change, &[kind::USER_UNKNOWN]),
+    ));
+    let remove =
+        user_operation("Removes a user.", "Its passwords and tokens end on all connections.")
+            .operation_id(Some("removeUser"))
+            .response("204", removed());
     let remove = with_problems(remove, Intent::Write, &[NAME, CHANGE, PARAMS, ADMINISTRATION]);
     item.merge_operations(PathItem::new(HttpMethod::Delete, remove));
     vec![("/v1/users/{name}", item)]
 }
 
-fn changes(operation: OperationBuilder, more: &[Kind]) -> OperationBuilder {
+fn with_changes_body(operation: OperationBuilder, extra_errors: &[Kind]) -> OperationBuilder {
     let operation = operation.request_body(Some(body()));
-    with_problems(operation, Intent::Write, &[CHANGE, more, PARAMS, BODY, ADMINISTRATION])
+    with_problems(operation, Intent::Write, &[CHANGE, extra_errors, PARAMS, BODY, ADMINISTRATION])
 }
 
 fn body() -> RequestBody {

@@ -5,8 +5,8 @@ fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 #[test]
-fn words_are_what_redis_would_make_of_the_line() {
-    let told: &[(&[u8], &[&[u8]])] = &[
+fn splits_words_like_redis() {
+    let cases: &[(&[u8], &[&[u8]])] = &[
         (b"", &[]),
         (b"  \t ", &[]),
         (b"GET key", &[b"GET", b"key"]),
@@ -19,14 +19,14 @@ fn words_are_what_redis_would_make_of_the_line() {
         (br#"SET pre"fix ed""#, &[b"SET", b"prefix ed"]),
         (b"\xff\0 x", &[b"\xff\0", b"x"]),
     ];
-    for (line, expected) in told {
+    for (line, expected) in cases {
         let expected: Vec<Vec<u8>> = expected.iter().map(|word| word.to_vec()).collect();
         assert_eq!(words(line), Some(expected), "{}", line.escape_ascii());
     }
 }
 
 #[test]
-fn quotes_that_do_not_match_are_refused() {
+fn unbalanced_quotes_are_rejected() {
     for line in [&b"SET k \"v"[..], b"SET k 'v", b"\"a\"b", b"'a'\"b\"", b"\"\\\"", b"'"] {
         assert_eq!(words(line), None, "{}", line.escape_ascii());
     }

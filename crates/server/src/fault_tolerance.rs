@@ -1,0 +1,74 @@
+//! How many more node or zone failures the cluster can survive, as seen by one node.
+
+use std::collections::BTreeSet;
+
+use stator_core::identity::NodeId;
+use stator_core::protocol::status::ShardStatus;
+use stator_core::ring::view::View;
+use stator_core::ring::{Copies, Ring, Tolerance, tolerance};
+use stator_core::token::Partition;
+
+/// The failures after which every partition would still have enough in-sync replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FaultTolerance {
+    /// The failures that leave at least one replica.
+    pub(crate) data: Tolerance,
+    /// The failures that leave a majority, so that reads and writes with the default quorum need no
+    /// fallbacks.
+    pub(crate) quorum: Tolerance,
+    /// The number of this node's partitions with too few in-sync replicas.
+    pub(crate) under_replicated: usize,
+}
+
+impl FaultTolerance {
+    /// Computes the tolerance from the newest ring and this node's knowledge of the replicas.
+    pub(crate) fn new(ring: &Ring, view: &View, shards: &ShardStatus) -> Self {
+        let copies =
+            || ring.partitions.all().map(|partition| copies(ring, view, shards, partition));
+        let local_partitions = shards.partitions.keys();
+        let under_replicated = local_partitions.filter(|&&partition| {
+            in_sync_replicas(ring, view, shards, partition).len()
+                < ring.table[partition.index()].len()
+        });
+        Self {
+            data: tolerance(copies(), 1),
+            quorum: tolerance(copies(), ring.replicas / 2 + 1),
+            under_replicated: under_replicated.count(),
+        }
+    }
+}
+
+fn copies<'a>(
+    ring: &'a Ring,
+    view: &View,
+    shards: &ShardStatus,
+    partition: Partition,
+) -> Copies<'a> {
+    let nodes = in_sync_replicas(ring, view, shards, partition);
+    let zones = nodes.iter().filter_map(|node| Some(ring.members.get(node)?.zone.as_str()));
+    // While a partition moves, requests need a quorum of the owners that serve reads.
+    let read_ring = view.placement(ring, partition, None).read_ring;
+    Copies { zones: zones.collect(), target: read_ring.table[partition.index()].len() }
+}
+
+/// The nodes with a complete copy of a partition, as far as this node knows. These are the owners that serve
+/// reads, except those that are down or still catching up, and this node while it is being refilled.
+///
+/// For a partition that it doesn't own, a node knows only the owners and which of them are down.
+pub(crate) fn in_sync_replicas(
+    ring: &Ring,
+    view: &View,
+    shards: &ShardStatus,
+    partition: Partition,
+) -> BTreeSet<NodeId> {
+    let is_in_sync = |&node: &NodeId| {
+        if node == view.me {
+            return shards.partitions.get(&partition).is_some_and(|status| status.is_readable);
+        }
+        let is_behind =
+            shards.lagging_owners.get(&partition).is_some_and(|nodes| nodes.contains(&node));
+        !is_behind && !view.suspected.contains_key(&node) && !view.dead.contains(&node)
+    };
+    let read_ring = view.placement(ring, partition, None).read_ring;
+    read_ring.table[partition.index()].iter().copied().filter(is_in_sync).collect()
+}

@@ -1,0 +1,53 @@
+//! State shared by all native connections.
+
+use std::sync::Arc;
+
+use stator_core::ring::RingVersion;
+use tokio::sync::Semaphore;
+
+use super::NativeConfig;
+use crate::backend::Backend;
+use crate::listener::ConnectionLimits;
+use crate::memory::Memory;
+
+/// The maximum size of a call without its value: names, context, metadata, numbers.
+const MAX_CALL_OVERHEAD: usize = 256 * 1024;
+
+pub(super) type SharedApi = Arc<ApiState>;
+
+/// The node behind the API, and the API's settings.
+pub(super) struct ApiState {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) config: NativeConfig,
+    pub(super) limits: ConnectionLimits,
+    pub(super) memory: Memory,
+    /// Limits the operations in flight at the node.
+    pub(super) in_flight: Semaphore,
+}
+
+impl ApiState {
+    pub(super) fn new(
+        backend: Arc<dyn Backend>,
+        config: NativeConfig,
+        limits: ConnectionLimits,
+    ) -> SharedApi {
+        Arc::new(Self {
+            backend,
+            limits,
+            memory: config.memory.clone(),
+            in_flight: Semaphore::new(config.max_in_flight.max(1)),
+            config,
+        })
+    }
+
+    /// The longest accepted frame; a longer one ends the connection. Frames may be larger than the
+    /// largest value, so that a client whose value is too large gets an error instead.
+    pub(super) fn max_frame_len(&self) -> usize {
+        self.config.max_object_bytes.saturating_mul(2).saturating_add(MAX_CALL_OVERHEAD)
+    }
+
+    /// The newest ring that the node knows.
+    pub(super) fn ring(&self) -> RingVersion {
+        self.backend.view().ring_version()
+    }
+}

@@ -1,0 +1,56 @@
+//! The ring as clients receive it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use stator_core::membership::admin::{
+    AdminRequest, AdminResponse, ClusterStatus, MemberState, MemberStatus,
+};
+use stator_core::protocol::request::RequestError;
+use stator_core::ring::view::View;
+use stator_wire::client::{CallError, CallResponse, NodeAddresses, RingSnapshot};
+
+use super::call::CallContext;
+
+/// The maximum number of buckets whose custom replica count is sent to clients. For other buckets, a client
+/// assumes the ring's default. At worst it contacts a non-replica, which forwards the request.
+const MAX_BUCKET_OVERRIDES: usize = 10_000;
+
+/// The cluster as the node sees it.
+pub(super) async fn fetch(cx: &CallContext, timeout: Duration) -> Result<CallResponse, CallError> {
+    let reply = cx.api.backend.admin(AdminRequest::Status, timeout).await;
+    match reply {
+        Ok(AdminResponse::Status(status)) => {
+            let snapshot = build(&status, &cx.api.backend.view());
+            Ok(CallResponse::Ring(Box::new(snapshot)))
+        }
+        Ok(_) | Err(_) => Err(RequestError::Overloaded.into()),
+    }
+}
+
+fn build(status: &ClusterStatus, view: &View) -> RingSnapshot {
+    let serves_requests = |member: &&MemberStatus| {
+        matches!(member.state, MemberState::Up | MemberState::Down | MemberState::Leaving)
+    };
+    let nodes: BTreeMap<_, _> = status
+        .members
+        .iter()
+        .filter(serves_requests)
+        .map(|member| {
+            let (native, http) = (member.addresses.peer.clone(), member.addresses.http.clone());
+            (member.id, NodeAddresses { native, http })
+        })
+        .collect();
+    let default_n = status.ring.as_ref().map_or(0, |ring| ring.replicas);
+    let replicas = view
+        .buckets
+        .keys()
+        .map(|name| (name, view.bucket(name).fixed.n))
+        .filter(|(_, n)| *n != default_n);
+    RingSnapshot {
+        ring: status.ring.as_deref().cloned(),
+        nodes,
+        suspected: view.suspected.keys().copied().collect(),
+        replicas: replicas.take(MAX_BUCKET_OVERRIDES).map(|(name, n)| (name.clone(), n)).collect(),
+    }
+}
