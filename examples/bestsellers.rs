@@ -1,16 +1,16 @@
-//! Best sellers: how often each book was sold, counted by shops that never wait for each other (the
-//! paper names sales rank and best-seller lists among the services that use Dynamo, section 1).
+//! Best sellers: counts each book's sales across shops that never wait for each other. The paper (section 1)
+//! lists sales rank and best-seller lists among Dynamo's uses.
 //!
-//! Each book is one object that holds a count for every shop. A shop raises only its own, so that
-//! concurrent versions merge by taking the higher count of each shop, and the sum is exact.
+//! Each book is one object with a count per shop. A shop increments only its own count, so concurrent
+//! versions merge by taking each shop's maximum, and the sum is exact.
 //!
 //! ```text
-//! stator demo                       (in another terminal; it prints the next line as it must be)
+//! stator demo                       (in another terminal; it prints the exact command for the next line)
 //! export STATOR_CLIENT_KEY=$(STATOR_SECRET_FILE=… stator secret --client)   (else over HTTP)
 //! cargo run --release --example bestsellers
 //! ```
 //!
-//! It ends with status 1 if the counts are not those of the sales.
+//! Exits with status 1 if the stored counts don't match the sales.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -35,8 +35,8 @@ impl Merge for Sales {
     fn merge(siblings: Vec<Self>) -> Self {
         let mut by_shop: BTreeMap<String, u64> = BTreeMap::new();
         for (shop, count) in siblings.into_iter().flat_map(|sales| sales.by_shop) {
-            let most = by_shop.entry(shop).or_default();
-            *most = count.max(*most);
+            let max = by_shop.entry(shop).or_default();
+            *max = count.max(*max);
         }
         Self { by_shop }
     }
@@ -45,10 +45,10 @@ impl Merge for Sales {
 const BOOKS: [&str; 5] =
     ["Middlemarch", "The Leopard", "Dune", "Invisible Cities", "The Left Hand of Darkness"];
 const SHOPS: usize = 6;
-const SALES: usize = 45;
+const SALES_PER_SHOP: usize = 45;
 
-/// Which book a sale is of: each sells better than the next.
-fn sold_next(sale: usize) -> usize {
+/// Picks the book for a sale. Each book sells better than the next.
+fn book_index(sale: usize) -> usize {
     match sale % 15 {
         0..5 => 0,
         5..9 => 1,
@@ -58,7 +58,7 @@ fn sold_next(sale: usize) -> usize {
     }
 }
 
-/// Sells books in all shops at once: the list of best sellers, and what was sold.
+/// Runs all shops concurrently. Returns the stored ranking and the actual sales.
 pub(crate) async fn sell(
     options: RingOptions,
 ) -> Result<(Vec<(u64, String)>, BTreeMap<String, u64>), Box<dyn Error + Send + Sync>> {
@@ -67,12 +67,12 @@ pub(crate) async fn sell(
         let books: Bucket<Sales> = RingClient::new(options.clone()).bucket("sales");
         tokio::spawn(async move {
             let mut sold: BTreeMap<String, u64> = BTreeMap::new();
-            for sale in 0..SALES {
-                let book = BOOKS[sold_next(shop + sale)];
+            for sale in 0..SALES_PER_SHOP {
+                let book = BOOKS[book_index(shop + sale)];
                 let count = sold.entry(book.to_owned()).or_default();
                 *count += 1;
-                // The shop says what its count is, not that it be raised: saying it twice is the
-                // same, so that a sale whose write is in doubt is simply said again.
+                // Writing the shop's total instead of an increment is idempotent, so an indeterminate write
+                // is safe to repeat.
                 books
                     .update(format!("{season}/{book}"), |sales| {
                         sales.by_shop.insert(format!("shop-{shop}"), *count);
@@ -89,33 +89,33 @@ pub(crate) async fn sell(
         }
     }
     let books: Bucket<Sales> = RingClient::new(options).bucket("sales");
-    let mut list = Vec::new();
+    let mut ranking = Vec::new();
     for book in BOOKS {
         let sales = books.get(format!("{season}/{book}")).await?;
-        list.push((sales.value.unwrap_or_default().total(), book.to_owned()));
+        ranking.push((sales.value.unwrap_or_default().total(), book.to_owned()));
     }
-    list.sort_by(|one, other| other.cmp(one));
-    Ok((list, sold))
+    ranking.sort_by(|a, b| b.cmp(a));
+    Ok((ranking, sold))
 }
 
 #[tokio::main]
 #[cfg_attr(test, allow(dead_code))]
 async fn main() -> ExitCode {
-    let sold = match RingOptions::from_environment() {
+    let result = match RingOptions::from_environment() {
         Ok(options) => sell(options).await,
         Err(error) => Err(error.into()),
     };
-    match sold {
-        Ok((list, sold)) => {
-            for (rank, (count, book)) in (1..).zip(&list) {
+    match result {
+        Ok((ranking, sold)) => {
+            for (rank, (count, book)) in (1..).zip(&ranking) {
                 println!("{rank}. {book}: {count} sold");
             }
-            let wrong = list
+            let mismatches = ranking
                 .iter()
                 .filter(|(count, book)| sold.get(book).copied().unwrap_or_default() != *count)
                 .count();
-            println!("books whose count is wrong: {wrong}");
-            if wrong == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            println!("books whose count is wrong: {mismatches}");
+            if mismatches == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             eprintln!("error: {error}");

@@ -1,16 +1,15 @@
 //! A shopping cart that is always writable, and loses nothing (the paper, 2.3 and 4.4).
 //!
-//! Phones and laptops of one customer put items into one cart at the same time. No one of them
-//! waits for another, all are acknowledged, and what they wrote side by side is merged by the next
-//! one that reads: the union of the carts.
+//! One customer's phones and laptops add items to the same cart concurrently. No device waits for another,
+//! and every write is acknowledged. The next reader merges the siblings into their union.
 //!
 //! ```text
-//! stator demo                       (in another terminal; it prints the next line as it must be)
+//! stator demo                       (in another terminal; it prints the exact command for the next line)
 //! export STATOR_CLIENT_KEY=$(STATOR_SECRET_FILE=… stator secret --client)   (else over HTTP)
 //! cargo run --release --example cart
 //! ```
 //!
-//! It ends with status 1 if an item that was acknowledged is not there.
+//! Exits with status 1 if an acknowledged item is missing.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -19,7 +18,7 @@ use std::process::ExitCode;
 use serde::{Deserialize, Serialize};
 use stator_client::{Bucket, Merge, Outcome, RingClient, RingOptions, TypedError};
 
-/// What is in the cart.
+/// A cart's contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cart {
     pub(crate) items: BTreeSet<String>,
@@ -31,42 +30,42 @@ impl Merge for Cart {
     }
 }
 
-/// Puts one item into a customer's cart; whether it is known to be there.
+/// Adds an item to a customer's cart. Returns whether the write was acknowledged.
 pub(crate) async fn add(
     carts: &Bucket<Cart>,
     customer: &str,
     item: &str,
 ) -> Result<bool, TypedError> {
-    let added = carts.update(customer, |cart| {
+    let update = carts.update(customer, |cart| {
         cart.items.insert(item.to_owned());
     });
-    match added.await {
+    match update.await {
         Ok(_) => Ok(true),
-        // It may be there, and may not: what a shop would show as "being added".
+        // The item may or may not be stored. A shop would show it as "being added".
         Err(TypedError::Client(error)) if error.outcome() == Outcome::Indeterminate => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// How many devices, and how many items each puts in.
+/// The number of devices, and of items that each adds.
 const DEVICES: usize = 8;
-const ITEMS: usize = 25;
+const ITEMS_PER_DEVICE: usize = 25;
 
-/// What the example found.
-pub(crate) struct Shopped {
+/// The acknowledged items and the final cart.
+pub(crate) struct ShopResult {
     pub(crate) acknowledged: BTreeSet<String>,
     pub(crate) cart: Cart,
 }
 
-/// Shops on all devices at once, each with a client of its own.
-pub(crate) async fn shop(options: RingOptions) -> Result<Shopped, Box<dyn Error + Send + Sync>> {
+/// Shops on all devices concurrently, each with its own client.
+pub(crate) async fn shop(options: RingOptions) -> Result<ShopResult, Box<dyn Error + Send + Sync>> {
     let customer = format!("customer-{}", std::process::id());
     let devices = (0..DEVICES).map(|device| {
         let carts: Bucket<Cart> = RingClient::new(options.clone()).bucket("carts");
         let customer = customer.clone();
         tokio::spawn(async move {
             let mut acknowledged = Vec::new();
-            for number in 0..ITEMS {
+            for number in 0..ITEMS_PER_DEVICE {
                 let item = format!("item-{device}-{number}");
                 if add(&carts, &customer, &item).await? {
                     acknowledged.push(item);
@@ -80,28 +79,28 @@ pub(crate) async fn shop(options: RingOptions) -> Result<Shopped, Box<dyn Error 
         acknowledged.extend(device.await??);
     }
     let carts: Bucket<Cart> = RingClient::new(options).bucket("carts");
-    let found = carts.get(&customer).await?;
+    let before = carts.get(&customer).await?;
     println!(
         "{DEVICES} devices put {} items into one cart; it is read as {} version(s)",
         acknowledged.len(),
-        found.versions
+        before.versions
     );
-    // Reading merged them for us; writing the merge back makes them one again.
+    // A read merges the siblings locally. Writing the result back leaves a single version.
     let (cart, _) = carts.update(&customer, |_| {}).await?;
-    let now = carts.get(&customer).await?;
-    println!("merged and put back: {} version(s), {} items", now.versions, cart.items.len());
-    Ok(Shopped { acknowledged, cart })
+    let after = carts.get(&customer).await?;
+    println!("merged and put back: {} version(s), {} items", after.versions, cart.items.len());
+    Ok(ShopResult { acknowledged, cart })
 }
 
 #[tokio::main]
 #[cfg_attr(test, allow(dead_code))]
 async fn main() -> ExitCode {
-    let shopped = match RingOptions::from_environment() {
+    let result = match RingOptions::from_environment() {
         Ok(options) => shop(options).await,
         Err(error) => Err(error.into()),
     };
-    match shopped {
-        Ok(Shopped { acknowledged, cart }) => {
+    match result {
+        Ok(ShopResult { acknowledged, cart }) => {
             let lost: Vec<_> = acknowledged.difference(&cart.items).collect();
             println!("acknowledged and lost: {}", lost.len());
             if lost.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

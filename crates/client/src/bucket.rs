@@ -13,11 +13,11 @@ use crate::error::ClientError;
 use crate::path::{Query, bucket_path};
 use crate::transport::{Call, Client};
 
-/// How long a list of all buckets may take.
-const LISTING: Duration = Duration::from_secs(10);
+/// The timeout for listing all buckets.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longer than a node waits for the other members.
-const AGREEMENT: Duration = Duration::from_secs(15);
+/// Exceeds the time that a node waits for the other members.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// All properties of a bucket, by name.
 pub type BucketDocument = Map<String, Value>;
@@ -25,11 +25,11 @@ pub type BucketDocument = Map<String, Value>;
 /// All buckets of a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BucketList {
-    /// The properties of each.
+    /// Each bucket's properties.
     pub buckets: Vec<BucketDocument>,
-    /// Whether every member was asked. If not, buckets may be missing.
+    /// Whether every member responded. If not, buckets may be missing.
     pub complete: bool,
-    /// Names of the members that could not be asked.
+    /// The names of the members that could not be queried.
     pub not_asked: Vec<String>,
 }
 
@@ -37,31 +37,36 @@ pub struct BucketList {
 pub type BucketSettings = Map<String, Value>;
 
 impl Client {
-    /// All buckets: those that objects were written to, and those whose properties were set.
+    /// Lists all buckets that have been written to or configured.
     pub async fn buckets(&self) -> Result<BucketList, ClientError> {
-        // The server waits for members that do not answer.
-        self.document(Call::get("/v1/buckets".to_owned()).within(LISTING)).await
+        // The server waits for unresponsive members.
+        self.fetch_json(Call::get("/v1/buckets".to_owned()).with_timeout(LIST_TIMEOUT)).await
     }
 
     /// The properties of a bucket.
     pub async fn bucket(&self, bucket: &[u8]) -> Result<BucketDocument, ClientError> {
-        self.document(Call::get(bucket_path(bucket))).await
+        self.fetch_json(Call::get(bucket_path(bucket))).await
     }
 
-    /// Deletes a bucket with all its objects and its properties, for good. Its name can be used again.
+    /// Permanently deletes a bucket with its objects and properties. The name can be reused.
     pub async fn drop_bucket(&self, bucket: &[u8]) -> Result<(), ClientError> {
-        let path = Query::default().with_bytes("confirm", Some(bucket)).after(&bucket_path(bucket));
-        self.accepted(self.administration(Method::DELETE, path, &Value::Null)?.within(AGREEMENT))
-            .await
-            .map(drop)
+        let path =
+            Query::default().with_bytes("confirm", Some(bucket)).append_to(&bucket_path(bucket));
+        self.fetch_ok(
+            self.admin_call(Method::DELETE, path, &Value::Null)?.with_timeout(AGREEMENT_TIMEOUT),
+        )
+        .await
+        .map(drop)
     }
 
     /// Makes one of the Redis databases 0 to 15 strong. It must be empty, and all members must be up.
     pub async fn make_strong(&self, database: u8) -> Result<(), ClientError> {
         let path = format!("/v1/cluster/make-strong?database={database}");
-        self.accepted(self.administration(Method::POST, path, &Value::Null)?.within(AGREEMENT))
-            .await
-            .map(drop)
+        self.fetch_ok(
+            self.admin_call(Method::POST, path, &Value::Null)?.with_timeout(AGREEMENT_TIMEOUT),
+        )
+        .await
+        .map(drop)
     }
 
     /// Creates a bucket or changes its properties. Returns the resulting properties if the server
@@ -72,8 +77,8 @@ impl Client {
         settings: &BucketSettings,
     ) -> Result<Option<BucketDocument>, ClientError> {
         let body = Value::Object(settings.clone());
-        let call = self.administration(Method::PUT, bucket_path(bucket), &body)?;
-        let answer = self.accepted(call).await?;
-        Ok(serde_json::from_slice(answer.body()).ok())
+        let call = self.admin_call(Method::PUT, bucket_path(bucket), &body)?;
+        let response = self.fetch_ok(call).await?;
+        Ok(serde_json::from_slice(response.body()).ok())
     }
 }

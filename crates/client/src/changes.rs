@@ -12,28 +12,28 @@ use stator_core::feed::HEARTBEAT_INTERVAL;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::ClientError;
-use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, last_problem};
+use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, trailing_problem};
 use crate::outcome::Effect;
 use crate::path::encode;
 use crate::ring::RingClient;
 use crate::route::Route;
+use crate::stored_object::{ObjectFields, StoredObject};
 use crate::transport::{Call, Client};
 use crate::types::{Document, Kind, json};
-use crate::whole::{Current, StoredObject};
 
 /// A node that sends nothing for this long is considered down.
-const SILENCE: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
-/// How long nodes are tried in turn before the caller gets the error.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(200);
-const LEARN_EVERY: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
+/// How long to keep trying other nodes before returning the error.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Which changes to read.
 #[derive(Clone, Debug, Default)]
 pub struct ChangesQuery {
-    /// Only keys that begin like this.
+    /// Only include keys with this prefix.
     pub prefix: Bytes,
-    /// Where to begin.
+    /// Where the feed starts.
     pub since: Since,
     /// Whether the stream ends once it has caught up.
     pub once: bool,
@@ -42,35 +42,36 @@ pub struct ChangesQuery {
 /// Where a change feed begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Since {
-    /// With all objects that exist.
+    /// Start with all existing objects.
     #[default]
     Beginning,
-    /// With the changes after its first event.
+    /// Include only the changes after the feed's first event.
     Now,
-    /// At a position of an earlier feed with the same bucket and prefix.
+    /// Resume at a position from an earlier feed with the same bucket and prefix.
     Position(String),
 }
 
 /// One event of a change feed. Events may be repeated; the last one for a key counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeEvent {
-    /// A key has these values.
+    /// A key was written.
     Put {
-        /// Its bytes.
+        /// The key.
         key: Bytes,
-        /// At least one value.
+        /// The current object, which has at least one value.
         object: StoredObject,
     },
     /// A key was deleted, or has expired.
     Delete {
-        /// Its bytes.
+        /// The key.
         key: Bytes,
     },
     /// Save this once all earlier events are processed, to continue from it with [`Since::Position`].
     Position {
         /// Opaque text.
         position: String,
-        /// Whether all changes from before the stream connected have come, except those of unreachable members.
+        /// Whether all changes made before the stream connected have been delivered, except those of
+        /// unreachable members.
         caught_up: bool,
         /// The members whose changes can't be read now. They follow later.
         unreachable: Vec<String>,
@@ -83,22 +84,22 @@ pub enum ChangeEvent {
 pub enum MemberEvent {
     /// An event as in a [`ChangeStream`].
     Change(ChangeEvent),
-    /// A key is now a collection, of which all members follow. Forget those that it had.
+    /// The key now holds a collection, whose members all follow. Discard its previous members.
     Collection {
-        /// Its bytes.
+        /// The key.
         key: Bytes,
-        /// Its type.
+        /// The collection's type.
         kind: Kind,
-        /// Its metadata, with an empty value.
+        /// The collection's metadata, with an empty value.
         object: StoredObject,
     },
-    /// Some members of a collection.
+    /// A batch of a collection's members.
     Members {
-        /// Its bytes.
+        /// The key.
         key: Bytes,
         /// Members that exist, with their values.
         members: Document,
-        /// Members that don't. Without its last member, the collection doesn't exist either.
+        /// Removed members. Removing the last member deletes the collection.
         removed: Vec<Bytes>,
     },
 }
@@ -109,7 +110,7 @@ enum Line {
     Put {
         key: String,
         #[serde(flatten)]
-        current: Current,
+        current: ObjectFields,
     },
     Members {
         key: String,
@@ -128,7 +129,7 @@ enum Line {
     Error {
         status: Option<u16>,
     },
-    /// An event of a later version.
+    /// An event type from a newer server.
     #[serde(other)]
     Unknown,
 }
@@ -157,25 +158,25 @@ pub struct ChangeStream {
     bucket: Bytes,
     query: ChangesQuery,
     lines: Option<Lines>,
-    /// When the cluster's members were last asked for.
-    learned: Option<Instant>,
+    /// When the member list was last refreshed.
+    refreshed_at: Option<Instant>,
     has_ended: bool,
-    /// When the first failure came that no progress has followed.
+    /// The time of the first failure since the stream last made progress.
     failing_since: Option<Instant>,
     by_member: bool,
-    /// A collection that was too large for one event, with the members that have come so far.
-    collected: Option<(Bytes, StoredObject, Document)>,
-    /// The event that has shown that they are complete.
-    held_back: Option<MemberEvent>,
+    /// A collection that spans several events, with the members received so far.
+    partial: Option<(Bytes, StoredObject, Document)>,
+    /// The event that ended `partial`, to be returned by the next call.
+    deferred: Option<MemberEvent>,
 }
 
-/// The changes of a bucket, with the changed members of a set or a map in place of all of it.
+/// A change stream that reports only the changed members of a set or map, instead of the whole collection.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct MemberStream(ChangeStream);
 
 impl MemberStream {
-    /// As [`ChangeStream::next`].
+    /// Like [`ChangeStream::next`].
     pub async fn next(&mut self) -> Result<Option<MemberEvent>, ClientError> {
         self.0.next_event().await
     }
@@ -203,56 +204,57 @@ impl ChangeStream {
             bucket,
             query,
             lines: None,
-            learned: None,
+            refreshed_at: None,
             has_ended: false,
             failing_since: None,
             by_member: false,
-            collected: None,
-            held_back: None,
+            partial: None,
+            deferred: None,
         }
     }
 
-    /// Reports the changed members of a set or a map in place of all of it. Not for strong buckets, which store a collection as one value.
+    /// Reports only the changed members of a set or map. This doesn't apply to strong buckets, which store a
+    /// collection as one value.
     pub fn by_member(self) -> MemberStream {
         MemberStream(Self { by_member: true, ..self })
     }
 
-    /// The next event; none at the end of a stream that runs [`once`](ChangesQuery::once).
+    /// Returns the next event, or `None` at the end of a stream that runs [`once`](ChangesQuery::once).
     ///
-    /// If a node fails, the stream continues on the other members. After an error that
-    /// [is retryable](ClientError::is_retryable), the next call tries them again. A problem with the status 410 says
-    /// that the position is too old, or that the bucket was dropped: discard what you have read, and begin again.
+    /// If a node fails, the stream continues on another member. After a
+    /// [retryable](ClientError::is_retryable) error, the next call tries the members again. Status 410 means
+    /// that the position is too old or the bucket was dropped: discard your copy and start over.
     pub async fn next(&mut self) -> Result<Option<ChangeEvent>, ClientError> {
         loop {
-            let event = if self.held_back.is_some() {
-                self.held_back.take()
+            let event = if self.deferred.is_some() {
+                self.deferred.take()
             } else {
                 self.next_event().await?
             };
-            match (event, self.collected.take()) {
-                (Some(MemberEvent::Members { members, .. }), mut collected) => {
-                    if let Some((_, _, all)) = &mut collected {
-                        all.extend(members);
+            match (event, self.partial.take()) {
+                (Some(MemberEvent::Members { members, .. }), mut partial) => {
+                    if let Some((_, _, collection)) = &mut partial {
+                        collection.extend(members);
                     }
-                    self.collected = collected;
+                    self.partial = partial;
                 }
-                (event, Some((key, mut object, all))) => {
-                    self.held_back = event;
+                (event, Some((key, mut object, collection))) => {
+                    self.deferred = event;
                     for value in object
                         .values
                         .iter_mut()
                         .filter(|value| value.content_type.as_deref() == Some(json::MEDIA_TYPE))
                     {
-                        value.value = json::write(&all).into();
+                        value.value = json::write(&collection).into();
                     }
-                    return Ok(Some(if all.is_empty() {
+                    return Ok(Some(if collection.is_empty() {
                         ChangeEvent::Delete { key }
                     } else {
                         ChangeEvent::Put { key, object }
                     }));
                 }
                 (Some(MemberEvent::Collection { key, kind, object }), None) => {
-                    self.collected =
+                    self.partial =
                         kind.container().map(|container| (key, object, Document::empty(container)));
                 }
                 (Some(MemberEvent::Change(event)), None) => return Ok(Some(event)),
@@ -267,25 +269,26 @@ impl ChangeStream {
                 Ok(event) => return Ok(Some(event)),
                 Err(error) => error,
             };
-            // The next node sends it again.
-            self.collected = None;
-            let (node, has_others) = self.route.next();
-            self.route.leave(&node);
-            let may_pass = self.lines.take().is_some() || has_others;
-            // A member that is yet to be upgraded does not know the path.
-            let is_old = matches!(&error, ClientError::Problem(it) if it.status == 404)
-                && self.learned.is_some();
-            let has_time = self.failing_since.get_or_insert_with(Instant::now).elapsed() < PATIENCE;
-            if !(may_pass && has_time && (error.is_retryable() || is_old)) {
+            // The next node resends the whole collection.
+            self.partial = None;
+            let (node, has_others) = self.route.current();
+            self.route.demote(&node);
+            let can_retry = self.lines.take().is_some() || has_others;
+            // A member that hasn't been upgraded yet doesn't serve this path.
+            let is_old_version = matches!(&error, ClientError::Problem(problem) if problem.status == 404)
+                && self.refreshed_at.is_some();
+            let has_time =
+                self.failing_since.get_or_insert_with(Instant::now).elapsed() < FAILOVER_TIMEOUT;
+            if !(can_retry && has_time && (error.is_retryable() || is_old_version)) {
                 self.failing_since = None;
                 return Err(error);
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         Ok(None)
     }
 
-    /// The same events as a [`Stream`], which ends after its first error.
+    /// Converts this into a [`Stream`] that ends after its first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<ChangeEvent, ClientError>> {
         futures_util::stream::try_unfold(self, |mut changes| async {
             Ok(changes.next().await?.map(|event| (event, changes)))
@@ -296,25 +299,31 @@ impl ChangeStream {
         loop {
             let Some(lines) = &mut self.lines else {
                 self.lines = Some(
-                    Lines::open(self.route.next().0, Call::get(self.path()), MAX_OBJECT_LINE_BYTES)
-                        .await?,
+                    Lines::open(
+                        self.route.current().0,
+                        Call::get(self.path()),
+                        MAX_OBJECT_LINE_BYTES,
+                    )
+                    .await?,
                 );
                 continue;
             };
-            if self.learned.is_none_or(|at| at.elapsed() > LEARN_EVERY) {
-                self.route.learn().await;
-                self.learned = Some(Instant::now());
+            if self.refreshed_at.is_none_or(|at| at.elapsed() > MEMBER_REFRESH_INTERVAL) {
+                self.route.refresh().await;
+                self.refreshed_at = Some(Instant::now());
             }
             let Some(line) = lines.take() else {
-                let received = timeout(SILENCE, lines.receive()).await;
-                if received.map_err(|_| lines.client.timed_out(SILENCE, Effect::Read))?? {
+                let received = timeout(IDLE_TIMEOUT, lines.receive()).await;
+                if received
+                    .map_err(|_| lines.client.timeout_error(IDLE_TIMEOUT, Effect::Read))??
+                {
                     continue;
                 }
                 return Err(lines
                     .client
-                    .broken(&std::io::Error::other("the feed has ended"), Effect::Read));
+                    .connection_error(&std::io::Error::other("the feed has ended"), Effect::Read));
             };
-            let Some(event) = event(&lines.client, &line)? else { continue };
+            let Some(event) = parse_event(&lines.client, &line)? else { continue };
             if let MemberEvent::Change(ChangeEvent::Position { position, caught_up, .. }) = &event {
                 self.query.since = Since::Position(position.clone());
                 self.has_ended = self.query.once && *caught_up;
@@ -341,14 +350,14 @@ impl ChangeStream {
     }
 }
 
-fn event(node: &Client, line: &[u8]) -> Result<Option<MemberEvent>, ClientError> {
+fn parse_event(node: &Client, line: &[u8]) -> Result<Option<MemberEvent>, ClientError> {
     let invalid = |error: &dyn Display| {
-        node.not_understood(&format!("a line of the feed is invalid: {error}"), Effect::Read)
+        node.protocol_error(&format!("a line of the feed is invalid: {error}"), Effect::Read)
     };
     let change = match serde_json::from_slice(line).map_err(|error| invalid(&error))? {
-        Line::Put { key, current } => {
+        Line::Put { key, current: fields } => {
             let (key, kind, object) =
-                (key_bytes(&key), current.paged(), node.stored_object(current)?);
+                (key_bytes(&key), fields.paged(), node.stored_object(fields)?);
             if let Some(kind) = kind {
                 return Ok(Some(MemberEvent::Collection { key, kind, object }));
             }
@@ -370,7 +379,7 @@ fn event(node: &Client, line: &[u8]) -> Result<Option<MemberEvent>, ClientError>
             ChangeEvent::Position { position, caught_up, unreachable }
         }
         Line::Error { status } => {
-            return Err(Box::new(last_problem(status, line, Effect::Read)).into());
+            return Err(Box::new(trailing_problem(status, line, Effect::Read)).into());
         }
         Line::Unknown => return Ok(None),
     };

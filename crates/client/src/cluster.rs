@@ -17,7 +17,7 @@ pub use attention::needing_attention;
 pub use health::{Health, HealthState};
 
 /// A commit needs a majority of the members and every node whose data would move.
-const COMMIT: Duration = Duration::from_secs(30);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct ClusterDocument {
     /// Ring versions that an operator forced without a majority of the members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forced_versions: Vec<u64>,
-    /// The change of the ring that is under way, if any.
+    /// The ring change in progress, if any.
     #[serde(default)]
     pub transition: Option<TransitionDocument>,
     /// The losses that the cluster can survive; none if the node does not report them.
@@ -123,12 +123,12 @@ pub struct TransitionDocument {
     pub waits_for: Vec<String>,
 }
 
-/// What committing everything staged would do.
+/// The effect of committing all staged changes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PlanDocument {
-    /// The version to name when committing.
+    /// The version to pass when committing.
     pub version: u64,
-    /// Identifies the staged changes; empty if the node is too old to say.
+    /// Identifies the staged changes. Empty if the node is too old to report it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub digest: String,
     /// The staged changes.
@@ -137,19 +137,19 @@ pub struct PlanDocument {
     /// The replicas that would move.
     #[serde(default)]
     pub moves: Vec<PlanMove>,
-    /// Partitions that get other replicas.
+    /// The number of partitions whose replicas change.
     #[serde(default)]
     pub partitions: u64,
     /// Bytes that would move, as estimated by the queried node.
     #[serde(default)]
     pub bytes: u64,
-    /// The least time that the move takes, in seconds.
+    /// The minimum duration of the move, in seconds.
     #[serde(default)]
     pub seconds: u64,
     /// The members' shares before and after.
     #[serde(default)]
     pub members: Vec<PlanMember>,
-    /// What to know before committing.
+    /// Warnings to review before committing.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -161,7 +161,7 @@ pub struct PlanChange {
     pub kind: String,
     /// The node that changes; empty for `replicas` and `rebalance`.
     pub node: String,
-    /// Further fields of the server's answer.
+    /// Any other fields in the response.
     #[serde(flatten)]
     pub more: serde_json::Map<String, Value>,
 }
@@ -176,7 +176,7 @@ pub struct PlanMove {
     /// The node that gives it up; none if the partition gains a replica.
     #[serde(default)]
     pub from: Option<String>,
-    /// Further fields of the server's answer.
+    /// Any other fields in the response.
     #[serde(flatten)]
     pub more: serde_json::Map<String, Value>,
 }
@@ -184,15 +184,15 @@ pub struct PlanMove {
 /// A member's share before and after, as fractions of all replicas.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PlanMember {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Before.
+    /// The share before the change.
     pub share_before: f64,
-    /// After.
+    /// The share after the change.
     pub share_after: f64,
 }
 
-/// A change to stage. Nodes are named by name or id.
+/// A change to stage. Nodes are identified by name or id.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum StageRequest {
@@ -201,7 +201,7 @@ pub enum StageRequest {
         /// The node that leaves.
         node: String,
     },
-    /// Another node takes over the node's places on the ring.
+    /// Another node takes over the node's partitions.
     Replace {
         /// The node to replace.
         node: String,
@@ -229,10 +229,10 @@ pub enum StageRequest {
     },
 }
 
-/// The answer to a commit.
+/// The response to a commit.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Committed {
-    /// The fields of the server's answer; empty if it has none.
+    /// The fields of the response, if any.
     #[serde(flatten)]
     pub document: serde_json::Map<String, Value>,
 }
@@ -240,18 +240,18 @@ pub struct Committed {
 impl Client {
     /// The cluster as this node sees it.
     pub async fn cluster(&self) -> Result<ClusterDocument, ClientError> {
-        self.document(Call::get("/v1/cluster".to_owned())).await
+        self.fetch_json(Call::get("/v1/cluster".to_owned())).await
     }
 
     /// The members as this node sees them. Users who may not see the state of the cluster get only their names, ids, states
     /// and addresses.
     pub async fn members(&self) -> Result<Vec<MemberDocument>, ClientError> {
         let cluster = match self.cluster().await {
-            // Nodes that know this status have the other path, too.
+            // Any node that returns 403 here also serves `/v1/members`.
             Err(ClientError::Problem(problem)) if problem.status == 403 => {
-                self.document(Call::get("/v1/members".to_owned())).await
+                self.fetch_json(Call::get("/v1/members".to_owned())).await
             }
-            found => found,
+            result => result,
         };
         cluster.map(|cluster: ClusterDocument| cluster.members)
     }
@@ -260,38 +260,38 @@ impl Client {
     pub async fn stage(&self, change: &StageRequest) -> Result<(), ClientError> {
         let body = serde_json::to_value(change)
             .map_err(|error| ClientError::Invalid(error.to_string()))?;
-        self.change("stage", &body, SERVER_TIMEOUT).await.map(drop)
+        self.post_action("stage", &body, SERVER_TIMEOUT).await.map(drop)
     }
 
     /// Stages a new number of replicas for each partition.
     pub async fn stage_replicas(&self, replicas: u8) -> Result<(), ClientError> {
         let body = json!({ "kind": "replicas", "replicas": replicas });
-        self.change("stage", &body, SERVER_TIMEOUT).await.map(drop)
+        self.post_action("stage", &body, SERVER_TIMEOUT).await.map(drop)
     }
 
     /// Stages a ring that balances the members' work, even if replicas have to move for that.
     pub async fn stage_rebalance(&self) -> Result<(), ClientError> {
-        self.change("stage", &json!({ "kind": "rebalance" }), SERVER_TIMEOUT).await.map(drop)
+        self.post_action("stage", &json!({ "kind": "rebalance" }), SERVER_TIMEOUT).await.map(drop)
     }
 
-    /// What committing everything staged would do.
+    /// Previews the effect of committing all staged changes.
     pub async fn plan(&self) -> Result<PlanDocument, ClientError> {
-        self.document(Call::get("/v1/cluster/plan".to_owned())).await
+        self.fetch_json(Call::get("/v1/cluster/plan".to_owned())).await
     }
 
-    /// Commits everything staged if `version` is still the one that the plan shows.
+    /// Commits all staged changes if `version` still matches the plan.
     pub async fn commit(&self, version: u64) -> Result<Committed, ClientError> {
-        self.change("commit", &json!({ "version": version }), COMMIT).await
+        self.post_action("commit", &json!({ "version": version }), COMMIT_TIMEOUT).await
     }
 
-    /// Commits the staged changes even though the data that only these nodes have is lost.
+    /// Commits the staged changes, accepting the loss of any data that only `nodes` hold.
     pub async fn commit_giving_up(
         &self,
         version: u64,
         nodes: &[String],
     ) -> Result<Committed, ClientError> {
         let body = json!({ "version": version, "give_up": nodes });
-        self.change("commit", &body, COMMIT).await
+        self.post_action("commit", &body, COMMIT_TIMEOUT).await
     }
 
     /// Commits the staged changes if they are still those of the plan with this version and digest.
@@ -303,35 +303,35 @@ impl Client {
         give_up: &[String],
     ) -> Result<Committed, ClientError> {
         let body = json!({ "version": version, "digest": digest, "give_up": give_up });
-        self.change("commit", &body, COMMIT).await
+        self.post_action("commit", &body, COMMIT_TIMEOUT).await
     }
 
     /// Stages the removal of a dead node. If the node is already leaving, the cluster stops waiting
     /// for it, even though data is lost with it.
     pub async fn give_up(&self, node: &str) -> Result<(), ClientError> {
         let body = json!({ "kind": "remove-dead", "node": node, "give_up": [node] });
-        self.change("stage", &body, SERVER_TIMEOUT).await.map(drop)
+        self.post_action("stage", &body, SERVER_TIMEOUT).await.map(drop)
     }
 
     /// Removes all unreachable members from the ring, even if they are a majority.
     pub async fn recover(&self) -> Result<Committed, ClientError> {
-        self.change("recover", &json!({ "force": true }), COMMIT).await
+        self.post_action("recover", &json!({ "force": true }), COMMIT_TIMEOUT).await
     }
 
     /// Discards all staged changes.
     pub async fn discard(&self) -> Result<(), ClientError> {
-        self.change("discard", &json!({}), SERVER_TIMEOUT).await.map(drop)
+        self.post_action("discard", &json!({}), SERVER_TIMEOUT).await.map(drop)
     }
 
-    async fn change(
+    async fn post_action(
         &self,
-        what: &str,
+        action: &str,
         body: &Value,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Committed, ClientError> {
-        let call = self.administration(Method::POST, format!("/v1/cluster/{what}"), body)?;
-        let answer = self.accepted(call.within(within)).await?;
-        let document = serde_json::from_slice(answer.body()).unwrap_or_default();
+        let call = self.admin_call(Method::POST, format!("/v1/cluster/{action}"), body)?;
+        let response = self.fetch_ok(call.with_timeout(timeout)).await?;
+        let document = serde_json::from_slice(response.body()).unwrap_or_default();
         Ok(Committed { document })
     }
 }

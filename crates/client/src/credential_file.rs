@@ -1,4 +1,4 @@
-//! Reads files with passwords, tokens, keys and certificates, as editors save them.
+//! Reads password, token, key and certificate files in the encodings that editors commonly use.
 //!
 //! A file is UTF-8, or UTF-16 with a byte-order mark, and its lines end with LF, CRLF or CR. Neither the
 //! mark nor the kind of line end changes the credential.
@@ -7,22 +7,22 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-/// Far above the largest bundle of CAs. A larger file, or a device without an end, is a mistake.
+/// Far above the largest CA bundle. A larger file, or an endless device, means that the path is wrong.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// The text of a file, with LF for each line end.
+/// Reads a text file and converts its line endings to LF.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     read_from(File::open(path)?)
 }
 
-/// The text of a stream, such as standard input.
+/// Like [`read`], but for a stream such as standard input.
 pub fn read_from(source: impl Read) -> io::Result<String> {
     decode(&read_bounded(source)?)
 }
 
-/// The content of a PEM file, as [`decode_pem`] returns it.
+/// Reads a PEM file and decodes it with [`decode_pem`].
 pub fn read_pem(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(decode_pem(&read_bounded(File::open(path)?)?))
 }
@@ -59,16 +59,17 @@ fn read_bounded(source: impl Read) -> io::Result<Vec<u8>> {
 }
 
 fn from_utf16(bytes: &[u8]) -> Option<String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
+    let decode_unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
         _ => return None,
     };
     let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().map(|&pair| unit(pair))).collect::<Result<_, _>>().ok()
+    char::decode_utf16(pairs.iter().map(|&pair| decode_unit(pair))).collect::<Result<_, _>>().ok()
 }
 
-/// A mark can begin any line: `cat a.pem b.pem` keeps that of the second file.
+/// Normalises line endings and strips byte-order marks. Any line can start with a mark, for example after
+/// `cat a.pem b.pem`.
 fn normalize(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     text.split_inclusive('\n').map(|line| line.trim_start_matches(BYTE_ORDER_MARK)).collect()

@@ -1,4 +1,4 @@
-//! How a client proves who it is.
+//! Client authentication.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub enum Credentials {
         /// The password.
         password: String,
     },
-    /// A token, which also says whose it is.
+    /// A bearer token, which also identifies its user.
     Token(String),
 }
 
@@ -38,7 +38,7 @@ impl Credentials {
     }
 }
 
-/// Shows whose they are, and never what is secret.
+/// Prints the user name, but never the password or token.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

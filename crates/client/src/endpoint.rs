@@ -14,22 +14,22 @@ use crate::tls::Tls;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     authority: Authority,
-    /// The only address of the host to connect to; none for whichever accepts first.
+    /// Pins one of the host's addresses. If `None`, the first address that accepts is used.
     address: Option<SocketAddr>,
-    /// None for connections that are not encrypted.
+    /// `None` for unencrypted connections.
     tls: Option<Tls>,
     credentials: Option<Credentials>,
-    /// A token for nodes that ask who the client is.
-    spare: Option<String>,
+    /// A token that is sent only if the node requires authentication.
+    fallback_token: Option<String>,
 }
 
 /// Text that is not a valid endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an endpoint ({why}): use http://HOST:PORT, such as http://127.0.0.1:7411")]
 pub struct InvalidEndpoint {
-    /// What was given, without a password.
+    /// The input, with any password removed.
     pub text: String,
-    /// What is wrong with it.
+    /// The reason why it is invalid.
     pub why: String,
 }
 
@@ -39,28 +39,29 @@ impl Endpoint {
         self.authority.as_str()
     }
 
-    /// The same as a type of the `http` crate.
+    /// Like [`Self::authority`], but as the `http` crate's type.
     pub fn as_authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// Whether connections to it use TLS.
+    /// Whether connections use TLS.
     pub fn is_encrypted(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// The same endpoint with other certificates. Without TLS they have no effect.
+    /// Replaces the TLS settings. Has no effect on an `http` endpoint.
     pub fn with_tls(self, tls: &Tls) -> Self {
         Self { tls: self.tls.map(|_| tls.clone()), ..self }
     }
 
-    /// The endpoint of another node of the cluster, whose address is `host:port`. It is used in the same way.
+    /// Returns the endpoint of the member at `address` (`host:port`), with the same TLS settings and
+    /// credentials.
     pub fn of_member(&self, address: &str) -> Result<Self, InvalidEndpoint> {
-        let Self { tls, credentials, spare, .. } = self.clone();
-        Ok(Self { tls, credentials, spare, ..address.parse()? })
+        let Self { tls, credentials, fallback_token, .. } = self.clone();
+        Ok(Self { tls, credentials, fallback_token, ..address.parse()? })
     }
 
-    /// The same endpoint at one of its host's addresses. The certificate must still have the host's name.
+    /// Pins the endpoint to one of its host's addresses. The certificate must still match the host name.
     pub fn at_address(self, address: SocketAddr) -> Self {
         Self { address: Some(address), ..self }
     }
@@ -69,26 +70,26 @@ impl Endpoint {
         self.address
     }
 
-    /// The same endpoint for a user of the cluster.
+    /// Sets the credentials to authenticate with.
     pub fn signed_in(self, credentials: Credentials) -> Self {
         Self { credentials: Some(credentials), ..self }
     }
 
-    /// The same endpoint with a token that is sent only if a node asks who the client is.
+    /// Sets a token that is sent only if a node requires authentication.
     pub fn or_token(self, token: String) -> Self {
-        Self { spare: Some(token), ..self }
+        Self { fallback_token: Some(token), ..self }
     }
 
-    /// Whose rights the client has; none if it has not signed in.
+    /// The client's credentials, if it has signed in.
     pub fn credentials(&self) -> Option<&Credentials> {
         self.credentials.as_ref()
     }
 
-    pub(crate) fn spare(&self) -> Option<&str> {
-        self.spare.as_deref()
+    pub(crate) fn fallback_token(&self) -> Option<&str> {
+        self.fallback_token.as_deref()
     }
 
-    /// How it is recognised; none if connections to it don't use TLS.
+    /// The TLS settings, or `None` for unencrypted connections.
     pub fn tls(&self) -> Option<&Tls> {
         self.tls.as_ref()
     }
@@ -102,11 +103,12 @@ impl FromStr for Endpoint {
     type Err = InvalidEndpoint;
 
     fn from_str(text: &str) -> Result<Self, InvalidEndpoint> {
-        let shown = text.rsplit_once('@').map_or(text, |(_, place)| place);
-        let invalid = |why: &str| InvalidEndpoint { text: shown.to_owned(), why: why.to_owned() };
+        let redacted = text.rsplit_once('@').map_or(text, |(_, host)| host);
+        let invalid =
+            |reason: &str| InvalidEndpoint { text: redacted.to_owned(), why: reason.to_owned() };
         // As in `curl :7411`: a port on this machine.
-        let here = text.strip_prefix(':').map(|port| format!("127.0.0.1:{port}"));
-        let text = here.as_deref().unwrap_or(text);
+        let local = text.strip_prefix(':').map(|port| format!("127.0.0.1:{port}"));
+        let text = local.as_deref().unwrap_or(text);
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         let is_encrypted = scheme.eq_ignore_ascii_case("https");
         if !is_encrypted && !scheme.eq_ignore_ascii_case("http") {
@@ -120,7 +122,7 @@ impl FromStr for Endpoint {
         if rest.contains(['/', '?', '#']) || user.is_some_and(|user| user.contains('/')) {
             return Err(invalid("it has more than a host and a port"));
         }
-        let credentials = user.map(credentials);
+        let credentials = user.map(parse_userinfo);
         let parse =
             |text: &str| Authority::from_str(text).map_err(|error| invalid(&error.to_string()));
         let mut authority = parse(rest)?;
@@ -134,19 +136,19 @@ impl FromStr for Endpoint {
             return Err(invalid("the port is missing"));
         }
         let tls = is_encrypted.then(Tls::system);
-        Ok(Self { authority, address: None, tls, credentials, spare: None })
+        Ok(Self { authority, address: None, tls, credentials, fallback_token: None })
     }
 }
 
 /// The credentials before the `@` of a URL: `user:password`, or `:token`.
-fn credentials(text: &str) -> Credentials {
-    let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+fn parse_userinfo(text: &str) -> Credentials {
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     match text.split_once(':') {
-        Some(("", token)) => Credentials::Token(decoded(token)),
+        Some(("", token)) => Credentials::Token(decode(token)),
         Some((user, password)) => {
-            Credentials::Password { user: decoded(user), password: decoded(password) }
+            Credentials::Password { user: decode(user), password: decode(password) }
         }
-        None => Credentials::Password { user: decoded(text), password: String::new() },
+        None => Credentials::Password { user: decode(text), password: String::new() },
     }
 }
 

@@ -1,4 +1,4 @@
-//! Client options from environment variables, the same as those of the command line.
+//! Client options from the same environment variables that the command line uses.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::tls::{InvalidPem, Tls};
 use stator_wire::secret::{ClientKey, InvalidClientKey};
 
 /// The HTTP endpoint of a demo's first node, and of a node with default settings.
-const USUAL_ENDPOINT: &str = "http://127.0.0.1:7411";
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7411";
 
 /// Why the environment variables can't be used.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum EnvironmentError {
     Key {
         /// The variable that has the key or names its file.
         variable: &'static str,
-        /// What is wrong.
+        /// The parse error.
         source: InvalidClientKey,
     },
     /// A file can't be read.
@@ -41,28 +41,30 @@ pub enum EnvironmentError {
 }
 
 impl RingOptions {
-    /// Options from `STATOR_ENDPOINT` (one endpoint, or several separated by commas; the demo's first
-    /// node if unset), `STATOR_CLIENT_KEY` and `STATOR_CLIENT_KEY_FILE`. For endpoints with TLS also from
-    /// `STATOR_CACERT`, `STATOR_CERT` and `STATOR_CERT_KEY`, which name files. The client is the user of
+    /// Reads options from `STATOR_ENDPOINT` (a comma-separated list, by default the demo's first node),
+    /// `STATOR_CLIENT_KEY` and `STATOR_CLIENT_KEY_FILE`. TLS endpoints also use the files named by
+    /// `STATOR_CACERT`, `STATOR_CERT` and `STATOR_CERT_KEY`. Credentials come from
     /// [`Credentials::from_environment`].
     pub fn from_environment() -> Result<Self, EnvironmentError> {
-        let text = variable("STATOR_ENDPOINT").unwrap_or_else(|| USUAL_ENDPOINT.to_owned());
+        let text = variable("STATOR_ENDPOINT").unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned());
         let endpoints = text.split(',').map(|text| text.trim().parse::<Endpoint>());
         let mut endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
         let files = ["STATOR_CACERT", "STATOR_CERT", "STATOR_CERT_KEY"].map(variable);
         if files.iter().any(Option::is_some) && endpoints.iter().any(Endpoint::is_encrypted) {
-            let [authorities, certificate, key] =
+            let [ca_file, certificate, key] =
                 files.each_ref().map(|file| file.as_deref().map(Path::new));
-            let tls = Tls::of_files(authorities, certificate, key)?;
+            let tls = Tls::of_files(ca_file, certificate, key)?;
             endpoints = endpoints.into_iter().map(|endpoint| endpoint.with_tls(&tls)).collect();
         }
         if let Some(credentials) = Credentials::from_environment()? {
-            let signed_in = |endpoint: Endpoint| endpoint.signed_in(credentials.clone());
-            endpoints = endpoints.into_iter().map(signed_in).collect();
+            let sign_in = |endpoint: Endpoint| endpoint.signed_in(credentials.clone());
+            endpoints = endpoints.into_iter().map(sign_in).collect();
         }
         let key = match (variable("STATOR_CLIENT_KEY"), variable("STATOR_CLIENT_KEY_FILE")) {
-            (Some(text), _) => Some(key("STATOR_CLIENT_KEY", &text)?),
-            (None, Some(path)) => Some(key("STATOR_CLIENT_KEY_FILE", &read(&path)?)?),
+            (Some(text), _) => Some(parse_key("STATOR_CLIENT_KEY", &text)?),
+            (None, Some(path)) => {
+                Some(parse_key("STATOR_CLIENT_KEY_FILE", &read_first_line(&path)?)?)
+            }
             (None, None) => None,
         };
         Ok(Self { endpoints, seeds: Vec::new(), key, coordinators: crate::Coordinators::default() })
@@ -70,9 +72,9 @@ impl RingOptions {
 }
 
 impl Credentials {
-    /// The user in `STATOR_USER` with the password in `STATOR_PASSWORD` or in the file that
-    /// `STATOR_PASSWORD_FILE` names, or else the token in `STATOR_TOKEN` or in the file that
-    /// `STATOR_TOKEN_FILE` names. None if none of these is set.
+    /// Reads `STATOR_USER` with `STATOR_PASSWORD` or `STATOR_PASSWORD_FILE`, or else `STATOR_TOKEN` or
+    /// `STATOR_TOKEN_FILE`. The `_FILE` variables hold paths. Returns `None` if neither a user nor a token is
+    /// set.
     pub fn from_environment() -> Result<Option<Self>, EnvironmentError> {
         if let Some(user) = variable("STATOR_USER") {
             let password = password_of_environment()?.unwrap_or_default();
@@ -87,11 +89,11 @@ pub fn password_of_environment() -> Result<Option<String>, EnvironmentError> {
     secret("STATOR_PASSWORD")
 }
 
-/// The text of a variable, or the first line of the file that its companion names.
+/// Returns the variable `name`, or else the first line of the file that `{name}_FILE` points to.
 fn secret(name: &str) -> Result<Option<String>, EnvironmentError> {
     match (variable(name), variable(&format!("{name}_FILE"))) {
         (Some(text), _) => Ok(Some(text)),
-        (None, Some(path)) => read(&path).map(Some),
+        (None, Some(path)) => read_first_line(&path).map(Some),
         (None, None) => Ok(None),
     }
 }
@@ -101,12 +103,12 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// The first line of a file.
-fn read(path: &str) -> Result<String, EnvironmentError> {
+fn read_first_line(path: &str) -> Result<String, EnvironmentError> {
     credential_file::read(path)
         .and_then(|text| credential_file::first_line(&text).map(str::to_owned))
         .map_err(|error| EnvironmentError::File { path: path.to_owned(), cause: error.to_string() })
 }
 
-fn key(variable: &'static str, text: &str) -> Result<ClientKey, EnvironmentError> {
+fn parse_key(variable: &'static str, text: &str) -> Result<ClientKey, EnvironmentError> {
     text.parse().map_err(|source| EnvironmentError::Key { variable, source })
 }

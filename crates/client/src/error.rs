@@ -1,4 +1,4 @@
-//! Errors of requests: what is known of a write that failed, and what to try next.
+//! Request errors, with the outcome of a failed write and advice for the user.
 
 use std::time::Duration;
 
@@ -17,22 +17,22 @@ pub enum ClientError {
         /// The system's error.
         cause: String,
     },
-    /// A node answers, but no TLS connection came about. Nothing was written.
+    /// The node is reachable, but the TLS handshake failed. Nothing was written.
     #[error("no TLS connection to {endpoint}: {cause}")]
     Tls {
         /// The node's address.
         endpoint: String,
-        /// What is wrong.
+        /// The reason for the failure.
         cause: String,
         /// What to try next.
         advice: &'static str,
     },
-    /// A node answers but refuses this client. Nothing was sent.
+    /// The node is reachable but refuses this client. Nothing was sent.
     #[error("{endpoint} refuses this client: {cause}")]
     KeyRefused {
         /// The node's address.
         endpoint: String,
-        /// Why, in the node's words if it gave any.
+        /// The reason, as given by the node if available.
         cause: String,
     },
     /// The connection broke after at least a part of the request was sent.
@@ -42,38 +42,38 @@ pub enum ClientError {
         endpoint: String,
         /// The system's error.
         cause: String,
-        /// What is known of the write, if it was one.
+        /// The outcome, if the request was a write.
         outcome: Outcome,
     },
-    /// No answer came in time.
+    /// No response arrived in time.
     #[error("{endpoint} did not answer within {} ms", waited.as_millis())]
     TimedOut {
         /// The node's address.
         endpoint: String,
         /// How long the client waited.
         waited: Duration,
-        /// What is known of the write, if it was one.
+        /// The outcome, if the request was a write.
         outcome: Outcome,
     },
-    /// The server answered with a problem.
+    /// The server responded with a problem document.
     #[error(transparent)]
     Problem(#[from] Box<Problem>),
-    /// The answer does not follow the API.
+    /// The response violates the API.
     #[error("{endpoint} sent an invalid answer: {detail}")]
     Protocol {
         /// The node's address.
         endpoint: String,
-        /// What is wrong with it.
+        /// A description of the violation.
         detail: String,
-        /// What is known of the write, if it was one.
+        /// The outcome, if the request was a write.
         outcome: Outcome,
     },
-    /// Another server answers at the node's address, or a proxy that drops the node's headers.
+    /// The response came from some other server, or through a proxy that drops the node's headers.
     #[error("{endpoint} is not a Stator node: its answer lacks the headers of one")]
     NotANode {
         /// The address.
         endpoint: String,
-        /// What is known of the write, if it was one.
+        /// The outcome, if the request was a write.
         outcome: Outcome,
     },
     /// The request can't be expressed in HTTP. Nothing was sent.
@@ -82,7 +82,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// What is known of a write that failed with this error; `Refused` for reads.
+    /// The outcome of a write that failed with this error. `Refused` for reads.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Unreachable { .. }
@@ -97,7 +97,7 @@ impl ClientError {
         }
     }
 
-    /// Whether repeating the request shortly may succeed and can't write twice.
+    /// Whether a retry may soon succeed, with no risk of a duplicate write.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
@@ -117,7 +117,7 @@ impl ClientError {
         }
     }
 
-    /// What to try next, if there is more to say than the error itself does.
+    /// Suggests a next step, unless the error message already covers it.
     pub fn advice(&self) -> Option<String> {
         match self {
             Self::Unreachable { .. } => Some(
@@ -133,7 +133,7 @@ impl ClientError {
                     .to_owned(),
             ),
             Self::Broken { .. } | Self::TimedOut { .. } | Self::Protocol { .. } => {
-                Some(self.after_silence())
+                Some(self.no_response_advice())
             }
             Self::Problem(problem) => problem.advice(),
             Self::NotANode { .. } => Some(
@@ -145,7 +145,7 @@ impl ClientError {
         }
     }
 
-    fn after_silence(&self) -> String {
+    fn no_response_advice(&self) -> String {
         match self.outcome() {
             Outcome::Refused => "try again, or ask another node with --endpoint".to_owned(),
             Outcome::Indeterminate => {

@@ -1,5 +1,4 @@
-//! A node that does what a test tells it to: it greets clients as a real node does, and answers each
-//! call as the test has set.
+//! A fake node for tests. It performs the real handshake, then handles calls as scripted.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -31,21 +30,21 @@ use crate::ring::{RingClient, RingOptions};
 
 const SECRET: [u8; 3] = *b"abc";
 
-/// What a fake node does with a call.
+/// How a fake node handles a call.
 #[derive(Clone, Debug)]
-pub(crate) enum Does {
-    Answers(Result<CallResponse, CallError>),
+pub(crate) enum Action {
+    Respond(Result<CallResponse, CallError>),
     /// Closes the connection.
-    HangsUp,
-    /// Says that it has not read the call, and closes the connection.
-    Closes,
-    /// Never answers.
-    Sleeps,
+    Disconnect,
+    /// Reports the call as unread, and closes the connection.
+    Close,
+    /// Never responds.
+    Hang,
 }
 
-type Play = Arc<dyn Fn(&CallRequest) -> Does + Send + Sync>;
+type Handler = Arc<dyn Fn(&CallRequest) -> Action + Send + Sync>;
 
-/// A test's node.
+/// A handle to a running fake node.
 pub(crate) struct FakeNode {
     pub(crate) node: NodeId,
     pub(crate) address: String,
@@ -54,38 +53,37 @@ pub(crate) struct FakeNode {
 
 struct Script {
     /// The requests that were received, except those for the ring.
-    asked: Mutex<Vec<CallRequest>>,
-    picture: Mutex<RingSnapshot>,
-    play: Mutex<Play>,
+    requests: Mutex<Vec<CallRequest>>,
+    topology: Mutex<RingSnapshot>,
+    handler: Mutex<Handler>,
 }
 
 pub(crate) fn key() -> ClientKey {
     ClientKey::derive(&Secret::new(SECRET))
 }
 
-/// A client that starts from one native address. Nothing serves HTTP for it, so that only the native
-/// protocol can succeed.
+/// A client with one native seed address. Its HTTP endpoint is dead, so only the native protocol can succeed.
 pub(crate) fn client(seed: &str, key: ClientKey) -> RingClient {
     let options = RingOptions::new("127.0.0.1:1".parse().expect("an endpoint"));
     RingClient::new(RingOptions { seeds: vec![seed.to_owned()], key: Some(key), ..options })
 }
 
 impl FakeNode {
-    /// Starts a fake node that acknowledges every put and answers every get with `found`.
+    /// Starts a fake node that acknowledges every put and returns [`sample_object`] for every get.
     pub(crate) async fn new(number: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
         let address = listener.local_addr().expect("it is bound").to_string();
-        let picture = RingSnapshot {
+        let topology = RingSnapshot {
             ring: None,
             nodes: BTreeMap::new(),
             suspected: std::collections::BTreeSet::new(),
             replicas: BTreeMap::new(),
         };
-        let play: Play = Arc::new(|ask| Does::Answers(Ok(obliging(ask))));
+        let handler: Handler = Arc::new(|request| Action::Respond(Ok(default_response(request))));
         let script = Arc::new(Script {
-            asked: Mutex::default(),
-            picture: Mutex::new(picture),
-            play: Mutex::new(play),
+            requests: Mutex::default(),
+            topology: Mutex::new(topology),
+            handler: Mutex::new(handler),
         });
         let fake = Self { node: NodeId::new(number), address, script: Arc::clone(&script) };
         let node = fake.node;
@@ -97,24 +95,27 @@ impl FakeNode {
         fake
     }
 
-    /// Sets how it answers from now on.
-    pub(crate) fn plays(&self, play: impl Fn(&CallRequest) -> Does + Send + Sync + 'static) {
-        *lock(&self.script.play) = Arc::new(play);
+    /// Replaces the handler for subsequent calls.
+    pub(crate) fn set_handler(
+        &self,
+        handler: impl Fn(&CallRequest) -> Action + Send + Sync + 'static,
+    ) {
+        *lock(&self.script.handler) = Arc::new(handler);
     }
 
-    /// The requests that it has received so far.
-    pub(crate) fn asked(&self) -> Vec<CallRequest> {
-        lock(&self.script.asked).clone()
+    /// The requests received so far.
+    pub(crate) fn requests(&self) -> Vec<CallRequest> {
+        lock(&self.script.requests).clone()
     }
 }
 
-/// Puppets that form one cluster. All are replicas of every key, in this order.
+/// Fake nodes that form one cluster. All are replicas of every key, in this order.
 pub(crate) async fn cluster(count: u64) -> Vec<FakeNode> {
     let mut fakes = Vec::new();
     for number in 1..=count {
         fakes.push(FakeNode::new(number).await);
     }
-    show(&fakes, 1);
+    publish_ring(&fakes, 1);
     fakes
 }
 
@@ -126,32 +127,32 @@ pub(crate) fn ring(version: u64, members: &[NodeId], owners: Vec<NodeId>) -> Rin
         weight: Weight::DEFAULT,
     };
     let partitions = PartitionCount::new(1).expect("a power of two");
-    let founded = Ring::bootstrap(ClusterId::new(7), partitions, 3, owners[0], member(owners[0]));
+    let base = Ring::bootstrap(ClusterId::new(7), partitions, 3, owners[0], member(owners[0]));
     Ring {
         walks: Walks::default(),
         version: RingVersion(version),
         members: members.iter().map(|&node| (node, member(node))).collect(),
         table: vec![owners],
-        ..founded
+        ..base
     }
 }
 
-/// Makes all of them report a ring of this version, with all of them as members.
-pub(crate) fn show(fakes: &[FakeNode], version: u64) {
+/// Makes every fake report a ring of this version that contains all of them.
+pub(crate) fn publish_ring(fakes: &[FakeNode], version: u64) {
     let nodes: Vec<NodeId> = fakes.iter().map(|fake| fake.node).collect();
     let ring = ring(version, &nodes, nodes.clone());
-    let at = |fake: &FakeNode| {
+    let addresses = |fake: &FakeNode| {
         let native = fake.address.clone();
         (fake.node, NodeAddresses { native, http: String::new() })
     };
     for fake in fakes {
-        let mut picture = lock(&fake.script.picture);
-        picture.ring = Some(ring.clone());
-        picture.nodes = fakes.iter().map(at).collect();
+        let mut topology = lock(&fake.script.topology);
+        topology.ring = Some(ring.clone());
+        topology.nodes = fakes.iter().map(addresses).collect();
     }
 }
 
-pub(crate) fn found() -> ObjectResponse {
+pub(crate) fn sample_object() -> ObjectResponse {
     let value = Value { bytes: Bytes::from_static(b"found"), metadata: Metadata::default() };
     let sibling = ResponseSibling {
         dot: Dot { actor: stator_core::identity::ActorId::new(1), counter: 1 },
@@ -167,9 +168,9 @@ pub(crate) fn found() -> ObjectResponse {
     }
 }
 
-pub(crate) fn obliging(ask: &CallRequest) -> CallResponse {
-    match ask {
-        CallRequest::Get { .. } => CallResponse::Get(found()),
+pub(crate) fn default_response(request: &CallRequest) -> CallResponse {
+    match request {
+        CallRequest::Get { .. } => CallResponse::Get(sample_object()),
         _ => CallResponse::Written(PutResponse {
             context: SealedContext::new(Bytes::from_static(b"written")),
             replicas: ReplicaCounts {
@@ -186,35 +187,35 @@ pub(crate) fn obliging(ask: &CallRequest) -> CallResponse {
 }
 
 async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Option<()> {
-    let Script { asked, picture, play } = &*script;
+    let Script { requests, topology, handler } = &*script;
     let mut raw = BytesMut::new();
-    let mut transport = greet(&mut stream, &mut raw, node).await?;
+    let mut transport = handshake(&mut stream, &mut raw, node).await?;
     let mut frames = FrameReader::new();
     loop {
         transport.opener.feed(&mut raw, frames.input()).ok()?;
         while let Some(frame) = frames.next_frame().ok()? {
-            let ClientCall { id, request: ask, .. } = proto::decode_call(frame).ok()?;
-            let does = if ask == CallRequest::Ring {
-                Does::Answers(Ok(CallResponse::Ring(Box::new(lock(picture).clone()))))
+            let ClientCall { id, request, .. } = proto::decode_call(frame).ok()?;
+            let action = if request == CallRequest::Ring {
+                Action::Respond(Ok(CallResponse::Ring(Box::new(lock(topology).clone()))))
             } else {
-                lock(asked).push(ask.clone());
-                let play = Arc::clone(&lock(play));
-                play(&ask)
+                lock(requests).push(request.clone());
+                let handler = Arc::clone(&lock(handler));
+                handler(&request)
             };
-            let outcome = match does {
-                Does::Answers(outcome) => outcome,
-                Does::HangsUp => return None,
-                Does::Closes => {
+            let outcome = match action {
+                Action::Respond(outcome) => outcome,
+                Action::Disconnect => return None,
+                Action::Close => {
                     let text = "it stops".to_owned();
                     let outcome = Err(CallError::Closing { text, last_read_id: id - 1 });
-                    let answer = NodeResponse { id: 0, ring: RingVersion(0), outcome };
-                    say(&mut stream, &mut transport, &answer).await;
+                    let response = NodeResponse { id: 0, ring: RingVersion(0), outcome };
+                    respond(&mut stream, &mut transport, &response).await;
                     return None;
                 }
-                Does::Sleeps => continue,
+                Action::Hang => continue,
             };
-            let ring = lock(picture).ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
-            say(&mut stream, &mut transport, &NodeResponse { id, ring, outcome }).await;
+            let ring = lock(topology).ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
+            respond(&mut stream, &mut transport, &NodeResponse { id, ring, outcome }).await;
         }
         let read = tokio::time::timeout(Duration::from_secs(30), stream.read_buf(&mut raw)).await;
         if read.ok()?.ok()? == 0 {
@@ -223,15 +224,15 @@ async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Opti
     }
 }
 
-async fn say(stream: &mut TcpStream, transport: &mut Transport, answer: &NodeResponse) {
+async fn respond(stream: &mut TcpStream, transport: &mut Transport, response: &NodeResponse) {
     let (mut plain, mut sealed) = (BytesMut::new(), BytesMut::new());
-    append_frame(&mut plain, |out| proto::encode_response(answer, out)).expect("it is short");
+    append_frame(&mut plain, |out| proto::encode_response(response, out)).expect("it is short");
     transport.sealer.seal(&plain, &mut sealed).expect("a young connection");
     // The client may have closed the connection.
     let _ = stream.write_all(&sealed).await;
 }
 
-async fn greet(stream: &mut TcpStream, raw: &mut BytesMut, node: NodeId) -> Option<Transport> {
+async fn handshake(stream: &mut TcpStream, raw: &mut BytesMut, node: NodeId) -> Option<Transport> {
     let first = loop {
         if let Some(message) = take_message(raw).ok()? {
             break message;

@@ -1,4 +1,4 @@
-//! A node's last ten minutes, in steps of a few seconds.
+//! A node's activity in the last ten minutes, in steps of a few seconds.
 
 use std::collections::BTreeMap;
 
@@ -58,8 +58,8 @@ pub struct StepDocument {
 }
 
 impl Client {
-    /// What this node did in the last ten minutes.
+    /// Fetches this node's activity in the last ten minutes.
     pub async fn history(&self) -> Result<HistoryDocument, ClientError> {
-        self.document(Call::get("/v1/node/history".to_owned())).await
+        self.fetch_json(Call::get("/v1/node/history".to_owned())).await
     }
 }

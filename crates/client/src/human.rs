@@ -1,5 +1,4 @@
-//! Times, sizes and names as people write them. The command line, settings and servers all parse them
-//! with these functions.
+//! Human-readable times, sizes and names. The command line, the settings and the servers share these parsers.
 
 use std::cmp::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,31 +6,31 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The last second that RFC 3339 and HTTP dates can express: the end of the year 9999.
 const MAX_SINCE_EPOCH: Duration = Duration::from_secs(253_402_300_799);
 
-/// Parses a duration: `250ms`, `1.5s`, `1h`, `2 days`. `plain` converts a number without a unit, as
-/// [`Duration::from_secs`] does.
-pub fn duration(text: &str, plain: fn(u64) -> Duration) -> Option<Duration> {
+/// Parses a duration such as `250ms`, `1.5s`, `1h` or `2 days`. `default_unit`, for example
+/// [`Duration::from_secs`], converts a bare number.
+pub fn duration(text: &str, default_unit: fn(u64) -> Duration) -> Option<Duration> {
     let text = text.trim();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return text.parse().ok().map(plain);
+        return text.parse().ok().map(default_unit);
     }
-    humantime::parse_duration(text).ok().or_else(|| fraction(text))
+    humantime::parse_duration(text).ok().or_else(|| parse_fractional(text))
 }
 
 /// Parses a fraction such as `1.5h`, the one form that `humantime` does not accept.
-fn fraction(text: &str) -> Option<Duration> {
-    let end = text.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
+fn parse_fractional(text: &str) -> Option<Duration> {
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
     let (number, unit) = text.split_at(end);
-    let one = humantime::parse_duration(&format!("1{}", unit.trim())).ok()?;
-    Duration::try_from_secs_f64(number.parse::<f64>().ok()? * one.as_secs_f64()).ok()
+    let one_unit = humantime::parse_duration(&format!("1{}", unit.trim())).ok()?;
+    Duration::try_from_secs_f64(number.parse::<f64>().ok()? * one_unit.as_secs_f64()).ok()
 }
 
-/// The nearest time that can be written as text: from 1970 to the end of 9999. Formatting any other panics,
-/// and Redis allows expiries far beyond that.
+/// Clamps a time to the years 1970 to 9999. Formatting panics outside that range, and Redis allows expiries
+/// far beyond it.
 pub fn clamp_time(at: SystemTime) -> SystemTime {
     at.clamp(UNIX_EPOCH, UNIX_EPOCH + MAX_SINCE_EPOCH)
 }
 
-/// Cuts a duration to 8,000 years, so that adding it to the current time can't overflow. People write
+/// Caps a duration at 8,000 years, so that adding it to the current time can't overflow. Callers pass
 /// [`Duration::MAX`] or a huge number for "no timeout".
 pub fn clamp_duration(duration: Duration) -> Duration {
     duration.min(MAX_SINCE_EPOCH)
@@ -47,19 +46,19 @@ pub fn bytes(text: &str) -> Option<u64> {
     parse_size::parse_size(text.trim()).ok()
 }
 
-/// The known name that a misspelt one most likely stands for.
+/// Returns the known name closest to a misspelt one.
 pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let plain = |name: &str| name.to_lowercase().replace('-', "_");
-    let name = plain(name);
-    // One letter in three may be wrong, and one in a name of two letters.
-    let most = match name.chars().count() {
+    let normalize = |name: &str| name.to_lowercase().replace('-', "_");
+    let name = normalize(name);
+    // Allow one edit per three letters, and one in a two-letter name.
+    let max_distance = match name.chars().count() {
         0 | 1 => 0,
         letters => (letters / 3).max(1),
     };
     known
         .into_iter()
-        .map(|known| (strsim::osa_distance(&name, &plain(known)), known))
-        .filter(|&(distance, _)| distance <= most)
+        .map(|known| (strsim::osa_distance(&name, &normalize(known)), known))
+        .filter(|&(distance, _)| distance <= max_distance)
         .min_by_key(|&(distance, _)| distance)
         .map(|(_, known)| known)
 }
@@ -75,13 +74,14 @@ pub fn counted(number: u64, noun: &str) -> String {
 }
 
 /// Compares names as people do, with numbers by their value: `n2` comes before `n10`.
-pub fn natural_order(one: &str, other: &str) -> Ordering {
-    natural_key(one).cmp(natural_key(other)).then_with(|| one.cmp(other))
+pub fn natural_order(a: &str, b: &str) -> Ordering {
+    natural_key(a).cmp(natural_key(b)).then_with(|| a.cmp(b))
 }
 
-/// Each character, or each run of digits. A number with more digits is larger, so none has to be parsed.
+/// Splits a name into characters and digit runs. Runs compare by length first, so they never need to be
+/// parsed.
 fn natural_key(name: &str) -> impl Iterator<Item = (u8, usize, &[u8])> {
-    let runs = name.as_bytes().chunk_by(|one, next| one.is_ascii_digit() && next.is_ascii_digit());
+    let runs = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit());
     runs.map(|run| {
         if !run[0].is_ascii_digit() {
             return (run[0], 0, run);
@@ -95,7 +95,7 @@ fn natural_key(name: &str) -> impl Iterator<Item = (u8, usize, &[u8])> {
 pub fn name_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let names: Vec<_> = names.into_iter().collect();
     let mut names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
-    names.sort_by(|one, other| natural_order(one, other));
+    names.sort_by(|a, b| natural_order(a, b));
     names.join(", ")
 }
 
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_in_names_sort_by_their_value() {
+    fn numbers_in_names_sort_numerically() {
         let sorted = [
             "",
             "10.0.0.9",
@@ -124,16 +124,16 @@ mod tests {
             "nö2",
             "nö10",
         ];
-        for (at, one) in sorted.iter().enumerate() {
-            for (other_at, other) in sorted.iter().enumerate() {
-                assert_eq!(natural_order(one, other), at.cmp(&other_at), "{one} and {other}");
+        for (i, a) in sorted.iter().enumerate() {
+            for (j, b) in sorted.iter().enumerate() {
+                assert_eq!(natural_order(a, b), i.cmp(&j), "{a} and {b}");
             }
         }
         assert_eq!(name_list(["n10", "n2", "n1"]), "n1, n2, n10");
     }
 
     #[test]
-    fn times_beyond_rfc_3339_become_the_nearest_one() {
+    fn out_of_range_times_are_clamped() {
         let offset = Duration::from_secs(999_999_999_999);
         assert_eq!(rfc3339(UNIX_EPOCH + offset), "9999-12-31T23:59:59.000Z");
         assert_eq!(rfc3339(UNIX_EPOCH - offset), "1970-01-01T00:00:00.000Z");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_a_unit_or_the_plain_one() {
+    fn durations_parse_with_or_without_unit() {
         let millis = |text| duration(text, Duration::from_millis).map(|time| time.as_millis());
         for (text, expected) in [
             ("250", 250),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_decimal_or_binary_as_their_unit_says() {
+    fn sizes_parse_decimal_and_binary_units() {
         for (text, expected) in [
             ("64MB", 64_000_000),
             ("64MiB", 64 << 20),
@@ -181,9 +181,9 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_finds_the_name_that_was_meant() {
+    fn closest_corrects_typos() {
         let known = ["name", "data", "max_object_bytes", "r", "w", "timeout", "replicas"];
-        for (slip, meant) in [
+        for (typo, expected) in [
             ("nmae", Some("name")),
             ("max-object-size", Some("max_object_bytes")),
             ("W", Some("w")),
@@ -193,13 +193,13 @@ mod tests {
             ("wait", None),
             ("colour", None),
         ] {
-            assert_eq!(closest(slip, known), meant, "{slip}");
+            assert_eq!(closest(typo, known), expected, "{typo}");
         }
     }
 
     #[test]
     fn one_is_singular() {
-        let told = [0, 1, 2].map(|number| counted(number, "hint"));
-        assert_eq!(told, ["0 hints", "1 hint", "2 hints"]);
+        let texts = [0, 1, 2].map(|number| counted(number, "hint"));
+        assert_eq!(texts, ["0 hints", "1 hint", "2 hints"]);
     }
 }

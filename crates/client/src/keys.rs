@@ -1,7 +1,7 @@
 //! Lists a bucket's keys: NDJSON, read line by line as it arrives, page after page.
 //!
-//! A listing is in token order or in key order. It can resume after the cursor of any key, so a long listing
-//! keeps nothing open for long.
+//! A listing is in token order or key order. It can resume after any key's cursor, so even a long listing
+//! needs no long-lived request.
 
 use std::collections::VecDeque;
 
@@ -9,18 +9,18 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use crate::error::ClientError;
-use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, last_problem};
+use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, trailing_problem};
 use crate::object::ObjectName;
 use crate::outcome::Effect;
 use crate::path::{Query, listing_path};
+use crate::stored_object::{ObjectFields, StoredObject};
 use crate::transport::{Call, Client};
-use crate::whole::{Current, StoredObject};
 use http::Method;
 
 /// Keys per page.
-const PAGE: u32 = 1000;
+const PAGE_SIZE: u32 = 1000;
 /// Longer lines are invalid: a key has at most 64 KiB.
-const LINE_MAX: usize = 512 * 1024;
+const MAX_KEY_LINE_BYTES: usize = 512 * 1024;
 
 /// Which keys to list.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +37,7 @@ pub struct KeysQuery {
 /// One key of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEntry {
-    /// Its bytes.
+    /// The key.
     pub key: Bytes,
     /// `live`, `tombstone` or `conflict`.
     pub state: String,
@@ -53,7 +53,7 @@ enum Line {
         state: String,
         cursor: String,
         #[serde(flatten)]
-        current: Current,
+        current: ObjectFields,
     },
     Progress {
         deleted: u64,
@@ -71,12 +71,12 @@ pub struct KeyStream {
     client: Client,
     bucket: Bytes,
     query: KeysQuery,
-    /// Given for key order.
+    /// If set, the listing is in key order.
     prefix: Option<Bytes>,
     with_values: bool,
     page: Option<Page>,
-    ready: VecDeque<Listed>,
-    failed: Option<ClientError>,
+    ready: VecDeque<ListItem>,
+    pending_error: Option<ClientError>,
 }
 
 /// A stream of keys with their values.
@@ -85,7 +85,7 @@ pub struct KeyStream {
 pub struct ObjectStream(KeyStream);
 
 #[derive(Debug)]
-struct Listed {
+struct ListItem {
     entry: KeyEntry,
     /// None for a collection that is too large for a line.
     object: Option<StoredObject>,
@@ -94,8 +94,8 @@ struct Listed {
 #[derive(Debug)]
 struct Page {
     lines: Lines,
-    asked: u64,
-    seen: u64,
+    limit: u64,
+    received: u64,
 }
 
 impl Client {
@@ -109,22 +109,26 @@ impl Client {
             with_values: false,
             page: None,
             ready: VecDeque::new(),
-            failed: None,
+            pending_error: None,
         }
     }
 
-    /// Deletes the keys that begin with a prefix, which must not be empty, and returns their number. `progress` gets that
-    /// number so far. After an error, call it again: it continues with the keys that are left.
+    /// Deletes all keys with a non-empty `prefix` and returns their count. `progress` receives the running
+    /// count. After an error, call this again to delete the remaining keys.
     pub async fn delete_prefix(
         &self,
         bucket: &[u8],
         prefix: &[u8],
         mut progress: impl FnMut(u64),
     ) -> Result<u64, ClientError> {
-        let path = Query::default().with_bytes("prefix", Some(prefix)).after(&listing_path(bucket));
-        let mut lines =
-            Lines::open(self.clone(), Call::write(Method::DELETE, path, Bytes::new()), LINE_MAX)
-                .await?;
+        let path =
+            Query::default().with_bytes("prefix", Some(prefix)).append_to(&listing_path(bucket));
+        let mut lines = Lines::open(
+            self.clone(),
+            Call::write(Method::DELETE, path, Bytes::new()),
+            MAX_KEY_LINE_BYTES,
+        )
+        .await?;
         while lines.receive().await? {
             while let Some(line) = lines.take() {
                 match self.line(&line, Effect::Write)? {
@@ -134,34 +138,35 @@ impl Client {
                 }
             }
         }
-        Err(self.not_understood("the deletion has no last line", Effect::Write))
+        Err(self.protocol_error("the deletion has no last line", Effect::Write))
     }
 
     fn line(&self, line: &[u8], effect: Effect) -> Result<Line, ClientError> {
-        let what = if effect == Effect::Read { "listing" } else { "deletion" };
-        let read: Line = serde_json::from_slice(line).map_err(|error| {
-            self.not_understood(&format!("a line of the {what} is invalid: {error}"), effect)
+        let operation = if effect == Effect::Read { "listing" } else { "deletion" };
+        let parsed: Line = serde_json::from_slice(line).map_err(|error| {
+            self.protocol_error(&format!("a line of the {operation} is invalid: {error}"), effect)
         })?;
-        let Line::Problem { status, detail } = read else { return Ok(read) };
-        let mut problem = last_problem(status, line, effect);
-        problem.detail = format!("the {what} was cut short: {detail}");
+        let Line::Problem { status, detail } = parsed else { return Ok(parsed) };
+        let mut problem = trailing_problem(status, line, effect);
+        problem.detail = format!("the {operation} was cut short: {detail}");
         Err(Box::new(problem).into())
     }
 
-    fn listed(&self, line: &[u8]) -> Result<Listed, ClientError> {
-        let Line::Key { key, state, cursor, current } = self.line(line, Effect::Read)? else {
+    fn parse_list_item(&self, line: &[u8]) -> Result<ListItem, ClientError> {
+        let Line::Key { key, state, cursor, current: fields } = self.line(line, Effect::Read)?
+        else {
             return Err(self
-                .not_understood("a line of the listing is invalid: it has no key", Effect::Read));
+                .protocol_error("a line of the listing is invalid: it has no key", Effect::Read));
         };
-        let object = current.paged().is_none().then(|| self.stored_object(current)).transpose()?;
-        Ok(Listed { entry: KeyEntry { key: key_bytes(&key), state, cursor }, object })
+        let object = fields.paged().is_none().then(|| self.stored_object(fields)).transpose()?;
+        Ok(ListItem { entry: KeyEntry { key: key_bytes(&key), state, cursor }, object })
     }
 }
 
 impl ObjectStream {
-    /// As [`KeyStream::next`], with the key's values.
+    /// Like [`KeyStream::next`], but also returns the key's values.
     pub async fn next(&mut self) -> Result<Option<(KeyEntry, StoredObject)>, ClientError> {
-        let Some(Listed { entry, object }) = self.0.peek().await? else { return Ok(None) };
+        let Some(ListItem { entry, object }) = self.0.peek().await? else { return Ok(None) };
         let (entry, object) = (entry.clone(), object.take());
         // The key stays queued until its values are read, so that a retry doesn't skip it.
         let name = ObjectName { bucket: &self.0.bucket, key: &entry.key };
@@ -175,7 +180,7 @@ impl ObjectStream {
 }
 
 impl KeyStream {
-    /// Lists only the keys that begin like this, in key order. An empty prefix lists all keys in that order.
+    /// Lists only the keys with this prefix, in key order. An empty prefix lists all keys in that order.
     #[must_use]
     pub fn with_prefix(self, prefix: impl Into<Bytes>) -> Self {
         Self { prefix: Some(prefix.into()), ..self }
@@ -186,15 +191,15 @@ impl KeyStream {
         ObjectStream(Self { with_values: true, ..self })
     }
 
-    /// The next key; none at the end. After an error the next call goes on behind the last key.
+    /// Returns the next key, or `None` at the end. After an error, the next call resumes after the last key.
     pub async fn next(&mut self) -> Result<Option<KeyEntry>, ClientError> {
         self.peek().await?;
         Ok(self.advance())
     }
 
-    /// Takes the key that [`Self::peek`] has found.
+    /// Consumes the key that [`Self::peek`] returned.
     fn advance(&mut self) -> Option<KeyEntry> {
-        let Listed { entry, .. } = self.ready.pop_front()?;
+        let ListItem { entry, .. } = self.ready.pop_front()?;
         self.query.after = Some(entry.cursor.clone());
         if let Some(limit) = &mut self.query.limit {
             *limit -= 1;
@@ -202,12 +207,12 @@ impl KeyStream {
         Some(entry)
     }
 
-    async fn peek(&mut self) -> Result<Option<&mut Listed>, ClientError> {
+    async fn peek(&mut self) -> Result<Option<&mut ListItem>, ClientError> {
         loop {
             if !self.ready.is_empty() {
                 return Ok(self.ready.front_mut());
             }
-            if let Some(error) = self.failed.take() {
+            if let Some(error) = self.pending_error.take() {
                 return Err(error);
             }
             if self.query.limit == Some(0) {
@@ -217,45 +222,47 @@ impl KeyStream {
                 self.open().await?;
                 continue;
             };
-            let full = page.seen >= page.asked;
-            let read = self.read().await;
-            if matches!(read, Ok(true)) {
+            let is_full = page.received >= page.limit;
+            let result = self.read().await;
+            if matches!(result, Ok(true)) {
                 continue;
             }
             self.page = None;
-            if let Err(error) = read {
-                // Keys that came before it are returned first.
-                self.failed = Some(error);
+            if let Err(error) = result {
+                // Return the keys received before the error first.
+                self.pending_error = Some(error);
                 continue;
             }
-            if !full {
+            if !is_full {
                 return Ok(None);
             }
         }
     }
 
     async fn open(&mut self) -> Result<(), ClientError> {
-        let asked = self.query.limit.map_or(u64::from(PAGE), |limit| limit.min(PAGE.into()));
+        let page_size =
+            self.query.limit.map_or(u64::from(PAGE_SIZE), |limit| limit.min(PAGE_SIZE.into()));
         let path = Query::default()
-            .with("limit", Some(asked.to_string()))
+            .with("limit", Some(page_size.to_string()))
             .with("after", self.query.after.clone())
             .with("include", self.query.include.clone())
             .with_bytes("prefix", self.prefix.as_deref())
             .with("values", self.with_values.then(|| "true".to_owned()))
-            .after(&listing_path(&self.bucket));
-        let longest = if self.with_values { MAX_OBJECT_LINE_BYTES } else { LINE_MAX };
-        let lines = Lines::open(self.client.clone(), Call::get(path), longest).await?;
-        self.page = Some(Page { lines, asked, seen: 0 });
+            .append_to(&listing_path(&self.bucket));
+        let max_line_bytes =
+            if self.with_values { MAX_OBJECT_LINE_BYTES } else { MAX_KEY_LINE_BYTES };
+        let lines = Lines::open(self.client.clone(), Call::get(path), max_line_bytes).await?;
+        self.page = Some(Page { lines, limit: page_size, received: 0 });
         Ok(())
     }
 
-    /// Reads one piece of the page; false at its end.
+    /// Reads one chunk of the page. Returns `false` at its end.
     async fn read(&mut self) -> Result<bool, ClientError> {
         let Some(page) = &mut self.page else { return Ok(false) };
         let has_more = page.lines.receive().await?;
         while let Some(line) = page.lines.take() {
-            self.ready.push_back(self.client.listed(&line)?);
-            page.seen += 1;
+            self.ready.push_back(self.client.parse_list_item(&line)?);
+            page.received += 1;
         }
         Ok(has_more)
     }

@@ -49,13 +49,13 @@ mod route;
 mod session;
 mod staleness;
 mod stored;
+mod stored_object;
 mod strong;
 mod tls;
 mod transport;
 mod typed;
 pub mod types;
 mod user;
-mod whole;
 pub mod zones;
 
 pub use backup::BackupSettings;
@@ -98,9 +98,9 @@ pub use stored::{
     BucketPartDocument, StoredBucketDocument, StoredBucketsDocument, StoredDocument,
     StoredLevelDocument, StoredPartDocument, StoredPartReport, StoredPrefixDocument,
 };
+pub use stored_object::{Expiry, StoredObject, StoredValue};
 pub use strong::{Conditions, Decided, Lease, Lock, StrongBucket, Versioned};
 pub use tls::{InvalidPem, Tls};
 pub use transport::Client;
 pub use typed::{Bucket, Found, Merge, TypedError};
 pub use user::{SecretDocument, UserChanges, UserDocument, UsersDocument};
-pub use whole::{Expiry, StoredObject, StoredValue};

@@ -1,6 +1,7 @@
-//! Answers in NDJSON, read line by line as they arrive.
+//! Reads NDJSON responses line by line as they arrive.
 //!
-//! A proxy may turn a cut connection into a proper end, so every request asks for an end mark. Older nodes promise none.
+//! A proxy may turn a broken connection into a clean end of stream, so every request asks for an end mark.
+//! Older nodes don't send one.
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -21,20 +22,20 @@ pub(crate) struct Lines {
     pub(crate) client: Client,
     body: Incoming,
     unread: BytesMut,
-    /// How much of what is unread has no end of a line.
-    searched: usize,
-    longest: usize,
+    /// The length of the prefix of `unread` that is known to contain no newline.
+    scanned_len: usize,
+    max_line_bytes: usize,
     effect: Effect,
-    /// Whether the node has promised an end mark that has not come yet.
+    /// Whether the node announced an end mark that hasn't arrived yet.
     awaits_end_mark: bool,
 }
 
 impl Lines {
-    /// Sends a request. Lines of more than `longest` bytes are invalid.
+    /// Sends a request. Lines of more than `max_line_bytes` bytes are invalid.
     pub(crate) async fn open(
         client: Client,
         mut call: Call,
-        longest: usize,
+        max_line_bytes: usize,
     ) -> Result<Self, ClientError> {
         call.headers.insert(END_MARK, HeaderValue::from_static("true"));
         let (node, effect) = (client.current().clone(), call.effect);
@@ -46,36 +47,38 @@ impl Lines {
                 client,
                 body,
                 unread: BytesMut::new(),
-                searched: 0,
-                longest,
+                scanned_len: 0,
+                max_line_bytes,
                 effect,
                 awaits_end_mark: head.headers.contains_key(END_MARK),
             });
         }
-        let text = body.collect().await.map_err(|error| client.broken(&error, effect))?;
-        Err(Box::new(Problem::read(head.status, &head.headers, &text.to_bytes(), effect)).into())
+        let text = body.collect().await.map_err(|error| client.connection_error(&error, effect))?;
+        Err(Box::new(Problem::from_response(head.status, &head.headers, &text.to_bytes(), effect))
+            .into())
     }
 
     /// The next line that has arrived, if any.
     pub(crate) fn take(&mut self) -> Option<BytesMut> {
-        while let Some(end) = self.unread[self.searched..].iter().position(|&byte| byte == b'\n') {
-            let line = self.unread.split_to(std::mem::take(&mut self.searched) + end + 1);
+        while let Some(end) = self.unread[self.scanned_len..].iter().position(|&byte| byte == b'\n')
+        {
+            let line = self.unread.split_to(std::mem::take(&mut self.scanned_len) + end + 1);
             if line == END_LINE {
                 self.awaits_end_mark = false;
             } else if line.len() > 1 {
                 return Some(line);
             }
         }
-        self.searched = self.unread.len();
+        self.scanned_len = self.unread.len();
         None
     }
 
-    /// Waits for more once all lines are taken; false at the end.
+    /// Waits for more data after all buffered lines are consumed. Returns `false` at the end.
     pub(crate) async fn receive(&mut self) -> Result<bool, ClientError> {
-        if self.unread.len() > self.longest {
+        if self.unread.len() > self.max_line_bytes {
             return Err(self
                 .client
-                .not_understood("a line is longer than any can be", self.effect));
+                .protocol_error("a line is longer than any can be", self.effect));
         }
         let Some(frame) = self.body.frame().await else {
             let cause = if !self.unread.is_empty() {
@@ -85,26 +88,26 @@ impl Lines {
             } else {
                 return Ok(false);
             };
-            return Err(self.client.broken(&std::io::Error::other(cause), self.effect));
+            return Err(self.client.connection_error(&std::io::Error::other(cause), self.effect));
         };
-        let frame = frame.map_err(|error| self.client.broken(&error, self.effect))?;
+        let frame = frame.map_err(|error| self.client.connection_error(&error, self.effect))?;
         self.unread.extend_from_slice(&frame.into_data().unwrap_or_default());
         Ok(true)
     }
 }
 
-/// More than the largest object takes in base64.
+/// Exceeds the base64 size of the largest object.
 pub(crate) const MAX_OBJECT_LINE_BYTES: usize = 128 << 20;
 
-/// The bytes of a key in a line.
-pub(crate) fn key_bytes(shown: &str) -> Bytes {
+/// Decodes a percent-encoded key from a line.
+pub(crate) fn key_bytes(encoded: &str) -> Bytes {
     // The keys `.` and `..` arrive as `?key=…`; in all other keys a question mark is escaped.
-    percent_decode_str(shown.strip_prefix("?key=").unwrap_or(shown)).collect()
+    percent_decode_str(encoded.strip_prefix("?key=").unwrap_or(encoded)).collect()
 }
 
-/// The problem with which an answer ends.
-pub(crate) fn last_problem(status: Option<u16>, line: &[u8], effect: Effect) -> Problem {
+/// Parses the problem document that terminates a failed stream.
+pub(crate) fn trailing_problem(status: Option<u16>, line: &[u8], effect: Effect) -> Problem {
     let status = status.and_then(|status| StatusCode::from_u16(status).ok());
     let status = status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-    Problem::read(status, &HeaderMap::new(), line, effect)
+    Problem::from_response(status, &HeaderMap::new(), line, effect)
 }

@@ -41,6 +41,6 @@ pub struct LocatedNode {
 impl Client {
     /// Where an object is stored, or would be.
     pub async fn locate(&self, name: ObjectName<'_>) -> Result<LocateDocument, ClientError> {
-        self.document(Call::get(locate_path(name.bucket, name.key))).await
+        self.fetch_json(Call::get(locate_path(name.bucket, name.key))).await
     }
 }

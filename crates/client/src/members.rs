@@ -13,14 +13,14 @@ use crate::outcome::Effect;
 use crate::path::Query;
 use crate::transport::Client;
 
-/// The most members that a node returns at a time.
-pub(crate) const MAX_PAGE: u32 = 4096;
+/// The maximum number of members that a node returns per page.
+pub(crate) const MAX_PAGE_SIZE: u32 = 4096;
 
-/// Some members of a set or a map.
+/// One page of a set's or map's members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberPage {
-    /// Perhaps none, even before the last page.
+    /// The members. May be empty even if more pages follow.
     pub members: Document,
     /// The cursor of the next page; none after the last one.
     pub next: Option<String>,
@@ -36,7 +36,7 @@ pub struct ScoreQuery {
     pub max: Bound<f64>,
     /// Whether the highest score comes first.
     pub is_descending: bool,
-    /// The most members to return, at most 4,096.
+    /// The maximum number of members to return, up to 4,096.
     pub limit: u32,
     /// The [`ScorePage::next`] of the previous page.
     pub after: Option<String>,
@@ -46,7 +46,7 @@ pub struct ScoreQuery {
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct ScorePage {
-    /// Their names and scores.
+    /// The members' names and scores.
     pub members: Vec<(Bytes, f64)>,
     /// The cursor of the next page; none after the last one.
     pub next: Option<String>,
@@ -86,7 +86,7 @@ impl ScoreQuery {
     }
 
     pub(crate) fn query(&self) -> Query {
-        let text = |bound| match bound {
+        let format_bound = |bound| match bound {
             Bound::Included(score) => Some(format!("{score}")),
             Bound::Excluded(score) => Some(format!("({score}")),
             Bound::Unbounded => None,
@@ -94,8 +94,8 @@ impl ScoreQuery {
         let order = if self.is_descending { "desc" } else { "asc" };
         page_query(self.after.clone(), self.limit)
             .with("order", Some(order.to_owned()))
-            .with("min", text(self.min))
-            .with("max", text(self.max))
+            .with("min", format_bound(self.min))
+            .with("max", format_bound(self.max))
     }
 }
 
@@ -104,28 +104,31 @@ pub(crate) fn page_query(after: Option<String>, limit: u32) -> Query {
 }
 
 impl Client {
-    pub(crate) fn member_page(&self, answer: &Response<Bytes>) -> Result<MemberPage, ClientError> {
-        let members = json::read(answer.body())
-            .map_err(|error| self.not_understood(&error.to_string(), Effect::Read))?;
-        Ok(MemberPage { members, next: next(answer) })
+    pub(crate) fn member_page(
+        &self,
+        response: &Response<Bytes>,
+    ) -> Result<MemberPage, ClientError> {
+        let members = json::read(response.body())
+            .map_err(|error| self.protocol_error(&error.to_string(), Effect::Read))?;
+        Ok(MemberPage { members, next: next_cursor(response) })
     }
 
-    pub(crate) fn score_page(&self, answer: &Response<Bytes>) -> Result<ScorePage, ClientError> {
-        let read = |ScoredMember { member, score }| {
+    pub(crate) fn score_page(&self, response: &Response<Bytes>) -> Result<ScorePage, ClientError> {
+        let parse = |ScoredMember { member, score }| {
             Some((
                 json::bytes(&member).ok()?,
                 score.as_f64().or_else(|| score.as_str()?.parse().ok())?,
             ))
         };
-        let members = serde_json::from_slice::<Vec<ScoredMember>>(answer.body()).ok();
-        let members = members.and_then(|members| members.into_iter().map(read).collect());
+        let members = serde_json::from_slice::<Vec<ScoredMember>>(response.body()).ok();
+        let members = members.and_then(|members| members.into_iter().map(parse).collect());
         let members = members.ok_or_else(|| {
-            self.not_understood("it is not a list of scored members", Effect::Read)
+            self.protocol_error("it is not a list of scored members", Effect::Read)
         })?;
-        Ok(ScorePage { members, next: next(answer) })
+        Ok(ScorePage { members, next: next_cursor(response) })
     }
 }
 
-fn next(answer: &Response<Bytes>) -> Option<String> {
-    Some(answer.headers().get("stator-next")?.to_str().ok()?.to_owned())
+fn next_cursor(response: &Response<Bytes>) -> Option<String> {
+    Some(response.headers().get("stator-next")?.to_str().ok()?.to_owned())
 }

@@ -1,30 +1,30 @@
 //! The native client, which knows the ring (the paper, 5: client-driven coordination).
 //!
 //! ```text
-//! link     one connection to one node: many calls at a time, matched to their answers by number
-//! pool     one link for each node, opened when it is needed
-//! topology the ring as the client knows it: which nodes have a key, and their addresses
-//! learning fetches the topology from nodes; at the start, HTTP endpoints say where nodes are
-//! latency  how fast each node is, and when a read is slow enough to ask another node
-//! order    which nodes to ask for a key, best first
-//! inner    what clones of a client share
-//! run      one request: attempts, hedges, deadline, retries that are safe
-//! told     requests and answers in this crate's types
-//! failure  errors in this crate's types, and whether another node may be asked
+//! link       one connection to one node, with concurrent calls matched to responses by id
+//! pool       one link per node, opened on demand
+//! topology   the client's view of the ring: each key's nodes and their addresses
+//! discovery  fetches the topology from nodes, bootstrapping through the HTTP endpoints
+//! latency    per-node latency, and the delay before a read is hedged
+//! order      ranks the nodes for a key
+//! inner      state shared by a client's clones
+//! run        runs one request: attempts, hedges, deadline and safe retries
+//! convert    converts requests and responses to and from this crate's types
+//! failure    converts errors, and decides whether to retry on another node
 //! ```
 //!
-//! The rule: a write is sent again only if it is known that nothing of it was written. Otherwise its
-//! outcome is indeterminate, and the client never retries it on its own (rule 9, three outcomes).
+//! A write is resent only if it is known not to have been applied. Otherwise its outcome is indeterminate,
+//! and the client never retries it on its own (rule 9, three outcomes).
 
+pub(crate) mod convert;
+pub(crate) mod discovery;
 pub(crate) mod failure;
 pub(crate) mod inner;
 pub(crate) mod latency;
-pub(crate) mod learning;
 pub(crate) mod link;
 pub(crate) mod order;
 pub(crate) mod pool;
 pub(crate) mod run;
-pub(crate) mod told;
 pub(crate) mod topology;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! The condition of one node: the hints that it stores for others, and the state of its replicas.
+//! A node's status: the hints that it stores for others, and the state of its replicas.
 
 use std::collections::BTreeMap;
 
@@ -103,29 +103,30 @@ pub struct NodeDocument {
     pub partitions: Vec<PartitionDocument>,
 }
 
-/// A node's condition, and that of its machine.
+/// The status of a node and its machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// The node itself.
+    /// The node's status.
     #[serde(flatten)]
     pub node: NodeDocument,
-    /// How far its system clock is ahead of the cluster's time; negative if it is behind.
+    /// The offset of the node's system clock from the cluster's time. Positive if it is ahead.
     #[serde(default)]
     pub clock_offset_ms: i64,
-    /// Whether its disk has not answered for several seconds.
+    /// Whether the node's disk has been unresponsive for several seconds.
     #[serde(default)]
     pub disk_stalled: bool,
-    /// The members whose clocks it has found slow, or has not measured. It frees no expired data in their partitions meanwhile.
+    /// Members whose clocks are slow or not yet measured. The node frees no expired data in their partitions
+    /// until that changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging_clocks: Vec<String>,
 }
 
-/// A node's condition, and the space on its disk.
+/// A node's status and disk space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeCapacity {
-    /// The node itself.
+    /// The node's status.
     #[serde(flatten)]
     pub node: NodeDocument,
     /// None if the node stores in memory, or is too old to report it.
@@ -188,9 +189,9 @@ pub struct SinceStartDocument {
     pub read_repairs: u64,
     /// Exchanges that ended with both replicas equal.
     pub exchanges: u64,
-    /// Objects that this node received or sent in exchanges that it began.
+    /// Objects received or sent in exchanges that this node initiated.
     pub exchanged_objects: u64,
-    /// The size of these objects.
+    /// The total size of the exchanged objects.
     pub exchanged_bytes: u64,
     /// Objects found damaged.
     pub damaged: u64,
@@ -240,12 +241,12 @@ pub struct PartitionDocument {
     pub set_aside: u64,
 }
 
-/// How detailed the answer is.
+/// The level of detail of a node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
     /// Only totals.
     Sums,
-    /// Each partition as well.
+    /// Totals and per-partition status.
     Partitions,
 }
 
@@ -260,18 +261,18 @@ impl Detail {
 }
 
 impl Client {
-    /// The condition of this node.
+    /// Fetches this node's status.
     pub async fn node(&self, detail: Detail) -> Result<NodeDocument, ClientError> {
         self.node_report(detail).await.map(|report| report.node)
     }
 
-    /// The condition of this node, its clock and its disk.
+    /// Fetches this node's status, including its clock and disk health.
     pub async fn node_report(&self, detail: Detail) -> Result<NodeReport, ClientError> {
-        self.document(detail.call()).await
+        self.fetch_json(detail.call()).await
     }
 
-    /// The condition of this node, and the space on its disk.
+    /// Fetches this node's status and disk space.
     pub async fn node_capacity(&self) -> Result<NodeCapacity, ClientError> {
-        self.document(Detail::Sums.call()).await
+        self.fetch_json(Detail::Sums.call()).await
     }
 }

@@ -1,4 +1,4 @@
-//! Get, put and delete of one object (the paper, 4.1), with typed answers.
+//! Get, put and delete of one object (the paper, 4.1), with typed responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const REPLICAS: HeaderName = HeaderName::from_static("stator-replicas");
 const VERSIONS: HeaderName = HeaderName::from_static("stator-versions");
 const TTL: HeaderName = HeaderName::from_static("stator-ttl");
 const META_PREFIX: &str = "stator-meta-";
-/// More can't be within a node's limit of 16 KiB, and would make a `HeaderMap` panic.
+/// More entries can't fit in a node's 16 KiB limit, and would make `HeaderMap` panic.
 const MAX_META_ENTRIES: usize = 16_384;
 
 /// The name of an object: any bytes, within the server's limits.
@@ -33,7 +33,7 @@ pub struct ObjectName<'a> {
     pub key: &'a [u8],
 }
 
-/// Which versions of an object a client has seen. Opaque text that goes with the next put.
+/// An opaque record of the versions that a client has seen. Pass it to the next put.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Context(pub String);
@@ -47,16 +47,16 @@ pub struct RequestOptions {
     pub timeout: Option<Duration>,
 }
 
-/// What a get found.
+/// The result of a get.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fetched {
     /// One value.
     Object(Object),
     /// Several values, which only the application can merge.
     Siblings(Siblings),
-    /// No value. There is a context if there ever was one.
+    /// The object has no value. It has a context if it was ever written.
     NotFound {
-        /// Covers the deletion; goes with the next put.
+        /// Covers the deletion. Pass it to the next put.
         context: Option<Context>,
     },
 }
@@ -66,16 +66,16 @@ pub enum Fetched {
 pub struct Object {
     /// The bytes.
     pub value: Bytes,
-    /// Its metadata.
+    /// The value's metadata.
     pub head: Head,
 }
 
-/// What is known of an object besides its value.
+/// An object's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Head {
-    /// Goes with the next put.
+    /// The context to pass to the next put.
     pub context: Option<Context>,
-    /// The type that the writer gave.
+    /// The content type set by the writer.
     pub content_type: Option<String>,
     /// The digest of the object's state.
     pub etag: Option<String>,
@@ -90,25 +90,25 @@ pub struct Head {
 /// How many versions of an object there are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Versions {
-    /// Different values.
+    /// Distinct values.
     pub values: u32,
     /// Deletions, and values that have expired.
     pub deletions: u32,
 }
 
-/// What a write changes.
+/// A put or a delete.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// Stores an object.
     Put(NewObject),
-    /// Deletes what is there.
+    /// Deletes the object.
     Delete,
 }
 
 /// Concurrent versions of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Siblings {
-    /// Covers all of them: a put with it leaves one version.
+    /// Covers all siblings, so a put with it replaces them with one version.
     pub context: Option<Context>,
     /// The versions.
     pub siblings: Vec<Sibling>,
@@ -119,7 +119,7 @@ pub struct Siblings {
 pub struct Sibling {
     /// The bytes; empty for a deletion.
     pub value: Bytes,
-    /// The type that the writer gave.
+    /// The content type set by the writer.
     pub content_type: Option<String>,
     /// The version's own digest.
     pub etag: Option<String>,
@@ -131,16 +131,16 @@ pub struct Sibling {
     pub meta: BTreeMap<String, String>,
 }
 
-/// What to store.
+/// An object to store.
 #[derive(Clone, Debug, Default)]
 pub struct NewObject {
     /// The bytes.
     pub value: Bytes,
-    /// Their type; the server's default (`application/octet-stream`) if absent.
+    /// The content type. The server defaults to `application/octet-stream`.
     pub content_type: Option<String>,
     /// Stored as `Stator-Meta-*` headers; names without the prefix.
     pub meta: Vec<(String, String)>,
-    /// Its time to live, in whole seconds.
+    /// The time to live, in whole seconds.
     pub ttl: Option<Duration>,
 }
 
@@ -153,16 +153,16 @@ pub struct Written {
     pub replicas: ReplicaCounts,
 }
 
-/// How many replicas acknowledged a write, as `Stator-Replicas` says.
+/// The replicas that acknowledged a write, from the `Stator-Replicas` header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ReplicaCounts {
-    /// In total.
+    /// All acknowledgements.
     pub acked: u32,
-    /// Primaries among them.
+    /// Acknowledgements from primaries.
     pub primaries: u32,
-    /// Fallbacks among them.
+    /// Acknowledgements from fallbacks.
     pub fallbacks: u32,
-    /// Those that have the write on disk.
+    /// Replicas that have the write on disk.
     pub durable: u32,
 }
 
@@ -195,20 +195,22 @@ impl Client {
         name: ObjectName<'_>,
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
-        let mut call = Call::get(path(name, options)).within(server_timeout(options));
+        let mut call = Call::get(path(name, options)).with_timeout(server_timeout(options));
         call.headers.insert(ACCEPT, HeaderValue::from_static("application/json, */*;q=0.9"));
-        let answer = self.answer(call).await?;
-        match answer.status() {
+        let response = self.send_checked(call).await?;
+        match response.status() {
             StatusCode::OK => Ok(Fetched::Object(Object {
-                head: head(answer.headers()),
-                value: answer.into_body(),
+                head: parse_head(response.headers()),
+                value: response.into_body(),
             })),
             StatusCode::MULTIPLE_CHOICES => {
-                let etag = text(answer.headers(), &ETAG);
-                Ok(without_doubles(self.siblings(&answer)?, etag))
+                let etag = header_text(response.headers(), &ETAG);
+                Ok(dedup_siblings(self.parse_siblings(&response)?, etag))
             }
-            StatusCode::NOT_FOUND => Ok(Fetched::NotFound { context: context(answer.headers()) }),
-            _ => Err(problem(&answer, Effect::Read)),
+            StatusCode::NOT_FOUND => {
+                Ok(Fetched::NotFound { context: parse_context(response.headers()) })
+            }
+            _ => Err(problem(&response, Effect::Read)),
         }
     }
 
@@ -219,17 +221,18 @@ impl Client {
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
         let call = Call { method: Method::HEAD, ..Call::get(path(name, options)) };
-        let answer = self.answer(call.within(server_timeout(options))).await?;
-        let context = context(answer.headers());
-        match answer.status() {
-            StatusCode::OK => {
-                Ok(Fetched::Object(Object { head: head(answer.headers()), value: Bytes::new() }))
-            }
+        let response = self.send_checked(call.with_timeout(server_timeout(options))).await?;
+        let context = parse_context(response.headers());
+        match response.status() {
+            StatusCode::OK => Ok(Fetched::Object(Object {
+                head: parse_head(response.headers()),
+                value: Bytes::new(),
+            })),
             StatusCode::MULTIPLE_CHOICES => {
                 Ok(Fetched::Siblings(Siblings { context, siblings: Vec::new() }))
             }
             StatusCode::NOT_FOUND => Ok(Fetched::NotFound { context }),
-            _ => Err(problem(&answer, Effect::Read)),
+            _ => Err(problem(&response, Effect::Read)),
         }
     }
 
@@ -267,64 +270,64 @@ impl Client {
     ) -> Result<(Written, Option<Versions>), ClientError> {
         let Change::Put(object) = change else {
             let call = Call::write(Method::DELETE, path(name, options), Bytes::new());
-            return self.written(call.within(server_timeout(options)), context).await;
+            return self.send_write(call.with_timeout(server_timeout(options)), context).await;
         };
-        self.put_with(name, object, HeaderMap::new(), context, options).await
+        self.put_with_headers(name, object, HeaderMap::new(), context, options).await
     }
 
-    /// Stores an object with more headers than its own.
-    pub(crate) async fn put_with(
+    /// Stores an object, sending `extra_headers` with the request.
+    pub(crate) async fn put_with_headers(
         &self,
         name: ObjectName<'_>,
         object: NewObject,
-        more: HeaderMap,
+        extra_headers: HeaderMap,
         context: Option<&Context>,
         options: &RequestOptions,
     ) -> Result<(Written, Option<Versions>), ClientError> {
         let mut headers = put_headers(&object)?;
-        headers.extend(more);
+        headers.extend(extra_headers);
         let mut call = Call::write(Method::PUT, path(name, options), object.value)
-            .within(server_timeout(options));
+            .with_timeout(server_timeout(options));
         call.headers = headers;
-        self.written(call, context).await
+        self.send_write(call, context).await
     }
 
-    async fn written(
+    async fn send_write(
         &self,
         mut call: Call,
-        sent: Option<&Context>,
+        context: Option<&Context>,
     ) -> Result<(Written, Option<Versions>), ClientError> {
-        if let Some(sent) = sent {
-            call.headers.insert(CONTEXT, header_value("the context", &sent.0)?);
+        if let Some(context) = context {
+            call.headers.insert(CONTEXT, header_value("the context", &context.0)?);
         }
-        let answer = self.answer(call).await?;
-        if !answer.status().is_success() {
-            return Err(problem(&answer, Effect::Write));
+        let response = self.send_checked(call).await?;
+        if !response.status().is_success() {
+            return Err(problem(&response, Effect::Write));
         }
-        let replicas = answer.headers().get(REPLICAS).and_then(|value| value.to_str().ok());
+        let replicas = response.headers().get(REPLICAS).and_then(|value| value.to_str().ok());
         let written = Written {
-            context: context(answer.headers()),
-            replicas: replicas.map(ReplicaCounts::read).unwrap_or_default(),
+            context: parse_context(response.headers()),
+            replicas: replicas.map(ReplicaCounts::parse).unwrap_or_default(),
         };
-        Ok((written, versions(answer.headers())))
+        Ok((written, parse_versions(response.headers())))
     }
 
-    /// Sends a request about an object and reads the whole answer, which must be a node's.
-    async fn answer(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
+    /// Sends an object request, buffers the response, and checks that it came from a node.
+    async fn send_checked(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
         let effect = call.effect;
-        let answer = self.whole(call).await?;
-        self.check_node(answer.status(), answer.headers(), effect)?;
-        Ok(answer)
+        let response = self.fetch(call).await?;
+        self.check_node(response.status(), response.headers(), effect)?;
+        Ok(response)
     }
 
-    fn siblings(&self, answer: &Response<Bytes>) -> Result<Siblings, ClientError> {
-        let broken = |detail: String| self.not_understood(&detail, Effect::Read);
-        let document: SiblingsDocument = serde_json::from_slice(answer.body())
-            .map_err(|error| broken(format!("siblings: {error}")))?;
+    fn parse_siblings(&self, response: &Response<Bytes>) -> Result<Siblings, ClientError> {
+        let invalid = |detail: String| self.protocol_error(&detail, Effect::Read);
+        let document: SiblingsDocument = serde_json::from_slice(response.body())
+            .map_err(|error| invalid(format!("siblings: {error}")))?;
         let siblings = document.siblings.into_iter().map(|sibling| {
             let value = STANDARD
                 .decode(sibling.value.unwrap_or_default())
-                .map_err(|error| broken(format!("a sibling's value: {error}")))?;
+                .map_err(|error| invalid(format!("a sibling's value: {error}")))?;
             Ok(Sibling {
                 value: value.into(),
                 content_type: sibling.content_type,
@@ -338,22 +341,22 @@ impl Client {
             })
         });
         let siblings = siblings.collect::<Result<_, ClientError>>()?;
-        let context = document.context.or_else(|| context(answer.headers()));
+        let context = document.context.or_else(|| parse_context(response.headers()));
         Ok(Siblings { context, siblings })
     }
 }
 
-/// Numbers by name, as in `acked=3; primaries=3`; anything that is not a number is skipped.
-fn numbers(text: &str) -> impl Iterator<Item = (&str, u32)> {
-    text.split(';').filter_map(|word| {
-        let (name, number) = word.split_once('=')?;
+/// Parses named counts such as `acked=3; primaries=3`, skipping non-numeric entries.
+fn parse_counts(text: &str) -> impl Iterator<Item = (&str, u32)> {
+    text.split(';').filter_map(|entry| {
+        let (name, number) = entry.split_once('=')?;
         Some((name.trim(), number.trim().parse().ok()?))
     })
 }
 
-fn versions(headers: &HeaderMap) -> Option<Versions> {
+fn parse_versions(headers: &HeaderMap) -> Option<Versions> {
     let mut versions = Versions::default();
-    for (name, number) in numbers(headers.get(VERSIONS)?.to_str().ok()?) {
+    for (name, number) in parse_counts(headers.get(VERSIONS)?.to_str().ok()?) {
         match name {
             "values" => versions.values = number,
             "deletions" => versions.deletions = number,
@@ -363,27 +366,27 @@ fn versions(headers: &HeaderMap) -> Option<Versions> {
     Some(versions)
 }
 
-/// Siblings as readers see them: equal values count once, and a single value with concurrent
-/// deletions needs no merge. Nodes of the first release send all versions.
-fn without_doubles(found: Siblings, etag: Option<String>) -> Fetched {
-    let Siblings { context, siblings } = found;
-    let mut shown: Vec<Sibling> = Vec::with_capacity(siblings.len());
+/// Collapses equal values, and treats a single value with concurrent deletions as a plain object. Needed
+/// because nodes of the first release send all versions.
+fn dedup_siblings(raw: Siblings, etag: Option<String>) -> Fetched {
+    let Siblings { context, siblings } = raw;
+    let mut visible: Vec<Sibling> = Vec::with_capacity(siblings.len());
     for sibling in siblings {
         let is_same = |other: &Sibling| {
             !other.deleted
                 && (&other.value, &other.content_type, &other.meta)
                     == (&sibling.value, &sibling.content_type, &sibling.meta)
         };
-        if sibling.deleted || !shown.iter().any(is_same) {
-            shown.push(sibling);
+        if sibling.deleted || !visible.iter().any(is_same) {
+            visible.push(sibling);
         }
     }
-    let mut values = shown.iter().enumerate().filter(|(_, sibling)| !sibling.deleted);
-    let (Some((place, _)), None) = (values.next(), values.next()) else {
-        return Fetched::Siblings(Siblings { context, siblings: shown });
+    let mut values = visible.iter().enumerate().filter(|(_, sibling)| !sibling.deleted);
+    let (Some((index, _)), None) = (values.next(), values.next()) else {
+        return Fetched::Siblings(Siblings { context, siblings: visible });
     };
-    let deletions = shown.len() as u32 - 1;
-    let Sibling { value, content_type, written_at, meta, .. } = shown.swap_remove(place);
+    let deletions = visible.len() as u32 - 1;
+    let Sibling { value, content_type, written_at, meta, .. } = visible.swap_remove(index);
     let meta = meta.into_iter().collect();
     let head = Head { context, content_type, etag, written_at, meta, deletions };
     Fetched::Object(Object { value, head })
@@ -391,9 +394,9 @@ fn without_doubles(found: Siblings, etag: Option<String>) -> Fetched {
 
 impl ReplicaCounts {
     /// Parses `acked=3; primaries=3; fallbacks=0; durable=3`; unknown names are skipped.
-    fn read(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         let mut counts = Self::default();
-        for (name, number) in numbers(text) {
+        for (name, number) in parse_counts(text) {
             match name {
                 "acked" => counts.acked = number,
                 "primaries" => counts.primaries = number,
@@ -422,7 +425,7 @@ fn path(name: ObjectName<'_>, options: &RequestOptions) -> String {
         .with("node_confirms", level(quorum.node_confirms))
         .with("quorum", mode)
         .with("timeout", options.timeout.map(|timeout| timeout.as_millis().to_string()))
-        .after(&direct_path(name.bucket, name.key))
+        .append_to(&direct_path(name.bucket, name.key))
 }
 
 fn server_timeout(options: &RequestOptions) -> Duration {
@@ -432,8 +435,8 @@ fn server_timeout(options: &RequestOptions) -> Duration {
 /// The headers that describe a new object.
 pub(crate) fn put_headers(object: &NewObject) -> Result<HeaderMap, ClientError> {
     let mut headers = HeaderMap::new();
-    if let Some(kind) = &object.content_type {
-        headers.insert(CONTENT_TYPE, header_value("the content type", kind)?);
+    if let Some(content_type) = &object.content_type {
+        headers.insert(CONTENT_TYPE, header_value("the content type", content_type)?);
     }
     if let Some(ttl) = object.ttl {
         headers.insert(TTL, HeaderValue::from(ttl.as_secs()));
@@ -452,31 +455,31 @@ pub(crate) fn put_headers(object: &NewObject) -> Result<HeaderMap, ClientError> 
     Ok(headers)
 }
 
-pub(crate) fn header_value(what: &str, text: &str) -> Result<HeaderValue, ClientError> {
+pub(crate) fn header_value(label: &str, text: &str) -> Result<HeaderValue, ClientError> {
     HeaderValue::try_from(text)
-        .map_err(|_| ClientError::Invalid(format!("{what} {text:?} is not allowed in a header")))
+        .map_err(|_| ClientError::Invalid(format!("{label} {text:?} is not allowed in a header")))
 }
 
-fn text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
+fn header_text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     Some(headers.get(name)?.to_str().ok()?.to_owned())
 }
 
-pub(crate) fn context(headers: &HeaderMap) -> Option<Context> {
-    text(headers, &CONTEXT).map(Context)
+pub(crate) fn parse_context(headers: &HeaderMap) -> Option<Context> {
+    header_text(headers, &CONTEXT).map(Context)
 }
 
-fn head(headers: &HeaderMap) -> Head {
+fn parse_head(headers: &HeaderMap) -> Head {
     let meta = headers.iter().filter_map(|(name, value)| {
         let name = name.as_str().strip_prefix(META_PREFIX)?;
         Some((name.to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned()))
     });
     Head {
-        context: context(headers),
-        content_type: text(headers, &CONTENT_TYPE),
-        etag: text(headers, &ETAG),
-        written_at: text(headers, &LAST_MODIFIED),
+        context: parse_context(headers),
+        content_type: header_text(headers, &CONTENT_TYPE),
+        etag: header_text(headers, &ETAG),
+        written_at: header_text(headers, &LAST_MODIFIED),
         meta: meta.collect(),
-        deletions: versions(headers).unwrap_or_default().deletions,
+        deletions: parse_versions(headers).unwrap_or_default().deletions,
     }
 }
 

@@ -1,11 +1,11 @@
 //! Outcomes of requests that were not acknowledged.
 
-/// What is known of a request that was not acknowledged (rule 9, three outcomes).
+/// The outcome of a request that was not acknowledged (rule 9, three outcomes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// Nothing was written and nothing will be: a retry is safe.
     Refused,
-    /// The write may appear later, as a whole, or never.
+    /// The write may still be applied in full, or not at all.
     Indeterminate,
 }
 
@@ -19,8 +19,8 @@ pub(crate) enum Effect {
 }
 
 impl Effect {
-    /// The outcome of a request that was sent and got no complete answer.
-    pub(crate) const fn doubt(self) -> Outcome {
+    /// The outcome of a request that was sent but got no complete response.
+    pub(crate) const fn unacked_outcome(self) -> Outcome {
         match self {
             Self::Read => Outcome::Refused,
             Self::Write => Outcome::Indeterminate,

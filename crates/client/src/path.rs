@@ -2,13 +2,13 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-/// Everything but the unreserved characters of RFC 3986. Slashes in a key are encoded too, so that no
-/// proxy takes them for separators and collapses them.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// Everything but the unreserved characters of RFC 3986. Slashes in a key are encoded too, so that proxies
+/// don't treat them as separators and collapse them.
+const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Percent-encodes bytes.
 pub(crate) fn encode(bytes: &[u8]) -> String {
-    percent_encode(bytes, ENCODED).to_string()
+    percent_encode(bytes, ENCODE_SET).to_string()
 }
 
 /// The path of an object, for use in any program: `/v1/kv/{bucket}/{key}`. The keys `.` and `..`,
@@ -21,8 +21,8 @@ pub fn object_path(bucket: &[u8], key: &[u8]) -> String {
     }
 }
 
-/// The path of an object as this client sends it. The client removes nothing from a path, so it needs
-/// no special form for `.` and `..`, which nodes of the first release don't know.
+/// The path of an object as this client sends it. The client doesn't normalise paths, so it avoids the
+/// special form for `.` and `..`, which nodes of the first release don't support.
 pub(crate) fn direct_path(bucket: &[u8], key: &[u8]) -> String {
     format!("/v1/kv/{}/{}", encode(bucket), encode(key))
 }
@@ -37,7 +37,7 @@ pub(crate) fn bucket_path(bucket: &[u8]) -> String {
     format!("/v1/buckets/{}", encode(bucket))
 }
 
-/// The path of what is stored in a bucket.
+/// The path of a bucket's storage usage.
 pub(crate) fn stored_path(bucket: &[u8]) -> String {
     format!("/v1/stored/{}", encode(bucket))
 }
@@ -77,7 +77,7 @@ impl Query {
     }
 
     /// The path followed by the query.
-    pub(crate) fn after(self, path: &str) -> String {
+    pub(crate) fn append_to(self, path: &str) -> String {
         format!("{path}{}", self.0)
     }
 }

@@ -15,11 +15,11 @@ pub struct Problem {
     pub status: u16,
     /// The last part of its `type`, such as `context-invalid`; empty if the server named none.
     pub slug: String,
-    /// The title of its kind.
+    /// A short summary of the problem type.
     pub title: String,
-    /// What happened this time, and often what to do.
+    /// A description of this occurrence, often with a remedy.
     pub detail: String,
-    /// What is known of the write, if the request was one.
+    /// The outcome, if the request was a write.
     pub outcome: Outcome,
     /// How long the server asks clients to wait before the next attempt.
     pub retry_after: Option<Duration>,
@@ -35,15 +35,15 @@ struct Document {
 }
 
 impl Problem {
-    /// Reads a server's answer. If it is not a problem document, its text becomes the detail.
-    pub(crate) fn read(
+    /// Parses an error response. If it isn't a problem document, its text becomes the detail.
+    pub(crate) fn from_response(
         status: StatusCode,
         headers: &HeaderMap,
         body: &[u8],
         effect: Effect,
     ) -> Self {
         let document: Document = serde_json::from_slice(body).unwrap_or_else(|_| Document {
-            // A proxy's page says why it has no answer.
+            // Keep a proxy's gateway error page, since it explains the failure.
             detail: if body.trim_ascii_start().starts_with(b"<")
                 && !matches!(status.as_u16(), 502..=504)
             {
@@ -56,7 +56,7 @@ impl Problem {
         let outcome = match document.outcome.as_deref() {
             Some("refused") => Outcome::Refused,
             Some("indeterminate") => Outcome::Indeterminate,
-            _ => outcome_of_status(status, effect),
+            _ => outcome_for_status(status, effect),
         };
         let reason = status.canonical_reason().unwrap_or("unknown status");
         Self {
@@ -75,7 +75,7 @@ impl Problem {
         self.slug == "too-many-siblings"
     }
 
-    /// What to try next, for statuses whose detail leaves that open.
+    /// Suggests a next step for problems whose detail doesn't.
     pub(crate) fn advice(&self) -> Option<String> {
         let advice = match (self.status, self.slug.as_str()) {
             (_, "context-invalid") => "get the object again and use its new context".to_owned(),
@@ -84,7 +84,7 @@ impl Problem {
                  get"
                 .to_owned()
             }
-            // Only changes of the cluster and of buckets fail like this.
+            // Only cluster and bucket changes return this problem.
             (_, "unreachable") => {
                 "see which members are down with `stator cluster status`: changes require a \
                  majority of them"
@@ -118,10 +118,10 @@ impl Problem {
 
 /// The API's contract: every 4xx and 503 means that nothing was written. After any other failure, the
 /// outcome of a write is unknown.
-fn outcome_of_status(status: StatusCode, effect: Effect) -> Outcome {
-    let known = status.is_client_error()
+fn outcome_for_status(status: StatusCode, effect: Effect) -> Outcome {
+    let is_refused = status.is_client_error()
         || matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_IMPLEMENTED);
-    if known || effect == Effect::Read { Outcome::Refused } else { Outcome::Indeterminate }
+    if is_refused || effect == Effect::Read { Outcome::Refused } else { Outcome::Indeterminate }
 }
 
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {

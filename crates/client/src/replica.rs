@@ -1,4 +1,4 @@
-//! One node's own copy of an object, without asking other nodes: for comparing replicas.
+//! Reads one node's local copy of an object, for comparing replicas.
 
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +102,6 @@ pub struct HintDocument {
 impl Client {
     /// This node's own copy of an object.
     pub async fn replica(&self, name: ObjectName<'_>) -> Result<ReplicaDocument, ClientError> {
-        self.document(Call::get(replica_path(name.bucket, name.key))).await
+        self.fetch_json(Call::get(replica_path(name.bucket, name.key))).await
     }
 }

@@ -1,4 +1,4 @@
-//! The request by which `stator cluster rescue` returns typed objects to a cluster.
+//! The request that `stator cluster rescue` uses to merge typed objects back into a cluster.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -44,7 +44,7 @@ pub enum RescueResponse {
 }
 
 impl RescueRequest {
-    /// The request for a row, which is skipped if it is doubtful.
+    /// Creates a request that skips the row if the cluster may have deleted it.
     pub fn new(key: &ObjectKey, row: &Seen) -> Self {
         Self {
             name: <[_; 2]>::from(key.encoded_parts()).map(|part| STANDARD.encode(part)),
@@ -56,9 +56,9 @@ impl RescueRequest {
 }
 
 impl Client {
-    /// Merges a row of a typed object into the cluster. Repeating this changes nothing.
+    /// Merges a row of a typed object into the cluster. Idempotent.
     pub async fn rescue(&self, request: &RescueRequest) -> Result<RescueResponse, ClientError> {
         let path = "/v1/cluster/rescue".to_owned();
-        self.document(self.administration(Method::POST, path, &json!(request))?).await
+        self.fetch_json(self.admin_call(Method::POST, path, &json!(request))?).await
     }
 }

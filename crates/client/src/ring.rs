@@ -8,9 +8,9 @@
 //! node can be reached
 //! ```
 //!
-//! `stator secret --client` prints the client key. It is derived one way from the cluster's secret
-//! and permits what clients may do, never what nodes may. If a node refuses the key, the client
-//! reports an error; falling back to HTTP would hide it.
+//! `stator secret --client` prints the client key. It is derived from the cluster's secret by a one-way
+//! function, and authorises only client requests, never node traffic. If a node refuses the key, the client
+//! reports an error, since falling back to HTTP would hide it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use stator_wire::secret::ClientKey;
 
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
-use crate::native::inner::{Inner, mismatched};
+use crate::native::convert;
+use crate::native::inner::{Inner, unexpected_response};
 use crate::native::order::Coordinators;
-use crate::native::run::{Done, Failed};
-use crate::native::told;
+use crate::native::run::{Failure, SourcedResponse};
 use crate::object::{
     Change, Context, Fetched, NewObject, ObjectName, RequestOptions, Versions, Written,
 };
@@ -35,7 +35,7 @@ use crate::transport::Client;
 /// How a client finds its cluster, and which nodes coordinate its requests.
 #[derive(Clone, Debug)]
 pub struct RingOptions {
-    /// HTTP endpoints of any nodes, asked in turn where native connections can't be made.
+    /// HTTP endpoints of any nodes, tried in order if no native connection is possible.
     pub endpoints: Vec<Endpoint>,
     /// Native addresses (`host:port`, as in `--peer`) to start from. Endpoints are asked for nodes
     /// only if no seed answers.
@@ -57,24 +57,24 @@ impl RingOptions {
         }
     }
 
-    /// The same options with a client key, if there is one.
+    /// Sets or clears the client key.
     pub fn with_key(self, key: Option<ClientKey>) -> Self {
         Self { key, ..self }
     }
 
-    /// The same options with one more endpoint.
+    /// Adds an endpoint.
     pub fn and_endpoint(mut self, endpoint: Endpoint) -> Self {
         self.endpoints.push(endpoint);
         self
     }
 
-    /// The same options with other coordinators.
+    /// Sets which nodes coordinate requests.
     pub fn with_coordinators(self, coordinators: Coordinators) -> Self {
         Self { coordinators, ..self }
     }
 }
 
-/// A client of a cluster. Cheap to clone: clones share connections and what they learned.
+/// A cluster client. Cheap to clone: clones share connections, the topology and latency estimates.
 #[derive(Clone)]
 pub struct RingClient {
     endpoints: Arc<[Client]>,
@@ -91,7 +91,7 @@ impl RingClient {
         let RingOptions { endpoints, seeds, key, coordinators } = options;
         assert!(!endpoints.is_empty(), "a client needs an endpoint to begin with");
         let with_key = |endpoint: Endpoint| match &key {
-            Some(key) if endpoint.spare().is_none() => endpoint.or_token(key.token()),
+            Some(key) if endpoint.fallback_token().is_none() => endpoint.or_token(key.token()),
             _ => endpoint,
         };
         let endpoints: Arc<[Client]> =
@@ -111,12 +111,11 @@ impl RingClient {
         name: ObjectName<'_>,
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
-        self.get_seen(name, options, None).await
+        self.get_at_least(name, options, None).await
     }
 
-    /// Reads an object in a state that includes all that the context `seen` covers, or fails. Over
-    /// HTTP the context has no effect.
-    pub(crate) async fn get_seen(
+    /// Reads a state that includes every version covered by `seen`, or fails. Over HTTP, `seen` is ignored.
+    pub(crate) async fn get_at_least(
         &self,
         name: ObjectName<'_>,
         options: &RequestOptions,
@@ -124,19 +123,19 @@ impl RingClient {
     ) -> Result<Fetched, ClientError> {
         let get = |client: Client| async move { client.get(name, options).await };
         let Some(inner) = &self.native else { return self.over_http(get).await };
-        let key = told::key(name)?;
-        let seen = seen.map(told::sealed).transpose()?;
-        let ask = CallRequest::Get { key: key.clone(), quorum: options.quorum, seen };
-        match inner.carry_out(&key, ask, Effect::Read, options).await {
-            Ok(Done { answer: CallResponse::Get(got), by }) => {
-                inner.readers.answered(key.token(), by);
-                Ok(told::fetched(got))
+        let key = convert::key(name)?;
+        let seen = seen.map(convert::decode_context).transpose()?;
+        let request = CallRequest::Get { key: key.clone(), quorum: options.quorum, seen };
+        match inner.execute(&key, request, Effect::Read, options).await {
+            Ok(SourcedResponse { response: CallResponse::Get(response), node }) => {
+                inner.readers.record(key.token(), node);
+                Ok(convert::fetched(response))
             }
-            Ok(done) => Err(mismatched(&done, Effect::Read)),
-            Err(failed) if failed.nobody => {
-                self.over_http(get).await.map_err(|error| told_of(failed, error))
+            Ok(other) => Err(unexpected_response(&other, Effect::Read)),
+            Err(failure) if failure.all_unreachable => {
+                self.over_http(get).await.map_err(|error| pick_error(failure, error))
             }
-            Err(failed) => Err(failed.error),
+            Err(failure) => Err(failure.error),
         }
     }
 
@@ -177,13 +176,13 @@ impl RingClient {
             async move { client.write(name, change, context, options).await }
         };
         let Some(inner) = &self.native else { return self.over_http(write).await };
-        let key = told::key(name)?;
-        let (quorum, sealed) = (options.quorum, context.map(told::sealed).transpose()?);
+        let key = convert::key(name)?;
+        let (quorum, sealed) = (options.quorum, context.map(convert::decode_context).transpose()?);
         let (value, ttl) = match &change {
-            Change::Put(object) => (told::content(object)?, told::ttl(object)?),
+            Change::Put(object) => (convert::content(object)?, convert::ttl(object)?),
             Change::Delete => (Content::Tombstone, None),
         };
-        let ask = if sealed.is_none() && value == Content::Tombstone {
+        let request = if sealed.is_none() && value == Content::Tombstone {
             CallRequest::Delete { key: key.clone(), quorum }
         } else {
             let (key, precedence) = (key.clone(), Precedence::Newest);
@@ -198,11 +197,11 @@ impl RingClient {
                 ttl,
             }
         };
-        match inner.write(&key, ask, options).await {
-            Err(failed) if failed.nobody => {
-                self.over_http(write).await.map_err(|error| told_of(failed, error))
+        match inner.write(&key, request, options).await {
+            Err(failure) if failure.all_unreachable => {
+                self.over_http(write).await.map_err(|error| pick_error(failure, error))
             }
-            written => written.map_err(|failed| failed.error),
+            result => result.map_err(|failure| failure.error),
         }
     }
 
@@ -210,7 +209,7 @@ impl RingClient {
         &self.endpoints
     }
 
-    /// Reads an object as [`Self::get`] does, but never natively.
+    /// Like [`Self::get`], but always over HTTP.
     pub(crate) async fn get_over_http(
         &self,
         name: ObjectName<'_>,
@@ -219,34 +218,35 @@ impl RingClient {
         self.over_http(|client| async move { client.get(name, options).await }).await
     }
 
-    /// Asks the endpoints in turn until one is reachable. Nothing was sent to the others.
-    async fn over_http<T, F>(&self, ask: impl Fn(Client) -> F) -> Result<T, ClientError>
+    /// Tries the endpoints in order until one is reachable. This is safe, since nothing was sent to the
+    /// unreachable ones.
+    async fn over_http<T, F>(&self, send: impl Fn(Client) -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
         let (last, others) = self.endpoints.split_last().expect("a client has an endpoint");
         for endpoint in others {
-            match ask(endpoint.clone()).await {
+            match send(endpoint.clone()).await {
                 Err(ClientError::Unreachable { .. } | ClientError::Tls { .. }) => {}
                 outcome => return outcome,
             }
         }
-        ask(last.clone()).await
+        send(last.clone()).await
     }
 }
 
-/// The error to report if neither way succeeded: that of HTTP, unless HTTP found no node either.
-fn told_of(failed: Failed, over_http: ClientError) -> ClientError {
-    match over_http {
-        ClientError::Unreachable { .. } => failed.error,
+/// Picks the error to report when both transports failed: the HTTP error, unless HTTP reached no node either.
+fn pick_error(failure: Failure, http_error: ClientError) -> ClientError {
+    match http_error {
+        ClientError::Unreachable { .. } => failure.error,
         other => other,
     }
 }
 
 impl fmt::Debug for RingClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let way = if self.native.is_some() { "native" } else { "HTTP" };
-        write!(f, "RingClient({}, {way})", self.http().endpoint())
+        let transport = if self.native.is_some() { "native" } else { "HTTP" };
+        write!(f, "RingClient({}, {transport})", self.http().endpoint())
     }
 }
 

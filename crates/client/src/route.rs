@@ -1,4 +1,4 @@
-//! Which node a strong or typed request or a change feed goes to: the one that answered last.
+//! Routes strong requests, typed requests and change feeds to the node that last responded.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,94 +13,100 @@ use crate::outcome::{Effect, Outcome};
 use crate::transport::{Call, Client, SERVER_TIMEOUT, problem, upload_time};
 
 /// How long a node may take to list the cluster's members.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// The pause before a request is repeated.
-const PAUSE: Duration = Duration::from_millis(25);
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The delay before a retry.
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// When a request may be sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Repeat {
-    /// It has the same effect however often it is carried out.
+pub(crate) enum RetryPolicy {
+    /// The request is idempotent.
     Always,
     IfRefused,
 }
 
-/// The nodes that can be asked. Each can carry out any request.
+/// The candidate nodes. Any of them can coordinate any request.
 #[derive(Debug)]
 pub(crate) struct Route {
-    /// Those that the program has named.
-    named: Vec<Endpoint>,
-    /// The next one to ask comes first.
+    /// The endpoints that the application configured.
+    seeds: Vec<Endpoint>,
+    /// The preferred node comes first.
     nodes: Mutex<Vec<Client>>,
 }
 
 impl Route {
-    pub(crate) fn new(named: &[Client]) -> Self {
-        let endpoints = named.iter().map(|node| node.endpoint().clone()).collect();
-        Self { named: endpoints, nodes: Mutex::new(named.to_vec()) }
+    pub(crate) fn new(seeds: &[Client]) -> Self {
+        let endpoints = seeds.iter().map(|node| node.endpoint().clone()).collect();
+        Self { seeds: endpoints, nodes: Mutex::new(seeds.to_vec()) }
     }
 
-    /// The node to ask, and whether there are others.
-    pub(crate) fn next(&self) -> (Client, bool) {
+    /// Returns the preferred node, and whether there are others.
+    pub(crate) fn current(&self) -> (Client, bool) {
         let nodes = self.nodes();
         (nodes[0].clone(), nodes.len() > 1)
     }
 
-    /// Asks others before this node, which has not answered.
-    pub(crate) fn leave(&self, node: &Client) {
+    /// Moves an unresponsive node to the back of the list.
+    pub(crate) fn demote(&self, node: &Client) {
         let mut nodes = self.nodes();
         if nodes[0].endpoint() == node.endpoint() {
             nodes.rotate_left(1);
         }
     }
 
-    /// Sends a request to the nodes in turn until one has decided about it, or the time is over.
+    /// Tries the nodes in order until one gives a definitive response or `timeout` expires.
     pub(crate) async fn send(
         &self,
         call: Call,
-        repeat: Repeat,
+        retry: RetryPolicy,
         timeout: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
-        let (until, mut doubt) = (Instant::now() + clamp_duration(timeout), None);
+        let (deadline, mut indeterminate) = (Instant::now() + clamp_duration(timeout), None);
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let (endpoint, has_others) = self.next();
-            let asked = ask(&endpoint, call.clone().within(left.min(SERVER_TIMEOUT)));
-            // A node that stands still keeps its connections. Others may answer in time.
-            let patience = if has_others { timeout / 4 } else { Duration::MAX };
-            let patience = patience.saturating_add(upload_time(call.body.len()));
-            let answer = tokio::time::timeout(patience, asked).await;
-            let error =
-                match answer.unwrap_or_else(|_| Err(endpoint.timed_out(patience, call.effect))) {
-                    Ok(answer) => return Ok(answer),
-                    Err(error) => error,
-                };
-            let is_in_doubt = error.outcome() == Outcome::Indeterminate;
-            if !is_in_doubt && !error.is_retryable() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let (endpoint, has_others) = self.current();
+            let attempt =
+                send_once(&endpoint, call.clone().with_timeout(remaining.min(SERVER_TIMEOUT)));
+            // A stalled node keeps its connections open, so leave time to try the others.
+            let attempt_timeout = if has_others { timeout / 4 } else { Duration::MAX };
+            let attempt_timeout = attempt_timeout.saturating_add(upload_time(call.body.len()));
+            let result = tokio::time::timeout(attempt_timeout, attempt).await;
+            let error = match result
+                .unwrap_or_else(|_| Err(endpoint.timeout_error(attempt_timeout, call.effect)))
+            {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            let is_indeterminate = error.outcome() == Outcome::Indeterminate;
+            if !is_indeterminate && !error.is_retryable() {
                 return Err(error);
             }
-            self.leave(&endpoint);
-            if Instant::now() + PAUSE >= until || is_in_doubt && repeat == Repeat::IfRefused {
-                // What one node may still carry out is not refused because another can't be reached.
-                return Err(if is_in_doubt { error } else { doubt.unwrap_or(error) });
+            self.demote(&endpoint);
+            if Instant::now() + RETRY_DELAY >= deadline
+                || is_indeterminate && retry == RetryPolicy::IfRefused
+            {
+                // An earlier attempt may still take effect, so a later refusal must not hide it.
+                return Err(if is_indeterminate { error } else { indeterminate.unwrap_or(error) });
             }
-            if is_in_doubt {
-                doubt = Some(error);
+            if is_indeterminate {
+                indeterminate = Some(error);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Learns the cluster's members, to ask them besides the nodes that the program has named.
-    pub(crate) async fn learn(&self) {
-        let (node, _) = self.next();
-        let Ok(Ok(members)) = tokio::time::timeout(PATIENCE, node.members()).await else { return };
+    /// Fetches the cluster's members, and adds them to the configured nodes as candidates.
+    pub(crate) async fn refresh(&self) {
+        let (node, _) = self.current();
+        let Ok(Ok(members)) = tokio::time::timeout(MEMBERS_TIMEOUT, node.members()).await else {
+            return;
+        };
         let members =
             members.iter().filter(|member| !["joining", "removed"].contains(&&*member.state));
         let members = members.filter_map(|member| node.endpoint().of_member(&member.http).ok());
         let members: Vec<Endpoint> = members.collect();
         let mut nodes = self.nodes();
-        let is_known = |node: &Endpoint| self.named.contains(node) || members.contains(node);
+        let is_known = |node: &Endpoint| self.seeds.contains(node) || members.contains(node);
         nodes.retain(|node| is_known(node.endpoint()));
         for member in members {
             if nodes.iter().all(|node| *node.endpoint() != member) {
@@ -114,15 +120,15 @@ impl Route {
     }
 }
 
-/// Sends a request, and returns a node's decision about it.
-async fn ask(client: &Client, call: Call) -> Result<Response<Bytes>, ClientError> {
+/// Sends a request once. Any response that isn't definitive becomes an error.
+async fn send_once(client: &Client, call: Call) -> Result<Response<Bytes>, ClientError> {
     let effect = call.effect;
-    let answer = client.whole(call).await?;
-    client.check_node(answer.status(), answer.headers(), effect)?;
-    let is_decided = match answer.status() {
+    let response = client.fetch(call).await?;
+    client.check_node(response.status(), response.headers(), effect)?;
+    let is_decided = match response.status() {
         StatusCode::PRECONDITION_FAILED => true,
         StatusCode::NOT_FOUND | StatusCode::MULTIPLE_CHOICES => effect == Effect::Read,
         status => status.is_success(),
     };
-    if is_decided { Ok(answer) } else { Err(problem(&answer, effect)) }
+    if is_decided { Ok(response) } else { Err(problem(&response, effect)) }
 }

@@ -1,13 +1,12 @@
-//! A session reads its own writes, and never an older state than it has seen.
+//! Sessions, which provide read-your-writes and monotonic reads.
 //!
-//! A session keeps the context of each object that it has read or written. A get sends that context,
-//! and a node answers with a state that includes all that the context covers, or with an error (the
-//! paper, 5 and 4.4). A put sends the context too, so that the session's writes replace each other
-//! instead of becoming siblings.
+//! A session keeps the context of each object that it has read or written. A get sends that context, and the
+//! node returns either a state that includes every version it covers, or an error (the paper, 5 and 4.4). A
+//! put sends the context too, so that the session's writes replace each other instead of becoming siblings.
 //!
-//! There are two limits. Over HTTP no node checks the context: there the quorums alone decide. And a
-//! write that only fallbacks have accepted may be missed between the time when all primaries answer
-//! again and the time when they have received it from the fallbacks.
+//! There are two limits. Over HTTP, nodes don't check the context, so only the quorums apply. And a write
+//! that only fallbacks accepted may be missed after all primaries have recovered, until the fallbacks hand it
+//! off to them.
 
 use std::collections::HashMap;
 
@@ -24,29 +23,29 @@ pub struct Session {
 
 type Name = (Vec<u8>, Vec<u8>);
 
-fn owned(name: ObjectName<'_>) -> Name {
+fn owned_name(name: ObjectName<'_>) -> Name {
     (name.bucket.to_vec(), name.key.to_vec())
 }
 
 impl Session {
-    /// Reads an object in a state that includes all that this session has seen of it, or fails.
+    /// Reads a state at least as new as any that this session has seen, or fails.
     pub async fn get(
         &mut self,
         name: ObjectName<'_>,
         options: &RequestOptions,
     ) -> Result<Fetched, ClientError> {
-        let seen = self.seen.get(&owned(name));
-        let fetched = self.client.get_seen(name, options, seen).await?;
+        let seen = self.seen.get(&owned_name(name));
+        let fetched = self.client.get_at_least(name, options, seen).await?;
         let context = match &fetched {
             Fetched::Object(object) => object.head.context.as_ref(),
             Fetched::Siblings(siblings) => siblings.context.as_ref(),
             Fetched::NotFound { context } => context.as_ref(),
         };
-        self.saw(name, context);
+        self.record(name, context);
         Ok(fetched)
     }
 
-    /// Stores an object that replaces what this session has seen of it.
+    /// Stores an object, replacing the versions that this session has seen.
     pub async fn put(
         &mut self,
         name: ObjectName<'_>,
@@ -54,11 +53,11 @@ impl Session {
         options: &RequestOptions,
     ) -> Result<Written, ClientError> {
         let written = self.client.put(name, object, self.context(name), options).await?;
-        self.saw(name, written.context.as_ref());
+        self.record(name, written.context.as_ref());
         Ok(written)
     }
 
-    /// Deletes what this session has seen of an object; if it has seen nothing, what the coordinator
+    /// Deletes the versions that this session has seen. If there are none, deletes those that the coordinator
     /// reads.
     pub async fn delete(
         &mut self,
@@ -66,29 +65,29 @@ impl Session {
         options: &RequestOptions,
     ) -> Result<Written, ClientError> {
         let written = self.client.delete(name, self.context(name), options).await?;
-        self.saw(name, written.context.as_ref());
+        self.record(name, written.context.as_ref());
         Ok(written)
     }
 
-    /// The context of what this session has seen of an object.
+    /// This session's latest context for an object.
     pub fn context(&self, name: ObjectName<'_>) -> Option<&Context> {
-        self.seen.get(&owned(name))
+        self.seen.get(&owned_name(name))
     }
 
     /// Forgets an object: the next read may return any state.
     pub fn forget(&mut self, name: ObjectName<'_>) {
-        self.seen.remove(&owned(name));
+        self.seen.remove(&owned_name(name));
     }
 
-    fn saw(&mut self, name: ObjectName<'_>, context: Option<&Context>) {
+    fn record(&mut self, name: ObjectName<'_>, context: Option<&Context>) {
         if let Some(context) = context {
-            self.seen.insert(owned(name), context.clone());
+            self.seen.insert(owned_name(name), context.clone());
         }
     }
 }
 
 impl RingClient {
-    /// A session of this client, which reads its own writes.
+    /// Starts a session, which reads its own writes.
     pub fn session(&self) -> Session {
         Session { client: self.clone(), seen: HashMap::new() }
     }

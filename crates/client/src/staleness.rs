@@ -1,4 +1,4 @@
-//! How stale reads may be: each node's estimate for the writes that it coordinates.
+//! Each node's estimate of read staleness for the writes that it coordinates.
 
 use serde::{Deserialize, Serialize};
 
@@ -85,43 +85,43 @@ pub struct StaleDocument {
     pub probability: f64,
 }
 
-/// The quorum setting to estimate; absent values are the usual ones.
+/// The quorum setting to estimate. Unset fields take their defaults.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StalenessQuery {
     /// The number of replicas.
     pub n: Option<u8>,
-    /// Replicas that a read asks.
+    /// The number of replicas that a read queries.
     pub r: Option<u8>,
     /// Replicas that a write waits for.
     pub w: Option<u8>,
     /// Replicas that must have the write on disk.
     pub dw: Option<u8>,
-    /// Times between the write's acknowledgement and the read, in milliseconds; the usual ones if
-    /// empty.
+    /// Delays between the write's acknowledgement and the read, in milliseconds. Defaults apply if empty.
     pub after_ms: Vec<f64>,
 }
 
 impl StalenessQuery {
     fn path(&self) -> String {
-        let words = [("n", self.n), ("r", self.r), ("w", self.w), ("dw", self.dw)];
-        let said = words.iter().filter_map(|(name, value)| Some(format!("{name}={}", (*value)?)));
-        let mut said: Vec<String> = said.collect();
+        let settings = [("n", self.n), ("r", self.r), ("w", self.w), ("dw", self.dw)];
+        let params =
+            settings.iter().filter_map(|(name, value)| Some(format!("{name}={}", (*value)?)));
+        let mut params: Vec<String> = params.collect();
         if !self.after_ms.is_empty() {
             let times: Vec<String> = self.after_ms.iter().map(f64::to_string).collect();
-            said.push(format!("after_ms={}", times.join(",")));
+            params.push(format!("after_ms={}", times.join(",")));
         }
-        let query = said.join("&");
+        let query = params.join("&");
         let path = "/v1/cluster/staleness".to_owned();
         if query.is_empty() { path } else { format!("{path}?{query}") }
     }
 }
 
 impl EstimateDocument {
-    /// Combines several nodes' estimates by setting. Probabilities are averaged, since writes through
-    /// any of the nodes are equally likely; of the times, the longest is taken.
-    pub fn together<'a>(told: impl IntoIterator<Item = &'a StalenessDocument>) -> Vec<Self> {
+    /// Combines several nodes' estimates for each setting. Probabilities are averaged, since a write is
+    /// equally likely to go through any node. Times take the maximum.
+    pub fn together<'a>(documents: impl IntoIterator<Item = &'a StalenessDocument>) -> Vec<Self> {
         let mut sums: Vec<(Self, u32)> = Vec::new();
-        for estimate in told.into_iter().flat_map(|document| &document.estimates) {
+        for estimate in documents.into_iter().flat_map(|document| &document.estimates) {
             match sums.iter_mut().find(|(sum, _)| sum.setting() == estimate.setting()) {
                 Some((sum, count)) => {
                     sum.add(estimate);
@@ -154,12 +154,12 @@ impl EstimateDocument {
 }
 
 impl Client {
-    /// How stale reads may be of writes that this node coordinates.
+    /// Estimates read staleness for the writes that this node coordinates.
     pub async fn staleness(
         &self,
         query: &StalenessQuery,
     ) -> Result<StalenessDocument, ClientError> {
-        self.document(Call::get(query.path())).await
+        self.fetch_json(Call::get(query.path())).await
     }
 }
 
@@ -167,7 +167,7 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn told(w: u8, probability: f64, millis: f64) -> StalenessDocument {
+    fn document(w: u8, probability: f64, millis: f64) -> StalenessDocument {
         let stale = vec![StaleDocument { after_ms: 0.0, probability }];
         let estimate = EstimateDocument {
             n: 3,
@@ -182,13 +182,16 @@ mod tests {
     }
 
     #[test]
-    fn estimates_of_one_setting_are_put_together() {
-        let nothing = StalenessDocument::default();
-        let all = [told(1, 0.2, 9.0), nothing, told(2, 0.1, 1.0), told(1, 0.4, 7.0)];
-        let found = EstimateDocument::together(&all);
-        let rows: Vec<_> = found
+    fn estimates_are_combined_by_setting() {
+        let empty = StalenessDocument::default();
+        let documents =
+            [document(1, 0.2, 9.0), empty, document(2, 0.1, 1.0), document(1, 0.4, 7.0)];
+        let combined = EstimateDocument::together(&documents);
+        let rows: Vec<_> = combined
             .iter()
-            .map(|found| (found.w, found.stale[0].probability, found.seen_by_999_per_mille_ms))
+            .map(|estimate| {
+                (estimate.w, estimate.stale[0].probability, estimate.seen_by_999_per_mille_ms)
+            })
             .collect();
         assert_eq!(rows.len(), 2);
         assert!((rows[0].1 - 0.3).abs() < 1e-9, "{rows:?}");
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_said_is_asked() {
+    fn query_omits_unset_fields() {
         assert_eq!(StalenessQuery::default().path(), "/v1/cluster/staleness");
         let after_ms = vec![0.0, 2.5];
         let query =

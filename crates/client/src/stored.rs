@@ -1,5 +1,4 @@
-//! What is stored: how many objects buckets have, and how large they are. Each object counts once, and not once for
-//! each replica.
+//! Storage usage: object counts and sizes per bucket. Each object counts once, regardless of its replicas.
 
 use std::time::Duration;
 
@@ -9,8 +8,8 @@ use crate::error::ClientError;
 use crate::path::{Query, encode, stored_path};
 use crate::transport::{Call, Client};
 
-/// How long the nodes may take that are asked.
-const SURVEY: Duration = Duration::from_secs(5);
+/// The timeout for gathering usage from the members.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Objects, and their size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +79,7 @@ pub struct StoredPartReport {
 }
 
 impl From<StoredPartDocument> for StoredPartReport {
-    /// The report of a node of this release.
+    /// Reports from this release always include names in their sizes.
     fn from(part: StoredPartDocument) -> Self {
         Self { part, counts_names: true }
     }
@@ -133,12 +132,12 @@ pub struct StoredPrefixDocument {
 }
 
 impl Client {
-    /// What is stored in each bucket.
+    /// Fetches the storage usage of each bucket.
     pub async fn stored(&self) -> Result<StoredBucketsDocument, ClientError> {
-        self.document(Call::get("/v1/stored".to_owned()).within(SURVEY)).await
+        self.fetch_json(Call::get("/v1/stored".to_owned()).with_timeout(USAGE_TIMEOUT)).await
     }
 
-    /// What is stored below a prefix of a bucket's keys, one level deep. Reads keys for as long as `timeout`, and
+    /// Fetches the storage usage below a key prefix, one level deep. Scans keys until `timeout`, then
     /// estimates the rest.
     pub async fn stored_below(
         &self,
@@ -150,27 +149,31 @@ impl Client {
         let query = Query::default()
             .with("delimiter", delimiter.map(str::to_owned))
             .with("timeout", timeout.map(|timeout| timeout.as_millis().to_string()));
-        let mut path = query.after(&stored_path(bucket));
+        let mut path = query.append_to(&stored_path(bucket));
         if !prefix.is_empty() {
             path.push(if path.contains('?') { '&' } else { '?' });
-            // It need not be text.
+            // The prefix may not be UTF-8.
             path = format!("{path}prefix={}", encode(prefix));
         }
-        self.document(Call::get(path).within(timeout.unwrap_or_default().max(SURVEY))).await
+        self.fetch_json(
+            Call::get(path).with_timeout(timeout.unwrap_or_default().max(USAGE_TIMEOUT)),
+        )
+        .await
     }
 
-    /// What this node has counted, if the nodes with these ids don't count.
+    /// Fetches this node's share of the usage counts, assuming that the node ids in `without` contribute
+    /// nothing.
     pub async fn stored_part(&self, without: &[String]) -> Result<StoredPartDocument, ClientError> {
         self.stored_part_report(without).await.map(|report| report.part)
     }
 
-    /// The same, and how the node has counted.
+    /// Like [`Self::stored_part`], but also reports whether the sizes include names.
     pub async fn stored_part_report(
         &self,
         without: &[String],
     ) -> Result<StoredPartReport, ClientError> {
         let without = (!without.is_empty()).then(|| without.join(","));
-        let path = Query::default().with("without", without).after("/v1/node/stored");
-        self.document(Call::get(path)).await
+        let path = Query::default().with("without", without).append_to("/v1/node/stored");
+        self.fetch_json(Call::get(path)).await
     }
 }

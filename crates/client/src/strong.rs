@@ -1,4 +1,5 @@
-//! Strong buckets: a majority of a key's owners agrees on each change, so a write can depend on what is there.
+//! Strong buckets: a majority of a key's owners agrees on each change, so a write can be conditional on the
+//! current value.
 
 mod lock;
 
@@ -16,18 +17,20 @@ use crate::object::{Fetched, NewObject, ObjectName, RequestOptions, put_headers}
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
-use crate::route::{Repeat, Route};
+use crate::route::{RetryPolicy, Route};
+use crate::stored_object::StoredValue;
 use crate::transport::{Call, problem};
-use crate::whole::StoredValue;
 
 const FENCE: HeaderName = HeaderName::from_static("stator-fence");
-const ONCE: HeaderName = HeaderName::from_static("idempotency-key");
-/// How long a write is repeated if no other limit is set.
-const PATIENCE: Duration = Duration::from_secs(10);
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// How long a write is retried by default.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A bucket whose name begins with `strong.`, for locks, counters, and values that must not be overwritten unseen.
+/// A bucket whose name starts with `strong.`, for locks, counters, and values that must not be overwritten
+/// blindly.
 ///
-/// Each write is carried out once: if an answer is lost, the client asks another node for it, until the time is over.
+/// Each write is applied only once. If a response is lost, the client retries on another node until the
+/// timeout.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -39,7 +42,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 ///
 /// let visits = jobs.add("visits", 1).await?;
 /// if let Some(lock) = jobs.lock("report", Duration::from_secs(30)).await? {
-///     // Whoever stores the report refuses tokens below the highest that it has seen.
+///     // The report's store must refuse tokens below the highest that it has seen.
 ///     println!("visit {visits}: this worker holds the lock with token {}", lock.token());
 ///     lock.release().await?;
 /// }
@@ -60,7 +63,7 @@ pub struct StrongBucket {
     route: Arc<Route>,
 }
 
-/// A value, and the version that conditions name.
+/// A value and its version, for use in conditions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versioned {
     /// The bytes.
@@ -69,10 +72,10 @@ pub struct Versioned {
     pub version: u64,
 }
 
-/// What became of a write that depends on a condition.
+/// The outcome of a conditional write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decided {
-    /// It was carried out.
+    /// The write was applied.
     Done {
         /// The key's new version; 0 if it was deleted.
         version: u64,
@@ -86,17 +89,17 @@ pub enum Decided {
     },
 }
 
-/// What must hold of a key for a write to be carried out.
+/// The preconditions of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
-    /// The key must have this version; 0 stands for no value.
+    /// The required version, or 0 if the key must have no value.
     pub version: Option<u64>,
-    /// A fencing token. No earlier write to the key may have named a higher one.
+    /// A fencing token. The write is refused if an earlier write to the key used a higher one.
     pub fence: Option<u64>,
 }
 
 impl Conditions {
-    /// The key must have this version; 0 stands for no value.
+    /// Requires the key to have this version, or no value if it is 0.
     pub fn version(version: u64) -> Self {
         Self { version: Some(version), fence: None }
     }
@@ -117,35 +120,35 @@ impl RingClient {
     /// A strong bucket. Its name must begin with `strong.`.
     pub fn strong(&self, name: impl Into<Bytes>) -> StrongBucket {
         let route = Arc::new(Route::new(self.endpoints()));
-        StrongBucket { client: self.clone(), name: name.into(), timeout: PATIENCE, route }
+        StrongBucket { client: self.clone(), name: name.into(), timeout: DEFAULT_TIMEOUT, route }
     }
 }
 
 impl StrongBucket {
-    /// The same bucket with another limit for how long a write without an answer is repeated, which is 10 s by default.
+    /// Sets how long an unanswered write is retried. The default is 10 s.
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// Reads a value. It includes every write that was acknowledged before.
+    /// Reads a value that reflects all previously acknowledged writes.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>, ClientError> {
         let name = ObjectName { bucket: &self.name, key: key.as_ref() };
         let client = self.client.http();
         match self.client.get_over_http(name, &RequestOptions::default()).await? {
             Fetched::Object(object) => {
-                let version = object.head.etag.as_deref().and_then(version);
-                let missing = || client.not_understood("a strong key has no version", Effect::Read);
+                let version = object.head.etag.as_deref().and_then(parse_version);
+                let missing = || client.protocol_error("a strong key has no version", Effect::Read);
                 Ok(Some(Versioned { value: object.value, version: version.ok_or_else(missing)? }))
             }
             Fetched::Siblings(_) => {
                 let detail = "the key has siblings: read them with an ordinary get, and replace them with a put";
-                Err(client.not_understood(detail, Effect::Read))
+                Err(client.protocol_error(detail, Effect::Read))
             }
             Fetched::NotFound { .. } => Ok(None),
         }
     }
 
-    /// Sets a value, whatever is there, and returns its version.
+    /// Sets a value unconditionally, and returns its version.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -178,7 +181,7 @@ impl StrongBucket {
         let mut headers = conditions.headers();
         headers.extend(put_headers(&object)?);
         let (key, body) = (key.as_ref(), object.value);
-        decided(self.write(Method::PUT, (key, Query::default()), headers, body).await?)
+        parse_decision(self.write(Method::PUT, (key, Query::default()), headers, body).await?)
     }
 
     /// Stores a value with its expiry if the conditions hold.
@@ -188,12 +191,12 @@ impl StrongBucket {
         value: StoredValue,
         conditions: Conditions,
     ) -> Result<Decided, ClientError> {
-        let (object, more) = value.into_new();
+        let (object, extra_headers) = value.into_request();
         let mut headers = conditions.headers();
         headers.extend(put_headers(&object)?);
-        headers.extend(more);
+        headers.extend(extra_headers);
         let (key, body) = (key.as_ref(), object.value);
-        decided(self.write(Method::PUT, (key, Query::default()), headers, body).await?)
+        parse_decision(self.write(Method::PUT, (key, Query::default()), headers, body).await?)
     }
 
     /// Deletes a value if the conditions hold.
@@ -203,31 +206,32 @@ impl StrongBucket {
         conditions: Conditions,
     ) -> Result<Decided, ClientError> {
         let target = (key.as_ref(), Query::default());
-        decided(self.write(Method::DELETE, target, conditions.headers(), Bytes::new()).await?)
+        parse_decision(
+            self.write(Method::DELETE, target, conditions.headers(), Bytes::new()).await?,
+        )
     }
 
-    /// Adds to a number, which begins at 0, and returns the sum.
-    pub async fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, ClientError> {
-        let query = Query::default().with("add", Some(number.to_string()));
+    /// Adds to a counter, which starts at 0, and returns the new total.
+    pub async fn add(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, ClientError> {
+        let query = Query::default().with("add", Some(delta.to_string()));
         let target = (key.as_ref(), query);
-        let answer = self.write(Method::POST, target, HeaderMap::new(), Bytes::new()).await?;
-        let sum = std::str::from_utf8(answer.body()).ok().and_then(|sum| sum.parse().ok());
-        match sum.filter(|_| answer.status().is_success()) {
+        let response = self.write(Method::POST, target, HeaderMap::new(), Bytes::new()).await?;
+        let sum = std::str::from_utf8(response.body()).ok().and_then(|sum| sum.parse().ok());
+        match sum.filter(|_| response.status().is_success()) {
             Some(sum) => Ok(sum),
-            None => Err(problem(&answer, Effect::Write)),
+            None => Err(problem(&response, Effect::Write)),
         }
     }
 
-    /// Lets a value expire after this time if it still has this version, which stays.
+    /// Resets a value's TTL if it still has `version`. The version doesn't change.
     async fn renew(&self, key: &[u8], version: u64, ttl: Duration) -> Result<bool, ClientError> {
         let query = Query::default().with("renew", Some(ttl.as_secs().to_string()));
         let headers = Conditions::version(version).headers();
-        let answer = self.write(Method::POST, (key, query), headers, Bytes::new()).await?;
-        Ok(matches!(decided(answer)?, Decided::Done { .. }))
+        let response = self.write(Method::POST, (key, query), headers, Bytes::new()).await?;
+        Ok(matches!(parse_decision(response)?, Decided::Done { .. }))
     }
 
-    /// Sends a write to the nodes in turn until one has decided about it. Its id lets them tell whether it was carried
-    /// out before.
+    /// Sends a write, failing over until a node decides it. An idempotency key lets nodes detect a retry.
     async fn write(
         &self,
         method: Method,
@@ -236,22 +240,25 @@ impl StrongBucket {
         body: Bytes,
     ) -> Result<Response<Bytes>, ClientError> {
         let id = Uuid::now_v7().to_string();
-        headers.insert(ONCE, HeaderValue::try_from(id).expect("a UUID is a header's value"));
+        headers.insert(
+            IDEMPOTENCY_KEY,
+            HeaderValue::try_from(id).expect("a UUID is a header's value"),
+        );
         let call = Call {
             headers,
-            ..Call::write(method, query.after(&direct_path(&self.name, key)), body)
+            ..Call::write(method, query.append_to(&direct_path(&self.name, key)), body)
         };
-        self.route.send(call, Repeat::Always, self.timeout).await
+        self.route.send(call, RetryPolicy::Always, self.timeout).await
     }
 }
 
-fn decided(answer: Response<Bytes>) -> Result<Decided, ClientError> {
-    let tag = answer.headers().get(ETAG).and_then(|tag| tag.to_str().ok());
-    let version = tag.and_then(version).unwrap_or(0);
-    if answer.status().is_success() {
+fn parse_decision(response: Response<Bytes>) -> Result<Decided, ClientError> {
+    let tag = response.headers().get(ETAG).and_then(|tag| tag.to_str().ok());
+    let version = tag.and_then(parse_version).unwrap_or(0);
+    if response.status().is_success() {
         return Ok(Decided::Done { version });
     }
-    match problem(&answer, Effect::Write) {
+    match problem(&response, Effect::Write) {
         ClientError::Problem(problem) if problem.status == 412 => {
             Ok(Decided::Refused { version, why: problem.detail })
         }
@@ -259,6 +266,6 @@ fn decided(answer: Response<Bytes>) -> Result<Decided, ClientError> {
     }
 }
 
-fn version(tag: &str) -> Option<u64> {
+fn parse_version(tag: &str) -> Option<u64> {
     tag.trim_matches('"').parse().ok()
 }

@@ -1,4 +1,4 @@
-//! Which certificates a client accepts from nodes, and which one it shows.
+//! Client-side TLS: the trusted CAs and the client certificate.
 
 use std::error::Error;
 use std::path::Path;
@@ -11,7 +11,7 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
 
 use crate::credential_file;
 
-/// How a client recognises nodes over TLS, and itself. Clones share it.
+/// A client's TLS configuration. Cheap to clone.
 #[derive(Clone)]
 pub struct Tls(Arc<ClientConfig>);
 
@@ -21,32 +21,32 @@ pub struct Tls(Arc<ClientConfig>);
 pub struct InvalidPem(String);
 
 impl Tls {
-    /// Accepts certificates of the authorities that the operating system trusts.
+    /// Trusts the operating system's CAs.
     pub fn system() -> Self {
         static SYSTEM: OnceLock<Tls> = OnceLock::new();
-        let read = || {
+        let load = || {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            Self::accepting(roots)
+            Self::from_roots(roots)
         };
-        SYSTEM.get_or_init(read).clone()
+        SYSTEM.get_or_init(load).clone()
     }
 
-    /// Accepts only certificates of these authorities, which are in PEM format.
+    /// Trusts only the CAs in `pem`.
     pub fn of_authorities(pem: &[u8]) -> Result<Self, InvalidPem> {
         let mut roots = RootCertStore::empty();
-        for authority in certificates(credential_file::decode_pem(pem).as_bytes())? {
-            roots.add(authority).map_err(invalid)?;
+        for ca in certificates(credential_file::decode_pem(pem).as_bytes())? {
+            roots.add(ca).map_err(invalid)?;
         }
-        Ok(Self::accepting(roots))
+        Ok(Self::from_roots(roots))
     }
 
-    /// Shows this certificate to nodes that require one. `pem` also has the private key.
+    /// Presents this certificate to nodes that require one. `pem` must also contain the private key.
     pub fn with_certificate(self, pem: &[u8]) -> Result<Self, InvalidPem> {
         let pem = credential_file::decode_pem(pem);
         let pem = pem.as_bytes();
-        let key =
-            PrivateKeyDer::from_pem_slice(pem).map_err(|_| InvalidPem(no_key(pem).to_owned()))?;
+        let key = PrivateKeyDer::from_pem_slice(pem)
+            .map_err(|_| InvalidPem(missing_key_reason(pem).to_owned()))?;
         let key = self.0.crypto_provider().key_provider.load_private_key(key).map_err(|_| {
             InvalidPem(
                 "its private key can't be used: use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA \
@@ -54,26 +54,26 @@ impl Tls {
                     .to_owned(),
             )
         })?;
-        let shown = rustls::sign::CertifiedKey::new(certificates(pem)?, key);
-        shown.keys_match().map_err(|error| match error {
+        let identity = rustls::sign::CertifiedKey::new(certificates(pem)?, key);
+        identity.keys_match().map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 InvalidPem("the private key is not that of the certificate".to_owned())
             }
-            // As `openssl x509 -req` signs them without extensions.
+            // Without extensions, `openssl x509 -req` issues a version 1 certificate.
             error if error.to_string().contains("UnsupportedCertVersion") => InvalidPem(
                 "it names no host: sign the certificate again with a subjectAltName".to_owned(),
             ),
             error => invalid(error),
         })?;
         let mut config = ClientConfig::clone(&self.0);
-        config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(shown));
+        config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(identity));
         Ok(Self(Arc::new(config)))
     }
 
-    /// Reads files in PEM format: the authorities, without which those count that the operating system trusts, and the
-    /// certificate to show with its private key, which may be in the same file.
+    /// Loads PEM files: the trusted CAs (by default the operating system's), and the client certificate and
+    /// its private key, which may share a file.
     pub fn of_files(
-        authorities: Option<&Path>,
+        ca: Option<&Path>,
         certificate: Option<&Path>,
         key: Option<&Path>,
     ) -> Result<Self, InvalidPem> {
@@ -82,9 +82,12 @@ impl Tls {
                 |error| InvalidPem(format!("{} can't be read: {error}", path.display()));
             credential_file::read_pem(path).map(String::into_bytes).map_err(unreadable)
         };
-        let named = |path: &Path, InvalidPem(why)| InvalidPem(format!("{}: {why}", path.display()));
-        let tls = match authorities {
-            Some(path) => Self::of_authorities(&read(path)?).map_err(|error| named(path, error))?,
+        let with_path =
+            |path: &Path, InvalidPem(reason)| InvalidPem(format!("{}: {reason}", path.display()));
+        let tls = match ca {
+            Some(path) => {
+                Self::of_authorities(&read(path)?).map_err(|error| with_path(path, error))?
+            }
             None => Self::system(),
         };
         let Some(path) = certificate else { return Ok(tls) };
@@ -93,13 +96,13 @@ impl Tls {
             let text = read(key)?;
             pem.extend(&text);
             if PrivateKeyDer::from_pem_slice(&pem).is_err() {
-                return Err(named(key, InvalidPem(no_key(&text).to_owned())));
+                return Err(with_path(key, InvalidPem(missing_key_reason(&text).to_owned())));
             }
         }
-        tls.with_certificate(&pem).map_err(|error| named(path, error))
+        tls.with_certificate(&pem).map_err(|error| with_path(path, error))
     }
 
-    fn accepting(roots: RootCertStore) -> Self {
+    fn from_roots(roots: RootCertStore) -> Self {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -107,12 +110,12 @@ impl Tls {
         Self(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
     }
 
-    /// For connections that don't use TLS: accepts nobody.
-    pub(crate) fn nobody() -> Self {
-        Self::accepting(RootCertStore::empty())
+    /// A configuration that trusts no CA, for endpoints that don't use TLS.
+    pub(crate) fn without_roots() -> Self {
+        Self::from_roots(RootCertStore::empty())
     }
 
-    /// The same for other protocols, such as Redis', in the terms of `rustls`.
+    /// Returns the `rustls` configuration, for use with other protocols such as Redis.
     pub fn to_rustls(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.0)
     }
@@ -137,42 +140,43 @@ fn invalid(error: rustls::Error) -> InvalidPem {
     InvalidPem(error.to_string())
 }
 
-/// Why text has no private key that can be used.
-fn no_key(pem: &[u8]) -> &'static str {
-    if pem.windows(9).any(|word| word == b"ENCRYPTED") {
+/// Explains why `pem` has no usable private key.
+fn missing_key_reason(pem: &[u8]) -> &'static str {
+    if pem.windows(9).any(|window| window == b"ENCRYPTED") {
         return "its private key has a passphrase: remove that with `openssl pkey -in OLD -out NEW`";
     }
     "it has no private key in PEM format"
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, InvalidPem> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    all.ok()
-        .filter(|all| !all.is_empty())
+    let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    certs
+        .ok()
+        .filter(|certs| !certs.is_empty())
         .ok_or_else(|| InvalidPem("it has no certificate in PEM format".to_owned()))
 }
 
-/// Why a node and a client did not agree on TLS, and what to try next. None if the error has another cause. Unless the
-/// error `is_connect`, a request was sent, which a node has read only after it had accepted the client.
-pub(crate) fn disagreement(
+/// Returns the cause of a TLS failure and advice, or `None` for other errors. If `is_connect` is false, a
+/// request was already sent, but a node only reads it after accepting the client.
+pub(crate) fn diagnose(
     error: &(dyn Error + 'static),
     is_connect: bool,
 ) -> Option<(String, &'static str)> {
-    let error = cause(error)?;
+    let error = find_rustls_error(error)?;
     Some(match error {
-        rustls::Error::AlertReceived(alert) if is_connect || is_about_certificates(*alert) => (
+        rustls::Error::AlertReceived(alert) if is_connect || is_certificate_alert(*alert) => (
             format!("it refuses this client: {error}"),
             "name a certificate that the node accepts with --cert and --cert-key",
         ),
         _ if !is_connect => return None,
-        // Another authority may have the name of a trusted one.
+        // An untrusted CA with the same name as a trusted one causes a bad signature.
         rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => (
             "its certificate is signed by an authority that is not trusted here".to_owned(),
             "name the authority's certificate with --cacert or STATOR_CACERT",
         ),
-        // As `openssl req -x509` creates them.
+        // `openssl req -x509` creates CA certificates by default.
         rustls::Error::InvalidCertificate(CertificateError::Other(other))
             if other.to_string().contains("CaUsedAsEndEntity") =>
         {
@@ -200,7 +204,7 @@ pub(crate) fn disagreement(
 }
 
 /// With TLS 1.3, a node may refuse a client's certificate after the client has sent its first request.
-const fn is_about_certificates(alert: AlertDescription) -> bool {
+const fn is_certificate_alert(alert: AlertDescription) -> bool {
     matches!(
         alert,
         AlertDescription::CertificateRequired
@@ -211,21 +215,21 @@ const fn is_about_certificates(alert: AlertDescription) -> bool {
             | AlertDescription::CertificateExpired
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnknownCA
-            // If another authority has the name of the right one.
+            // Sent if the wrong CA has the same name as the right one.
             | AlertDescription::DecryptError
             | AlertDescription::AccessDenied
     )
 }
 
-fn cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+fn find_rustls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut next = Some(error);
     while let Some(error) = next {
-        if let Some(found) = error.downcast_ref() {
-            return Some(found);
+        if let Some(tls_error) = error.downcast_ref() {
+            return Some(tls_error);
         }
-        // The source of an `io::Error` is not the error that it was made of, but that one's source.
-        let within = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        next = within.map(|error| error as &(dyn Error + 'static)).or_else(|| error.source());
+        // `io::Error::source` skips the wrapped error, so use `get_ref` instead.
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        next = inner.map(|error| error as &(dyn Error + 'static)).or_else(|| error.source());
     }
     None
 }

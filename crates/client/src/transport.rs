@@ -32,16 +32,16 @@ use crate::problem::Problem;
 use crate::tls::{self, Tls};
 
 /// How long a request may take beyond the server's own time limit.
-const GRACE: Duration = Duration::from_secs(3);
-/// The slowest upload that is waited for, in bytes per second.
-const SLOWEST_UPLOAD: usize = 64 * 1024;
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
+/// The slowest upload rate that timeouts allow for, in bytes per second.
+const MIN_UPLOAD_RATE: usize = 64 * 1024;
 /// How long opening a connection may take.
-const CONNECT: Duration = Duration::from_secs(3);
-/// A connection that has been silent for this long is probed, this often, and ends if so many probes get
-/// no reply. A listing may be silent for long, but not its node's machine.
-const SILENCE: Duration = Duration::from_secs(15);
-const PROBE_EVERY: Duration = Duration::from_secs(5);
-const PROBES: u32 = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// TCP keepalive settings. A listing may be silent for a long time, so only keepalives detect that its node's
+/// machine is gone.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_RETRIES: u32 = 3;
 /// The server's default time limit for requests.
 pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -53,7 +53,7 @@ pub(crate) struct Call {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
     pub(crate) effect: Effect,
-    /// The server's time limit for it.
+    /// The server-side timeout.
     pub(crate) server_timeout: Duration,
 }
 
@@ -75,21 +75,20 @@ impl Call {
         Self { method, body, effect: Effect::Write, ..Self::get(path) }
     }
 
-    /// The same call with another time limit for the server.
-    pub(crate) fn within(self, server_timeout: Duration) -> Self {
+    /// Sets the server-side timeout.
+    pub(crate) fn with_timeout(self, server_timeout: Duration) -> Self {
         Self { server_timeout: clamp_duration(server_timeout), ..self }
     }
 
-    /// How long to wait for the head of the answer. The server's time limit begins once it has the
-    /// whole body.
-    fn patience(&self) -> Duration {
-        self.server_timeout + GRACE + upload_time(self.body.len())
+    /// How long to wait for the response head. The server's timeout only starts once it has the whole body.
+    fn head_timeout(&self) -> Duration {
+        self.server_timeout + GRACE_PERIOD + upload_time(self.body.len())
     }
 }
 
-/// How long it may take to send so many bytes, beyond what any request may take.
+/// The extra time allowed for uploading `bytes`.
 pub(crate) const fn upload_time(bytes: usize) -> Duration {
-    Duration::from_secs((bytes / SLOWEST_UPLOAD) as u64)
+    Duration::from_secs((bytes / MIN_UPLOAD_RATE) as u64)
 }
 
 /// A client of one node. Cheap to clone: clones share the pool of connections.
@@ -98,8 +97,8 @@ pub struct Client {
     http: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     endpoint: Endpoint,
     admin_token: Option<String>,
-    /// Whether a node has asked who the client is.
-    is_asked: Arc<AtomicBool>,
+    /// Whether a node has responded with 401, so that the token is now sent up front.
+    needs_auth: Arc<AtomicBool>,
     failover: Option<Arc<Failover>>,
 }
 
@@ -108,12 +107,12 @@ impl Client {
     pub fn new(endpoint: Endpoint) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(CONNECT));
-        connector.set_keepalive(Some(SILENCE));
-        connector.set_keepalive_interval(Some(PROBE_EVERY));
-        connector.set_keepalive_retries(Some(PROBES));
+        connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        connector.set_keepalive(Some(KEEPALIVE_IDLE));
+        connector.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+        connector.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
         connector.enforce_http(false);
-        let tls = endpoint.tls().cloned().unwrap_or_else(Tls::nobody);
+        let tls = endpoint.tls().cloned().unwrap_or_else(Tls::without_roots);
         let mut builder = HttpsConnectorBuilder::new()
             .with_tls_config(ClientConfig::clone(&tls.to_rustls()))
             .https_or_http();
@@ -127,11 +126,12 @@ impl Client {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(20))
             .build(connector);
-        Self { http, endpoint, admin_token: None, is_asked: Arc::default(), failover: None }
+        Self { http, endpoint, admin_token: None, needs_auth: Arc::default(), failover: None }
     }
 
-    /// The same client, but when its node is unreachable or silent, later requests go to these endpoints in turn. The
-    /// failed request is not repeated. Set tokens before this, and ask for a node's own state with a plain client.
+    /// Adds endpoints that later requests fail over to, in order, when the node is unreachable or silent. The
+    /// failed request is not retried. Set tokens before calling this, and use a plain client to query a
+    /// specific node's state.
     pub fn with_failover(self, endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
         let others = endpoints.into_iter().filter(|endpoint| *endpoint != self.endpoint);
         let others = others
@@ -140,24 +140,24 @@ impl Client {
         Self { failover: Some(Arc::new(failover)), ..self }
     }
 
-    /// A client of the node that gets the next request.
+    /// The client that will send the next request.
     pub(crate) fn current(&self) -> &Self {
         self.failover.as_ref().map_or(self, |failover| failover.current().1)
     }
 
-    /// The same client with an admin token. Administration requires one through listeners that are
-    /// not on loopback. Other requests use it only if a node asks who the client is.
+    /// Sets the admin token, which admin requests need on non-loopback listeners. Other requests send it only
+    /// if a node requires authentication.
     pub fn with_admin_token(self, token: String) -> Self {
         Self { admin_token: Some(token), ..self }
     }
 
-    /// The same client with a token that is sent only if the node asks who the client is.
+    /// Sets a token that is sent only if the node requires authentication.
     pub fn or_token(self, token: String) -> Self {
         Self { endpoint: self.endpoint.or_token(token), ..self }
     }
 
     /// An administrative request, with the admin token if there is one.
-    pub(crate) fn administration(
+    pub(crate) fn admin_call(
         &self,
         method: Method,
         path: String,
@@ -171,18 +171,18 @@ impl Client {
         Ok(call)
     }
 
-    /// The endpoint of its node.
+    /// The node's endpoint.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
     /// Succeeds if the node is ready to serve; otherwise the error has the node's reason.
     pub async fn ready(&self) -> Result<(), ClientError> {
-        self.accepted(Call::get("/readyz".to_owned())).await.map(drop)
+        self.fetch_ok(Call::get("/readyz".to_owned())).await.map(drop)
     }
 
-    /// Sends a request and waits for the head of the answer. Its boxed future is compiled in this crate,
-    /// and not again in each one that uses a client.
+    /// Sends a request and waits for the response head. The future is boxed so that it is compiled once here,
+    /// instead of in every dependent crate.
     pub(crate) fn send(
         &self,
         call: Call,
@@ -192,20 +192,22 @@ impl Client {
         }
         Box::pin(async move {
             let mut call = call;
-            let spare = self.prove_identity(&mut call.headers)?;
-            let answer = self.send_as_it_is(call.clone()).await?;
-            let Some(token) = spare.filter(|_| answer.status() == StatusCode::UNAUTHORIZED) else {
-                return Ok(answer);
+            let fallback_token = self.add_credentials(&mut call.headers)?;
+            let response = self.send_once(call.clone()).await?;
+            let Some(token) =
+                fallback_token.filter(|_| response.status() == StatusCode::UNAUTHORIZED)
+            else {
+                return Ok(response);
             };
-            // Nothing was done, so the request can be sent again.
-            self.is_asked.store(true, Ordering::Relaxed);
+            // The request had no effect, so it is safe to resend.
+            self.needs_auth.store(true, Ordering::Relaxed);
             call.headers.insert(AUTHORIZATION, token);
-            self.send_as_it_is(call).await
+            self.send_once(call).await
         })
     }
 
-    /// Adds the credentials to a request. Returns a token to try if the node asks who the client is.
-    fn prove_identity(&self, headers: &mut HeaderMap) -> Result<Option<HeaderValue>, ClientError> {
+    /// Adds the credentials to a request. Returns a token to retry with after a 401.
+    fn add_credentials(&self, headers: &mut HeaderMap) -> Result<Option<HeaderValue>, ClientError> {
         if headers.contains_key(AUTHORIZATION) {
             return Ok(None);
         }
@@ -213,27 +215,28 @@ impl Client {
             headers.insert(AUTHORIZATION, credentials.header()?);
             return Ok(None);
         }
-        let Some(token) = self.admin_token.as_deref().or_else(|| self.endpoint.spare()) else {
+        let Some(token) = self.admin_token.as_deref().or_else(|| self.endpoint.fallback_token())
+        else {
             return Ok(None);
         };
         let token = Credentials::Token(token.to_owned()).header()?;
-        if self.is_asked.load(Ordering::Relaxed) {
+        if self.needs_auth.load(Ordering::Relaxed) {
             headers.insert(AUTHORIZATION, token);
             return Ok(None);
         }
         Ok(Some(token))
     }
 
-    async fn send_as_it_is(&self, call: Call) -> Result<Response<Incoming>, ClientError> {
-        let (effect, patience) = (call.effect, call.patience());
+    async fn send_once(&self, call: Call) -> Result<Response<Incoming>, ClientError> {
+        let (effect, timeout) = (call.effect, call.head_timeout());
         let request = self.request(call)?;
-        let answer = tokio::time::timeout(patience, self.http.request(request)).await;
-        let answer = answer.map_err(|_| self.timed_out(patience, effect))?;
-        answer.map_err(|error| self.failed(&error, effect))
+        let response = tokio::time::timeout(timeout, self.http.request(request)).await;
+        let response = response.map_err(|_| self.timeout_error(timeout, effect))?;
+        response.map_err(|error| self.classify_error(&error, effect))
     }
 
-    /// Sends a request and reads the whole answer, whatever its status.
-    pub(crate) async fn whole(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
+    /// Sends a request and buffers the response, whatever its status.
+    pub(crate) async fn fetch(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
         match &self.failover {
             Some(failover) => failover.execute(|client| Box::pin(client.collect(call))).await,
             None => self.collect(call).await,
@@ -242,44 +245,47 @@ impl Client {
 
     async fn collect(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
         let effect = call.effect;
-        let patience = call.server_timeout + GRACE;
+        let timeout = call.server_timeout + GRACE_PERIOD;
         let (head, body) = self.send(call).await?.into_parts();
-        // Large values take longer than requests do, so the time limit applies to each piece, not to
-        // the whole.
+        // A large value may take longer than the request timeout, so apply it to each chunk.
         let mut body = std::pin::pin!(body);
-        let mut collected = Vec::new();
+        let mut chunks = Vec::new();
         loop {
-            let frame = tokio::time::timeout(patience, body.frame()).await;
-            let Some(frame) = frame.map_err(|_| self.timed_out(patience, effect))? else { break };
-            let frame = frame.map_err(|error| self.broken(&error, effect))?;
+            let frame = tokio::time::timeout(timeout, body.frame()).await;
+            let Some(frame) = frame.map_err(|_| self.timeout_error(timeout, effect))? else {
+                break;
+            };
+            let frame = frame.map_err(|error| self.connection_error(&error, effect))?;
             if let Ok(data) = frame.into_data() {
-                collected.push(data);
+                chunks.push(data);
             }
         }
-        Ok(Response::from_parts(head, join(collected)))
+        Ok(Response::from_parts(head, join(chunks)))
     }
 
-    /// Sends a request and reads the whole answer; any status other than success is an error.
-    pub(crate) async fn accepted(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
+    /// Like [`Self::fetch`], but fails on any non-success status.
+    pub(crate) async fn fetch_ok(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
         let effect = call.effect;
-        let answer = self.whole(call).await?;
-        if answer.status().is_success() {
-            return Ok(answer);
+        let response = self.fetch(call).await?;
+        if response.status().is_success() {
+            return Ok(response);
         }
-        Err(problem(&answer, effect))
+        Err(problem(&response, effect))
     }
 
-    /// Sends a request whose answer is a JSON document.
-    pub(crate) async fn document<T: DeserializeOwned>(&self, call: Call) -> Result<T, ClientError> {
+    /// Sends a request and parses its JSON response.
+    pub(crate) async fn fetch_json<T: DeserializeOwned>(
+        &self,
+        call: Call,
+    ) -> Result<T, ClientError> {
         let effect = call.effect;
-        let answer = self.accepted(call).await?;
-        serde_json::from_slice(answer.body())
-            .map_err(|error| self.not_understood(&error.to_string(), effect))
+        let response = self.fetch_ok(call).await?;
+        serde_json::from_slice(response.body())
+            .map_err(|error| self.protocol_error(&error.to_string(), effect))
     }
 
-    /// Refuses an answer about objects that no node has given. Any server may have a page at a path, or
-    /// none, but only a node's answers have headers that begin with `Stator-`. Errors with other
-    /// statuses may be a proxy's.
+    /// Rejects an object response that didn't come from a node. Any server can return a page or a 404, but
+    /// only nodes send `Stator-` headers. Other error statuses pass, since they may come from a proxy.
     pub(crate) fn check_node(
         &self,
         status: StatusCode,
@@ -288,52 +294,52 @@ impl Client {
     ) -> Result<(), ClientError> {
         let is_absent = status == StatusCode::NOT_FOUND;
         let is_error = status.is_client_error() || status.is_server_error();
-        let is_nodes = headers.keys().any(|name| name.as_str().starts_with("stator-"));
-        if is_nodes || (is_error && !is_absent) {
+        let is_from_node = headers.keys().any(|name| name.as_str().starts_with("stator-"));
+        if is_from_node || (is_error && !is_absent) {
             return Ok(());
         }
-        let outcome = if is_absent { Outcome::Refused } else { effect.doubt() };
+        let outcome = if is_absent { Outcome::Refused } else { effect.unacked_outcome() };
         Err(ClientError::NotANode { endpoint: self.endpoint.to_string(), outcome })
     }
 
-    /// The error for an answer that does not follow the API.
-    pub(crate) fn not_understood(&self, detail: &str, effect: Effect) -> ClientError {
+    /// The error for a response that violates the API.
+    pub(crate) fn protocol_error(&self, detail: &str, effect: Effect) -> ClientError {
         ClientError::Protocol {
             endpoint: self.endpoint.to_string(),
             detail: detail.to_owned(),
-            outcome: effect.doubt(),
+            outcome: effect.unacked_outcome(),
         }
     }
 
     /// The error for a connection that broke after the request may have been sent.
-    pub(crate) fn broken(&self, error: &dyn Error, effect: Effect) -> ClientError {
+    pub(crate) fn connection_error(&self, error: &dyn Error, effect: Effect) -> ClientError {
         ClientError::Broken {
             endpoint: self.endpoint.to_string(),
-            cause: causes(error),
-            outcome: effect.doubt(),
+            cause: error_chain(error),
+            outcome: effect.unacked_outcome(),
         }
     }
 
-    pub(crate) fn timed_out(&self, waited: Duration, effect: Effect) -> ClientError {
-        let (endpoint, outcome) = (self.endpoint.to_string(), effect.doubt());
+    pub(crate) fn timeout_error(&self, waited: Duration, effect: Effect) -> ClientError {
+        let (endpoint, outcome) = (self.endpoint.to_string(), effect.unacked_outcome());
         ClientError::TimedOut { endpoint, waited, outcome }
     }
 
-    fn failed(&self, error: &legacy::Error, effect: Effect) -> ClientError {
-        if let Some((cause, advice)) = tls::disagreement(error, error.is_connect()) {
+    fn classify_error(&self, error: &legacy::Error, effect: Effect) -> ClientError {
+        if let Some((cause, advice)) = tls::diagnose(error, error.is_connect()) {
             return ClientError::Tls { endpoint: self.endpoint.to_string(), cause, advice };
         }
         if error.is_connect() {
-            let cause = error.source().map_or_else(|| error.to_string(), causes);
+            let cause = error.source().map_or_else(|| error.to_string(), error_chain);
             return ClientError::Unreachable { endpoint: self.endpoint.to_string(), cause };
         }
-        let answer = error.source().and_then(|source| source.downcast_ref::<hyper::Error>());
-        if answer.is_some_and(hyper::Error::is_parse) {
-            // Such as that of the Redis protocol's port.
-            let (endpoint, outcome) = (self.endpoint.to_string(), effect.doubt());
+        let hyper_error = error.source().and_then(|source| source.downcast_ref::<hyper::Error>());
+        if hyper_error.is_some_and(hyper::Error::is_parse) {
+            // The response isn't HTTP, for example because this is the Redis port.
+            let (endpoint, outcome) = (self.endpoint.to_string(), effect.unacked_outcome());
             return ClientError::NotANode { endpoint, outcome };
         }
-        self.broken(error, effect)
+        self.connection_error(error, effect)
     }
 
     fn request(&self, call: Call) -> Result<Request<Full<Bytes>>, ClientError> {
@@ -364,21 +370,22 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// The problem that a server answered with.
-pub(crate) fn problem(answer: &Response<Bytes>, effect: Effect) -> ClientError {
-    let problem = Problem::read(answer.status(), answer.headers(), answer.body(), effect);
+/// Converts an error response to a [`ClientError`].
+pub(crate) fn problem(response: &Response<Bytes>, effect: Effect) -> ClientError {
+    let problem =
+        Problem::from_response(response.status(), response.headers(), response.body(), effect);
     ClientError::Problem(Box::new(problem))
 }
 
-fn join(mut pieces: Vec<Bytes>) -> Bytes {
-    if pieces.len() == 1 {
-        return pieces.swap_remove(0);
+fn join(mut chunks: Vec<Bytes>) -> Bytes {
+    if chunks.len() == 1 {
+        return chunks.swap_remove(0);
     }
-    pieces.concat().into()
+    chunks.concat().into()
 }
 
-/// An error with all its causes: the outermost one alone rarely says anything.
-fn causes(error: &dyn Error) -> String {
+/// Formats an error with all its causes, since the outermost one is rarely informative.
+fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {

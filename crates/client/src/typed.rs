@@ -1,4 +1,4 @@
-//! Typed values: a bucket whose values have a type of the application, which merges their siblings.
+//! Buckets whose values have an application-defined type that merges its own siblings.
 //!
 //! Stator is always writable. Two writers that don't know of each other both succeed, and a reader
 //! finds both values as siblings. Only the application knows how to combine them (the paper, 4.4). It
@@ -21,10 +21,10 @@ use crate::transport::SERVER_TIMEOUT;
 
 /// The content type of stored values.
 const JSON: &str = "application/json";
-/// How often an update is retried with a fresh read, where that is safe.
-const BEGINNINGS: u32 = 5;
-/// The pause before the first retry; it doubles each time.
-const PAUSE: Duration = Duration::from_millis(10);
+/// The maximum number of times that an update is retried with a fresh read, where that is safe.
+const MAX_RETRIES: u32 = 5;
+/// The delay before the first retry. It doubles each time.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 
 /// How to merge concurrent versions of a value.
 ///
@@ -70,8 +70,8 @@ pub trait Merge: Sized {
 /// # }
 /// ```
 ///
-/// A union can't forget: an item that one writer removes while another changes the cart comes back,
-/// as in Amazon's cart (the paper, 4.4). A type that must forget has to store what was removed.
+/// A union can't express removal: an item that one writer removes while another changes the cart comes back,
+/// as in Amazon's cart (the paper, 4.4). To support removal, a type must record the removed items.
 pub struct Bucket<T> {
     client: RingClient,
     name: Bytes,
@@ -79,30 +79,30 @@ pub struct Bucket<T> {
     values: PhantomData<fn() -> T>,
 }
 
-/// What a typed read found.
+/// The result of a typed read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found<T> {
-    /// The value, merged from all siblings; none if there is none.
+    /// The value merged from all siblings, or `None` if the key has no value.
     pub value: Option<T>,
-    /// Goes with a put that replaces everything that was read.
+    /// Pass this to a put to replace all versions that were read.
     pub context: Option<Context>,
     /// The number of versions, including deletions; 0 if there is no object.
     pub versions: usize,
 }
 
-/// Why a typed request was not carried out.
+/// Why a typed request failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TypedError {
-    /// The client's error; [`ClientError::outcome`] says what is known of a write.
+    /// The request failed. For a write, see [`ClientError::outcome`].
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The stored value is not of the bucket's type. Nothing was written.
     #[error("{key} does not hold a value of this type: {cause}")]
     Stored {
-        /// The object.
+        /// The object's bucket and key.
         key: String,
-        /// What is wrong with it.
+        /// The deserialization error.
         cause: String,
     },
     /// The value can't be serialized as JSON. Nothing was written.
@@ -111,7 +111,7 @@ pub enum TypedError {
 }
 
 impl<T> Bucket<T> {
-    /// The same bucket with other quorums or another deadline for each request.
+    /// Sets the quorums and the timeout for each request.
     pub fn with_options(self, options: RequestOptions) -> Self {
         Self { options, ..self }
     }
@@ -133,7 +133,7 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         T: Merge,
     {
         let (values, context, versions) = self.read(key.as_ref()).await?;
-        Ok(Found { value: merged(values), context, versions })
+        Ok(Found { value: merge_all(values), context, versions })
     }
 
     /// Reads all siblings unmerged, without deletions.
@@ -183,19 +183,20 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         T: Merge + Default,
     {
         let key = key.as_ref();
-        let until = Instant::now() + clamp_duration(self.options.timeout.unwrap_or(SERVER_TIMEOUT));
-        let mut begun = 0;
+        let deadline =
+            Instant::now() + clamp_duration(self.options.timeout.unwrap_or(SERVER_TIMEOUT));
+        let mut retries = 0;
         loop {
-            match self.update_once(key, &mut change, until).await {
-                Err(TypedError::Client(error)) if begun_again(&error) && begun < BEGINNINGS => {
-                    let pause = PAUSE * 2_u32.pow(begun);
-                    if Instant::now() + pause >= until {
+            match self.update_once(key, &mut change, deadline).await {
+                Err(TypedError::Client(error)) if can_retry(&error) && retries < MAX_RETRIES => {
+                    let backoff = INITIAL_BACKOFF * 2_u32.pow(retries);
+                    if Instant::now() + backoff >= deadline {
                         return Err(error.into());
                     }
-                    tokio::time::sleep(pause).await;
-                    begun += 1;
+                    tokio::time::sleep(backoff).await;
+                    retries += 1;
                 }
-                ended => return ended,
+                result => return result,
             }
         }
     }
@@ -204,16 +205,17 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         &self,
         key: &[u8],
         change: &mut impl FnMut(&mut T),
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(T, Written), TypedError>
     where
         T: Merge + Default,
     {
         let (values, context, _) = self.read(key).await?;
-        let mut value = merged(values).unwrap_or_default();
+        let mut value = merge_all(values).unwrap_or_default();
         change(&mut value);
-        let left = until.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
-        let options = RequestOptions { timeout: Some(left), ..self.options.clone() };
+        let remaining =
+            deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
+        let options = RequestOptions { timeout: Some(remaining), ..self.options.clone() };
         let written = self.write(key, &value, context.as_ref(), &options).await?;
         Ok((value, written))
     }
@@ -224,17 +226,17 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
             Fetched::Object(object) => {
                 (vec![self.parse(key, &object.value)?], object.head.context, 1)
             }
-            Fetched::Siblings(found) => {
-                let versions = found.siblings.len();
-                let live = found.siblings.iter().filter(|sibling| !sibling.deleted);
+            Fetched::Siblings(conflict) => {
+                let versions = conflict.siblings.len();
+                let live = conflict.siblings.iter().filter(|sibling| !sibling.deleted);
                 let values = live.map(|sibling| self.parse(key, &sibling.value));
-                (values.collect::<Result<_, _>>()?, found.context, versions)
+                (values.collect::<Result<_, _>>()?, conflict.context, versions)
             }
         })
     }
 
-    fn parse(&self, key: &[u8], stored: &[u8]) -> Result<T, TypedError> {
-        serde_json::from_slice(stored).map_err(|error| TypedError::Stored {
+    fn parse(&self, key: &[u8], bytes: &[u8]) -> Result<T, TypedError> {
+        serde_json::from_slice(bytes).map_err(|error| TypedError::Stored {
             key: object_path(&self.name, key).replacen("/v1/kv/", "", 1),
             cause: error.to_string(),
         })
@@ -258,7 +260,7 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
     }
 }
 
-fn merged<T: Merge>(mut values: Vec<T>) -> Option<T> {
+fn merge_all<T: Merge>(mut values: Vec<T>) -> Option<T> {
     match values.len() {
         0 | 1 => values.pop(),
         _ => Some(T::merge(values)),
@@ -266,9 +268,10 @@ fn merged<T: Merge>(mut values: Vec<T>) -> Option<T> {
 }
 
 /// Whether retrying with a fresh read may succeed and can't apply the change twice.
-fn begun_again(error: &ClientError) -> bool {
-    // There are too many siblings, or somebody else has changed a strong key.
-    let must_read = matches!(error, ClientError::Problem(it) if matches!(it.status, 412 | 429));
+fn can_retry(error: &ClientError) -> bool {
+    // There are too many siblings, or another writer changed a strong key.
+    let must_read =
+        matches!(error, ClientError::Problem(problem) if matches!(problem.status, 412 | 429));
     error.is_retryable() || must_read
 }
 

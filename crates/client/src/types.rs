@@ -1,4 +1,4 @@
-//! Handles of typed objects: counters, sets, maps and other values that merge themselves.
+//! Handles to typed objects: counters, sets, maps and other values that merge automatically.
 //!
 //! ```no_run
 //! use stator_client::types::Update;
@@ -39,12 +39,12 @@ pub use crate::members::{MemberPage, ScorePage, ScoreQuery};
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path, encode};
 use crate::ring::RingClient;
-use crate::route::{Repeat, Route};
+use crate::route::{RetryPolicy, Route};
 use crate::transport::{Call, Client, problem};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An object of any type. [`Counter`], [`Set`] and [`Map`] are more convenient for theirs.
+/// A typed object of any kind. [`Counter`], [`Set`] and [`Map`] are more convenient wrappers.
 #[derive(Clone, Debug)]
 pub struct TypedObject {
     path: String,
@@ -52,12 +52,12 @@ pub struct TypedObject {
     timeout: Duration,
 }
 
-/// A number to which clients on any nodes add at the same time.
+/// A counter that clients can increment concurrently through any node.
 #[derive(Clone, Debug)]
 pub struct Counter(pub TypedObject);
 
-/// Adds to a counter so that each increment counts exactly once. The counter keeps an entry for each writer until it has
-/// been idle for some minutes, so keep a writer for many increments.
+/// Increments a counter with exactly-once semantics. The counter keeps an entry per writer until that writer
+/// has been idle for some minutes, so reuse one writer for many increments.
 #[derive(Debug)]
 pub struct CounterWriter {
     object: TypedObject,
@@ -65,16 +65,16 @@ pub struct CounterWriter {
     last: Option<Tally>,
 }
 
-/// A set of byte strings. An insertion wins over a removal at the same time.
+/// A set of byte strings. An insertion wins over a concurrent removal.
 #[derive(Clone, Debug)]
 pub struct Set(pub TypedObject);
 
-/// Fields with names, each of which merges by its own type.
+/// A map of named fields, each of which merges according to its own type.
 #[derive(Clone, Debug)]
 pub struct Map(pub TypedObject);
 
 impl RingClient {
-    /// A typed object. Nothing is sent yet.
+    /// Returns a handle to a typed object, without sending anything.
     pub fn typed(&self, bucket: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> TypedObject {
         let route = Arc::new(Route::new(self.endpoints()));
         TypedObject {
@@ -84,31 +84,31 @@ impl RingClient {
         }
     }
 
-    /// A counter.
+    /// Returns a handle to a counter.
     pub fn counter(&self, bucket: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Counter {
         Counter(self.typed(bucket, key))
     }
 
-    /// A set.
+    /// Returns a handle to a set.
     pub fn set(&self, bucket: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Set {
         Set(self.typed(bucket, key))
     }
 
-    /// A map.
+    /// Returns a handle to a map.
     pub fn map(&self, bucket: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Map {
         Map(self.typed(bucket, key))
     }
 }
 
 impl TypedObject {
-    /// Sets how long a request is repeated on other nodes; ten seconds by default.
+    /// Sets how long a request is retried on other nodes. The default is ten seconds.
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// The whole value; none if there is no such object.
+    /// Reads the whole value, or `None` if the object doesn't exist.
     pub async fn get(&self) -> Result<Option<Document>, ClientError> {
         self.read(Query::default()).await
     }
@@ -126,38 +126,42 @@ impl TypedObject {
         after: Option<String>,
         limit: u32,
     ) -> Result<Option<MemberPage>, ClientError> {
-        let answer = self.send_get(page_query(after, limit)).await?;
-        answer.map(|answer| self.node().member_page(&answer)).transpose()
+        let response = self.send_get(page_query(after, limit)).await?;
+        response.map(|response| self.node().member_page(&response)).transpose()
     }
 
-    /// The members of a sorted set in a range of scores. It costs the same however large the set is.
+    /// Reads the members of a sorted set within a score range. The cost is independent of the set's size.
     pub async fn by_score(&self, range: &ScoreQuery) -> Result<ScorePage, ClientError> {
-        let answer = self.send_get(range.query()).await?;
-        answer.map_or(Ok(ScorePage::default()), |answer| self.node().score_page(&answer))
+        let response = self.send_get(range.query()).await?;
+        response.map_or(Ok(ScorePage::default()), |response| self.node().score_page(&response))
     }
 
-    /// Updates the value, and returns it as the node knows it: of a set or a map, only the members that the update
-    /// names. An update whose answer is lost is sent to another node, unless it would then count twice.
+    /// Applies an update and returns the node's resulting value. For a set or map, that includes only the
+    /// updated members. If the response is lost, the update is retried on another node, unless it could count
+    /// twice.
     pub async fn update(&self, update: &Update) -> Result<Option<Document>, ClientError> {
         let mut call =
             Call::write(Method::POST, self.path.clone(), json::write_update(update).into());
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        let repeat = if adds(update) { Repeat::IfRefused } else { Repeat::Always };
-        let answer = self.route.send(call, repeat, self.timeout).await?;
-        if !answer.status().is_success() {
-            return Err(problem(&answer, Effect::Write));
+        let retry =
+            if has_increment(update) { RetryPolicy::IfRefused } else { RetryPolicy::Always };
+        let response = self.route.send(call, retry, self.timeout).await?;
+        if !response.status().is_success() {
+            return Err(problem(&response, Effect::Write));
         }
-        (answer.body() != "null").then(|| self.document(answer.body(), Effect::Write)).transpose()
+        (response.body() != "null")
+            .then(|| self.parse_document(response.body(), Effect::Write))
+            .transpose()
     }
 
-    /// Sets when the object expires; none stands for never. Returns whether there is such an object.
+    /// Sets the object's expiry, or clears it with `None`. Returns whether the object exists.
     pub async fn expire(&self, at: Option<SystemTime>) -> Result<bool, ClientError> {
         let at = at.map_or("never".to_owned(), human::rfc3339);
-        let path = Query::default().with("renew", Some(at)).after(&self.path);
+        let path = Query::default().with("renew", Some(at)).append_to(&self.path);
         let call = Call::write(Method::POST, path, Bytes::new());
-        let error = match self.route.send(call, Repeat::Always, self.timeout).await {
-            Ok(answer) if answer.status().is_success() => return Ok(true),
-            Ok(answer) => problem(&answer, Effect::Write),
+        let error = match self.route.send(call, RetryPolicy::Always, self.timeout).await {
+            Ok(response) if response.status().is_success() => return Ok(true),
+            Ok(response) => problem(&response, Effect::Write),
             Err(error) => error,
         };
         match error {
@@ -169,63 +173,68 @@ impl TypedObject {
     /// Deletes the object.
     pub async fn delete(&self) -> Result<(), ClientError> {
         let call = Call::write(Method::DELETE, self.path.clone(), Bytes::new());
-        let answer = self.route.send(call, Repeat::IfRefused, self.timeout).await?;
-        if answer.status().is_success() { Ok(()) } else { Err(problem(&answer, Effect::Write)) }
+        let response = self.route.send(call, RetryPolicy::IfRefused, self.timeout).await?;
+        if response.status().is_success() { Ok(()) } else { Err(problem(&response, Effect::Write)) }
     }
 
-    /// A successful response; none if there is no such object.
+    /// Sends a get. Returns `None` if the object doesn't exist.
     async fn send_get(&self, query: Query) -> Result<Option<Response<Bytes>>, ClientError> {
-        let call = Call::get(query.after(&self.path));
-        let answer = self.route.send(call, Repeat::Always, self.timeout).await?;
-        match answer.status() {
+        let call = Call::get(query.append_to(&self.path));
+        let response = self.route.send(call, RetryPolicy::Always, self.timeout).await?;
+        match response.status() {
             StatusCode::NOT_FOUND => Ok(None),
             status if status.is_client_error() || status.is_server_error() => {
-                Err(problem(&answer, Effect::Read))
+                Err(problem(&response, Effect::Read))
             }
-            _ => Ok(Some(answer)),
+            _ => Ok(Some(response)),
         }
     }
 
     async fn read(&self, query: Query) -> Result<Option<Document>, ClientError> {
-        let Some(answer) = self.send_get(query).await? else { return Ok(None) };
-        let is_typed = answer.headers().get(CONTENT_TYPE).is_some_and(|it| it == json::MEDIA_TYPE);
-        match (answer.status(), Amount::parse(answer.body())) {
+        let Some(response) = self.send_get(query).await? else { return Ok(None) };
+        let is_typed =
+            response.headers().get(CONTENT_TYPE).is_some_and(|value| value == json::MEDIA_TYPE);
+        match (response.status(), Amount::parse(response.body())) {
             (StatusCode::OK, Some(number)) => Ok(Some(Document::Counter(number))),
-            (StatusCode::OK, _) if is_typed => self.document(answer.body(), Effect::Read).map(Some),
-            _ => Err(self.node().not_understood("the object has a plain value", Effect::Read)),
+            (StatusCode::OK, _) if is_typed => {
+                self.parse_document(response.body(), Effect::Read).map(Some)
+            }
+            _ => Err(self.node().protocol_error("the object has a plain value", Effect::Read)),
         }
     }
 
     fn node(&self) -> Client {
-        self.route.next().0
+        self.route.current().0
     }
 
-    fn document(&self, body: &[u8], effect: Effect) -> Result<Document, ClientError> {
-        json::read(body).map_err(|error| self.node().not_understood(&error.to_string(), effect))
+    fn parse_document(&self, body: &[u8], effect: Effect) -> Result<Document, ClientError> {
+        json::read(body).map_err(|error| self.node().protocol_error(&error.to_string(), effect))
     }
 
-    fn other_type(&self, found: &Document, asked: Kind) -> ClientError {
-        let error = TypeError::WrongType { found: Some(found.kind()), asked };
-        self.node().not_understood(&error.to_string(), Effect::Read)
+    fn wrong_type(&self, actual: &Document, expected: Kind) -> ClientError {
+        let error = TypeError::WrongType { found: Some(actual.kind()), asked: expected };
+        self.node().protocol_error(&error.to_string(), Effect::Read)
     }
 
-    fn number(&self, found: Option<Document>) -> Result<i64, ClientError> {
-        match found {
+    fn counter_value(&self, document: Option<Document>) -> Result<i64, ClientError> {
+        match document {
             None => Ok(0),
             Some(Document::Counter(amount)) => amount.whole().ok_or_else(|| {
                 self.node()
-                    .not_understood("the counter is no whole number of 64 bits", Effect::Read)
+                    .protocol_error("the counter is no whole number of 64 bits", Effect::Read)
             }),
-            Some(other) => Err(self.other_type(&other, Kind::Counter)),
+            Some(other) => Err(self.wrong_type(&other, Kind::Counter)),
         }
     }
 }
 
-/// Whether an update would count twice if it were carried out twice.
-fn adds(update: &Update) -> bool {
+/// Whether an update would count twice if it were applied twice.
+fn has_increment(update: &Update) -> bool {
     match update {
         Update::Add { .. } => true,
-        Update::Fields(fields) | Update::Scores(fields) => fields.values().flatten().any(adds),
+        Update::Fields(fields) | Update::Scores(fields) => {
+            fields.values().flatten().any(has_increment)
+        }
         _ => false,
     }
 }
@@ -233,35 +242,37 @@ fn adds(update: &Update) -> bool {
 impl Counter {
     /// The total; 0 if there is no such object.
     pub async fn get(&self) -> Result<i64, ClientError> {
-        self.0.number(self.0.get().await?)
+        self.0.counter_value(self.0.get().await?)
     }
 
-    /// Adds a number at most once, and returns the total as the node knows it.
-    pub async fn add(&self, number: i64) -> Result<i64, ClientError> {
-        self.0.number(self.0.update(&Update::add(number.into())).await?)
+    /// Adds `delta` at most once, and returns the node's view of the total.
+    pub async fn add(&self, delta: i64) -> Result<i64, ClientError> {
+        self.0.counter_value(self.0.update(&Update::add(delta.into())).await?)
     }
 
-    /// A writer of its own. Not for strong buckets, where [`crate::StrongBucket::add`] counts exactly once.
+    /// Creates an exactly-once writer. In strong buckets, use [`crate::StrongBucket::add`] instead, which
+    /// already counts exactly once.
     pub fn writer(&self) -> CounterWriter {
         CounterWriter { object: self.0.clone(), last: None }
     }
 }
 
 impl CounterWriter {
-    /// Adds a number, and returns the total as the node knows it. Other nodes are asked for ten seconds if one fails.
-    pub async fn add(&mut self, number: i64) -> Result<i64, ClientError> {
+    /// Adds `delta` and returns the node's view of the total. If a node fails, retries on others for ten
+    /// seconds.
+    pub async fn add(&mut self, delta: i64) -> Result<i64, ClientError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = WallTime::default().after(now);
-        // After an error the total is in doubt, so a new id begins.
+        // After an error this writer's total is unknown, so start over with a new id.
         let tally = match self.last.take().filter(|last| last.since.after(RETRY_WINDOW / 2) > now) {
             Some(last) => {
-                Tally { sequence: last.sequence + 1, total: last.total + number.into(), ..last }
+                Tally { sequence: last.sequence + 1, total: last.total + delta.into(), ..last }
             }
-            None => Tally { writer: new_id(), sequence: 1, total: number.into(), since: now },
+            None => Tally { writer: new_id(), sequence: 1, total: delta.into(), since: now },
         };
         let total = self.object.update(&Update::Tally(tally)).await?;
         self.last = Some(Tally { since: now, ..tally });
-        self.object.number(total)
+        self.object.counter_value(total)
     }
 }
 
@@ -275,11 +286,11 @@ impl Set {
         match self.0.get().await? {
             None => Ok(BTreeSet::new()),
             Some(Document::Set(members)) => Ok(members),
-            Some(other) => Err(self.0.other_type(&other, Kind::Set)),
+            Some(other) => Err(self.0.wrong_type(&other, Kind::Set)),
         }
     }
 
-    /// Whether it has this member.
+    /// Whether the set contains `member`.
     pub async fn contains(&self, member: impl AsRef<[u8]>) -> Result<bool, ClientError> {
         Ok(self.0.member(member).await?.is_some())
     }
@@ -290,7 +301,9 @@ impl Set {
         members: impl IntoIterator<Item: Into<Bytes>>,
     ) -> Result<(), ClientError> {
         self.0
-            .update(&Update::Members(members.into_iter().map(|it| (it.into(), true)).collect()))
+            .update(&Update::Members(
+                members.into_iter().map(|member| (member.into(), true)).collect(),
+            ))
             .await
             .map(drop)
     }
@@ -301,7 +314,9 @@ impl Set {
         members: impl IntoIterator<Item: Into<Bytes>>,
     ) -> Result<(), ClientError> {
         self.0
-            .update(&Update::Members(members.into_iter().map(|it| (it.into(), false)).collect()))
+            .update(&Update::Members(
+                members.into_iter().map(|member| (member.into(), false)).collect(),
+            ))
             .await
             .map(drop)
     }
@@ -313,7 +328,7 @@ impl Map {
         match self.0.get().await? {
             None => Ok(BTreeMap::new()),
             Some(Document::Map(fields)) => Ok(fields),
-            Some(other) => Err(self.0.other_type(&other, Kind::Map)),
+            Some(other) => Err(self.0.wrong_type(&other, Kind::Map)),
         }
     }
 
@@ -322,7 +337,7 @@ impl Map {
         self.0.member(field).await
     }
 
-    /// Sets a field to bytes, of which the last write wins.
+    /// Sets a field to a last-write-wins value.
     pub async fn set(
         &self,
         field: impl Into<Bytes>,
@@ -331,14 +346,18 @@ impl Map {
         self.update(field, Update::Set(Document::Register(value.into()))).await.map(drop)
     }
 
-    /// Updates a field, and returns its value as the node knows it.
+    /// Updates a field, and returns the node's resulting value.
     pub async fn update(
         &self,
         field: impl Into<Bytes>,
         update: Update,
     ) -> Result<Option<Document>, ClientError> {
-        let after = self.0.update(&Update::Fields([(field.into(), Some(update))].into())).await?;
-        Ok(if let Some(Document::Map(fields)) = after { fields.into_values().next() } else { None })
+        let updated = self.0.update(&Update::Fields([(field.into(), Some(update))].into())).await?;
+        Ok(if let Some(Document::Map(fields)) = updated {
+            fields.into_values().next()
+        } else {
+            None
+        })
     }
 
     /// Removes a field.

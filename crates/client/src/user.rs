@@ -1,4 +1,4 @@
-//! Users: who may do what.
+//! Users and their permissions.
 
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -88,7 +88,7 @@ pub struct UserChanges {
 impl Client {
     /// All users.
     pub async fn users(&self) -> Result<UsersDocument, ClientError> {
-        self.document(Call::get("/v1/users".to_owned())).await
+        self.fetch_json(Call::get("/v1/users".to_owned())).await
     }
 
     /// Creates a user.
@@ -115,18 +115,18 @@ impl Client {
         name: &str,
         changes: &UserChanges,
     ) -> Result<UserDocument, ClientError> {
-        self.document(self.administration(method, user_path(name), &json!(changes))?).await
+        self.fetch_json(self.admin_call(method, user_path(name), &json!(changes))?).await
     }
 
     /// Removes a user.
     pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {
-        let call = self.administration(Method::DELETE, user_path(name), &Value::Null)?;
-        self.accepted(call).await.map(drop)
+        let call = self.admin_call(Method::DELETE, user_path(name), &Value::Null)?;
+        self.fetch_ok(call).await.map(drop)
     }
 
-    /// Removes all users. From then on, everybody may do everything.
+    /// Removes all users, which disables access control.
     pub async fn remove_all_users(&self) -> Result<(), ClientError> {
-        let call = self.administration(Method::DELETE, "/v1/users".to_owned(), &Value::Null)?;
-        self.accepted(call).await.map(drop)
+        let call = self.admin_call(Method::DELETE, "/v1/users".to_owned(), &Value::Null)?;
+        self.fetch_ok(call).await.map(drop)
     }
 }

@@ -1,4 +1,4 @@
-//! Groups the nodes of a large cluster by zone, for people.
+//! Groups the nodes of a large cluster by zone for display.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub fn by_zone<'a, T>(nodes: impl IntoIterator<Item = (&'a str, T)>) -> Vec<(&'a
         zones.entry(zone).or_default().push(node);
     }
     let mut zones: Vec<_> = zones.into_iter().collect();
-    zones.sort_by(|(one, _), (other, _)| natural_order(one, other));
+    zones.sort_by(|(a, _), (b, _)| natural_order(a, b));
     zones
 }
 
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zones_are_in_natural_order_and_keep_that_of_their_nodes() {
+    fn zones_sort_naturally_and_keep_node_order() {
         let nodes = [("rack10", "n5"), ("rack9", "n3"), ("rack10", "n1")];
         assert_eq!(by_zone(nodes), [("rack9", vec!["n3"]), ("rack10", vec!["n5", "n1"])]);
     }

@@ -7,9 +7,9 @@ mod c45f1c99;
 use std::fs;
 use std::path::Path;
 
-/// The source of all modules below a folder.
-fn sources(folder: &Path) -> Vec<String> {
-    let paths = fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("a file").path());
+/// Reads all source files under `dir`.
+fn sources(dir: &Path) -> Vec<String> {
+    let paths = fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("a file").path());
     let read = |path: std::path::PathBuf| {
         if path.is_dir() { sources(&path) } else { vec![fs::read_to_string(path).expect("text")] }
     };
@@ -20,11 +20,11 @@ fn sources(folder: &Path) -> Vec<String> {
 #[test]
 fn new_public_types_are_non_exhaustive() {
     let released = include_str!("released/c45f1c99.rs");
-    let released: Vec<&str> = released.split(|letter: char| !letter.is_alphanumeric()).collect();
-    let (mut new, mut exhaustive) = (Vec::new(), Vec::new());
+    let released: Vec<&str> = released.split(|c: char| !c.is_alphanumeric()).collect();
+    let (mut new_types, mut exhaustive) = (Vec::new(), Vec::new());
     for source in sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) {
         let lines: Vec<&str> = source.lines().collect();
-        for (at, line) in lines.iter().enumerate() {
+        for (index, line) in lines.iter().enumerate() {
             let Some(rest) = line.strip_prefix("pub struct ").or(line.strip_prefix("pub enum "))
             else {
                 continue;
@@ -33,13 +33,16 @@ fn new_public_types_are_non_exhaustive() {
             if released.contains(&name.as_str()) {
                 continue;
             }
-            let mut attributes = lines[..at].iter().rev().take_while(|line| !line.is_empty());
+            let mut attributes = lines[..index].iter().rev().take_while(|line| !line.is_empty());
             if !attributes.any(|line| *line == "#[non_exhaustive]") {
                 exhaustive.push(name.clone());
             }
-            new.push(name);
+            new_types.push(name);
         }
     }
-    assert!(new.contains(&"NodeReport".to_owned()), "the search has missed a type: {new:?}");
+    assert!(
+        new_types.contains(&"NodeReport".to_owned()),
+        "the search has missed a type: {new_types:?}"
+    );
     assert!(exhaustive.is_empty(), "mark these as #[non_exhaustive]: {exhaustive:?}");
 }

@@ -28,7 +28,7 @@ fn the_cart_loses_nothing() {
             }
             shopped
         };
-        let is_in_doubt = |shopped: &Result<cart::Shopped, _>| {
+        let is_in_doubt = |shopped: &Result<cart::ShopResult, _>| {
             shopped.as_ref().is_ok_and(|shopped| shopped.acknowledged.len() < 200)
         };
         let shopped = answered(shop, |shopped| shopped.is_err() || is_in_doubt(shopped));

@@ -1,4 +1,4 @@
-//! Finds the nodes that need attention, which a summary by zone must still name.
+//! Finds the nodes that need attention, so that a per-zone summary can still name them.
 
 use std::collections::BTreeMap;
 
@@ -7,28 +7,28 @@ use crate::human::natural_order;
 use crate::node::NodeDocument;
 
 /// A member and its own report, or the reason why it could not be queried.
-type Reported<'a> = (&'a MemberDocument, Result<&'a NodeDocument, &'a str>);
+type MemberReport<'a> = (&'a MemberDocument, Result<&'a NodeDocument, &'a str>);
 
-/// Each problem that some node has, worst first, with the names of those nodes in natural order.
+/// Lists the problems, worst first, each with the names of the affected nodes in natural order.
 pub fn needing_attention<'a>(
-    nodes: impl IntoIterator<Item = Reported<'a>>,
+    nodes: impl IntoIterator<Item = MemberReport<'a>>,
 ) -> Vec<(&'static str, Vec<&'a str>)> {
-    let mut found: BTreeMap<(usize, &'static str), Vec<&str>> = BTreeMap::new();
+    let mut by_problem: BTreeMap<(usize, &'static str), Vec<&str>> = BTreeMap::new();
     for node in nodes {
         for (rank, (problem, applies)) in checks(node).into_iter().enumerate() {
             if applies {
-                found.entry((rank, problem)).or_default().push(&node.0.name);
+                by_problem.entry((rank, problem)).or_default().push(&node.0.name);
             }
         }
     }
-    let sorted = found.into_iter().map(|((_, problem), mut names)| {
-        names.sort_by(|one, other| natural_order(one, other));
+    let sorted = by_problem.into_iter().map(|((_, problem), mut names)| {
+        names.sort_by(|a, b| natural_order(a, b));
         (problem, names)
     });
     sorted.collect()
 }
 
-fn checks((member, report): Reported<'_>) -> [(&'static str, bool); 9] {
+fn checks((member, report): MemberReport<'_>) -> [(&'static str, bool); 9] {
     let state = member.state.as_str();
     let reports = |check: fn(&NodeDocument) -> bool| report.is_ok_and(check);
     [
@@ -51,27 +51,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_node_with_a_problem_is_named_and_no_other() {
-        let well = NodeDocument::default;
+    fn lists_only_nodes_with_problems() {
+        let healthy = NodeDocument::default;
         let nodes = [
-            ("n1", "up", Some(well())),
+            ("n1", "up", Some(healthy())),
             ("n10", "down", None),
-            ("n2", "down", Some(well())),
-            ("n3", "joining", Some(well())),
+            ("n2", "down", Some(healthy())),
+            ("n3", "joining", Some(healthy())),
             ("n4", "up", None),
-            ("n5", "up", Some(NodeDocument { disk_reserved: true, set_aside: 1, ..well() })),
-            ("n6", "up", Some(NodeDocument { not_counting: 1, silent_shards: 1, ..well() })),
-            ("n7", "leaving", Some(well())),
+            ("n5", "up", Some(NodeDocument { disk_reserved: true, set_aside: 1, ..healthy() })),
+            ("n6", "up", Some(NodeDocument { not_counting: 1, silent_shards: 1, ..healthy() })),
+            ("n7", "leaving", Some(healthy())),
             ("n8", "removed", None),
         ]
         .map(|(name, state, report)| {
             let member = json!({ "name": name, "id": name, "state": state });
             (serde_json::from_value::<MemberDocument>(member).expect("a member"), report)
         });
-        let reported =
+        let reports =
             nodes.iter().map(|(member, report)| (member, report.as_ref().ok_or("refused")));
         assert_eq!(
-            needing_attention(reported),
+            needing_attention(reports),
             [
                 ("down", vec!["n2", "n10"]),
                 ("can't be queried", vec!["n4"]),

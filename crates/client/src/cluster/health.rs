@@ -1,5 +1,5 @@
-//! A cluster's health in words, for the person on call: whether it is healthy, which nodes are down
-//! and for how long, what still works, and what to do.
+//! Summarises a cluster's health for the on-call operator: its state, which nodes are down and for how long,
+//! what still works, and what to do.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,18 +16,18 @@ use crate::zones;
 /// How many replicas must answer a request by default.
 const QUORUM: usize = 2;
 /// In a large cluster, more nodes than this with one problem are counted instead of named.
-const MAX_NAMED: usize = 2;
+const MAX_NAMED_NODES: usize = 2;
 
 /// A cluster's health. Its `Display` is one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Health {
-    /// The health in one word.
+    /// The overall state.
     pub state: HealthState,
-    /// The problems, or that there are none.
+    /// A description of the problems, or a statement that there are none.
     pub what: String,
-    /// What still works.
+    /// The operations that still work.
     pub works: String,
-    /// What to do; empty if there is nothing to do.
+    /// The recommended actions, or an empty string.
     pub to_do: String,
     /// Partitions that have fewer copies in sync than they should, as their owners report.
     pub under_replicated: Vec<UnderReplicatedDocument>,
@@ -35,66 +35,73 @@ pub struct Health {
     pub endures: Option<EnduresDocument>,
 }
 
-/// A cluster's health in one word.
+/// A cluster's overall state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthState {
     /// Every node is up and has all its data.
     Healthy,
-    /// Something is missing, but requests are answered.
+    /// Some nodes or copies are missing, but requests succeed.
     Degraded,
     /// Requests fail.
     Failing,
 }
 
 impl Health {
-    /// Judges a cluster as one node sees it. `said` has each member's own report, in the order of the
-    /// cluster's members, or the reason why that member could not be queried.
+    /// Assesses a cluster from one node's view. `reports` holds each member's own report, or the reason why
+    /// it could not be queried, in member order.
     pub fn of<'a>(
         cluster: &ClusterDocument,
-        said: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
+        reports: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
     ) -> Self {
-        Self::judge(cluster, said, Wording::default())
+        Self::assess(cluster, reports, Wording::default())
     }
 
     /// Like [`Health::of`], worded for people: outages of a large cluster are summarised by zone. `departing` has the ids
     /// of the members whose replacement or removal is staged.
     pub fn summary<'a>(
         cluster: &ClusterDocument,
-        said: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
+        reports: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
         departing: &[String],
     ) -> Self {
-        Self::judge(
+        Self::assess(
             cluster,
-            said,
+            reports,
             Wording { by_zone: zones::is_large(cluster.members.len()), departing },
         )
     }
 
-    fn judge<'a>(
+    fn assess<'a>(
         cluster: &ClusterDocument,
-        said: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
+        reports: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
         wording: Wording<'_>,
     ) -> Self {
-        let mut members: Vec<Seen<'_>> =
-            cluster.members.iter().zip(said).map(|(member, said)| Seen { member, said }).collect();
-        let queried = members.iter().find(|seen| seen.member.hints.is_some());
-        if let Some(removed) = queried.filter(|seen| seen.said.is_ok_and(|said| said.removed)) {
-            return Self::of_removed(&removed.member.name);
+        let mut members: Vec<Seen<'_>> = cluster
+            .members
+            .iter()
+            .zip(reports)
+            .map(|(member, report)| Seen { member, report })
+            .collect();
+        let queried = members.iter().find(|node| node.member.hints.is_some());
+        if let Some(removed) = queried.filter(|node| node.report.is_ok_and(|report| report.removed))
+        {
+            return Self::for_removed_node(&removed.member.name);
         }
-        members.retain(|seen| !matches!(&*seen.member.state, "joining" | "removed"));
-        let lacking = under_replicated(&members);
-        let under_replicated: Vec<_> = lacking.iter().map(|it| it.reported.clone()).collect();
-        let endures = cluster.endures.map(|seen| lessened(seen, &members, &under_replicated));
+        members.retain(|node| !matches!(&*node.member.state, "joining" | "removed"));
+        let degraded = under_replicated(&members);
+        let under_replicated: Vec<_> =
+            degraded.iter().map(|partition| partition.report.clone()).collect();
+        let endures =
+            cluster.endures.map(|reported| adjust_tolerance(reported, &members, &under_replicated));
         let is_moving = cluster.transition.is_some();
-        let found = Found { members, lacking, is_moving, endures, wording };
-        let (state, works) = found.works();
-        let (what, to_do) = found.matters(state);
-        Self { state, what, works, to_do, under_replicated, endures }
+        let assessment = Assessment { members, degraded, is_moving, endures, wording };
+        let (state, works) = assessment.availability();
+        let (problems, actions) = assessment.diagnose(state);
+        Self { state, what: problems, works, to_do: actions, under_replicated, endures }
     }
 
-    /// The queried node was removed. What it knows of the cluster is out of date.
-    fn of_removed(name: &str) -> Self {
+    /// The health shown if the queried node was removed, so that its view of the cluster is stale.
+    fn for_removed_node(name: &str) -> Self {
         Self {
             state: HealthState::Failing,
             what: format!("{name} was removed from the cluster"),
@@ -123,7 +130,7 @@ impl fmt::Display for Health {
 
 struct Seen<'a> {
     member: &'a MemberDocument,
-    said: Result<&'a NodeDocument, &'a str>,
+    report: Result<&'a NodeDocument, &'a str>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -133,20 +140,20 @@ struct Wording<'a> {
     departing: &'a [String],
 }
 
-struct Found<'a> {
+struct Assessment<'a> {
     members: Vec<Seen<'a>>,
     /// Partitions that have too few copies in sync.
-    lacking: Vec<Lacking>,
-    /// Whether partitions move. Reads then go to the old owners, which the new ring doesn't show.
+    degraded: Vec<DegradedPartition>,
+    /// Whether partitions are moving. Reads then go to the old owners, which are not in the new ring.
     is_moving: bool,
     endures: Option<EnduresDocument>,
     wording: Wording<'a>,
 }
 
-impl Found<'_> {
+impl Assessment<'_> {
     /// The cluster's state, and what still works.
-    fn works(&self) -> (HealthState, String) {
-        let up = self.members.iter().filter(|seen| seen.member.state != "down").count();
+    fn availability(&self) -> (HealthState, String) {
+        let up = self.members.iter().filter(|node| node.member.state != "down").count();
         let needed = QUORUM.min(self.members.len());
         let without_copy = self.endures.map_or(0, |endures| endures.data.partitions_short);
         if self.members.is_empty() {
@@ -156,11 +163,11 @@ impl Found<'_> {
             let works = format!("Reads and writes that require {needed} nodes (the default) fail");
             return (HealthState::Failing, works);
         }
-        let with_room = self.members.iter().filter(|seen| {
-            seen.member.state != "down" && !seen.said.is_ok_and(|said| said.disk_reserved)
+        let with_space = self.members.iter().filter(|node| {
+            node.member.state != "down" && !node.report.is_ok_and(|report| report.disk_reserved)
         });
-        let has_room = with_room.count() >= needed;
-        let writes = if has_room { "Writes work" } else { "New values are refused" };
+        let has_space = with_space.count() >= needed;
+        let writes = if has_space { "Writes work" } else { "New values are refused" };
         if without_copy > 0 {
             let works = format!(
                 "{writes}; objects in {without_copy} of {} partitions can't be read, because no \
@@ -169,10 +176,10 @@ impl Found<'_> {
             );
             return (HealthState::Failing, works);
         }
-        // Every other node that is up answers, as an owner or as a fallback.
-        let unreadable = self.lacking.iter().filter(|lacking| {
-            let needed = QUORUM.min(lacking.reported.wanted as usize);
-            up.saturating_sub(lacking.unreadable) < needed
+        // Every other live node can respond, as an owner or as a fallback.
+        let unreadable = self.degraded.iter().filter(|partition| {
+            let needed = QUORUM.min(partition.report.wanted as usize);
+            up.saturating_sub(partition.unreadable) < needed
         });
         let unreadable = unreadable.count();
         if unreadable > 0 && !self.is_moving {
@@ -183,16 +190,16 @@ impl Found<'_> {
             );
             return (HealthState::Failing, works);
         }
-        if !has_room {
+        if !has_space {
             let works = "Reads and deletes work; new values are refused".to_owned();
             return (HealthState::Failing, works);
         }
-        let is_whole = self.down().next().is_none()
+        let is_healthy = self.down().next().is_none()
             && self.silent().next().is_none()
             && self.full().next().is_none()
-            && self.lacking.is_empty();
-        let state = if is_whole { HealthState::Healthy } else { HealthState::Degraded };
-        // No fallback votes for an owner of a strong key.
+            && self.degraded.is_empty();
+        let state = if is_healthy { HealthState::Healthy } else { HealthState::Degraded };
+        // Fallbacks can't vote on strong keys.
         let without_majority = self.endures.map_or(0, |endures| endures.quorum.partitions_short);
         if without_majority > 0 && self.down().next().is_some() {
             let works = format!(
@@ -206,135 +213,140 @@ impl Found<'_> {
     }
 
     /// The problems, worst first, and what to do about them.
-    fn matters(&self, state: HealthState) -> (String, String) {
+    fn diagnose(&self, state: HealthState) -> (String, String) {
         if self.members.is_empty() {
-            let to_do = "To let this node join one, run `stator cluster plan` on a member and \
+            let action = "To let this node join one, run `stator cluster plan` on a member and \
                          commit the plan";
-            return ("this node is not a member of a cluster".to_owned(), to_do.to_owned());
+            return ("this node is not a member of a cluster".to_owned(), action.to_owned());
         }
-        let mut what = Vec::new();
-        let mut to_do = Vec::new();
+        let mut problems = Vec::new();
+        let mut actions = Vec::new();
         let down: Vec<&Seen<'_>> = self.down().collect();
         if !down.is_empty() {
-            what.push(self.outage(&down));
-            to_do.extend(self.remedies(&down));
+            problems.push(self.outage(&down));
+            actions.extend(self.remedies(&down));
         }
         let silent: Vec<String> = self.silent().collect();
-        if self.wording.by_zone && silent.len() > MAX_NAMED {
-            what.push(format!("{} nodes can't be queried from here", silent.len()));
+        if self.wording.by_zone && silent.len() > MAX_NAMED_NODES {
+            problems.push(format!("{} nodes can't be queried from here", silent.len()));
         } else if !silent.is_empty() {
-            what.push(format!("{} can't be queried from here", listed(silent)));
+            problems.push(format!("{} can't be queried from here", join_names(silent)));
         }
         let full: Vec<String> = self.full().collect();
         if !full.is_empty() {
-            let names = listed(full);
-            what.push(format!(
+            let names = join_names(full);
+            problems.push(format!(
                 "the disk of {names} is nearly full, so new values are refused there"
             ));
-            to_do.push(format!("Free disk space on {names}"));
+            actions.push(format!("Free disk space on {names}"));
         }
-        // While a node is down, missing copies are no news.
-        if !self.lacking.is_empty() && down.is_empty() {
-            let (lacking, all) = (self.lacking.len(), self.partitions());
-            what.push(format!(
-                "{lacking} of {all} partitions have fewer copies in sync than they should"
+        // Missing copies are expected while a node is down, so don't report them.
+        if !self.degraded.is_empty() && down.is_empty() {
+            let (degraded, total) = (self.degraded.len(), self.partitions());
+            problems.push(format!(
+                "{degraded} of {total} partitions have fewer copies in sync than they should"
             ));
-            let wait = "They catch up automatically; until then, check with `stator cluster \
+            let advice = "They catch up automatically; until then, check with `stator cluster \
                         safe-to-stop` before you stop a node";
-            to_do.push(wait.to_owned());
-            if !self.is_moving && self.lacking.iter().any(|lacking| lacking.unreadable > 1) {
-                let lost = "If that has not begun after a minute, several nodes have lost their data \
+            actions.push(advice.to_owned());
+            if !self.is_moving && self.degraded.iter().any(|partition| partition.unreadable > 1) {
+                let advice = "If that has not begun after a minute, several nodes have lost their data \
                             at once: see \"A lost store\" in the manual";
-                to_do.push(lost.to_owned());
+                actions.push(advice.to_owned());
             }
         }
         if state == HealthState::Healthy {
-            what.push(match self.members.len() {
+            problems.push(match self.members.len() {
                 1 => "the only node is up and has the only copy of all data".to_owned(),
                 nodes => format!("all {nodes} nodes are up, and everything has all its copies"),
             });
         }
-        if what.is_empty() {
-            what.push("some partitions have no complete copy".to_owned());
+        if problems.is_empty() {
+            problems.push("some partitions have no complete copy".to_owned());
         }
-        (what.join("; "), to_do.join(". "))
+        (problems.join("; "), actions.join(". "))
     }
 
-    /// Which nodes are down, and for how long.
+    /// Describes which nodes are down, and for how long.
     fn outage(&self, down: &[&Seen<'_>]) -> String {
-        if !self.wording.by_zone || down.len() <= MAX_NAMED {
-            return listed(down.iter().map(|seen| {
-                let since = seen.member.silent_ms.map(lasted);
-                let name = &seen.member.name;
-                since.map_or_else(
+        if !self.wording.by_zone || down.len() <= MAX_NAMED_NODES {
+            return join_names(down.iter().map(|node| {
+                let downtime = node.member.silent_ms.map(format_millis);
+                let name = &node.member.name;
+                downtime.map_or_else(
                     || format!("{name} is down"),
-                    |since| format!("{name} has been down for {since}"),
+                    |downtime| format!("{name} has been down for {downtime}"),
                 )
             }));
         }
         let count = format!("{} of {} nodes", down.len(), self.members.len());
-        let mut text = match down.iter().filter_map(|seen| seen.member.silent_ms).max() {
-            Some(longest) => format!("{count} have been down for up to {}", lasted(longest)),
+        let mut text = match down.iter().filter_map(|node| node.member.silent_ms).max() {
+            Some(max_downtime) => {
+                format!("{count} have been down for up to {}", format_millis(max_downtime))
+            }
             None => format!("{count} are down"),
         };
-        let groups = zones::by_zone(down.iter().map(|seen| (&*seen.member.zone, seen)));
-        if self.members.iter().any(|seen| seen.member.zone != down[0].member.zone) {
-            let each = groups.iter().map(|(zone, nodes)| {
-                let amount = if self.is_whole(zone, nodes.len()) {
+        let groups = zones::by_zone(down.iter().map(|node| (&*node.member.zone, node)));
+        if self.members.iter().any(|node| node.member.zone != down[0].member.zone) {
+            let per_zone = groups.iter().map(|(zone, nodes)| {
+                let amount = if self.is_entire_zone(zone, nodes.len()) {
                     "all of".to_owned()
                 } else {
                     format!("{} in", nodes.len())
                 };
                 format!("{amount} zone {zone}")
             });
-            text = format!("{text} ({})", each.collect::<Vec<_>>().join(", "));
+            text = format!("{text} ({})", per_zone.collect::<Vec<_>>().join(", "));
         }
         text
     }
 
-    /// What to do about nodes that are down.
+    /// Recommends actions for the nodes that are down.
     fn remedies(&self, down: &[&Seen<'_>]) -> Vec<String> {
         // A node that answers this client is running: only its peers can't reach it.
-        let (cut_off, dead): (Vec<&Seen<'_>>, _) =
-            down.iter().copied().partition(|seen| seen.said.is_ok());
-        // Members are removed by a majority of all.
+        let (isolated, dead): (Vec<&Seen<'_>>, _) =
+            down.iter().copied().partition(|node| node.report.is_ok());
+        // Removing a member requires a majority of all members.
         let has_majority = 2 * dead.len() < self.members.len();
         let (departing, dead): (Vec<&Seen<'_>>, _) = dead
             .into_iter()
-            .partition(|seen| has_majority && self.wording.departing.contains(&seen.member.id));
-        let mut to_do = Vec::new();
+            .partition(|node| has_majority && self.wording.departing.contains(&node.member.id));
+        let mut actions = Vec::new();
         if !departing.is_empty() {
-            to_do.push(format!(
+            actions.push(format!(
                 "A change that takes {} out of the ring is staged: review it with `stator cluster plan`, and \
                  commit it",
                 self.names(&departing)
             ));
         }
         if !dead.is_empty() {
-            let way = if has_majority { "remove" } else { "recover" };
-            to_do.push(format!(
-                "Start {} again on the same data; if that is lost for good, see `stator cluster {way} --help`",
+            let subcommand = if has_majority { "remove" } else { "recover" };
+            actions.push(format!(
+                "Start {} again on the same data; if that is lost for good, see `stator cluster {subcommand} --help`",
                 self.names(&dead)
             ));
         }
-        if !cut_off.is_empty() {
-            let names = self.names(&cut_off);
+        if !isolated.is_empty() {
+            let names = self.names(&isolated);
             let names = names
                 .strip_prefix("the ")
                 .map_or_else(|| names.clone(), |rest| format!("The {rest}"));
-            to_do.push(format!(
+            actions.push(format!(
                 "{names} can be reached from here, so check the network between the nodes' peer ports"
             ));
         }
-        to_do
+        actions
     }
 
-    /// The names of nodes. In a large cluster, a zone stands for all of its nodes.
+    /// Lists the nodes by name. In a large cluster, a fully affected zone is named instead of its nodes.
     fn names(&self, nodes: &[&Seen<'_>]) -> String {
         let groups =
-            zones::by_zone(nodes.iter().map(|seen| (&*seen.member.zone, &seen.member.name)));
-        listed(groups.into_iter().flat_map(|(zone, names)| {
-            if self.wording.by_zone && names.len() > MAX_NAMED && self.is_whole(zone, names.len()) {
+            zones::by_zone(nodes.iter().map(|node| (&*node.member.zone, &node.member.name)));
+        join_names(groups.into_iter().flat_map(|(zone, names)| {
+            if self.wording.by_zone
+                && names.len() > MAX_NAMED_NODES
+                && self.is_entire_zone(zone, names.len())
+            {
                 vec![format!("the nodes of zone {zone}")]
             } else {
                 names.into_iter().cloned().collect()
@@ -342,117 +354,126 @@ impl Found<'_> {
         }))
     }
 
-    /// Whether a zone has no more than this many nodes.
-    fn is_whole(&self, zone: &str, nodes: usize) -> bool {
-        self.members.iter().filter(|seen| seen.member.zone == zone).count() == nodes
+    /// Whether `node_count` nodes make up the entire zone.
+    fn is_entire_zone(&self, zone: &str, node_count: usize) -> bool {
+        self.members.iter().filter(|node| node.member.zone == zone).count() == node_count
     }
 
     fn partitions(&self) -> u64 {
-        let said = self.members.iter().filter_map(|seen| seen.said.ok());
-        said.map(|said| said.ring_partitions).max().unwrap_or_default()
+        let reports = self.members.iter().filter_map(|node| node.report.ok());
+        reports.map(|report| report.ring_partitions).max().unwrap_or_default()
     }
 
     fn down(&self) -> impl Iterator<Item = &Seen<'_>> {
-        self.members.iter().filter(|seen| seen.member.state == "down")
+        self.members.iter().filter(|node| node.member.state == "down")
     }
 
     /// Members that are up but could not be queried.
     fn silent(&self) -> impl Iterator<Item = String> {
-        let silent = self.members.iter().filter(|s| s.member.state != "down" && s.said.is_err());
-        silent.map(|seen| seen.member.name.clone())
+        let silent = self.members.iter().filter(|s| s.member.state != "down" && s.report.is_err());
+        silent.map(|node| node.member.name.clone())
     }
 
     fn full(&self) -> impl Iterator<Item = String> {
-        let full = self.members.iter().filter(|s| s.said.is_ok_and(|said| said.disk_reserved));
-        full.map(|seen| seen.member.name.clone())
+        let full =
+            self.members.iter().filter(|s| s.report.is_ok_and(|report| report.disk_reserved));
+        full.map(|node| node.member.name.clone())
     }
 }
 
 /// A partition that has too few copies in sync.
-struct Lacking {
-    reported: UnderReplicatedDocument,
-    /// How many owners are up but don't answer reads of it, because they lost data. A copy may be readable
-    /// and not be in sync yet.
+struct DegradedPartition {
+    report: UnderReplicatedDocument,
+    /// The number of live owners that can't serve reads because they lost data. A copy can be readable before
+    /// it is in sync.
     unreadable: usize,
 }
 
-/// The owners' reports of partitions that lack copies. If owners disagree, the one that knows of most
-/// copies is right, since a node that has just come back knows only of its own. But each node knows best
-/// whether its own copy is readable.
-fn under_replicated(members: &[Seen<'_>]) -> Vec<Lacking> {
+/// Merges the owners' reports of under-replicated partitions. The report with the most copies wins, since a
+/// restarted node knows only its own. However, each node is authoritative on whether its own copy is
+/// readable.
+fn under_replicated(members: &[Seen<'_>]) -> Vec<DegradedPartition> {
     let mut reports: BTreeMap<u32, Vec<(&MemberDocument, &UnderReplicatedDocument)>> =
         BTreeMap::new();
-    for seen in members {
-        let said = seen.said.ok().and_then(|said| said.under_replicated.as_ref());
-        for reported in said.into_iter().flatten() {
-            reports.entry(reported.partition).or_default().push((seen.member, reported));
+    for node in members {
+        let partitions =
+            node.report.ok().and_then(|partitions| partitions.under_replicated.as_ref());
+        for report in partitions.into_iter().flatten() {
+            reports.entry(report.partition).or_default().push((node.member, report));
         }
     }
-    let judged = reports.into_values().filter_map(|reports| {
-        let lacks_itself = |(node, report): &&(&MemberDocument, &UnderReplicatedDocument)| {
+    let partitions = reports.into_values().filter_map(|reports| {
+        let omits_self = |(node, report): &&(&MemberDocument, &UnderReplicatedDocument)| {
             !report.in_sync.contains(&node.name)
         };
         let unreadable: Vec<&MemberDocument> =
-            reports.iter().filter(lacks_itself).map(|(node, _)| *node).collect();
-        let longest =
-            reports.iter().map(|(_, report)| *report).max_by_key(|it| it.in_sync.len())?;
-        let mut reported = longest.clone();
-        reported.in_sync.retain(|name| !unreadable.iter().any(|node| node.name == *name));
+            reports.iter().filter(omits_self).map(|(node, _)| *node).collect();
+        let best =
+            reports.iter().map(|(_, report)| *report).max_by_key(|report| report.in_sync.len())?;
+        let mut report = best.clone();
+        report.in_sync.retain(|name| !unreadable.iter().any(|node| node.name == *name));
         let unreadable = unreadable.iter().filter(|node| node.state != "down").count();
-        Some(Lacking { reported, unreadable })
+        Some(DegradedPartition { report, unreadable })
     });
-    judged.collect()
+    partitions.collect()
 }
 
-/// The tolerable losses as one node reports them, lowered by what the partitions' owners know better.
-fn lessened(
-    seen: EnduresDocument,
+/// Lowers one node's estimate of the tolerable losses using the owners' more accurate reports.
+fn adjust_tolerance(
+    reported: EnduresDocument,
     members: &[Seen<'_>],
-    lacking: &[UnderReplicatedDocument],
+    degraded: &[UnderReplicatedDocument],
 ) -> EnduresDocument {
-    if lacking.is_empty() {
-        return seen;
+    if degraded.is_empty() {
+        return reported;
     }
     let zones: BTreeMap<&str, &str> =
-        members.iter().map(|seen| (&*seen.member.name, &*seen.member.zone)).collect();
+        members.iter().map(|node| (&*node.member.name, &*node.member.zone)).collect();
     let copies = || {
-        lacking.iter().map(|lacking| Copies {
-            zones: lacking.in_sync.iter().filter_map(|node| zones.get(&**node).copied()).collect(),
-            target: lacking.wanted as usize,
+        degraded.iter().map(|partition| Copies {
+            zones: partition
+                .in_sync
+                .iter()
+                .filter_map(|node| zones.get(&**node).copied())
+                .collect(),
+            target: partition.wanted as usize,
         })
     };
-    let queried = members.iter().find(|seen| seen.member.hints.is_some());
-    let own = queried.and_then(|seen| seen.said.ok()?.under_replicated.as_ref());
-    let less = |seen: LossesDocument, needed: u8| {
-        let found = tolerance(copies(), needed);
-        // Of its own partitions, the queried node may know less than the other owners.
-        let is_short = |own: &&UnderReplicatedDocument| {
-            own.in_sync.len() < usize::from(needed).min(own.wanted as usize)
+    let queried = members.iter().find(|node| node.member.hints.is_some());
+    let local_reports = queried.and_then(|node| node.report.ok()?.under_replicated.as_ref());
+    let adjust = |reported: LossesDocument, needed: u8| {
+        let computed = tolerance(copies(), needed);
+        // The queried node may know less about its own partitions than their other owners do.
+        let is_short = |report: &&UnderReplicatedDocument| {
+            report.in_sync.len() < usize::from(needed).min(report.wanted as usize)
         };
-        let own_short = own.into_iter().flatten().filter(is_short).count() as u32;
+        let local_short = local_reports.into_iter().flatten().filter(is_short).count() as u32;
         LossesDocument {
-            nodes: seen.nodes.min(found.nodes),
-            zones: seen.zones.min(found.zones),
-            partitions_short: seen
+            nodes: reported.nodes.min(computed.nodes),
+            zones: reported.zones.min(computed.zones),
+            partitions_short: reported
                 .partitions_short
-                .saturating_sub(own_short)
-                .max(found.under_replicated),
+                .saturating_sub(local_short)
+                .max(computed.under_replicated),
         }
     };
-    let wanted = lacking.iter().map(|lacking| lacking.wanted).max().unwrap_or(1);
-    EnduresDocument { data: less(seen.data, 1), quorum: less(seen.quorum, (wanted / 2 + 1) as u8) }
+    let replicas = degraded.iter().map(|partition| partition.wanted).max().unwrap_or(1);
+    EnduresDocument {
+        data: adjust(reported.data, 1),
+        quorum: adjust(reported.quorum, (replicas / 2 + 1) as u8),
+    }
 }
 
 /// `n1`, `n1 and n2`, `n1, n2 and n3`, without duplicates.
-fn listed(names: impl IntoIterator<Item = String>) -> String {
+fn join_names(names: impl IntoIterator<Item = String>) -> String {
     let mut names: Vec<String> = names.into_iter().collect();
-    names.sort_by(|one, other| natural_order(one, other));
+    names.sort_by(|a, b| natural_order(a, b));
     names.dedup();
     let Some(last) = names.pop() else { return String::new() };
     if names.is_empty() { last } else { format!("{} and {last}", names.join(", ")) }
 }
 
-fn lasted(millis: u64) -> String {
+fn format_millis(millis: u64) -> String {
     humantime::format_duration(Duration::from_secs(millis / 1000)).to_string()
 }
 

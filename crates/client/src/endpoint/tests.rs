@@ -5,7 +5,7 @@ fn parse(text: &str) -> Result<String, InvalidEndpoint> {
 }
 
 #[test]
-fn takes_a_host_and_a_port_with_or_without_scheme() {
+fn scheme_is_optional() {
     for text in ["http://127.0.0.1:7411", "127.0.0.1:7411", "http://127.0.0.1:7411/"] {
         assert_eq!(parse(text).as_deref(), Ok("http://127.0.0.1:7411"), "{text}");
     }
@@ -18,7 +18,7 @@ fn takes_a_host_and_a_port_with_or_without_scheme() {
 }
 
 #[test]
-fn names_what_is_wrong() {
+fn errors_state_reason() {
     let cases = [
         ("https://:7411", "host is missing"),
         ("rediss://n1:7412", "neither http nor https"),
@@ -28,8 +28,8 @@ fn names_what_is_wrong() {
         ("http://n1:99999", "port"),
         ("", "empty"),
     ];
-    for (text, why) in cases {
+    for (text, reason) in cases {
         let error = parse(text).expect_err(text).to_string();
-        assert!(error.contains(why), "{text}: {error}");
+        assert!(error.contains(reason), "{text}: {error}");
     }
 }

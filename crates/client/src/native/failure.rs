@@ -1,5 +1,4 @@
-//! Errors of nodes in this crate's types, the same as through HTTP, and whether another node may be
-//! asked.
+//! Converts node errors to the same types as HTTP errors, and decides whether to retry on another node.
 
 use stator_core::protocol::request::Outcome as CoreOutcome;
 use stator_core::protocol::request::RequestError;
@@ -9,20 +8,20 @@ use crate::error::ClientError;
 use crate::outcome::{Effect, Outcome};
 use crate::problem::Problem;
 
-/// Where a retry may help, if it is safe.
+/// Where a failed call can be retried safely and usefully.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Again {
-    /// At another node, and a little later at all of them.
+pub(super) enum Retry {
+    /// On another node, and on all nodes again after a backoff.
     Anywhere,
-    /// At one other node, which may see more of the cluster.
+    /// On one other node, which may reach more of the cluster.
     Once,
-    /// Nowhere: the request itself is impossible, or its outcome is unknown.
+    /// The request is invalid, or its outcome is unknown.
     Never,
 }
 
-impl Again {
+impl Retry {
     /// Where to retry a call that ended with this error.
-    pub(super) const fn of(error: &CallError, effect: Effect) -> Self {
+    pub(super) const fn for_error(error: &CallError, effect: Effect) -> Self {
         match error {
             CallError::Behind | CallError::Unsupported { .. } => Self::Anywhere,
             CallError::Request(error) => match error {
@@ -42,20 +41,20 @@ impl Again {
     }
 }
 
-/// A node's error with the statuses and names of the HTTP API, so that callers need not know which
-/// protocol a request used.
-pub(super) fn told(error: &CallError, effect: Effect) -> ClientError {
+/// Converts a node's error to the HTTP API's status and slug, so that callers need not know which protocol
+/// was used.
+pub(super) fn client_error(error: &CallError, effect: Effect) -> ClientError {
     let (status, slug, title) = kind(error, effect);
     let outcome = match error {
         CallError::Request(error) if error.outcome() == CoreOutcome::Indeterminate => {
-            effect.doubt()
+            effect.unacked_outcome()
         }
         _ => Outcome::Refused,
     };
     problem((status, slug, title), error.to_string(), outcome)
 }
 
-/// The error for a request that is invalid in itself. Nothing was sent.
+/// The error for a request that fails local validation. Nothing was sent.
 pub(super) fn refused(kind: (u16, &str, &str), detail: String) -> ClientError {
     problem(kind, detail, Outcome::Refused)
 }

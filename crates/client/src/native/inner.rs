@@ -1,4 +1,4 @@
-//! What clones of a client share: connections, the ring as it was learned, and how fast nodes are.
+//! State shared by a client's clones: connections, the topology and node latencies.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use stator_core::ring::RingVersion;
 use stator_wire::client::{CallRequest, CallResponse};
 use stator_wire::secret::ClientKey;
 
+use super::convert;
+use super::discovery::Discovery;
 use super::latency::Latencies;
-use super::learning::Learning;
-use super::order::{Coordinators, Judge, Readers};
+use super::order::{Coordinators, Ranker, Readers};
 use super::pool::Pool;
-use super::run::{Done, Failed, Request};
-use super::told;
+use super::run::{Failure, Request, SourcedResponse};
 use super::topology::Topology;
 use crate::error::ClientError;
 use crate::human::clamp_duration;
@@ -25,25 +25,25 @@ use crate::transport::Client;
 #[derive(Debug)]
 pub(crate) struct Inner {
     pool: Pool,
-    learning: Learning,
-    reads: Latencies,
-    writes: Latencies,
+    discovery: Discovery,
+    read_latencies: Latencies,
+    write_latencies: Latencies,
     pub(crate) readers: Readers,
     coordinators: Coordinators,
-    /// For starting tasks that outlive the request that needs them.
+    /// Used to spawn tasks that outlive the request that triggers them.
     this: std::sync::Weak<Self>,
 }
 
-pub(crate) fn mismatched(done: &Done, effect: Effect) -> ClientError {
+pub(crate) fn unexpected_response(reply: &SourcedResponse, effect: Effect) -> ClientError {
     ClientError::Protocol {
-        endpoint: done.by.to_string(),
+        endpoint: reply.node.to_string(),
         detail: "it answers a different request".to_owned(),
-        outcome: effect.doubt(),
+        outcome: effect.unacked_outcome(),
     }
 }
 
 impl Inner {
-    /// Starts without a ring, which is learned with the first request.
+    /// Starts without a ring. The first request fetches it.
     pub(crate) fn new(
         key: ClientKey,
         seeds: Vec<String>,
@@ -55,9 +55,9 @@ impl Inner {
                 key,
                 endpoints.iter().find_map(|client| client.endpoint().credentials()),
             ),
-            learning: Learning::new(seeds, endpoints.to_vec()),
-            reads: Latencies::default(),
-            writes: Latencies::default(),
+            discovery: Discovery::new(seeds, endpoints.to_vec()),
+            read_latencies: Latencies::default(),
+            write_latencies: Latencies::default(),
             readers: Readers::default(),
             coordinators,
             this: this.clone(),
@@ -67,38 +67,41 @@ impl Inner {
     pub(crate) async fn write(
         &self,
         key: &ObjectKey,
-        ask: CallRequest,
+        request: CallRequest,
         options: &RequestOptions,
-    ) -> Result<(Written, Option<Versions>), Failed> {
-        let done = self.carry_out(key, ask, Effect::Write, options).await?;
-        match done.answer {
-            CallResponse::Written(reply) => Ok(told::written(&reply)),
-            _ => Err(Failed { error: mismatched(&done, Effect::Write), nobody: false }),
+    ) -> Result<(Written, Option<Versions>), Failure> {
+        let result = self.execute(key, request, Effect::Write, options).await?;
+        match result.response {
+            CallResponse::Written(reply) => Ok(convert::written(&reply)),
+            _ => Err(Failure {
+                error: unexpected_response(&result, Effect::Write),
+                all_unreachable: false,
+            }),
         }
     }
 
-    /// Sends a request to a node that has the key. Its boxed future is compiled in this crate, and not
-    /// again in each one that uses a client.
-    pub(crate) fn carry_out<'a>(
+    /// Sends a request to a replica of the key. The future is boxed so that it is compiled once here, instead
+    /// of in every dependent crate.
+    pub(crate) fn execute<'a>(
         &'a self,
         key: &'a ObjectKey,
-        ask: CallRequest,
+        request: CallRequest,
         effect: Effect,
         options: &'a RequestOptions,
-    ) -> BoxFuture<'a, Result<Done, Failed>> {
+    ) -> BoxFuture<'a, Result<SourcedResponse, Failure>> {
         Box::pin(async move {
-            let failed = |error| Failed { error, nobody: false };
-            let timeout: Duration = told::timeout(options).map_err(failed)?;
-            let until = Instant::now() + clamp_duration(timeout);
-            if self.learning.is_due() {
+            let failure = |error| Failure { error, all_unreachable: false };
+            let timeout: Duration = convert::timeout(options).map_err(failure)?;
+            let deadline = Instant::now() + clamp_duration(timeout);
+            if self.discovery.is_refresh_due() {
                 self.refresh(None);
             }
-            let topology = self.learning.known(&self.pool).await.map_err(|error| {
-                let nobody = matches!(error, ClientError::Unreachable { .. });
-                Failed { error, nobody }
+            let topology = self.discovery.get_or_bootstrap(&self.pool).await.map_err(|error| {
+                let all_unreachable = matches!(error, ClientError::Unreachable { .. });
+                Failure { error, all_unreachable }
             })?;
             let nodes = self.nodes(&topology, key, effect);
-            Request { ask, effect, nodes, until, inner: self }.run().await
+            Request { call: request, effect, nodes, deadline, inner: self }.run().await
         })
     }
 
@@ -108,19 +111,19 @@ impl Inner {
         key: &ObjectKey,
         effect: Effect,
     ) -> Vec<stator_core::identity::NodeId> {
-        let judge = Judge { topology, pool: &self.pool, latencies: self.latencies(effect) };
+        let ranker = Ranker { topology, pool: &self.pool, latencies: self.latencies(effect) };
         if self.coordinators == Coordinators::Anyone {
-            return judge.shuffled();
+            return ranker.shuffled();
         }
         let reader = match effect {
             Effect::Read => None,
-            Effect::Write => self.readers.of(key.token()),
+            Effect::Write => self.readers.get(key.token()),
         };
-        judge.order(topology.preference(key), reader)
+        ranker.order(topology.preference(key), reader)
     }
 
     pub(crate) fn topology(&self) -> Arc<Topology> {
-        self.learning.topology()
+        self.discovery.topology()
     }
 
     pub(crate) const fn pool(&self) -> &Pool {
@@ -129,27 +132,27 @@ impl Inner {
 
     pub(crate) const fn latencies(&self, effect: Effect) -> &Latencies {
         match effect {
-            Effect::Read => &self.reads,
-            Effect::Write => &self.writes,
+            Effect::Read => &self.read_latencies,
+            Effect::Write => &self.write_latencies,
         }
     }
 
-    /// Learns the ring again if an answer names a newer one.
-    pub(crate) fn saw(&self, ring: RingVersion) {
-        if ring > self.learning.topology().version() {
+    /// Refreshes the topology if a response carries a newer ring version.
+    pub(crate) fn observe_ring(&self, ring: RingVersion) {
+        if ring > self.discovery.topology().version() {
             self.refresh(Some(ring));
         }
     }
 
-    /// Learns the ring again in the background.
-    pub(crate) fn refresh(&self, newer: Option<RingVersion>) {
+    /// Refreshes the topology in the background.
+    pub(crate) fn refresh(&self, min_version: Option<RingVersion>) {
         let Some(this) = self.this.upgrade() else { return };
         tokio::spawn(async move {
-            this.learning.refresh(&this.pool, newer).await;
-            let topology = this.learning.topology();
-            let is_there = |node| topology.address(node).is_some();
-            this.reads.keep(is_there);
-            this.writes.keep(is_there);
+            this.discovery.refresh(&this.pool, min_version).await;
+            let topology = this.discovery.topology();
+            let is_member = |node| topology.address(node).is_some();
+            this.read_latencies.retain(is_member);
+            this.write_latencies.retain(is_member);
         });
     }
 }

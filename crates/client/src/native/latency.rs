@@ -1,9 +1,8 @@
-//! How fast nodes are, and how long a read usually takes.
+//! Tracks per-node latency and the typical duration of reads.
 //!
-//! The cost of a node is a moving average of its latency, which rises fast and falls slowly, times
-//! its calls under way (as in Finagle's balancer). A node that stalls is therefore avoided after one
-//! or two slow answers. Without new measurements the average fades to zero, so that a node that was
-//! slow once is tried again.
+//! A node's cost is a moving average of its latency, which rises fast and falls slowly, times its in-flight
+//! calls (as in Finagle's balancer). A stalling node is therefore avoided after one or two slow responses.
+//! Without new samples the average decays to zero, so that a once slow node is tried again.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -13,181 +12,186 @@ use stator_core::identity::NodeId;
 
 use super::lock;
 
-/// The time constant by which old measurements fade.
-const FADES_WITHIN: Duration = Duration::from_secs(10);
-/// The weight in the average of a slower answer, and of a faster one.
-const RISE: f64 = 0.5;
-const FALL: f64 = 0.1;
-/// The number of recent reads that define the usual latency.
-const WINDOW: usize = 256;
-/// The usual latency is calculated again after this many reads.
-const EVERY: usize = 32;
-/// A read is slow if it takes longer than this part of the recent ones.
-const SLOW_PART: f64 = 0.95;
-/// When a read is slow before anything has been measured.
-const SLOW_AT_FIRST: Duration = Duration::from_millis(20);
-/// Faster reads are never slow: the clock and the scheduler are no more precise.
-const NEVER_BELOW: Duration = Duration::from_millis(1);
-/// One read in this many may be hedged, and this many in a burst, so that a cluster that is slow as a
-/// whole does not get twice as many requests.
+/// The time constant of the average's exponential decay.
+const DECAY_TIME: Duration = Duration::from_secs(10);
+/// The weights of a sample above and below the current average.
+const RISE_WEIGHT: f64 = 0.5;
+const FALL_WEIGHT: f64 = 0.1;
+/// The number of recent reads from which the hedge delay is computed.
+const WINDOW_SIZE: usize = 256;
+/// The hedge delay is recomputed after this many reads.
+const READS_PER_UPDATE: usize = 32;
+/// A read is hedged once it exceeds this quantile of recent reads.
+const HEDGE_QUANTILE: f64 = 0.95;
+/// The hedge delay until enough reads have been measured.
+const INITIAL_HEDGE_DELAY: Duration = Duration::from_millis(20);
+/// Shorter delays are below the precision of the timer and the scheduler.
+const MIN_HEDGE_DELAY: Duration = Duration::from_millis(1);
+/// The rate and burst size of the token bucket for hedges. It keeps a uniformly slow cluster from getting
+/// twice as many requests.
 const READS_PER_HEDGE: f64 = 10.0;
-const HEDGES: f64 = 10.0;
+const MAX_HEDGE_BURST: f64 = 10.0;
 
-/// How fast each node is, and how many calls of this client it has.
+/// Each node's latency and number of in-flight calls from this client.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies {
-    nodes: Mutex<BTreeMap<NodeId, Measure>>,
-    reads: Mutex<Reads>,
+    nodes: Mutex<BTreeMap<NodeId, NodeLatency>>,
+    reads: Mutex<ReadStats>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Measure {
+struct NodeLatency {
     seconds: f64,
-    at: Instant,
-    under_way: u32,
+    updated_at: Instant,
+    in_flight: u32,
 }
 
 #[derive(Debug)]
-struct Reads {
+struct ReadStats {
     /// The durations of recent reads, in arbitrary order.
     seconds: Vec<f64>,
     next: usize,
-    slow: Duration,
-    hedges: f64,
+    hedge_delay: Duration,
+    hedge_tokens: f64,
 }
 
-impl Default for Reads {
+impl Default for ReadStats {
     fn default() -> Self {
-        Self { seconds: Vec::new(), next: 0, slow: SLOW_AT_FIRST, hedges: HEDGES }
+        Self {
+            seconds: Vec::new(),
+            next: 0,
+            hedge_delay: INITIAL_HEDGE_DELAY,
+            hedge_tokens: MAX_HEDGE_BURST,
+        }
     }
 }
 
-/// A call that is under way.
+/// Tracks an in-flight call, and records its duration on drop.
 #[derive(Debug)]
-pub(crate) struct UnderWay<'a> {
+pub(crate) struct CallGuard<'a> {
     latencies: &'a Latencies,
     node: NodeId,
-    since: Instant,
-    ended: Ended,
+    started_at: Instant,
+    outcome: CallOutcome,
 }
 
-/// How a call ended, which decides what its duration means.
+/// How a call ended, which determines how its duration is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ended {
-    /// The caller gave up; the answer would have taken longer.
-    CutOff,
-    Answered,
-    /// It was not sent, or its connection broke: its duration means nothing.
+enum CallOutcome {
+    /// The caller gave up, so the duration is only a lower bound.
+    Cancelled,
+    Completed,
+    /// The call wasn't sent or its connection broke, so the duration is meaningless.
     NotSent,
 }
 
 impl Latencies {
-    /// Begins a call to a node.
-    pub(crate) fn begin(&self, node: NodeId) -> UnderWay<'_> {
+    /// Starts tracking a call to `node`.
+    pub(crate) fn start(&self, node: NodeId) -> CallGuard<'_> {
         let now = Instant::now();
         let mut nodes = lock(&self.nodes);
-        let fresh = Measure { seconds: 0.0, at: now, under_way: 0 };
-        nodes.entry(node).or_insert(fresh).under_way += 1;
-        UnderWay { latencies: self, node, since: now, ended: Ended::CutOff }
+        let initial = NodeLatency { seconds: 0.0, updated_at: now, in_flight: 0 };
+        nodes.entry(node).or_insert(initial).in_flight += 1;
+        CallGuard { latencies: self, node, started_at: now, outcome: CallOutcome::Cancelled }
     }
 
     /// The expected cost of asking a node: lower is better, 0 if nothing is known.
     pub(crate) fn cost(&self, node: NodeId) -> f64 {
         let nodes = lock(&self.nodes);
-        let Some(measure) = nodes.get(&node) else { return 0.0 };
-        measure.faded(Instant::now()) * f64::from(measure.under_way + 1)
+        let Some(latency) = nodes.get(&node) else { return 0.0 };
+        latency.decayed(Instant::now()) * f64::from(latency.in_flight + 1)
     }
 
     /// Forgets nodes that left.
-    pub(crate) fn keep(&self, is_there: impl Fn(NodeId) -> bool) {
-        lock(&self.nodes).retain(|node, measure| measure.under_way > 0 || is_there(*node));
+    pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        lock(&self.nodes).retain(|node, latency| latency.in_flight > 0 || is_member(*node));
     }
 
-    /// How long a read that begins now may take before another node is asked as well.
-    pub(crate) fn slow(&self) -> Duration {
+    /// Returns the delay before a new read is hedged, and credits that read to the hedge budget.
+    pub(crate) fn start_read(&self) -> Duration {
         let mut reads = lock(&self.reads);
-        reads.hedges = (reads.hedges + 1.0 / READS_PER_HEDGE).min(HEDGES);
-        reads.slow
+        reads.hedge_tokens = (reads.hedge_tokens + 1.0 / READS_PER_HEDGE).min(MAX_HEDGE_BURST);
+        reads.hedge_delay
     }
 
-    /// Whether another node may be asked for a slow read; if so, this uses up one hedge.
-    pub(crate) fn may_hedge(&self) -> bool {
+    /// Takes one token from the hedge budget. Returns `false` if none is left.
+    pub(crate) fn try_hedge(&self) -> bool {
         let mut reads = lock(&self.reads);
-        let may = reads.hedges >= 1.0;
-        if may {
-            reads.hedges -= 1.0;
+        let allowed = reads.hedge_tokens >= 1.0;
+        if allowed {
+            reads.hedge_tokens -= 1.0;
         }
-        may
+        allowed
     }
 
-    /// Records how long a read took, however many nodes were asked.
-    pub(crate) fn read_took(&self, took: Duration) {
+    /// Records a read's total duration, across all its attempts.
+    pub(crate) fn record_read(&self, elapsed: Duration) {
         let mut reads = lock(&self.reads);
         let next = reads.next;
-        if reads.seconds.len() < WINDOW {
-            reads.seconds.push(took.as_secs_f64());
+        if reads.seconds.len() < WINDOW_SIZE {
+            reads.seconds.push(elapsed.as_secs_f64());
         } else {
-            reads.seconds[next] = took.as_secs_f64();
+            reads.seconds[next] = elapsed.as_secs_f64();
         }
-        reads.next = (next + 1) % WINDOW;
-        if reads.next.is_multiple_of(EVERY) {
+        reads.next = (next + 1) % WINDOW_SIZE;
+        if reads.next.is_multiple_of(READS_PER_UPDATE) {
             let mut sorted = reads.seconds.clone();
             sorted.sort_unstable_by(f64::total_cmp);
-            let at = (sorted.len() as f64 * SLOW_PART) as usize;
-            let slow = sorted.get(at).or(sorted.last()).copied().unwrap_or_default();
-            reads.slow = Duration::from_secs_f64(slow).max(NEVER_BELOW);
+            let index = (sorted.len() as f64 * HEDGE_QUANTILE) as usize;
+            let quantile = sorted.get(index).or(sorted.last()).copied().unwrap_or_default();
+            reads.hedge_delay = Duration::from_secs_f64(quantile).max(MIN_HEDGE_DELAY);
         }
     }
 
-    /// Records an answer that took exactly this long.
+    /// Records a response with exactly this latency.
     #[cfg(test)]
-    pub(crate) fn measured(&self, node: NodeId, took: Duration) {
-        self.begin(node).was_not_sent();
-        self.end(node, took, Ended::Answered);
+    pub(crate) fn record_sample(&self, node: NodeId, elapsed: Duration) {
+        self.start(node).discard();
+        self.end(node, elapsed, CallOutcome::Completed);
     }
 
-    fn end(&self, node: NodeId, took: Duration, ended: Ended) {
-        if let Some(measure) = lock(&self.nodes).get_mut(&node) {
-            measure.under_way = measure.under_way.saturating_sub(1);
-            measure.observe(took.as_secs_f64(), ended, Instant::now());
+    fn end(&self, node: NodeId, elapsed: Duration, outcome: CallOutcome) {
+        if let Some(latency) = lock(&self.nodes).get_mut(&node) {
+            latency.in_flight = latency.in_flight.saturating_sub(1);
+            latency.observe(elapsed.as_secs_f64(), outcome, Instant::now());
         }
     }
 }
 
-impl Measure {
-    fn faded(&self, now: Instant) -> f64 {
-        let age = now.saturating_duration_since(self.at).as_secs_f64();
-        self.seconds * (-age / FADES_WITHIN.as_secs_f64()).exp()
+impl NodeLatency {
+    fn decayed(&self, now: Instant) -> f64 {
+        let age = now.saturating_duration_since(self.updated_at).as_secs_f64();
+        self.seconds * (-age / DECAY_TIME.as_secs_f64()).exp()
     }
 
-    fn observe(&mut self, seconds: f64, ended: Ended, now: Instant) {
-        let faded = self.faded(now);
-        let weight = match ended {
-            Ended::NotSent => return,
-            Ended::CutOff if seconds <= faded => return,
+    fn observe(&mut self, seconds: f64, outcome: CallOutcome, now: Instant) {
+        let decayed = self.decayed(now);
+        let weight = match outcome {
+            CallOutcome::NotSent => return,
+            CallOutcome::Cancelled if seconds <= decayed => return,
             _ if self.seconds == 0.0 => 1.0,
-            _ if seconds > faded => RISE,
-            _ => FALL,
+            _ if seconds > decayed => RISE_WEIGHT,
+            _ => FALL_WEIGHT,
         };
-        (self.seconds, self.at) = (faded + weight * (seconds - faded), now);
+        (self.seconds, self.updated_at) = (decayed + weight * (seconds - decayed), now);
     }
 }
 
-impl UnderWay<'_> {
-    /// Ends the call with an answer.
-    pub(crate) fn was_answered(mut self) {
-        self.ended = Ended::Answered;
+impl CallGuard<'_> {
+    /// Marks the call as completed.
+    pub(crate) fn complete(mut self) {
+        self.outcome = CallOutcome::Completed;
     }
 
     /// Ends the call without measuring the node's speed.
-    pub(crate) fn was_not_sent(mut self) {
-        self.ended = Ended::NotSent;
+    pub(crate) fn discard(mut self) {
+        self.outcome = CallOutcome::NotSent;
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        self.latencies.end(self.node, self.since.elapsed(), self.ended);
+        self.latencies.end(self.node, self.started_at.elapsed(), self.outcome);
     }
 }
 

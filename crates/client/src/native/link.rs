@@ -1,9 +1,9 @@
-//! One connection to one node, with many calls at a time that are answered in any order.
+//! One connection to one node. Calls are multiplexed, and responses arrive in any order.
 //!
-//! The rule: when the connection ends, every waiting caller learns whether its call was sent. A call
-//! is marked as sent before its first byte is.
+//! Invariant: when the connection ends, every waiting caller learns whether its call was sent. A call is
+//! marked as sent before its first byte is written.
 
-mod talk;
+mod driver;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,12 +25,12 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-use self::talk::Outgoing;
+use self::driver::Outgoing;
 use crate::credentials::Credentials;
 use crate::transport::upload_time;
 
-/// How long signing in may take. Nodes answer a wrong password late.
-const SIGN_IN: Duration = Duration::from_secs(3);
+/// The timeout for signing in. Nodes delay their response to a wrong password.
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why no connection was made. Nothing was sent.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -41,24 +41,24 @@ pub(crate) enum DialError {
     /// A node answers but refuses this client.
     #[error("{0}")]
     Refused(String),
-    /// A different node answers than was expected.
-    #[error("{found} answers at this address, not {meant}")]
-    Another {
+    /// The address belongs to a different node than expected.
+    #[error("{actual} answers at this address, not {expected}")]
+    WrongNode {
         /// The expected node.
-        meant: NodeId,
-        /// The node that answers.
-        found: NodeId,
+        expected: NodeId,
+        /// The node that responded.
+        actual: NodeId,
     },
 }
 
-/// Why a call got no answer.
+/// Why a call got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
-    /// It was not sent.
+pub(crate) enum LinkError {
+    /// The call was not sent.
     NotSent(String),
     /// The connection broke after at least a part of the call was sent.
     Broken(String),
-    /// It was sent, but no answer came in time.
+    /// The call was sent, but no response arrived in time.
     TimedOut,
 }
 
@@ -66,45 +66,45 @@ pub(crate) enum NoAnswer {
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
     calls: mpsc::Sender<Outgoing>,
-    room: Arc<Semaphore>,
-    heard: Arc<AtomicU64>,
+    permits: Arc<Semaphore>,
+    read_count: Arc<AtomicU64>,
 }
 
-/// How a client proves who it is to a node.
+/// The key and credentials that a client authenticates with.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) key: ClientKey,
-    /// The user. Without one the client is `native`.
+    /// The user's credentials. Without them, the client acts as the user `native`.
     pub(crate) credentials: Option<Credentials>,
 }
 
-/// Connects to the node at an address, which must be `meant` if that is given.
+/// Connects to `address`, and checks the node's id against `expected` if given.
 pub(crate) async fn dial(
     address: &str,
-    meant: Option<NodeId>,
+    expected: Option<NodeId>,
     identity: &Identity,
-    within: Duration,
+    max_wait: Duration,
 ) -> Result<(Link, Welcome), DialError> {
-    let greeted = timeout(within, greet(address, &identity.key)).await.unwrap_or_else(|_| {
-        Err(DialError::Unreachable(format!("no answer within {} ms", within.as_millis())))
+    let result = timeout(max_wait, handshake(address, &identity.key)).await.unwrap_or_else(|_| {
+        Err(DialError::Unreachable(format!("no answer within {} ms", max_wait.as_millis())))
     });
-    let (stream, admitted, raw) = greeted?;
-    let ClientEstablished { transport, welcome } = admitted;
-    if let Some(meant) = meant.filter(|meant| *meant != welcome.node) {
-        return Err(DialError::Another { meant, found: welcome.node });
+    let (stream, session, raw) = result?;
+    let ClientEstablished { transport, welcome } = session;
+    if let Some(expected) = expected.filter(|expected| *expected != welcome.node) {
+        return Err(DialError::WrongNode { expected, actual: welcome.node });
     }
     let (calls, outgoing) = mpsc::channel(MAX_CALLS);
-    let heard = Arc::new(AtomicU64::new(0));
-    tokio::spawn(talk::talk(stream, transport, raw, outgoing, Arc::clone(&heard)));
-    let room = Arc::new(Semaphore::new(MAX_CALLS));
-    let link = Link { calls, room, heard };
+    let read_count = Arc::new(AtomicU64::new(0));
+    tokio::spawn(driver::run(stream, transport, raw, outgoing, Arc::clone(&read_count)));
+    let permits = Arc::new(Semaphore::new(MAX_CALLS));
+    let link = Link { calls, permits, read_count };
     if let Some(credentials) = &identity.credentials {
         link.sign_in(credentials).await?;
     }
     Ok((link, welcome))
 }
 
-async fn greet(
+async fn handshake(
     address: &str,
     key: &ClientKey,
 ) -> Result<(TcpStream, ClientEstablished, BytesMut), DialError> {
@@ -113,12 +113,12 @@ async fn greet(
     stream.set_nodelay(true).map_err(unreachable)?;
     let name = concat!("stator-client ", env!("CARGO_PKG_VERSION")).to_owned();
     let hello = ClientHello { protocols: CLIENT_PROTOCOLS, name, cipher: Cipher::fastest() };
-    let (initiator, first) = ClientInitiator::new(key, &hello).map_err(refused)?;
-    stream.write_all(&first).await.map_err(unreachable)?;
+    let (initiator, hello_bytes) = ClientInitiator::new(key, &hello).map_err(refused)?;
+    stream.write_all(&hello_bytes).await.map_err(unreachable)?;
     let mut raw = BytesMut::new();
-    let answer = loop {
-        if let Some(answer) = take_message(&mut raw).map_err(refused)? {
-            break answer;
+    let response = loop {
+        if let Some(response) = take_message(&mut raw).map_err(refused)? {
+            break response;
         }
         match stream.read_buf(&mut raw).await {
             Ok(0) => return Err(refused(HandshakeError::NoResponse)),
@@ -130,13 +130,13 @@ async fn greet(
             Err(error) => return Err(unreachable(error)),
         }
     };
-    let mut admitted = initiator.finish(&answer).map_err(refused)?;
+    let mut session = initiator.finish(&response).map_err(refused)?;
     // The node accepts calls only after a first record has proved that this handshake is no replay.
     let mut proof = BytesMut::new();
-    let sealed = admitted.transport.sealer.seal(&[], &mut proof);
+    let sealed = session.transport.sealer.seal(&[], &mut proof);
     sealed.map_err(|error| DialError::Refused(error.to_string()))?;
     stream.write_all(&proof).await.map_err(unreachable)?;
-    Ok((stream, admitted, raw))
+    Ok((stream, session, raw))
 }
 
 fn refused(error: HandshakeError) -> DialError {
@@ -153,19 +153,19 @@ fn refused(error: HandshakeError) -> DialError {
 }
 
 impl Link {
-    /// Makes the connection that of a user.
+    /// Authenticates the connection as a user.
     async fn sign_in(&self, credentials: &Credentials) -> Result<(), DialError> {
         let (name, secret) = match credentials {
             Credentials::Password { user, password } => (user.clone(), password.clone()),
             Credentials::Token(token) => (String::new(), token.clone()),
         };
-        let ask = CallRequest::SignIn { name, secret: secret.into() };
+        let request = CallRequest::SignIn { name, secret: secret.into() };
         match self
-            .call(ask, Instant::now() + SIGN_IN, Duration::ZERO)
+            .call(request, Instant::now() + SIGN_IN_TIMEOUT, Duration::ZERO)
             .await
-            .map(|answer| answer.outcome)
+            .map(|response| response.outcome)
         {
-            // Nodes that don't know this call know no users.
+            // Nodes that predate this call have no users.
             Ok(Ok(_) | Err(CallError::Unsupported { .. })) => Ok(()),
             Ok(Err(error)) => Err(DialError::Refused(error.to_string())),
             Err(_) => Err(DialError::Unreachable("no answer while signing in".to_owned())),
@@ -173,51 +173,51 @@ impl Link {
     }
 
     /// Whether both are the same connection.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn same_connection(&self, other: &Self) -> bool {
         self.calls.same_channel(&other.calls)
     }
 
-    /// How often the node has sent anything. If this stands still while a call waits, the node's
-    /// machine may be gone.
-    pub(crate) fn heard(&self) -> u64 {
-        self.heard.load(Ordering::Relaxed)
+    /// The number of reads from the socket. If it stops growing while a call waits, the node's machine may be
+    /// gone.
+    pub(crate) fn read_count(&self) -> u64 {
+        self.read_count.load(Ordering::Relaxed)
     }
 
-    /// Whether it still accepts calls.
+    /// Whether the link still accepts calls.
     pub(crate) fn is_open(&self) -> bool {
         !self.calls.is_closed()
     }
 
-    /// Makes a call and waits for its answer until the deadline, and for `grace` after it. A large value
-    /// may take longer to arrive.
+    /// Sends a call and waits for its response until `deadline` plus `grace`. A large value gets extra time
+    /// for its upload.
     pub(crate) async fn call(
         &self,
-        ask: CallRequest,
-        until: Instant,
+        request: CallRequest,
+        deadline: Instant,
         grace: Duration,
-    ) -> Result<NodeResponse, NoAnswer> {
+    ) -> Result<NodeResponse, LinkError> {
         let sent = Arc::new(AtomicBool::new(false));
-        let upload = upload_time(value_size(&ask));
-        let mut asked = std::pin::pin!(async {
-            // As long as the link is held, only the end of the connection closes these two.
-            let gone = || NoAnswer::NotSent("the connection is closed".to_owned());
-            let _place = self.room.acquire().await.map_err(|_| gone())?;
-            let (reply, answer) = oneshot::channel();
-            let outgoing = Outgoing { ask, until, reply, sent: Arc::clone(&sent) };
-            self.calls.send(outgoing).await.map_err(|_| gone())?;
-            answer.await.map_err(|_| NoAnswer::Broken("the connection is closed".to_owned()))?
+        let upload_timeout = upload_time(value_size(&request));
+        let mut call = std::pin::pin!(async {
+            // While the link is held, the semaphore and the channel only close when the connection ends.
+            let closed = || LinkError::NotSent("the connection is closed".to_owned());
+            let _permit = self.permits.acquire().await.map_err(|_| closed())?;
+            let (reply, response) = oneshot::channel();
+            let outgoing = Outgoing { request, deadline, reply, sent: Arc::clone(&sent) };
+            self.calls.send(outgoing).await.map_err(|_| closed())?;
+            response.await.map_err(|_| LinkError::Broken("the connection is closed".to_owned()))?
         });
-        let left = until.saturating_duration_since(Instant::now()) + grace;
-        let mut outcome = timeout(left, &mut asked).await;
+        let remaining = deadline.saturating_duration_since(Instant::now()) + grace;
+        let mut outcome = timeout(remaining, &mut call).await;
         if outcome.is_err() && sent.load(Ordering::SeqCst) {
-            outcome = timeout(upload, &mut asked).await;
+            outcome = timeout(upload_timeout, &mut call).await;
         }
-        match outcome.unwrap_or(Err(NoAnswer::TimedOut)) {
-            // A call that was not taken up was never sent, however the wait ended.
-            Err(NoAnswer::Broken(why)) if !sent.load(Ordering::SeqCst) => {
-                Err(NoAnswer::NotSent(why))
+        match outcome.unwrap_or(Err(LinkError::TimedOut)) {
+            // A call that the writer never picked up was not sent, however the wait ended.
+            Err(LinkError::Broken(reason)) if !sent.load(Ordering::SeqCst) => {
+                Err(LinkError::NotSent(reason))
             }
-            Err(NoAnswer::TimedOut) if !sent.load(Ordering::SeqCst) => Err(NoAnswer::NotSent(
+            Err(LinkError::TimedOut) if !sent.load(Ordering::SeqCst) => Err(LinkError::NotSent(
                 "the connection had no room for another call before the deadline".to_owned(),
             )),
             outcome => outcome,
@@ -226,8 +226,8 @@ impl Link {
 }
 
 /// The size of the value that a call sends.
-fn value_size(ask: &CallRequest) -> usize {
-    match ask {
+fn value_size(request: &CallRequest) -> usize {
+    match request {
         CallRequest::Put { request: PutRequest { value: NewValue::Value(value), .. }, .. } => {
             value.bytes.len()
         }
@@ -235,8 +235,8 @@ fn value_size(ask: &CallRequest) -> usize {
     }
 }
 
-/// An address as it appears in errors.
-pub(crate) fn shown(address: &str) -> String {
+/// Formats an address for error messages.
+pub(crate) fn display_address(address: &str) -> String {
     format!("{address} (native)")
 }
 

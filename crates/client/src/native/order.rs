@@ -1,6 +1,6 @@
-//! Which nodes to ask for a key, best first: primaries before all others, and fast nodes before slow
-//! ones. A write goes first to the node that answered the last read of the key: that node has what
-//! was read, and so the next read finds the write (the paper, 5).
+//! Ranks the nodes for a key: primaries before all others, and fast nodes before slow ones. A write goes
+//! first to the node that served the key's last read. That node has the version that was read, and the next
+//! read is likely to see the write (the paper, 5).
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
@@ -14,9 +14,8 @@ use super::lock;
 use super::pool::Pool;
 use super::topology::{Preference, Topology};
 
-/// How many keys are remembered with the node that answered their last read; new ones replace old
-/// ones.
-const REMEMBERED: usize = 4096;
+/// The number of keys whose last reader is cached. On a collision, the new key wins.
+const READER_SLOTS: usize = 4096;
 
 /// Which nodes coordinate requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,73 +28,75 @@ pub enum Coordinators {
 }
 
 /// The token of a key, and the node that answered the key's last read.
-type Read = Option<(Token, NodeId)>;
+type ReaderSlot = Option<(Token, NodeId)>;
 
 /// The nodes that answered the last reads, by key.
 #[derive(Debug)]
-pub(crate) struct Readers(Mutex<Box<[Read]>>);
+pub(crate) struct Readers(Mutex<Box<[ReaderSlot]>>);
 
 impl Default for Readers {
     fn default() -> Self {
-        Self(Mutex::new(vec![None; REMEMBERED].into()))
+        Self(Mutex::new(vec![None; READER_SLOTS].into()))
     }
 }
 
 impl Readers {
     /// Records which node was the first to answer a read.
-    pub(crate) fn answered(&self, token: Token, node: NodeId) {
-        lock(&self.0)[place(token)] = Some((token, node));
+    pub(crate) fn record(&self, token: Token, node: NodeId) {
+        lock(&self.0)[slot_index(token)] = Some((token, node));
     }
 
     /// The node that answered the last read of a key.
-    pub(crate) fn of(&self, token: Token) -> Option<NodeId> {
-        lock(&self.0)[place(token)].filter(|(of, _)| *of == token).map(|(_, node)| node)
+    pub(crate) fn get(&self, token: Token) -> Option<NodeId> {
+        lock(&self.0)[slot_index(token)]
+            .filter(|(cached, _)| *cached == token)
+            .map(|(_, node)| node)
     }
 }
 
-fn place(token: Token) -> usize {
-    token.get() as usize % REMEMBERED
+fn slot_index(token: Token) -> usize {
+    token.get() as usize % READER_SLOTS
 }
 
-/// What nodes are compared by.
-pub(crate) struct Judge<'a> {
+/// Ranks nodes by health and latency.
+pub(crate) struct Ranker<'a> {
     pub(crate) topology: &'a Topology,
     pub(crate) pool: &'a Pool,
     pub(crate) latencies: &'a Latencies,
 }
 
-impl Judge<'_> {
-    /// The nodes for a key, best first. `first` precedes the other primaries unless it is doubtful.
+impl Ranker<'_> {
+    /// The nodes for a key, best first. `first` precedes the other primaries unless it is suspect.
     pub(crate) fn order(&self, preference: Preference, first: Option<NodeId>) -> Vec<NodeId> {
         let Preference { mut primaries, mut others } = preference;
         primaries.sort_by(|a, b| self.cost(*a).total_cmp(&self.cost(*b)));
         let first = first.and_then(|first| primaries.iter().position(|node| *node == first));
-        if let Some(at) = first
-            && !self.is_doubtful(primaries[at])
+        if let Some(index) = first
+            && !self.is_suspect(primaries[index])
         {
-            primaries[..=at].rotate_right(1);
+            primaries[..=index].rotate_right(1);
         }
-        others.sort_by_key(|node| self.is_doubtful(*node));
+        others.sort_by_key(|node| self.is_suspect(*node));
         primaries.extend(others);
         primaries
     }
 
-    /// All nodes in random order, doubtful ones last.
+    /// All nodes in random order, with suspect ones last.
     pub(crate) fn shuffled(&self) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.topology.nodes().map(|(node, _)| node).collect();
-        let chance = RandomState::new();
-        nodes.sort_by_cached_key(|node| (self.is_doubtful(*node), chance.hash_one(node.get())));
+        let hasher = RandomState::new();
+        nodes.sort_by_cached_key(|node| (self.is_suspect(*node), hasher.hash_one(node.get())));
         nodes
     }
 
-    fn is_doubtful(&self, node: NodeId) -> bool {
-        self.topology.suspects(node) || self.pool.is_left_alone(node)
+    fn is_suspect(&self, node: NodeId) -> bool {
+        self.topology.suspects(node) || self.pool.is_backing_off(node)
     }
 
-    /// A doubtful node costs more than any other.
+    /// A suspect node costs more than any other.
     fn cost(&self, node: NodeId) -> f64 {
-        let doubt = if self.is_doubtful(node) { 1e6 } else { 0.0 };
-        doubt + self.latencies.cost(node)
+        let penalty = if self.is_suspect(node) { 1e6 } else { 0.0 };
+        penalty + self.latencies.cost(node)
     }
 }
 

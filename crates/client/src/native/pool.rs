@@ -1,7 +1,7 @@
-//! Links to nodes: one for each node, opened when it is needed, and opened again after it breaks.
+//! One link per node, opened on demand and reopened after it breaks.
 //!
-//! A node that could not be reached is left alone for a moment, so that requests go straight to other
-//! nodes while it is down.
+//! After a failed dial, the pool backs off briefly, so that requests go straight to other nodes while one is
+//! down.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -15,10 +15,10 @@ use super::link::{DialError, Identity, Link, dial};
 use super::lock;
 use crate::credentials::Credentials;
 
-/// How long a node that could not be reached is left alone.
-const LEFT_ALONE: Duration = Duration::from_millis(250);
+/// The backoff after a failed dial.
+const DIAL_BACKOFF: Duration = Duration::from_millis(250);
 /// How long connecting may take.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The links of one client.
 #[derive(Debug)]
@@ -30,9 +30,9 @@ pub(crate) struct Pool {
 #[derive(Debug, Default)]
 struct Slot {
     link: Mutex<Option<Link>>,
-    failed: Mutex<Option<(Instant, DialError)>>,
+    last_failure: Mutex<Option<(Instant, DialError)>>,
     /// Held by the task that is dialling.
-    dialling: AsyncMutex<()>,
+    dial_lock: AsyncMutex<()>,
 }
 
 impl Slot {
@@ -40,10 +40,10 @@ impl Slot {
         lock(&self.link).clone().filter(Link::is_open)
     }
 
-    fn failed_lately(&self) -> Option<DialError> {
-        let failed = lock(&self.failed);
-        let (at, error) = failed.as_ref()?;
-        (at.elapsed() < LEFT_ALONE).then(|| error.clone())
+    fn recent_failure(&self) -> Option<DialError> {
+        let last_failure = lock(&self.last_failure);
+        let (at, error) = last_failure.as_ref()?;
+        (at.elapsed() < DIAL_BACKOFF).then(|| error.clone())
     }
 }
 
@@ -54,7 +54,7 @@ impl Pool {
         Self { identity, slots: Mutex::default() }
     }
 
-    /// What links are made with.
+    /// The identity that links authenticate with.
     pub(crate) const fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -64,29 +64,29 @@ impl Pool {
         &self,
         node: NodeId,
         address: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Link, DialError> {
         let slot = Arc::clone(lock(&self.slots).entry(node).or_default());
         if let Some(link) = slot.open_link() {
             return Ok(link);
         }
-        let within = within.min(CONNECT);
-        let turn = tokio::time::timeout(within, slot.dialling.lock()).await;
-        let _turn = turn.map_err(|_| DialError::Unreachable("still connecting".to_owned()))?;
+        let timeout = timeout.min(CONNECT_TIMEOUT);
+        let guard = tokio::time::timeout(timeout, slot.dial_lock.lock()).await;
+        let _guard = guard.map_err(|_| DialError::Unreachable("still connecting".to_owned()))?;
         if let Some(link) = slot.open_link() {
             return Ok(link);
         }
-        if let Some(error) = slot.failed_lately() {
+        if let Some(error) = slot.recent_failure() {
             return Err(error);
         }
-        match dial(address, Some(node), &self.identity, within).await {
+        match dial(address, Some(node), &self.identity, timeout).await {
             Ok((link, _)) => {
                 *lock(&slot.link) = Some(link.clone());
-                *lock(&slot.failed) = None;
+                *lock(&slot.last_failure) = None;
                 Ok(link)
             }
             Err(error) => {
-                *lock(&slot.failed) = Some((Instant::now(), error.clone()));
+                *lock(&slot.last_failure) = Some((Instant::now(), error.clone()));
                 Err(error)
             }
         }
@@ -100,25 +100,25 @@ impl Pool {
         }
     }
 
-    /// Uses a link for no more calls: the next one opens a new link, which fails soon if the node's
-    /// machine is gone. Calls under way keep the old link until they end.
-    pub(crate) fn give_up(&self, node: NodeId, link: &Link) {
+    /// Removes a link from the pool. The next call dials again, which fails fast if the node's machine is
+    /// gone. In-flight calls keep the old link until they end.
+    pub(crate) fn evict(&self, node: NodeId, link: &Link) {
         let slot = lock(&self.slots).get(&node).cloned();
         let Some(slot) = slot else { return };
         let mut current = lock(&slot.link);
-        if current.as_ref().is_some_and(|current| current.is(link)) {
+        if current.as_ref().is_some_and(|current| current.same_connection(link)) {
             *current = None;
         }
     }
 
     /// Whether a node could not be reached a moment ago.
-    pub(crate) fn is_left_alone(&self, node: NodeId) -> bool {
+    pub(crate) fn is_backing_off(&self, node: NodeId) -> bool {
         let slot = lock(&self.slots).get(&node).cloned();
-        slot.is_some_and(|slot| slot.open_link().is_none() && slot.failed_lately().is_some())
+        slot.is_some_and(|slot| slot.open_link().is_none() && slot.recent_failure().is_some())
     }
 
     /// Drops links to nodes that left.
-    pub(crate) fn keep(&self, is_there: impl Fn(NodeId) -> bool) {
-        lock(&self.slots).retain(|node, _| is_there(*node));
+    pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        lock(&self.slots).retain(|node, _| is_member(*node));
     }
 }

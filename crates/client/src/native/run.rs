@@ -1,11 +1,11 @@
-//! One request: which nodes are asked, when another one is, and what the result means.
+//! Runs one request, with retries and hedging.
 //!
 //! ```text
-//! nodes in order   first ── answer ──────────────> done
+//! nodes in order   first ── response ────────────> done
 //!                    │ not sent, or refused and safe: the next node, at once
 //!                    │ a slow read:                   the next node as well (a hedge)
 //!                    │ a write, sent but unanswered:  indeterminate, no other node is asked
-//!                    └ all nodes asked:               a pause, then all again, until the deadline
+//!                    └ all nodes tried:               back off, then start over, until the deadline
 //! ```
 
 use std::time::{Duration, Instant};
@@ -15,141 +15,144 @@ use futures_util::stream::FuturesUnordered;
 use stator_core::identity::NodeId;
 use stator_wire::client::{CallError, CallRequest, CallResponse, Denial, NodeResponse};
 
-use super::failure::{Again, told};
+use super::discovery::dial_error;
+use super::failure::{Retry, client_error};
 use super::latency::Latencies;
-use super::learning::no_link;
-use super::link::{NoAnswer, shown};
+use super::link::{LinkError, display_address};
 use crate::error::ClientError;
 use crate::native::inner::Inner;
 use crate::outcome::Effect;
 
-/// How long after the deadline a node's own answer may still arrive.
-const GRACE: Duration = Duration::from_secs(1);
-/// The first pause before all nodes are asked again; each later one is four times as long.
-const PAUSE: Duration = Duration::from_millis(10);
-/// How often all nodes are asked at most.
-const ROUNDS: u32 = 4;
+/// How long after the deadline to wait for the node's own response.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The backoff after the first round. It quadruples with each round.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+/// The maximum number of passes over all nodes.
+const MAX_ROUNDS: u32 = 4;
 
 /// A request, ready to be sent to any node.
 pub(crate) struct Request<'a> {
-    pub(crate) ask: CallRequest,
+    pub(crate) call: CallRequest,
     pub(crate) effect: Effect,
     pub(crate) nodes: Vec<NodeId>,
-    pub(crate) until: Instant,
+    pub(crate) deadline: Instant,
     pub(crate) inner: &'a Inner,
 }
 
-/// The answer to a request, and the node that gave it.
-pub(crate) struct Done {
-    pub(crate) answer: CallResponse,
-    pub(crate) by: NodeId,
+/// A response and the node that sent it.
+pub(crate) struct SourcedResponse {
+    pub(crate) response: CallResponse,
+    pub(crate) node: NodeId,
 }
 
 /// Why a request failed.
-pub(crate) struct Failed {
+pub(crate) struct Failure {
     pub(crate) error: ClientError,
     /// Whether no node could be reached at all. Then HTTP may be tried.
-    pub(crate) nobody: bool,
+    pub(crate) all_unreachable: bool,
 }
 
 enum Attempt {
-    Answered(NodeId, NodeResponse),
-    /// It was never sent.
+    Response(NodeId, NodeResponse),
+    /// The call was never sent.
     NotSent(ClientError),
-    /// It was sent, and its outcome is unknown.
+    /// The call was sent, and its outcome is unknown.
     Unknown(ClientError),
 }
 
 impl Request<'_> {
     /// Sends the request until it succeeds, can't succeed, or has an unknown outcome.
-    pub(crate) async fn run(self) -> Result<Done, Failed> {
-        let (mut nobody, mut rounds, mut pause) = (true, 1, PAUSE);
+    pub(crate) async fn run(self) -> Result<SourcedResponse, Failure> {
+        let (mut all_unreachable, mut rounds, mut backoff) = (true, 1, INITIAL_BACKOFF);
         loop {
-            let (failed, again) = match self.round(nobody).await {
-                Ok(done) => return Ok(done),
-                Err(failed) => failed,
+            let (failure, retry) = match self.round(all_unreachable).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
             };
-            let is_late = rounds == ROUNDS || Instant::now() + pause >= self.until;
-            if is_late || again != Again::Anywhere {
-                return Err(failed);
+            let is_exhausted = rounds == MAX_ROUNDS || Instant::now() + backoff >= self.deadline;
+            if is_exhausted || retry != Retry::Anywhere {
+                return Err(failure);
             }
             self.inner.refresh(None);
-            tokio::time::sleep(pause).await;
-            (nobody, rounds, pause) = (failed.nobody, rounds + 1, 4 * pause);
+            tokio::time::sleep(backoff).await;
+            (all_unreachable, rounds, backoff) = (failure.all_unreachable, rounds + 1, 4 * backoff);
         }
     }
 
-    /// Asks one node after another, and for a slow read an additional one at the same time.
-    async fn round(&self, nobody_so_far: bool) -> Result<Done, (Failed, Again)> {
-        let begun = Instant::now();
-        let mut left = self.nodes.iter().copied();
-        let mut running = FuturesUnordered::new();
-        let mut nobody = nobody_so_far;
-        let mut last: Option<(ClientError, Again)> = None;
-        let mut others = u32::MAX;
+    /// Tries the nodes in order, and hedges a slow read on one more node.
+    async fn round(&self, unreachable_so_far: bool) -> Result<SourcedResponse, (Failure, Retry)> {
+        let started_at = Instant::now();
+        let mut candidates = self.nodes.iter().copied();
+        let mut attempts = FuturesUnordered::new();
+        let mut all_unreachable = unreachable_so_far;
+        let mut last_error: Option<(ClientError, Retry)> = None;
+        let mut remaining_retries = u32::MAX;
         let mut may_hedge = self.effect == Effect::Read;
-        let slow = if may_hedge { self.latencies().slow() } else { Duration::ZERO };
-        let mut hedge_at = std::pin::pin!(tokio::time::sleep(slow));
-        running.extend(left.next().map(|node| self.attempt(node)));
+        let hedge_delay = if may_hedge { self.latencies().start_read() } else { Duration::ZERO };
+        let mut hedge_timer = std::pin::pin!(tokio::time::sleep(hedge_delay));
+        attempts.extend(candidates.next().map(|node| self.attempt(node)));
         loop {
             let attempt = tokio::select! {
                 biased;
-                Some(attempt) = running.next() => attempt,
-                () = &mut hedge_at, if may_hedge && !running.is_empty() => {
+                Some(attempt) = attempts.next() => attempt,
+                () = &mut hedge_timer, if may_hedge && !attempts.is_empty() => {
                     may_hedge = false;
-                    if self.latencies().may_hedge() {
-                        running.extend(left.next().map(|node| self.attempt(node)));
+                    if self.latencies().try_hedge() {
+                        attempts.extend(candidates.next().map(|node| self.attempt(node)));
                     }
                     continue;
                 }
                 else => break,
             };
-            let (error, again) = match attempt {
-                Attempt::Answered(by, NodeResponse { ring, outcome, .. }) => {
-                    nobody = false;
-                    self.inner.saw(ring);
+            let (error, retry) = match attempt {
+                Attempt::Response(responder, NodeResponse { ring, outcome, .. }) => {
+                    all_unreachable = false;
+                    self.inner.observe_ring(ring);
                     match outcome {
-                        Ok(answer) => {
+                        Ok(response) => {
                             if self.effect == Effect::Read {
-                                self.latencies().read_took(begun.elapsed());
+                                self.latencies().record_read(started_at.elapsed());
                             }
-                            return Ok(Done { answer, by });
+                            return Ok(SourcedResponse { response, node: responder });
                         }
-                        Err(error) => (told(&error, self.effect), Again::of(&error, self.effect)),
+                        Err(error) => (
+                            client_error(&error, self.effect),
+                            Retry::for_error(&error, self.effect),
+                        ),
                     }
                 }
                 Attempt::NotSent(error) => {
                     // A node that refuses the client key is reachable: a fallback to HTTP would hide
                     // the refusal.
-                    nobody &= !matches!(error, ClientError::KeyRefused { .. });
-                    (error, Again::Anywhere)
+                    all_unreachable &= !matches!(error, ClientError::KeyRefused { .. });
+                    (error, Retry::Anywhere)
                 }
                 Attempt::Unknown(error) => {
-                    nobody = false;
-                    let again = match self.effect {
-                        Effect::Read => Again::Anywhere,
-                        Effect::Write => Again::Never,
+                    all_unreachable = false;
+                    let retry = match self.effect {
+                        Effect::Read => Retry::Anywhere,
+                        Effect::Write => Retry::Never,
                     };
-                    (error, again)
+                    (error, retry)
                 }
             };
-            match again {
-                Again::Never => return Err((Failed { error, nobody }, again)),
-                Again::Once => others = others.min(1),
-                Again::Anywhere => {}
+            match retry {
+                Retry::Never => return Err((Failure { error, all_unreachable }, retry)),
+                Retry::Once => remaining_retries = remaining_retries.min(1),
+                Retry::Anywhere => {}
             }
-            last = Some(worse(last, (error, again)));
-            if running.is_empty() && others > 0 && Instant::now() < self.until {
-                others = others.saturating_sub(1);
-                running.extend(left.next().map(|node| self.attempt(node)));
+            last_error = Some(pick_error(last_error, (error, retry)));
+            if attempts.is_empty() && remaining_retries > 0 && Instant::now() < self.deadline {
+                remaining_retries = remaining_retries.saturating_sub(1);
+                attempts.extend(candidates.next().map(|node| self.attempt(node)));
             }
         }
-        let (error, again) = last.unwrap_or_else(|| {
+        let (error, retry) = last_error.unwrap_or_else(|| {
             let endpoint = "any address".to_owned();
             let cause = "no node of the cluster is known".to_owned();
-            (ClientError::Unreachable { endpoint, cause }, Again::Never)
+            (ClientError::Unreachable { endpoint, cause }, Retry::Never)
         });
-        Err((Failed { error, nobody }, again))
+        Err((Failure { error, all_unreachable }, retry))
     }
 
     fn latencies(&self) -> &Latencies {
@@ -162,45 +165,45 @@ impl Request<'_> {
             let (endpoint, cause) = (node.to_string(), "the node has left".to_owned());
             return Attempt::NotSent(ClientError::Unreachable { endpoint, cause });
         };
-        let under_way = self.latencies().begin(node);
-        let left = self.until.saturating_duration_since(Instant::now());
-        let link = match self.inner.pool().link(node, address, left).await {
+        let guard = self.latencies().start(node);
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let link = match self.inner.pool().link(node, address, remaining).await {
             Ok(link) => link,
             Err(error) => {
-                under_way.was_not_sent();
+                guard.discard();
                 self.inner.refresh(None);
-                return Attempt::NotSent(no_link(address, error));
+                return Attempt::NotSent(dial_error(address, error));
             }
         };
-        let endpoint = shown(address);
-        let outcome = self.effect.doubt();
-        let (heard, called) = (link.heard(), Instant::now());
-        match link.call(self.ask.clone(), self.until, GRACE).await {
-            Ok(answer) => {
-                under_way.was_answered();
-                if let Err(CallError::Denied { reason: Denial::SignIn, .. }) = answer.outcome {
+        let endpoint = display_address(address);
+        let outcome = self.effect.unacked_outcome();
+        let (reads_before, started_at) = (link.read_count(), Instant::now());
+        match link.call(self.call.clone(), self.deadline, GRACE_PERIOD).await {
+            Ok(response) => {
+                guard.complete();
+                if let Err(CallError::Denied { reason: Denial::SignIn, .. }) = response.outcome {
                     // The next connection signs in again.
-                    self.inner.pool().give_up(node, &link);
+                    self.inner.pool().evict(node, &link);
                 }
-                Attempt::Answered(node, answer)
+                Attempt::Response(node, response)
             }
-            Err(NoAnswer::NotSent(cause)) => {
-                under_way.was_not_sent();
+            Err(LinkError::NotSent(cause)) => {
+                guard.discard();
                 Attempt::NotSent(ClientError::Unreachable { endpoint, cause })
             }
-            Err(NoAnswer::Broken(cause)) => {
-                under_way.was_not_sent();
+            Err(LinkError::Broken(cause)) => {
+                guard.discard();
                 self.inner.refresh(None);
                 Attempt::Unknown(ClientError::Broken { endpoint, cause, outcome })
             }
-            Err(NoAnswer::TimedOut) => {
-                drop(under_way);
-                if link.heard() == heard {
+            Err(LinkError::TimedOut) => {
+                drop(guard);
+                if link.read_count() == reads_before {
                     // The connection to a machine that is gone stays open for many minutes.
-                    self.inner.pool().give_up(node, &link);
+                    self.inner.pool().evict(node, &link);
                     self.inner.refresh(None);
                 }
-                let waited = called.elapsed();
+                let waited = started_at.elapsed();
                 Attempt::Unknown(ClientError::TimedOut { endpoint, waited, outcome })
             }
         }
@@ -208,7 +211,10 @@ impl Request<'_> {
 }
 
 /// Which of two errors of a round to report: an unreachable node never hides another error.
-fn worse(last: Option<(ClientError, Again)>, next: (ClientError, Again)) -> (ClientError, Again) {
+fn pick_error(
+    last: Option<(ClientError, Retry)>,
+    next: (ClientError, Retry),
+) -> (ClientError, Retry) {
     match last {
         Some(last) if matches!(next.0, ClientError::Unreachable { .. }) => last,
         _ => next,

@@ -1,5 +1,5 @@
-//! The ring as the client knows it: which nodes have a key, and their addresses. An outdated topology
-//! costs an extra hop and nothing else, since every node carries out every request.
+//! The client's view of the ring: each key's nodes and their addresses. A stale topology only costs an extra
+//! hop, since any node can coordinate any request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,24 +17,24 @@ pub(crate) struct Topology {
     replicas: BTreeMap<BucketName, u8>,
 }
 
-/// The nodes for a key.
+/// A key's preference list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Preference {
-    /// Its primaries, in order.
+    /// The key's primaries, in order.
     pub(crate) primaries: Vec<NodeId>,
-    /// Its fallbacks, then all other nodes.
+    /// The key's fallbacks, then all other nodes.
     pub(crate) others: Vec<NodeId>,
 }
 
 impl From<RingSnapshot> for Topology {
-    fn from(picture: RingSnapshot) -> Self {
-        let RingSnapshot { ring, nodes, suspected, replicas } = picture;
+    fn from(snapshot: RingSnapshot) -> Self {
+        let RingSnapshot { ring, nodes, suspected, replicas } = snapshot;
         Self { ring, nodes, suspected, replicas }
     }
 }
 
 impl Topology {
-    /// The version of its ring; 0 if it has none.
+    /// The ring's version, or 0 without a ring.
     pub(crate) fn version(&self) -> RingVersion {
         self.ring.as_ref().map_or(RingVersion::NONE, |ring| ring.version)
     }
@@ -49,19 +49,19 @@ impl Topology {
         self.nodes.iter().map(|(node, addresses)| (*node, addresses))
     }
 
-    /// Whether the node that sent the topology suspects that this one is down.
+    /// Whether the topology's sender suspects that `node` is down.
     pub(crate) fn suspects(&self, node: NodeId) -> bool {
         self.suspected.contains(&node)
     }
 
-    /// Whether that node suspects any node.
-    pub(crate) fn suspects_anybody(&self) -> bool {
+    /// Whether the topology's sender suspects any node.
+    pub(crate) fn has_suspects(&self) -> bool {
         !self.suspected.is_empty()
     }
 
-    /// The nodes for a key.
+    /// Returns the preference list for `key`.
     pub(crate) fn preference(&self, key: &ObjectKey) -> Preference {
-        let known = |node: &NodeId| self.nodes.contains_key(node);
+        let is_known = |node: &NodeId| self.nodes.contains_key(node);
         let Some(ring) = &self.ring else {
             return Preference {
                 primaries: Vec::new(),
@@ -71,18 +71,18 @@ impl Topology {
         let partition = ring.partition_of(key.token());
         let n = self.replicas.get(key.bucket()).copied().unwrap_or(ring.replicas);
         let primaries: Vec<NodeId> =
-            ring.primaries(partition, n).iter().copied().filter(known).collect();
+            ring.primaries(partition, n).iter().copied().filter(is_known).collect();
         let mut others = ring.fallbacks(partition, n).to_vec();
         others.extend(self.nodes.keys().copied());
-        let mut met: BTreeSet<NodeId> = primaries.iter().copied().collect();
-        others.retain(|node| known(node) && met.insert(*node));
+        let mut seen: BTreeSet<NodeId> = primaries.iter().copied().collect();
+        others.retain(|node| is_known(node) && seen.insert(*node));
         Preference { primaries, others }
     }
 }
 
 #[cfg(test)]
 impl Topology {
-    pub(crate) fn suspecting(mut self, node: NodeId) -> Self {
+    pub(crate) fn with_suspect(mut self, node: NodeId) -> Self {
         self.suspected.insert(node);
         self
     }

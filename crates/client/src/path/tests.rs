@@ -3,7 +3,7 @@ use percent_encoding::percent_decode_str;
 use super::*;
 
 #[test]
-fn every_byte_value_survives_the_way_to_the_server() {
+fn all_bytes_round_trip() {
     let key: Vec<u8> = (0..=255).collect();
     let path = object_path(b"carts", &key);
     let encoded = path.strip_prefix("/v1/kv/carts/").expect("the path begins so");
@@ -13,7 +13,7 @@ fn every_byte_value_survives_the_way_to_the_server() {
 }
 
 #[test]
-fn dots_and_slashes_of_a_key_are_no_segments() {
+fn dots_and_slashes_do_not_form_segments() {
     assert_eq!(object_path(b"b", b"../a//b"), "/v1/kv/b/..%2Fa%2F%2Fb");
     assert_eq!(object_path(b"a/b", b"100%"), "/v1/kv/a%2Fb/100%25");
     assert_eq!(object_path(b"b", b".."), "/v1/kv/b?key=%2E%2E");
@@ -21,8 +21,8 @@ fn dots_and_slashes_of_a_key_are_no_segments() {
 }
 
 #[test]
-fn a_query_holds_only_what_has_a_value() {
+fn query_omits_unset_parameters() {
     let query = Query::default().with("r", None).with("w", Some("2".into()));
-    assert_eq!(query.with("after", Some("a+b=".into())).after("/p"), "/p?w=2&after=a%2Bb%3D");
-    assert_eq!(Query::default().with("r", None).after("/p"), "/p");
+    assert_eq!(query.with("after", Some("a+b=".into())).append_to("/p"), "/p?w=2&after=a%2Bb%3D");
+    assert_eq!(Query::default().with("r", None).append_to("/p"), "/p");
 }

@@ -4,7 +4,9 @@ use stator_wire::client::CallError;
 use std::time::Duration;
 
 use super::*;
-use crate::fake::{self, Does, FakeNode, cluster, found, key, obliging, show};
+use crate::fake::{
+    self, Action, FakeNode, cluster, default_response, key, publish_ring, sample_object,
+};
 use crate::outcome::Outcome;
 
 /// A client that knows the address of the first fake node.
@@ -12,67 +14,67 @@ fn client(fakes: &[FakeNode]) -> RingClient {
     fake::client(&fakes[0].address, key())
 }
 
-const TRIES: usize = 10;
+const MAX_ATTEMPTS: usize = 10;
 const NAME: ObjectName<'_> = ObjectName { bucket: b"carts", key: b"alice" };
 
-fn soon() -> RequestOptions {
+fn request_options() -> RequestOptions {
     RequestOptions { timeout: Some(Duration::from_secs(5)), ..RequestOptions::default() }
 }
 
 async fn put(client: &RingClient) -> Result<Written, ClientError> {
-    client.put(NAME, NewObject::default(), None, &soon()).await
+    client.put(NAME, NewObject::default(), None, &request_options()).await
 }
 
-fn asked(fakes: &[FakeNode]) -> usize {
-    fakes.iter().map(|fake| fake.asked().len()).sum()
+fn request_count(fakes: &[FakeNode]) -> usize {
+    fakes.iter().map(|fake| fake.requests().len()).sum()
 }
 
-fn refuses(error: RequestError) -> impl Fn(&CallRequest) -> Does + Send + Sync {
-    move |_| Does::Answers(Err(CallError::Request(error.clone())))
+fn fail_with(error: RequestError) -> impl Fn(&CallRequest) -> Action + Send + Sync {
+    move |_| Action::Respond(Err(CallError::Request(error.clone())))
 }
 
 /// Requests are made on tasks that move between threads.
 #[test]
-fn what_clients_wait_for_can_move_between_threads() {
-    fn moves<T: Send>(_: &T) {}
+fn futures_are_send() {
+    fn assert_send<T: Send>(_: &T) {}
     let client = RingClient::new(RingOptions::new("127.0.0.1:1".parse().expect("an endpoint")));
     let options = RequestOptions::default();
-    moves(&client.get(NAME, &options));
-    moves(&client.put(NAME, NewObject::default(), None, &options));
-    moves(&client.delete(NAME, None, &options));
-    moves(&client.session());
+    assert_send(&client.get(NAME, &options));
+    assert_send(&client.put(NAME, NewObject::default(), None, &options));
+    assert_send(&client.delete(NAME, None, &options));
+    assert_send(&client.session());
 }
 
 #[tokio::test]
-async fn a_write_is_sent_once_and_to_one() {
+async fn write_is_sent_exactly_once() {
     let fakes = cluster(3).await;
     let client = client(&fakes);
     let written = put(&client).await.expect("it is acknowledged");
     assert_eq!(written.replicas.acked, 2);
-    assert_eq!(asked(&fakes), 1);
+    assert_eq!(request_count(&fakes), 1);
 }
 
 #[tokio::test]
-async fn a_write_that_was_refused_goes_to_another_replica() {
+async fn refused_write_is_retried_on_another_replica() {
     let fakes = cluster(3).await;
     for fake in &fakes[..2] {
-        fake.plays(refuses(RequestError::Overloaded));
+        fake.set_handler(fail_with(RequestError::Overloaded));
     }
     let client = client(&fakes);
     for _ in 0..10 {
         put(&client).await.expect("the third takes it");
     }
-    assert_eq!(fakes[2].asked().len(), 10);
+    assert_eq!(fakes[2].requests().len(), 10);
 }
 
 /// The node has read the write, and its outcome is unknown.
 #[tokio::test]
-async fn a_write_that_may_have_been_done_is_sent_to_nobody_else() {
-    for does in [Does::HangsUp, Does::Sleeps] {
+async fn unanswered_write_is_not_retried() {
+    for action in [Action::Disconnect, Action::Hang] {
         let fakes = cluster(3).await;
         for fake in &fakes {
-            let does = does.clone();
-            fake.plays(move |_| does.clone());
+            let action = action.clone();
+            fake.set_handler(move |_| action.clone());
         }
         let client = client(&fakes);
         let options = RequestOptions {
@@ -80,68 +82,68 @@ async fn a_write_that_may_have_been_done_is_sent_to_nobody_else() {
             ..RequestOptions::default()
         };
         let mut outcome = Outcome::Refused;
-        // A busy machine may come to it too late to send it.
-        for _ in 0..TRIES {
-            let doubt = client.put(NAME, NewObject::default(), None, &options).await;
-            outcome = doubt.expect_err("nobody answered").outcome();
+        // On a busy machine, the deadline may pass before the call is sent.
+        for _ in 0..MAX_ATTEMPTS {
+            let result = client.put(NAME, NewObject::default(), None, &options).await;
+            outcome = result.expect_err("nobody answered").outcome();
             if outcome != Outcome::Refused {
                 break;
             }
         }
-        assert_eq!(outcome, Outcome::Indeterminate, "{does:?}");
-        while asked(&fakes) == 0 {
+        assert_eq!(outcome, Outcome::Indeterminate, "{action:?}");
+        while request_count(&fakes) == 0 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(asked(&fakes), 1, "{does:?}");
+        assert_eq!(request_count(&fakes), 1, "{action:?}");
     }
 }
 
-/// A node that stops says which calls it has not read. They count as not sent.
+/// A stopping node reports which calls it hasn't read. They count as not sent.
 #[tokio::test]
-async fn a_write_that_a_stopping_node_has_not_read_goes_to_another() {
+async fn write_unread_by_stopping_node_is_retried() {
     let fakes = cluster(3).await;
-    fakes[0].plays(|_| Does::Closes);
+    fakes[0].set_handler(|_| Action::Close);
     let client = client(&fakes);
     put(&client).await.expect("the second takes it");
-    assert_eq!((fakes[0].asked().len(), asked(&fakes)), (1, 2));
+    assert_eq!((fakes[0].requests().len(), request_count(&fakes)), (1, 2));
 }
 
 #[tokio::test]
-async fn the_nodes_own_doubt_is_told_and_not_tried_again() {
+async fn indeterminate_response_is_not_retried() {
     let fakes = cluster(3).await;
     for fake in &fakes {
-        fake.plays(refuses(RequestError::Indeterminate { needed: 2, acked: 1 }));
+        fake.set_handler(fail_with(RequestError::Indeterminate { needed: 2, acked: 1 }));
     }
     let error = put(&client(&fakes)).await.expect_err("in doubt");
     assert_eq!(error.outcome(), Outcome::Indeterminate);
-    assert_eq!(asked(&fakes), 1);
+    assert_eq!(request_count(&fakes), 1);
 }
 
 #[tokio::test]
-async fn what_can_not_be_is_asked_of_one_only() {
+async fn permanent_error_is_not_retried() {
     let fakes = cluster(3).await;
     for fake in &fakes {
-        fake.plays(refuses(RequestError::TooManySiblings { siblings: 101, max: 100 }));
+        fake.set_handler(fail_with(RequestError::TooManySiblings { siblings: 101, max: 100 }));
     }
     let error = put(&client(&fakes)).await.expect_err("too many");
     assert_eq!(error.outcome(), Outcome::Refused);
-    assert_eq!(asked(&fakes), 1);
+    assert_eq!(request_count(&fakes), 1);
 }
 
 #[tokio::test]
-async fn a_read_goes_on_to_whoever_answers() {
-    for does in [Does::HangsUp, Does::Sleeps] {
+async fn read_fails_over_to_responsive_node() {
+    for action in [Action::Disconnect, Action::Hang] {
         let fakes = cluster(3).await;
         for fake in &fakes[..2] {
-            let does = does.clone();
-            fake.plays(move |_| does.clone());
+            let action = action.clone();
+            fake.set_handler(move |_| action.clone());
         }
         let client = client(&fakes);
-        // A hedge covers one node that sleeps. With two of them, the third might be asked too late.
-        fakes[1].plays(|ask| Does::Answers(Ok(obliging(ask))));
+        // A hedge covers only one hung node. With two, the third might be tried too late.
+        fakes[1].set_handler(|request| Action::Respond(Ok(default_response(request))));
         for _ in 0..5 {
-            let Ok(Fetched::Object(object)) = client.get(NAME, &soon()).await else {
-                panic!("{does:?}: it is read from the others")
+            let Ok(Fetched::Object(object)) = client.get(NAME, &request_options()).await else {
+                panic!("{action:?}: it is read from the others")
             };
             assert_eq!(object.value, "found");
         }
@@ -149,37 +151,37 @@ async fn a_read_goes_on_to_whoever_answers() {
 }
 
 #[tokio::test]
-async fn a_write_goes_to_whoever_answered_the_read() {
+async fn write_goes_to_last_reader() {
     let fakes = cluster(3).await;
-    // The first node in the ring's order, to which a write would go otherwise, answers no read.
-    fakes[0].plays(|ask| match ask {
-        CallRequest::Get { .. } => Does::Sleeps,
-        _ => Does::Answers(Ok(obliging(ask))),
+    // The first node in ring order would normally get the write, so make it ignore reads.
+    fakes[0].set_handler(|request| match request {
+        CallRequest::Get { .. } => Action::Hang,
+        _ => Action::Respond(Ok(default_response(request))),
     });
     let client = client(&fakes);
-    client.get(NAME, &soon()).await.expect("it is read");
+    client.get(NAME, &request_options()).await.expect("it is read");
     put(&client).await.expect("it is written");
-    assert_eq!(fakes[1].asked().len(), 2);
+    assert_eq!(fakes[1].requests().len(), 2);
 }
 
 #[tokio::test]
-async fn an_answer_that_names_a_newer_ring_has_it_learned() {
+async fn newer_ring_version_triggers_refresh() {
     let mut fakes = cluster(1).await;
     let client = client(&fakes);
     put(&client).await.expect("it is written");
     fakes.push(FakeNode::new(2).await);
-    show(&fakes, 2);
+    publish_ring(&fakes, 2);
     // The client tries the second node as soon as it knows of it, to measure its speed.
-    let learned = async {
-        while fakes[1].asked().is_empty() {
+    let refresh = async {
+        while fakes[1].requests().is_empty() {
             put(&client).await.expect("it is written");
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), learned).await.expect("it learns of node 2");
+    tokio::time::timeout(Duration::from_secs(20), refresh).await.expect("it learns of node 2");
 }
 
 #[tokio::test]
-async fn a_key_that_is_refused_is_an_error() {
+async fn refused_client_key_is_error() {
     let fakes = cluster(1).await;
     let other = ClientKey::derive(&stator_wire::secret::Secret::new(*b"other"));
     let error = put(&fake::client(&fakes[0].address, other)).await.expect_err("a stranger");
@@ -187,7 +189,7 @@ async fn a_key_that_is_refused_is_an_error() {
 }
 
 #[tokio::test]
-async fn where_nobody_is_nothing_was_sent() {
+async fn unreachable_cluster_counts_as_refused() {
     let client = fake::client("127.0.0.1:1", key());
     let error = put(&client).await.expect_err("nobody is there");
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
@@ -195,32 +197,32 @@ async fn where_nobody_is_nothing_was_sent() {
 }
 
 #[tokio::test]
-async fn a_session_sends_what_it_has_seen() {
+async fn session_sends_latest_context() {
     let fakes = cluster(1).await;
     let mut session = client(&fakes).session();
-    session.get(NAME, &soon()).await.expect("it is read");
-    session.put(NAME, NewObject::default(), &soon()).await.expect("it is written");
-    session.get(NAME, &soon()).await.expect("it is read");
-    let asked = fakes[0].asked();
-    let CallRequest::Get { seen: None, .. } = &asked[0] else { panic!("{asked:?}") };
-    let CallRequest::Put { request: put, .. } = &asked[1] else { panic!("{asked:?}") };
-    assert_eq!(put.context, found().context, "the put covers what was read");
-    let CallRequest::Get { seen: Some(seen), .. } = &asked[2] else { panic!("{asked:?}") };
+    session.get(NAME, &request_options()).await.expect("it is read");
+    session.put(NAME, NewObject::default(), &request_options()).await.expect("it is written");
+    session.get(NAME, &request_options()).await.expect("it is read");
+    let requests = fakes[0].requests();
+    let CallRequest::Get { seen: None, .. } = &requests[0] else { panic!("{requests:?}") };
+    let CallRequest::Put { request: put, .. } = &requests[1] else { panic!("{requests:?}") };
+    assert_eq!(put.context, sample_object().context, "the put covers what was read");
+    let CallRequest::Get { seen: Some(seen), .. } = &requests[2] else { panic!("{requests:?}") };
     assert_eq!(&seen.to_bytes()[..], b"written", "the get has all that was written");
 }
 
-/// A replica that lacks what the session has seen is passed over for one that has it.
+/// A replica that is behind the session is skipped in favour of one that has caught up.
 #[tokio::test]
-async fn a_session_is_never_answered_with_less() {
+async fn session_never_reads_stale_state() {
     let fakes = cluster(3).await;
     for fake in &fakes[..2] {
-        fake.plays(|_| Does::Answers(Err(CallError::Behind)));
+        fake.set_handler(|_| Action::Respond(Err(CallError::Behind)));
     }
     let mut session = client(&fakes).session();
     for _ in 0..5 {
-        session.get(NAME, &soon()).await.expect("the third has it");
+        session.get(NAME, &request_options()).await.expect("the third has it");
     }
-    fakes[2].plays(|_| Does::Answers(Err(CallError::Behind)));
-    let behind = session.get(NAME, &soon()).await.expect_err("none has it");
-    assert!(behind.to_string().contains("behind"), "{behind}");
+    fakes[2].set_handler(|_| Action::Respond(Err(CallError::Behind)));
+    let error = session.get(NAME, &request_options()).await.expect_err("none has it");
+    assert!(error.to_string().contains("behind"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Leases and locks: keys that exist only as long as somebody renews them.
+//! Leases and locks: keys that expire unless their holder renews them.
 
 use std::time::Duration;
 
@@ -12,25 +12,26 @@ use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::object::NewObject;
 
-/// A value that is renewed as long as this exists, and expires soon after.
+/// A key that is renewed until this handle is dropped, and expires soon afterwards.
 ///
-/// A process that stands still, or that no node can hear, loses its lease without noticing at once. What must not be
-/// done twice needs [`Lease::token`].
+/// A process that is paused or partitioned can lose its lease without noticing at once. Use [`Lease::token`]
+/// to fence work that must not happen twice.
 #[derive(Debug)]
 pub struct Lease {
     bucket: StrongBucket,
     key: Bytes,
     version: u64,
-    /// When it ends unless it is renewed, counted from before the nodes were asked.
-    until: watch::Receiver<Instant>,
+    /// When the lease expires unless renewed, measured from before the request was sent.
+    expires_at: watch::Receiver<Instant>,
     renewal: JoinHandle<()>,
 }
 
-/// A [`Lease`] on a key that nobody else has.
+/// A [`Lease`] used for mutual exclusion.
 pub type Lock = Lease;
 
 impl StrongBucket {
-    /// Takes a lock that ends after this time (at least a second) unless its holder lives. None if somebody has it.
+    /// Acquires a lock that expires after `ttl` (at least one second) unless its holder stays alive. Returns
+    /// `None` if it is already held.
     pub async fn lock(
         &self,
         key: impl AsRef<[u8]>,
@@ -39,7 +40,7 @@ impl StrongBucket {
         self.lease(key, Bytes::new(), ttl).await
     }
 
-    /// The same, with a value that others can read, such as the holder's name.
+    /// Like [`Self::lock`], but stores a value that others can read, such as the holder's name.
     pub async fn lease(
         &self,
         key: impl AsRef<[u8]>,
@@ -50,18 +51,18 @@ impl StrongBucket {
         let ttl = Duration::from_secs(clamp_duration(ttl).as_secs().max(1));
         let object = NewObject { value: value.into(), ttl: Some(ttl), ..NewObject::default() };
         loop {
-            let asked = Instant::now();
-            let decided = self.put_if(&key, object.clone(), Conditions::version(0)).await?;
-            let Decided::Done { version } = decided else { return Ok(None) };
-            // It was answered so late that it may have ended.
-            if asked.elapsed() >= ttl {
+            let sent_at = Instant::now();
+            let decision = self.put_if(&key, object.clone(), Conditions::version(0)).await?;
+            let Decided::Done { version } = decision else { return Ok(None) };
+            // The response was so late that the lease may already have expired.
+            if sent_at.elapsed() >= ttl {
                 self.delete_if(&key, Conditions::version(version)).await?;
                 continue;
             }
-            let (ends, until) = watch::channel(asked + ttl);
+            let (expiry_tx, expires_at) = watch::channel(sent_at + ttl);
             let bucket = self.clone().with_timeout(ttl);
-            let renewal = tokio::spawn(renew(bucket, key.clone(), version, ttl, ends));
-            return Ok(Some(Lease { bucket: self.clone(), key, version, until, renewal }));
+            let renewal = tokio::spawn(renew(bucket, key.clone(), version, ttl, expiry_tx));
+            return Ok(Some(Lease { bucket: self.clone(), key, version, expires_at, renewal }));
         }
     }
 }
@@ -71,48 +72,48 @@ async fn renew(
     key: Bytes,
     version: u64,
     ttl: Duration,
-    ends: watch::Sender<Instant>,
+    expiry_tx: watch::Sender<Instant>,
 ) {
     loop {
-        // The lease must outlive the node that was asked first.
-        bucket.route.learn().await;
+        // Discover the other members, so that the lease survives a failure of the first node.
+        bucket.route.refresh().await;
         sleep(ttl / 3).await;
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         match bucket.renew(&key, version, ttl).await {
             Ok(true) => {
-                ends.send_replace(asked + ttl);
+                expiry_tx.send_replace(sent_at + ttl);
             }
             Ok(false) => {
-                ends.send_replace(asked);
+                expiry_tx.send_replace(sent_at);
                 return;
             }
-            // It ends by itself unless a later attempt succeeds.
+            // The lease expires on its own unless a later attempt succeeds.
             Err(_) => {}
         }
     }
 }
 
 impl Lease {
-    /// The fencing token: higher than that of every earlier holder. Whoever carries out the work can refuse lower ones,
-    /// as strong keys do with [`Conditions::fence`].
+    /// The fencing token, which is higher than that of every earlier holder. The protected resource can
+    /// refuse lower tokens, as strong keys do with [`Conditions::fence`].
     pub fn token(&self) -> u64 {
         self.version
     }
 
-    /// Whether no other holder can exist yet, if the clocks of the nodes run alike.
+    /// Whether no other holder can exist yet, assuming that the nodes' clocks agree.
     pub fn is_surely_held(&self) -> bool {
-        Instant::now() < *self.until.borrow()
+        Instant::now() < *self.expires_at.borrow()
     }
 
     /// Waits until the lease is lost.
     pub async fn lost(&self) {
-        let mut until = self.until.clone();
+        let mut expires_at = self.expires_at.clone();
         loop {
-            let end = *until.borrow_and_update();
+            let deadline = *expires_at.borrow_and_update();
             tokio::select! {
-                () = sleep_until(end) => return,
-                // It was renewed. If nobody renews it any more, it ends at its time.
-                Ok(()) = until.changed() => {}
+                () = sleep_until(deadline) => return,
+                // The expiry changed. If the renewal task has ended, only the timer remains.
+                Ok(()) = expires_at.changed() => {}
             }
         }
     }
@@ -120,8 +121,8 @@ impl Lease {
     /// Ends the lease. Returns whether it was still held.
     pub async fn release(self) -> Result<bool, ClientError> {
         self.renewal.abort();
-        let decided = self.bucket.delete_if(&self.key, Conditions::version(self.version)).await?;
-        Ok(matches!(decided, Decided::Done { .. }))
+        let decision = self.bucket.delete_if(&self.key, Conditions::version(self.version)).await?;
+        Ok(matches!(decision, Decided::Done { .. }))
     }
 }
 

@@ -8,9 +8,9 @@ use super::Client;
 use crate::error::ClientError;
 
 pub(super) struct Failover {
-    /// At least one, and none with a failover of its own.
+    /// Never empty. These clients have no failover of their own.
     clients: Vec<Client>,
-    /// How often the node was changed.
+    /// The number of failovers so far.
     switches: AtomicUsize,
 }
 

@@ -8,11 +8,11 @@ use crate::object::{Context, Fetched, NewObject, ObjectName, RequestOptions};
 
 const NAME: ObjectName<'static> = ObjectName { bucket: b"carts", key: b"alice" };
 
-/// A server for one connection: reads one request's head and answers with `answer`, then closes.
-async fn answering(answer: &'static [u8]) -> (Client, tokio::task::JoinHandle<String>) {
+/// Starts a server that reads one request head, sends `response` and closes the connection.
+async fn serve_once(response: &'static [u8]) -> (Client, tokio::task::JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
     let address = listener.local_addr().expect("it is bound");
-    let served = tokio::spawn(async move {
+    let server = tokio::spawn(async move {
         let (mut socket, _) = listener.accept().await.expect("the client connects");
         let mut request = Vec::new();
         while !request.windows(4).any(|window| window == b"\r\n\r\n") {
@@ -21,10 +21,10 @@ async fn answering(answer: &'static [u8]) -> (Client, tokio::task::JoinHandle<St
             assert_ne!(read, 0, "the request is whole");
             request.extend_from_slice(&chunk[..read]);
         }
-        socket.write_all(answer).await.expect("the client reads");
+        socket.write_all(response).await.expect("the client reads");
         String::from_utf8(request).expect("the request is text")
     });
-    (client(address), served)
+    (client(address), server)
 }
 
 fn client(address: SocketAddr) -> Client {
@@ -36,7 +36,7 @@ async fn put(client: &Client) -> Result<crate::object::Written, ClientError> {
 }
 
 #[tokio::test]
-async fn a_port_that_nobody_serves_is_unreachable_and_nothing_was_written() {
+async fn closed_port_is_unreachable_and_refused() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
     let address = listener.local_addr().expect("it is bound");
     drop(listener);
@@ -47,31 +47,31 @@ async fn a_port_that_nobody_serves_is_unreachable_and_nothing_was_written() {
 }
 
 #[tokio::test]
-async fn a_write_whose_connection_breaks_is_indeterminate_and_a_read_is_not() {
-    let (writer, _served) = answering(b"").await;
+async fn broken_connection_makes_only_writes_indeterminate() {
+    let (writer, _server) = serve_once(b"").await;
     let error = put(&writer).await.expect_err("no answer came");
     assert!(matches!(error, ClientError::Broken { .. }), "{error:?}");
     assert_eq!(error.outcome(), Outcome::Indeterminate);
 
-    let (reader, _served) = answering(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nab").await;
+    let (reader, _server) = serve_once(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nab").await;
     let error = reader.get(NAME, &RequestOptions::default()).await.expect_err("cut off");
     assert_eq!(error.outcome(), Outcome::Refused, "{error:?}");
 }
 
 #[test]
-fn a_large_body_has_time_to_arrive_over_a_slow_link() {
-    let patience = |bytes| {
+fn timeout_grows_with_body_size() {
+    let timeout = |bytes| {
         let body = Bytes::from(vec![0; bytes]);
-        Call::write(Method::PUT, "/v1/kv/b/k".to_owned(), body).patience()
+        Call::write(Method::PUT, "/v1/kv/b/k".to_owned(), body).head_timeout()
     };
     // 8 MiB at one Mbit/s.
-    assert!(patience(8 << 20) > Duration::from_secs(67));
-    assert_eq!(patience(1000), SERVER_TIMEOUT + GRACE);
+    assert!(timeout(8 << 20) > Duration::from_secs(67));
+    assert_eq!(timeout(1000), SERVER_TIMEOUT + GRACE_PERIOD);
 }
 
 #[tokio::test]
-async fn a_put_sends_its_context_and_reads_the_new_one() {
-    let (client, served) = answering(
+async fn put_sends_and_receives_context() {
+    let (client, server) = serve_once(
         b"HTTP/1.1 204 No Content\r\nStator-Context: new\r\n\
           Stator-Replicas: acked=2; primaries=2; fallbacks=0; durable=2\r\n\r\n",
     )
@@ -82,15 +82,15 @@ async fn a_put_sends_its_context_and_reads_the_new_one() {
     let written = client.put(NAME, object, Some(&old), &options).await.expect("acknowledged");
     assert_eq!(written.context, Some(Context("new".to_owned())));
     assert_eq!(written.replicas.acked, 2);
-    let request = served.await.expect("the server ends");
+    let request = server.await.expect("the server ends");
     assert!(request.starts_with("PUT /v1/kv/carts/alice HTTP/1.1\r\n"), "{request}");
     assert!(request.contains("stator-context: old\r\n"), "{request}");
     assert!(request.contains("stator-meta-blake3: ab\r\n"), "{request}");
 }
 
 #[tokio::test]
-async fn siblings_come_back_with_their_bytes() {
-    let (client, served) = answering(
+async fn siblings_are_decoded() {
+    let (client, server) = serve_once(
         b"HTTP/1.1 300 Multiple Choices\r\nStator-Request-Id: 1\r\n\
           Content-Type: application/json\r\n\
           Connection: close\r\n\r\n{\"context\":\"c\",\"siblings\":[{\"value\":\"AAE=\",\
@@ -99,32 +99,32 @@ async fn siblings_come_back_with_their_bytes() {
     )
     .await;
     let fetched = client.get(NAME, &RequestOptions::default()).await.expect("siblings");
-    let Fetched::Siblings(found) = fetched else { panic!("{fetched:?}") };
-    assert_eq!(found.context, Some(Context("c".to_owned())));
-    assert_eq!(found.siblings[0].value.as_ref(), [0, 1]);
-    assert!(found.siblings[1].deleted && found.siblings[2].value.is_empty());
-    let request = served.await.expect("the server ends");
+    let Fetched::Siblings(conflict) = fetched else { panic!("{fetched:?}") };
+    assert_eq!(conflict.context, Some(Context("c".to_owned())));
+    assert_eq!(conflict.siblings[0].value.as_ref(), [0, 1]);
+    assert!(conflict.siblings[1].deleted && conflict.siblings[2].value.is_empty());
+    let request = server.await.expect("the server ends");
     assert!(request.contains("accept: application/json"), "{request}");
 }
 
 #[tokio::test]
-async fn what_another_server_answers_is_no_object() {
+async fn foreign_server_response_is_rejected() {
     let page = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\npage";
-    let none = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n";
-    for answer in [&page[..], none] {
-        let (client, _served) = answering(answer).await;
+    let not_found = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n";
+    for response in [&page[..], not_found] {
+        let (client, _server) = serve_once(response).await;
         let error = client.get(NAME, &RequestOptions::default()).await.expect_err("no node");
         assert!(matches!(error, ClientError::NotANode { .. }), "{error:?}");
         assert!(error.to_string().contains(client.endpoint().authority()), "{error}");
     }
-    let (client, _served) = answering(page).await;
+    let (client, _server) = serve_once(page).await;
     let error = put(&client).await.expect_err("nothing says that it was stored");
     assert_eq!(error.outcome(), Outcome::Indeterminate, "{error}");
 }
 
 #[tokio::test]
-async fn an_absent_object_may_have_a_context() {
-    let (client, _served) = answering(
+async fn not_found_may_carry_context() {
+    let (client, _server) = serve_once(
         b"HTTP/1.1 404 Not Found\r\nStator-Context: grave\r\nContent-Length: 2\r\n\r\n{}",
     )
     .await;
@@ -132,26 +132,26 @@ async fn an_absent_object_may_have_a_context() {
     assert_eq!(fetched, Fetched::NotFound { context: Some(Context("grave".to_owned())) });
 }
 
-const FOUND: &[u8] = b"HTTP/1.1 200 OK\r\nStator-Context: AQ\r\nContent-Length: 0\r\n\r\n";
+const OK_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nStator-Context: AQ\r\nContent-Length: 0\r\n\r\n";
 
 #[tokio::test]
-async fn after_a_failure_the_next_request_goes_to_the_next_node_and_none_is_repeated() {
-    let (first, _served) = answering(b"").await;
-    let (second, served) = answering(FOUND).await;
-    let client = first.clone().with_failover([&first, &second].map(|it| it.endpoint().clone()));
+async fn failover_switches_node_without_retrying() {
+    let (first, _server) = serve_once(b"").await;
+    let (second, server) = serve_once(OK_RESPONSE).await;
+    let client = first.clone().with_failover([&first, &second].map(|node| node.endpoint().clone()));
     let error = put(&client).await.expect_err("no answer came");
     assert!(error.to_string().contains(first.endpoint().authority()), "{error}");
     client.ready().await.expect("the second node answers");
-    assert!(served.await.expect("no panic").starts_with("GET /readyz "));
+    assert!(server.await.expect("no panic").starts_with("GET /readyz "));
 }
 
 #[tokio::test]
-async fn an_endpoint_at_an_address_keeps_its_name() {
-    let (server, served) = answering(FOUND).await;
-    let address = server.endpoint().authority().parse().expect("an address");
-    let named: Endpoint = "stator.invalid:7411".parse().expect("an endpoint");
-    let named = named.at_address(address);
-    assert_eq!(named.to_string(), "http://stator.invalid:7411 (127.0.0.1)");
-    Client::new(named).ready().await.expect("the name is not resolved");
-    assert!(served.await.expect("no panic").contains("host: stator.invalid:7411\r\n"));
+async fn pinned_endpoint_keeps_host_header() {
+    let (client, server) = serve_once(OK_RESPONSE).await;
+    let address = client.endpoint().authority().parse().expect("an address");
+    let endpoint: Endpoint = "stator.invalid:7411".parse().expect("an endpoint");
+    let endpoint = endpoint.at_address(address);
+    assert_eq!(endpoint.to_string(), "http://stator.invalid:7411 (127.0.0.1)");
+    Client::new(endpoint).ready().await.expect("the name is not resolved");
+    assert!(server.await.expect("no panic").contains("host: stator.invalid:7411\r\n"));
 }

@@ -6,7 +6,7 @@ use stator_core::protocol::request::RequestError;
 use stator_wire::client::{CallError, CallRequest, CallResponse, ObjectResponse};
 
 use super::*;
-use crate::fake::{self, Does, FakeNode, cluster, found, key, obliging};
+use crate::fake::{self, Action, FakeNode, cluster, default_response, key, sample_object};
 use crate::outcome::Outcome;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ fn cart(items: &[&str]) -> Cart {
     Cart(items.iter().map(|&item| item.to_owned()).collect())
 }
 
-fn holding(contents: &[Option<&str>]) -> ObjectResponse {
+fn object_with(contents: &[Option<&str>]) -> ObjectResponse {
     let content = |text: Option<&str>| match text {
         Some(text) => Content::Value(Value {
             bytes: Bytes::copy_from_slice(text.as_bytes()),
@@ -38,107 +38,111 @@ fn holding(contents: &[Option<&str>]) -> ObjectResponse {
         }),
         None => Content::Tombstone,
     };
-    let sibling = found().siblings.remove(0);
+    let sibling = sample_object().siblings.remove(0);
     let siblings = contents.iter().map(|text| stator_wire::client::ResponseSibling {
         content: content(*text),
         ..sibling.clone()
     });
-    ObjectResponse { siblings: siblings.collect(), ..found() }
+    ObjectResponse { siblings: siblings.collect(), ..sample_object() }
 }
 
-/// Makes a node answer gets with `got` and puts as given.
-fn finds(
+/// Makes a node respond to gets with `object`, and to puts with the result of `on_put`.
+fn set_responses(
     fake: &FakeNode,
-    got: ObjectResponse,
-    puts: impl Fn() -> Result<CallResponse, CallError> + Send + Sync + 'static,
+    object: ObjectResponse,
+    on_put: impl Fn() -> Result<CallResponse, CallError> + Send + Sync + 'static,
 ) {
-    fake.plays(move |ask| match ask {
-        CallRequest::Get { .. } => Does::Answers(Ok(CallResponse::Get(got.clone()))),
-        _ => Does::Answers(puts()),
+    fake.set_handler(move |request| match request {
+        CallRequest::Get { .. } => Action::Respond(Ok(CallResponse::Get(object.clone()))),
+        _ => Action::Respond(on_put()),
     });
 }
 
-fn acknowledged() -> CallResponse {
-    obliging(&CallRequest::Ring)
+fn ack() -> CallResponse {
+    default_response(&CallRequest::Ring)
 }
 
-fn written(fake: &FakeNode) -> Vec<(Cart, Option<Bytes>)> {
-    let orders = fake.asked().into_iter().filter_map(|ask| match ask {
-        CallRequest::Put { request: asked, .. } => Some(asked),
+fn written_carts(fake: &FakeNode) -> Vec<(Cart, Option<Bytes>)> {
+    let puts = fake.requests().into_iter().filter_map(|request| match request {
+        CallRequest::Put { request, .. } => Some(request),
         _ => None,
     });
-    let of = |asked: stator_core::protocol::request::PutRequest| {
-        let stator_core::protocol::request::NewValue::Value(value) = asked.value else {
+    let decode = |put: stator_core::protocol::request::PutRequest| {
+        let stator_core::protocol::request::NewValue::Value(value) = put.value else {
             panic!("a tombstone")
         };
         let cart = serde_json::from_slice(&value.bytes).expect("JSON");
-        (cart, asked.context.map(|context| context.to_bytes()))
+        (cart, put.context.map(|context| context.to_bytes()))
     };
-    orders.map(of).collect()
+    puts.map(decode).collect()
 }
 
 #[tokio::test]
-async fn siblings_are_merged_and_deletions_are_no_values() {
+async fn get_merges_siblings_and_skips_tombstones() {
     let fakes = cluster(1).await;
-    finds(&fakes[0], holding(&[Some(r#"["a"]"#), None, Some(r#"["b"]"#)]), || Ok(acknowledged()));
-    let found = carts(&fakes).get("alice").await.expect("it is read");
-    assert_eq!((found.value, found.versions), (Some(cart(&["a", "b"])), 3));
+    set_responses(
+        &fakes[0],
+        object_with(&[Some(r#"["a"]"#), None, Some(r#"["b"]"#)]),
+        || Ok(ack()),
+    );
+    let result = carts(&fakes).get("alice").await.expect("it is read");
+    assert_eq!((result.value, result.versions), (Some(cart(&["a", "b"])), 3));
     let (siblings, _) = carts(&fakes).siblings("alice").await.expect("they are read");
     assert_eq!(siblings, [cart(&["a"]), cart(&["b"])]);
 }
 
 #[tokio::test]
-async fn an_update_takes_the_place_of_all_that_it_read() {
+async fn update_replaces_all_siblings_read() {
     let fakes = cluster(1).await;
-    finds(&fakes[0], holding(&[Some(r#"["a"]"#), Some(r#"["b"]"#)]), || Ok(acknowledged()));
+    set_responses(&fakes[0], object_with(&[Some(r#"["a"]"#), Some(r#"["b"]"#)]), || Ok(ack()));
     let update = carts(&fakes).update("alice", add_c).await;
     assert_eq!(update.expect("it is written").0, cart(&["a", "b", "c"]));
-    let read = Some(Bytes::from_static(b"read"));
-    assert_eq!(written(&fakes[0]), [(cart(&["a", "b", "c"]), read)]);
+    let context = Some(Bytes::from_static(b"read"));
+    assert_eq!(written_carts(&fakes[0]), [(cart(&["a", "b", "c"]), context)]);
 }
 
 #[tokio::test]
-async fn an_update_of_nothing_begins_with_the_default() {
+async fn update_of_missing_key_starts_from_default() {
     let fakes = cluster(1).await;
-    finds(&fakes[0], ObjectResponse { context: None, ..holding(&[]) }, || Ok(acknowledged()));
+    set_responses(&fakes[0], ObjectResponse { context: None, ..object_with(&[]) }, || Ok(ack()));
     carts(&fakes).update("alice", add_c).await.expect("new");
-    assert_eq!(written(&fakes[0]), [(cart(&["c"]), None)]);
+    assert_eq!(written_carts(&fakes[0]), [(cart(&["c"]), None)]);
 }
 
 #[tokio::test]
-async fn an_update_that_was_refused_begins_again_with_a_fresh_read() {
+async fn refused_update_retries_with_fresh_read() {
     let fakes = cluster(1).await;
-    let times = std::sync::atomic::AtomicUsize::new(0);
-    let crowded = RequestError::TooManySiblings { siblings: 101, max: 100 };
-    finds(&fakes[0], holding(&[Some(r#"["a"]"#)]), move || {
-        match times.fetch_add(1, std::sync::atomic::Ordering::SeqCst) {
-            0 => Err(CallError::Request(crowded.clone())),
-            _ => Ok(acknowledged()),
+    let attempts = std::sync::atomic::AtomicUsize::new(0);
+    let error = RequestError::TooManySiblings { siblings: 101, max: 100 };
+    set_responses(&fakes[0], object_with(&[Some(r#"["a"]"#)]), move || {
+        match attempts.fetch_add(1, std::sync::atomic::Ordering::SeqCst) {
+            0 => Err(CallError::Request(error.clone())),
+            _ => Ok(ack()),
         }
     });
     carts(&fakes).update("alice", |_| {}).await.expect("the second time");
-    let asked = fakes[0].asked();
-    let gets = asked.iter().filter(|ask| matches!(ask, CallRequest::Get { .. })).count();
-    assert_eq!((gets, asked.len()), (2, 4));
+    let requests = fakes[0].requests();
+    let gets = requests.iter().filter(|request| matches!(request, CallRequest::Get { .. })).count();
+    assert_eq!((gets, requests.len()), (2, 4));
 }
 
 #[tokio::test]
-async fn an_update_in_doubt_is_told_and_not_done_twice() {
+async fn indeterminate_update_is_not_retried() {
     let fakes = cluster(1).await;
-    finds(&fakes[0], holding(&[Some(r#"["a"]"#)]), || {
+    set_responses(&fakes[0], object_with(&[Some(r#"["a"]"#)]), || {
         Err(CallError::Request(RequestError::Indeterminate { needed: 2, acked: 1 }))
     });
-    let doubt = carts(&fakes).update("alice", |_| {}).await.expect_err("in doubt");
-    let TypedError::Client(error) = doubt else { panic!("{doubt}") };
+    let failure = carts(&fakes).update("alice", |_| {}).await.expect_err("in doubt");
+    let TypedError::Client(error) = failure else { panic!("{failure}") };
     assert_eq!(error.outcome(), Outcome::Indeterminate);
-    assert_eq!(written(&fakes[0]).len(), 1);
+    assert_eq!(written_carts(&fakes[0]).len(), 1);
 }
 
 #[tokio::test]
-async fn what_is_of_another_type_is_not_overwritten() {
+async fn value_of_wrong_type_is_not_overwritten() {
     let fakes = cluster(1).await;
-    finds(&fakes[0], holding(&[Some("<cart/>")]), || Ok(acknowledged()));
-    let wrong = carts(&fakes).update("alice", |_| {}).await.expect_err("no cart");
-    assert!(matches!(&wrong, TypedError::Stored { key, .. } if key == "carts/alice"), "{wrong}");
-    assert!(written(&fakes[0]).is_empty());
+    set_responses(&fakes[0], object_with(&[Some("<cart/>")]), || Ok(ack()));
+    let error = carts(&fakes).update("alice", |_| {}).await.expect_err("no cart");
+    assert!(matches!(&error, TypedError::Stored { key, .. } if key == "carts/alice"), "{error}");
+    assert!(written_carts(&fakes[0]).is_empty());
 }

@@ -5,56 +5,56 @@ fn error(error: RequestError) -> CallError {
 }
 
 fn problem(error: &CallError, effect: Effect) -> Problem {
-    match told(error, effect) {
+    match client_error(error, effect) {
         ClientError::Problem(problem) => *problem,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn doubt_stays_doubt_and_is_never_asked_again() {
-    let doubt = error(RequestError::Indeterminate { needed: 2, acked: 1 });
-    let told = problem(&doubt, Effect::Write);
-    assert_eq!((told.status, told.outcome), (504, Outcome::Indeterminate));
-    assert_eq!(Again::of(&doubt, Effect::Write), Again::Never);
+fn indeterminate_write_is_never_retried() {
+    let indeterminate = error(RequestError::Indeterminate { needed: 2, acked: 1 });
+    let actual = problem(&indeterminate, Effect::Write);
+    assert_eq!((actual.status, actual.outcome), (504, Outcome::Indeterminate));
+    assert_eq!(Retry::for_error(&indeterminate, Effect::Write), Retry::Never);
 }
 
 #[test]
-fn what_was_refused_for_the_moment_may_be_asked_elsewhere() {
-    for refused in [
+fn transient_refusals_are_retried_anywhere() {
+    for refusal in [
         RequestError::Overloaded,
         RequestError::NotMember,
         RequestError::DiskReserve,
         RequestError::Expired,
     ] {
-        let refused = error(refused);
-        assert_eq!(problem(&refused, Effect::Write).outcome, Outcome::Refused);
-        assert_eq!(Again::of(&refused, Effect::Write), Again::Anywhere);
+        let refusal = error(refusal);
+        assert_eq!(problem(&refusal, Effect::Write).outcome, Outcome::Refused);
+        assert_eq!(Retry::for_error(&refusal, Effect::Write), Retry::Anywhere);
     }
 }
 
 #[test]
-fn what_is_wrong_with_the_request_is_wrong_everywhere() {
+fn invalid_requests_are_never_retried() {
     let too_many = error(RequestError::TooManySiblings { siblings: 101, max: 100 });
     let too_large = CallError::TooLarge { part: OversizedPart::Object, text: "large".to_owned() };
-    for (wrong, status) in [(too_many, 429), (too_large, 413)] {
-        assert_eq!(Again::of(&wrong, Effect::Write), Again::Never);
-        let told = problem(&wrong, Effect::Write);
-        assert_eq!((told.status, told.outcome), (status, Outcome::Refused));
+    for (error, status) in [(too_many, 429), (too_large, 413)] {
+        assert_eq!(Retry::for_error(&error, Effect::Write), Retry::Never);
+        let actual = problem(&error, Effect::Write);
+        assert_eq!((actual.status, actual.outcome), (status, Outcome::Refused));
     }
 }
 
 /// A delete without a context reads first. If that read fails, nothing was written.
 #[test]
-fn a_write_that_could_not_read_is_refused() {
-    let late = error(RequestError::ReadTimeout { needed: 2, received: 1 });
-    let told = problem(&late, Effect::Write);
-    assert_eq!((told.status, told.outcome), (503, Outcome::Refused));
-    assert_eq!(problem(&late, Effect::Read).status, 504);
+fn read_timeout_before_write_is_refused() {
+    let timeout = error(RequestError::ReadTimeout { needed: 2, received: 1 });
+    let actual = problem(&timeout, Effect::Write);
+    assert_eq!((actual.status, actual.outcome), (503, Outcome::Refused));
+    assert_eq!(problem(&timeout, Effect::Read).status, 504);
 }
 
 #[test]
-fn a_reader_that_has_seen_more_asks_others() {
-    assert_eq!(Again::of(&CallError::Behind, Effect::Read), Again::Anywhere);
-    assert!(told(&CallError::Behind, Effect::Read).is_retryable());
+fn stale_read_is_retried_anywhere() {
+    assert_eq!(Retry::for_error(&CallError::Behind, Effect::Read), Retry::Anywhere);
+    assert!(client_error(&CallError::Behind, Effect::Read).is_retryable());
 }

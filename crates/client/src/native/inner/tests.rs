@@ -1,62 +1,63 @@
 use stator_core::quorum::QuorumOptions;
 
 use super::*;
-use crate::fake::{Does, FakeNode, cluster, key, show};
+use crate::fake::{Action, FakeNode, cluster, key, publish_ring};
 use crate::native::topology::tests::object;
 
-const WITHIN: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What clients of this cluster share, which know the address of the first node.
+/// Shared client state, seeded with the first node's address.
 fn inner(fakes: &[FakeNode]) -> Arc<Inner> {
     Inner::new(key(), vec![fakes[0].address.clone()], &[], Coordinators::Replicas)
 }
 
-async fn delete(inner: &Inner, timeout: Duration) -> Result<Done, Failed> {
+async fn delete(inner: &Inner, timeout: Duration) -> Result<SourcedResponse, Failure> {
     let name = object("carts", "alice");
-    let ask = CallRequest::Delete { key: name.clone(), quorum: QuorumOptions::default() };
+    let request = CallRequest::Delete { key: name.clone(), quorum: QuorumOptions::default() };
     let options = RequestOptions { timeout: Some(timeout), ..RequestOptions::default() };
-    inner.carry_out(&name, ask, Effect::Write, &options).await
+    inner.execute(&name, request, Effect::Write, &options).await
 }
 
-/// No request fails meanwhile, and the ring stays the same.
+/// The client must notice the recovery although no request fails and the ring doesn't change.
 #[tokio::test]
-async fn a_suspected_node_is_asked_again_once_it_has_returned() {
+async fn suspected_node_is_used_after_recovery() {
     let fakes = cluster(3).await;
     let inner = inner(&fakes);
-    let learned = inner.learning.known(&inner.pool).await.expect("the first node tells it");
-    let while_it_was_down = (*learned).clone().suspecting(fakes[2].node);
-    inner.learning.draw(while_it_was_down, &inner.pool);
-    let returned = async {
-        while fakes[2].asked().is_empty() {
+    let topology =
+        inner.discovery.get_or_bootstrap(&inner.pool).await.expect("the first node tells it");
+    let stale = (*topology).clone().with_suspect(fakes[2].node);
+    inner.discovery.update(stale, &inner.pool);
+    let recovery = async {
+        while fakes[2].requests().is_empty() {
             assert!(delete(&inner, Duration::from_secs(5)).await.is_ok(), "the others answer");
         }
     };
-    tokio::time::timeout(WITHIN, returned).await.expect("it is asked again");
+    tokio::time::timeout(TIMEOUT, recovery).await.expect("it is asked again");
 }
 
-/// A machine that is gone closes no connection.
+/// A machine that vanishes doesn't close its connections.
 #[tokio::test]
-async fn a_node_that_says_nothing_is_left_and_the_ring_is_learned_again() {
+async fn silent_link_is_dropped_and_topology_refreshed() {
     let mut fakes = cluster(1).await;
     let inner = inner(&fakes);
     let (node, address) = (fakes[0].node, fakes[0].address.clone());
     assert!(delete(&inner, Duration::from_secs(5)).await.is_ok());
-    let silent = inner.pool.link(node, &address, WITHIN).await.expect("it is open");
+    let old_link = inner.pool.link(node, &address, TIMEOUT).await.expect("it is open");
 
-    fakes[0].plays(|_| Does::Sleeps);
+    fakes[0].set_handler(|_| Action::Hang);
     fakes.push(FakeNode::new(2).await);
-    show(&fakes, 2);
-    let learned = async {
+    publish_ring(&fakes, 2);
+    let refresh = async {
         while inner.topology().version() < RingVersion(2) {
             drop(delete(&inner, Duration::from_millis(30)).await);
         }
     };
-    tokio::time::timeout(WITHIN, learned).await.expect("it learns of node 2");
+    tokio::time::timeout(TIMEOUT, refresh).await.expect("it learns of node 2");
 
-    let next = inner.pool.link(node, &address, WITHIN).await.expect("the node is there");
-    assert!(!next.is(&silent), "it has a new connection");
-    // A call on the old connection may end later than this.
-    inner.pool.give_up(node, &silent);
-    let same = inner.pool.link(node, &address, WITHIN).await.expect("the node is there");
-    assert!(same.is(&next));
+    let new_link = inner.pool.link(node, &address, TIMEOUT).await.expect("the node is there");
+    assert!(!new_link.same_connection(&old_link), "it has a new connection");
+    // A late timeout on the old connection must not evict the new one.
+    inner.pool.evict(node, &old_link);
+    let current = inner.pool.link(node, &address, TIMEOUT).await.expect("the node is there");
+    assert!(current.same_connection(&new_link));
 }

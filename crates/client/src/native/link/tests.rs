@@ -5,40 +5,44 @@ use stator_core::quorum::QuorumOptions;
 use stator_wire::secret::Secret;
 
 use super::*;
-use crate::fake::{Does, FakeNode, key, obliging};
+use crate::fake::{Action, FakeNode, default_response, key};
 use crate::native::topology::tests::object;
 
-const WITHIN: Duration = Duration::from_secs(20);
-const TRIES: usize = 10;
+const TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_ATTEMPTS: usize = 10;
 
 fn get(name: &str) -> CallRequest {
     CallRequest::Get { key: object("b", name), quorum: QuorumOptions::default(), seen: None }
 }
 
-fn is_named(ask: &CallRequest, name: &str) -> bool {
-    matches!(ask, CallRequest::Get { key, .. } if key.key().as_bytes() == name)
+fn has_key(request: &CallRequest, name: &str) -> bool {
+    matches!(request, CallRequest::Get { key, .. } if key.key().as_bytes() == name)
 }
 
-fn own() -> Identity {
+fn identity() -> Identity {
     Identity { key: key(), credentials: None }
 }
 
-async fn linked(fake: &FakeNode) -> Link {
-    dial(&fake.address, Some(fake.node), &own(), WITHIN).await.expect("it is let in").0
+async fn connect(fake: &FakeNode) -> Link {
+    dial(&fake.address, Some(fake.node), &identity(), TIMEOUT).await.expect("it is let in").0
 }
 
-async fn call(link: &Link, ask: CallRequest) -> Result<NodeResponse, NoAnswer> {
-    link.call(ask, Instant::now() + WITHIN, Duration::ZERO).await
+async fn call(link: &Link, request: CallRequest) -> Result<NodeResponse, LinkError> {
+    link.call(request, Instant::now() + TIMEOUT, Duration::ZERO).await
 }
 
 #[tokio::test]
-async fn many_calls_share_a_connection_and_each_gets_its_own_answer() {
+async fn concurrent_calls_get_their_own_responses() {
     let fake = FakeNode::new(1).await;
-    fake.plays(|ask| {
-        if is_named(ask, "never") { Does::Sleeps } else { Does::Answers(Ok(obliging(ask))) }
+    fake.set_handler(|request| {
+        if has_key(request, "never") {
+            Action::Hang
+        } else {
+            Action::Respond(Ok(default_response(request)))
+        }
     });
-    let link = linked(&fake).await;
-    let late = tokio::spawn({
+    let link = connect(&fake).await;
+    let hung_call = tokio::spawn({
         let link = link.clone();
         async move { call(&link, get("never")).await }
     });
@@ -46,77 +50,77 @@ async fn many_calls_share_a_connection_and_each_gets_its_own_answer() {
         let link = link.clone();
         tokio::spawn(async move { call(&link, get(&number.to_string())).await })
     });
-    for answered in calls.collect::<Vec<_>>() {
-        assert!(answered.await.expect("no panic").expect("an answer").outcome.is_ok());
+    for handle in calls.collect::<Vec<_>>() {
+        assert!(handle.await.expect("no panic").expect("an answer").outcome.is_ok());
     }
-    assert!(!late.is_finished(), "the answers of others were not taken for its own");
-    late.abort();
+    assert!(!hung_call.is_finished(), "the answers of others were not taken for its own");
+    hung_call.abort();
 }
 
 #[tokio::test]
-async fn a_connection_that_breaks_tells_sent_from_unsent() {
+async fn broken_link_distinguishes_sent_from_unsent() {
     let fake = FakeNode::new(1).await;
-    fake.plays(|_| Does::HangsUp);
-    let link = linked(&fake).await;
-    let broken = call(&link, get("k")).await.expect_err("the node hangs up");
-    assert!(matches!(broken, NoAnswer::Broken(_)), "{broken:?}");
+    fake.set_handler(|_| Action::Disconnect);
+    let link = connect(&fake).await;
+    let error = call(&link, get("k")).await.expect_err("the node hangs up");
+    assert!(matches!(error, LinkError::Broken(_)), "{error:?}");
     while link.is_open() {
         tokio::task::yield_now().await;
     }
-    let unsent = call(&link, get("k")).await.expect_err("the connection has ended");
-    assert!(matches!(unsent, NoAnswer::NotSent(_)), "{unsent:?}");
-    assert_eq!(fake.asked().len(), 1);
+    let error = call(&link, get("k")).await.expect_err("the connection has ended");
+    assert!(matches!(error, LinkError::NotSent(_)), "{error:?}");
+    assert_eq!(fake.requests().len(), 1);
 }
 
 #[tokio::test]
-async fn what_is_not_answered_in_time_was_sent_and_what_is_past_its_time_is_not_sent() {
+async fn sent_call_times_out_and_expired_call_is_not_sent() {
     let fake = FakeNode::new(1).await;
-    fake.plays(|_| Does::Sleeps);
-    let link = linked(&fake).await;
-    let mut late = NoAnswer::NotSent(String::new());
-    // A busy machine may come to it too late to send it.
-    for _ in 0..TRIES {
-        let until = Instant::now() + Duration::from_millis(30);
-        late = link.call(get("k"), until, Duration::ZERO).await.expect_err("no answer");
-        if !matches!(late, NoAnswer::NotSent(_)) {
+    fake.set_handler(|_| Action::Hang);
+    let link = connect(&fake).await;
+    let mut error = LinkError::NotSent(String::new());
+    // On a busy machine, the deadline may pass before the call is sent.
+    for _ in 0..MAX_ATTEMPTS {
+        let deadline = Instant::now() + Duration::from_millis(30);
+        error = link.call(get("k"), deadline, Duration::ZERO).await.expect_err("no answer");
+        if !matches!(error, LinkError::NotSent(_)) {
             break;
         }
     }
-    assert_eq!(late, NoAnswer::TimedOut);
-    while fake.asked().is_empty() {
+    assert_eq!(error, LinkError::TimedOut);
+    while fake.requests().is_empty() {
         tokio::task::yield_now().await;
     }
-    let past = link.call(get("k"), Instant::now(), Duration::from_secs(1)).await;
-    assert!(matches!(past.expect_err("too late"), NoAnswer::NotSent(_)));
-    assert_eq!(fake.asked().len(), 1);
+    let result = link.call(get("k"), Instant::now(), Duration::from_secs(1)).await;
+    assert!(matches!(result.expect_err("too late"), LinkError::NotSent(_)));
+    assert_eq!(fake.requests().len(), 1);
 }
 
-/// The answer comes late, as over a link that needs so long for the value.
+/// Delays the response to simulate a slow upload.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_value_may_take_longer_than_the_deadline() {
+async fn large_value_extends_deadline() {
     const DEADLINE: Duration = Duration::from_millis(200);
     let fake = FakeNode::new(1).await;
-    fake.plays(|ask| {
-        let came = Instant::now();
-        while came.elapsed() < 2 * DEADLINE {
+    fake.set_handler(|request| {
+        let received_at = Instant::now();
+        while received_at.elapsed() < 2 * DEADLINE {
             std::thread::yield_now();
         }
-        Does::Answers(Ok(obliging(ask)))
+        Action::Respond(Ok(default_response(request)))
     });
-    let link = linked(&fake).await;
+    let link = connect(&fake).await;
     let value = Value { bytes: Bytes::from(vec![0; 2 << 20]), metadata: Metadata::default() };
-    let asked = PutRequest {
+    let request = PutRequest {
         key: object("b", "k"),
         context: None,
         value: NewValue::Value(value),
         quorum: QuorumOptions::default(),
         precedence: Precedence::Newest,
     };
-    // A machine that stands still may pass any deadline.
-    for _ in 0..TRIES {
-        let put = CallRequest::Put { request: asked.clone(), ttl: None };
-        let answer = link.call(put, Instant::now() + DEADLINE, Duration::ZERO).await;
-        if answer.is_ok_and(|answer| answer.outcome.is_ok()) {
+    // Retry, since a stalled machine can miss any deadline.
+    for _ in 0..MAX_ATTEMPTS {
+        let put = CallRequest::Put { request: request.clone(), ttl: None };
+        let response = link.call(put, Instant::now() + DEADLINE, Duration::ZERO).await;
+        if response.is_ok_and(|response| response.outcome.is_ok()) {
             return;
         }
     }
@@ -124,15 +128,16 @@ async fn a_large_value_may_take_longer_than_the_deadline() {
 }
 
 #[tokio::test]
-async fn no_connection_is_made_to_whom_it_was_not_meant_for_or_who_refuses_the_key() {
+async fn dial_fails_on_wrong_node_key_or_address() {
     let fake = FakeNode::new(1).await;
-    let meant = Some(NodeId::new(2));
-    let another = dial(&fake.address, meant, &own(), WITHIN).await.expect_err("it is node 1");
-    assert!(matches!(another, DialError::Another { .. }), "{another}");
+    let expected = Some(NodeId::new(2));
+    let error =
+        dial(&fake.address, expected, &identity(), TIMEOUT).await.expect_err("it is node 1");
+    assert!(matches!(error, DialError::WrongNode { .. }), "{error}");
     let key = ClientKey::derive(&Secret::new(*b"other"));
     let other_key = Identity { key, credentials: None };
-    let refused = dial(&fake.address, None, &other_key, WITHIN).await.expect_err("a stranger");
-    assert!(matches!(refused, DialError::Refused(_)), "{refused}");
-    let nobody = dial("127.0.0.1:1", None, &own(), WITHIN).await.expect_err("nobody is there");
-    assert!(matches!(nobody, DialError::Unreachable(_)), "{nobody}");
+    let error = dial(&fake.address, None, &other_key, TIMEOUT).await.expect_err("a stranger");
+    assert!(matches!(error, DialError::Refused(_)), "{error}");
+    let error = dial("127.0.0.1:1", None, &identity(), TIMEOUT).await.expect_err("nobody is there");
+    assert!(matches!(error, DialError::Unreachable(_)), "{error}");
 }

@@ -17,33 +17,34 @@ pub(crate) fn object(bucket: &str, key: &str) -> ObjectKey {
 /// Five nodes; the one partition is owned by 3, 1 and 5.
 pub(crate) fn topology() -> Topology {
     let ring = fake::ring(4, &[1, 2, 3, 4, 5].map(node), vec![node(3), node(1), node(5)]);
-    let at = |number: u64| NodeAddresses { native: format!("n{number}:1"), http: String::new() };
+    let addresses =
+        |number: u64| NodeAddresses { native: format!("n{number}:1"), http: String::new() };
     Topology {
         ring: Some(ring),
-        nodes: (1..=5).map(|number| (node(number), at(number))).collect(),
+        nodes: (1..=5).map(|number| (node(number), addresses(number))).collect(),
         suspected: BTreeSet::new(),
         replicas: BTreeMap::from([(object("two", "k").bucket().clone(), 2)]),
     }
 }
 
 #[test]
-fn primaries_come_first_in_the_rings_order_and_everybody_comes_once() {
+fn preference_lists_primaries_first_without_duplicates() {
     let Preference { primaries, others } = topology().preference(&object("carts", "k"));
     assert_eq!(primaries, [node(3), node(1), node(5)]);
-    let mut all = others.clone();
-    all.sort_unstable();
-    assert_eq!(all, [node(2), node(4)]);
+    let mut sorted = others.clone();
+    sorted.sort_unstable();
+    assert_eq!(sorted, [node(2), node(4)]);
 }
 
 #[test]
-fn a_bucket_may_have_fewer_replicas_than_the_ring() {
+fn bucket_may_have_fewer_replicas() {
     let Preference { primaries, others } = topology().preference(&object("two", "k"));
     assert_eq!(primaries, [node(3), node(1)]);
     assert_eq!(others.len(), 3);
 }
 
 #[test]
-fn nodes_without_an_address_are_not_asked() {
+fn nodes_without_address_are_skipped() {
     let mut topology = topology();
     topology.nodes.remove(&node(1));
     topology.nodes.remove(&node(2));
@@ -52,7 +53,7 @@ fn nodes_without_an_address_are_not_asked() {
 }
 
 #[test]
-fn without_a_ring_anybody_is_asked() {
+fn all_nodes_are_candidates_without_ring() {
     let topology = Topology { ring: None, ..topology() };
     let Preference { primaries, others } = topology.preference(&object("carts", "k"));
     assert_eq!((primaries.len(), others.len()), (0, 5));

@@ -26,20 +26,20 @@ use crate::object::{
 };
 use crate::transport::SERVER_TIMEOUT;
 
-const LENIENT: GeneralPurpose = GeneralPurpose::new(
+const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-/// The content type of values whose writer gave none.
-const UNKNOWN_TYPE: &str = "application/octet-stream";
-/// An object's name, if it is within the limits of all nodes.
+/// The content type of values that were written without one.
+const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
+/// Converts an object's name, checking the limits that apply on every node.
 pub(crate) fn key(name: ObjectName<'_>) -> Result<ObjectKey, ClientError> {
-    let bucket = BucketName::new(Bytes::copy_from_slice(name.bucket)).map_err(no_name)?;
-    let key = Key::new(Bytes::copy_from_slice(name.key)).map_err(no_name)?;
+    let bucket = BucketName::new(Bytes::copy_from_slice(name.bucket)).map_err(name_error)?;
+    let key = Key::new(Bytes::copy_from_slice(name.key)).map_err(name_error)?;
     Ok(ObjectKey::new(bucket, key))
 }
 
-fn no_name(error: NameError) -> ClientError {
+fn name_error(error: NameError) -> ClientError {
     let kind = match error {
         NameError::Empty { kind: "bucket" } => (400, "bucket-empty", "The bucket name is empty"),
         NameError::Empty { .. } => (400, "key-empty", "The key is empty"),
@@ -51,21 +51,21 @@ fn no_name(error: NameError) -> ClientError {
     refused(kind, error.to_string())
 }
 
-/// How long a request may take.
+/// Validates the request's timeout, or returns the default.
 pub(crate) fn timeout(options: &RequestOptions) -> Result<Duration, ClientError> {
     let timeout = options.timeout.unwrap_or(SERVER_TIMEOUT);
-    let most = Deadline::MAX_TIMEOUT;
-    if timeout.as_millis() >= 1 && timeout <= most {
+    let max_timeout = Deadline::MAX_TIMEOUT;
+    if timeout.as_millis() >= 1 && timeout <= max_timeout {
         return Ok(timeout);
     }
-    let (found, most) = (timeout.as_millis(), most.as_millis());
-    let detail = format!("timeout={found}: write a whole number from 1 to {most}");
+    let (millis, max_millis) = (timeout.as_millis(), max_timeout.as_millis());
+    let detail = format!("timeout={millis}: write a whole number from 1 to {max_millis}");
     Err(refused((400, "query-invalid", "Invalid query parameter"), detail))
 }
 
-/// A context in the nodes' format.
-pub(crate) fn sealed(context: &Context) -> Result<SealedContext, ClientError> {
-    let bytes = LENIENT.decode(context.0.as_bytes()).ok().filter(|bytes| !bytes.is_empty());
+/// Decodes a context into the nodes' format.
+pub(crate) fn decode_context(context: &Context) -> Result<SealedContext, ClientError> {
+    let bytes = LENIENT_BASE64.decode(context.0.as_bytes()).ok().filter(|bytes| !bytes.is_empty());
     bytes.map(|bytes| SealedContext::new(bytes.into())).ok_or_else(|| {
         let detail = "Stator-Context is not base64url: send back the whole context of a get or a put, \
                       unchanged";
@@ -73,7 +73,7 @@ pub(crate) fn sealed(context: &Context) -> Result<SealedContext, ClientError> {
     })
 }
 
-fn text(context: &SealedContext) -> Context {
+fn encode_context(context: &SealedContext) -> Context {
     Context(URL_SAFE_NO_PAD.encode(context.to_bytes()))
 }
 
@@ -87,14 +87,14 @@ pub(crate) fn content(object: &NewObject) -> Result<Content, ClientError> {
             return Err(ClientError::Invalid(format!("{name:?} is not a metadata name")));
         }
         header_value("a metadata value", value)?;
-        let texts = user.entry(name).or_default();
-        if !texts.is_empty() {
-            texts.extend_from_slice(b", ");
+        let joined = user.entry(name).or_default();
+        if !joined.is_empty() {
+            joined.extend_from_slice(b", ");
         }
-        texts.extend_from_slice(value.as_bytes());
+        joined.extend_from_slice(value.as_bytes());
     }
-    if let Some(kind) = &object.content_type {
-        header_value("the content type", kind)?;
+    if let Some(content_type) = &object.content_type {
+        header_value("the content type", content_type)?;
     }
     let metadata = Metadata {
         content_type: object.content_type.clone().unwrap_or_default().into(),
@@ -116,47 +116,47 @@ pub(crate) fn ttl(object: &NewObject) -> Result<Option<Duration>, ClientError> {
 }
 
 /// The result of a get. Nodes of the first release send all versions, even equal ones and deletions.
-pub(crate) fn fetched(got: ObjectResponse) -> Fetched {
-    let context = got.context.as_ref().map(text);
-    let stored = |ResponseSibling { dot, written_at, content }| stator_core::object::Sibling {
+pub(crate) fn fetched(response: ObjectResponse) -> Fetched {
+    let context = response.context.as_ref().map(encode_context);
+    let to_sibling = |ResponseSibling { dot, written_at, content }| stator_core::object::Sibling {
         dot,
         stamp: Stamp::at(written_at),
         content,
     };
-    let siblings: Vec<_> = got.siblings.into_iter().map(stored).collect();
+    let siblings: Vec<_> = response.siblings.into_iter().map(to_sibling).collect();
     // The node has already decided which values have expired.
-    let shown = VisibleState::new(&siblings, WallTime::from_millis(0));
-    let versions = shown.versions();
-    match shown.single_value() {
+    let visible = VisibleState::new(&siblings, WallTime::from_millis(0));
+    let versions = visible.versions();
+    match visible.single_value() {
         _ if versions.values == 0 => Fetched::NotFound { context },
-        Some((only, value)) => Fetched::Object(Object {
+        Some((version, value)) => Fetched::Object(Object {
             head: Head {
                 context,
                 content_type: Some(content_type(value)),
-                etag: Some(format!("\"{}\"", got.digest)),
-                written_at: Some(httpdate::fmt_http_date(system_time(only.stamp.wall()))),
+                etag: Some(format!("\"{}\"", response.digest)),
+                written_at: Some(httpdate::fmt_http_date(system_time(version.stamp.wall()))),
                 meta: meta(value).collect(),
-                deletions: got.deletions + versions.deletions,
+                deletions: response.deletions + versions.deletions,
             },
             value: value.bytes.clone(),
         }),
         None => Fetched::Siblings(Siblings {
             context,
-            siblings: shown.siblings().iter().copied().map(sibling).collect(),
+            siblings: visible.siblings().iter().copied().map(sibling).collect(),
         }),
     }
 }
 
-fn sibling(got: &stator_core::object::Sibling) -> Sibling {
-    let value = match &got.content {
+fn sibling(version: &stator_core::object::Sibling) -> Sibling {
+    let value = match &version.content {
         Content::Value(value) => Some(value),
         Content::Tombstone => None,
     };
     Sibling {
         value: value.map(|value| value.bytes.clone()).unwrap_or_default(),
         content_type: value.map(content_type),
-        etag: Some(format!("\"{}-{:x}\"", got.dot.actor, got.dot.counter)),
-        written_at: Some(human::rfc3339(system_time(got.stamp.wall()))),
+        etag: Some(format!("\"{}-{:x}\"", version.dot.actor, version.dot.counter)),
+        written_at: Some(human::rfc3339(system_time(version.stamp.wall()))),
         deleted: value.is_none(),
         meta: value.map(|value| meta(value).collect()).unwrap_or_default(),
     }
@@ -164,14 +164,14 @@ fn sibling(got: &stator_core::object::Sibling) -> Sibling {
 
 fn content_type(value: &Value) -> String {
     match &value.metadata.content_type {
-        given if given.is_empty() => UNKNOWN_TYPE.to_owned(),
-        given => String::from_utf8_lossy(given).into_owned(),
+        bytes if bytes.is_empty() => DEFAULT_CONTENT_TYPE.to_owned(),
+        bytes => String::from_utf8_lossy(bytes).into_owned(),
     }
 }
 
 fn meta(value: &Value) -> impl Iterator<Item = (String, String)> {
-    let owned = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    value.metadata.user.iter().map(move |(name, text)| (owned(name), owned(text)))
+    let to_string = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    value.metadata.user.iter().map(move |(name, text)| (to_string(name), to_string(text)))
 }
 
 fn system_time(at: WallTime) -> SystemTime {
@@ -180,17 +180,17 @@ fn system_time(at: WallTime) -> SystemTime {
 
 /// The result of a put or a delete, and the number of remaining versions if there are several.
 pub(crate) fn written(reply: &PutResponse) -> (Written, Option<Versions>) {
-    let answered = reply.replicas;
+    let counts = reply.replicas;
     let versions = reply
         .versions
         .map(|versions| Versions { values: versions.values, deletions: versions.deletions });
     let written = Written {
-        context: Some(text(&reply.context)),
+        context: Some(encode_context(&reply.context)),
         replicas: ReplicaCounts {
-            acked: answered.total().into(),
-            primaries: answered.primaries.into(),
-            fallbacks: answered.fallbacks.into(),
-            durable: answered.durable.into(),
+            acked: counts.total().into(),
+            primaries: counts.primaries.into(),
+            fallbacks: counts.fallbacks.into(),
+            durable: counts.durable.into(),
         },
     };
     (written, versions)

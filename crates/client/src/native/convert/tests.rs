@@ -15,7 +15,7 @@ fn value(bytes: &'static [u8]) -> Content {
     Content::Value(Value { bytes: Bytes::from_static(bytes), metadata })
 }
 
-fn got(contents: impl IntoIterator<Item = Content>) -> ObjectResponse {
+fn response(contents: impl IntoIterator<Item = Content>) -> ObjectResponse {
     let sibling = |(counter, content)| ResponseSibling {
         dot: Dot { actor: ActorId::new(10), counter },
         written_at: WallTime::from_millis(784_111_777_000),
@@ -35,8 +35,8 @@ fn context() -> Context {
 }
 
 #[test]
-fn one_value_is_an_object_as_over_http() {
-    let Fetched::Object(object) = fetched(got([value(b"milk")])) else { panic!("one value") };
+fn single_value_converts_as_over_http() {
+    let Fetched::Object(object) = fetched(response([value(b"milk")])) else { panic!("one value") };
     assert_eq!(object.value, "milk");
     let head = Head {
         context: Some(context()),
@@ -50,19 +50,22 @@ fn one_value_is_an_object_as_over_http() {
 }
 
 #[test]
-fn one_value_is_an_object_whatever_a_node_of_the_first_release_sends_with_it() {
-    let Fetched::Object(found) = fetched(got([value(b"milk"), Content::Tombstone, value(b"milk")]))
+fn legacy_duplicates_and_tombstones_collapse_to_object() {
+    let Fetched::Object(object) =
+        fetched(response([value(b"milk"), Content::Tombstone, value(b"milk")]))
     else {
         panic!("one value")
     };
-    assert_eq!((found.value, found.head.deletions), (Bytes::from("milk"), 1));
+    assert_eq!((object.value, object.head.deletions), (Bytes::from("milk"), 1));
 }
 
 #[test]
 fn several_values_are_siblings() {
-    let found = fetched(got([value(b"milk"), Content::Tombstone, value(b"tea")]));
-    let Fetched::Siblings(Siblings { context: with, siblings }) = found else { panic!("two") };
-    assert_eq!(with, Some(context()));
+    let result = fetched(response([value(b"milk"), Content::Tombstone, value(b"tea")]));
+    let Fetched::Siblings(Siblings { context: actual_context, siblings }) = result else {
+        panic!("two")
+    };
+    assert_eq!(actual_context, Some(context()));
     assert_eq!(siblings[0].value, "milk");
     assert_eq!(siblings[0].etag.as_deref(), Some("\"000000000000000a-1\""));
     assert_eq!(siblings[0].written_at.as_deref(), Some("1994-11-06T08:49:37.000Z"));
@@ -70,28 +73,31 @@ fn several_values_are_siblings() {
 }
 
 #[test]
-fn tombstones_alone_are_nothing_with_a_context() {
+fn only_tombstones_is_not_found_with_context() {
     for tombstones in [1, 2] {
-        let found = fetched(got(std::iter::repeat_n(Content::Tombstone, tombstones)));
-        assert_eq!(found, Fetched::NotFound { context: Some(context()) });
+        let result = fetched(response(std::iter::repeat_n(Content::Tombstone, tombstones)));
+        assert_eq!(result, Fetched::NotFound { context: Some(context()) });
     }
-    let never = ObjectResponse { context: None, ..got([]) };
-    assert_eq!(fetched(never), Fetched::NotFound { context: None });
+    let unwritten = ObjectResponse { context: None, ..response([]) };
+    assert_eq!(fetched(unwritten), Fetched::NotFound { context: None });
 }
 
 #[test]
-fn contexts_are_read_with_padding_and_without() {
+fn context_padding_is_optional() {
     for text in ["_w", "_w=="] {
-        assert_eq!(sealed(&Context(text.to_owned())).expect("base64url").to_bytes(), b"\xff"[..]);
+        assert_eq!(
+            decode_context(&Context(text.to_owned())).expect("base64url").to_bytes(),
+            b"\xff"[..]
+        );
     }
     for text in ["", "!", "a b"] {
-        let refused = sealed(&Context(text.to_owned())).expect_err("no context");
-        assert!(refused.to_string().contains("context-invalid"), "{refused}");
+        let error = decode_context(&Context(text.to_owned())).expect_err("no context");
+        assert!(error.to_string().contains("context-invalid"), "{error}");
     }
 }
 
 #[test]
-fn metadata_is_stored_as_http_would_store_it() {
+fn metadata_is_normalized_as_over_http() {
     let object = NewObject {
         meta: vec![
             ("Size".to_owned(), "large".to_owned()),
@@ -106,22 +112,22 @@ fn metadata_is_stored_as_http_would_store_it() {
     assert_eq!(user, [(&b"colour"[..], &b"red, blue"[..]), (b"size", b"large")]);
     for (name, text) in [("no name", "x"), ("", "x"), ("name", "two\nlines")] {
         let meta = vec![(name.to_owned(), text.to_owned())];
-        let refused = content(&NewObject { meta, ..NewObject::default() });
-        assert!(matches!(refused, Err(ClientError::Invalid(_))), "{name:?}: {refused:?}");
+        let result = content(&NewObject { meta, ..NewObject::default() });
+        assert!(matches!(result, Err(ClientError::Invalid(_))), "{name:?}: {result:?}");
     }
 }
 
 #[test]
-fn deadlines_and_times_to_live_are_checked_as_over_http() {
+fn timeout_and_ttl_are_validated_as_over_http() {
     let options = |timeout| RequestOptions { timeout, ..RequestOptions::default() };
     assert_eq!(timeout(&options(None)).expect("the usual"), SERVER_TIMEOUT);
-    for wrong in [Duration::ZERO, Duration::from_millis(10_001)] {
-        let refused = timeout(&options(Some(wrong))).expect_err("out of bounds");
-        assert!(refused.to_string().contains("1 to 10000"), "{refused}");
+    for invalid in [Duration::ZERO, Duration::from_millis(10_001)] {
+        let error = timeout(&options(Some(invalid))).expect_err("out of bounds");
+        assert!(error.to_string().contains("1 to 10000"), "{error}");
     }
-    let lives = |ttl| ttl_of(Duration::from_millis(ttl));
-    assert_eq!(lives(1999).expect("whole seconds"), Some(Duration::from_secs(1)));
-    assert!(lives(999).is_err());
+    let ttl_millis = |ttl| ttl_of(Duration::from_millis(ttl));
+    assert_eq!(ttl_millis(1999).expect("whole seconds"), Some(Duration::from_secs(1)));
+    assert!(ttl_millis(999).is_err());
 }
 
 fn ttl_of(ttl: Duration) -> Result<Option<Duration>, ClientError> {

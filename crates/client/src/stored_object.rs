@@ -1,4 +1,4 @@
-//! Objects with everything that is stored of them, for copies that lose nothing: all values, and when each expires.
+//! Objects with all their values and expiry times, for lossless copies.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -15,8 +15,8 @@ use stator_db::json as typed_json;
 
 use crate::error::ClientError;
 use crate::human;
-use crate::members::{MAX_PAGE, page_query};
-use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written, context};
+use crate::members::{MAX_PAGE_SIZE, page_query};
+use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written, parse_context};
 use crate::outcome::Effect;
 use crate::path::{direct_path, encode};
 use crate::problem::Problem;
@@ -27,11 +27,11 @@ const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 /// An object with all its values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredObject {
-    /// Covers all of them; goes with the next put.
+    /// Covers all values. Pass it to the next put.
     pub context: Option<Context>,
     /// The object's entity tag, which is the version of a strong key.
     pub etag: Option<String>,
-    /// Several if only the application can choose between them; none if the object does not exist.
+    /// The concurrent values, which only the application can merge. Empty if the object doesn't exist.
     pub values: Vec<StoredValue>,
 }
 
@@ -40,7 +40,7 @@ pub struct StoredObject {
 pub struct StoredValue {
     /// The bytes.
     pub value: Bytes,
-    /// The type that the writer gave; the server's default if there is none.
+    /// The content type set by the writer. If `None`, the server's default applies.
     pub content_type: Option<String>,
     /// `Stator-Meta-*` headers: names without the prefix.
     pub meta: BTreeMap<String, String>,
@@ -53,18 +53,18 @@ pub struct StoredValue {
 /// When a value expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
-    /// As the bucket says, when the value is stored.
+    /// According to the bucket's TTL at the time of the write.
     #[default]
     OfBucket,
-    /// Never, whatever the bucket says.
+    /// Never, even if the bucket has a TTL.
     Never,
-    /// So long after it was stored, in whole seconds.
+    /// This long after the write, in whole seconds.
     After(Duration),
     /// At this time, or at the end of the year 9999 if that is earlier.
     At(SystemTime),
 }
 
-/// An outcome of a batch.
+/// One result line of a batch response.
 #[derive(Deserialize)]
 struct Line {
     status: u16,
@@ -90,7 +90,7 @@ struct Version {
 /// The values of an object in a line of a listing or of the change feed.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Current {
+pub(crate) struct ObjectFields {
     values: Vec<Version>,
     context: Option<Context>,
     etag: Option<String>,
@@ -98,15 +98,15 @@ pub(crate) struct Current {
     paged: Option<String>,
 }
 
-impl Current {
+impl ObjectFields {
     pub(crate) fn paged(&self) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| self.paged.as_deref() == Some(kind.name()))
     }
 }
 
 impl StoredValue {
-    /// The object to send, and the headers that say more.
-    pub(crate) fn into_new(self) -> (NewObject, HeaderMap) {
+    /// Splits the value into the object to send and its expiry header.
+    pub(crate) fn into_request(self) -> (NewObject, HeaderMap) {
         let Self { value, content_type, meta, expiry, .. } = self;
         let (ttl, expires) = match expiry {
             Expiry::OfBucket => (None, None),
@@ -123,20 +123,21 @@ impl StoredValue {
 impl Client {
     /// Reads an object with all its values. Deletions that are concurrent with them are left out.
     pub async fn get_stored(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
-        // Only a batch tells the same of one value as of several.
+        // Use a batch, since only its response has the same details for one value as for several.
         let get = json!({ "op": "get", "bucket": encode(name.bucket), "key": encode(name.key) });
         let mut call = Call::get("/v1/batch".to_owned());
         (call.method, call.body) = (Method::POST, get.to_string().into());
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
-        let line: Line = self.document(call).await?;
+        let line: Line = self.fetch_json(call).await?;
         let values = line.object.into_iter().chain(line.siblings);
         let values = values.filter_map(|version| self.stored_value(version).transpose());
         let values: Vec<StoredValue> = values.collect::<Result<_, _>>()?;
         let status = StatusCode::from_u16(line.status).unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
         if values.is_empty() && status != StatusCode::NOT_FOUND {
             let text = line.problem.to_string();
-            let problem = Problem::read(status, &HeaderMap::new(), text.as_bytes(), Effect::Read);
-            // The node has no room for the whole collection.
+            let problem =
+                Problem::from_response(status, &HeaderMap::new(), text.as_bytes(), Effect::Read);
+            // The collection is too large for a single response.
             if problem.slug == "typed-invalid" {
                 return self.get_in_pages(name).await;
             }
@@ -148,45 +149,47 @@ impl Client {
     /// Reads a set or a map of any size.
     async fn get_in_pages(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
         let path = direct_path(name.bucket, name.key);
-        let read = |after| self.accepted(Call::get(page_query(after, MAX_PAGE).after(&path)));
-        let first = read(None).await?;
-        let mut all = self.member_page(&first)?;
-        while all.next.is_some() {
-            let page = self.member_page(&read(all.next).await?)?;
-            all.members.extend(page.members);
-            all.next = page.next;
+        let read_page =
+            |after| self.fetch_ok(Call::get(page_query(after, MAX_PAGE_SIZE).append_to(&path)));
+        let first_page = read_page(None).await?;
+        let mut combined = self.member_page(&first_page)?;
+        while combined.next.is_some() {
+            let page = self.member_page(&read_page(combined.next).await?)?;
+            combined.members.extend(page.members);
+            combined.next = page.next;
         }
-        Ok(collection(first.headers(), &all.members))
+        Ok(collection(first_page.headers(), &combined.members))
     }
 
-    /// An object from a line. A collection that is paged has no bytes.
-    pub(crate) fn stored_object(&self, current: Current) -> Result<StoredObject, ClientError> {
-        let Current { values, context, etag, .. } = current;
-        let value = |mut version: Version| {
+    /// Converts the object in a line. A paged collection has an empty value.
+    pub(crate) fn stored_object(&self, fields: ObjectFields) -> Result<StoredObject, ClientError> {
+        let ObjectFields { values, context, etag, .. } = fields;
+        let convert = |mut version: Version| {
             version.value.get_or_insert_default();
             self.stored_value(version).transpose()
         };
         Ok(StoredObject {
             context,
             etag,
-            values: values.into_iter().filter_map(value).collect::<Result<_, _>>()?,
+            values: values.into_iter().filter_map(convert).collect::<Result<_, _>>()?,
         })
     }
 
-    /// One version; none if it is a deletion.
+    /// Decodes one version. Returns `None` for a deletion.
     fn stored_value(&self, version: Version) -> Result<Option<StoredValue>, ClientError> {
-        let broken = |detail: String| self.not_understood(&detail, Effect::Read);
+        let invalid = |detail: String| self.protocol_error(&detail, Effect::Read);
         let Some(text) = version.value else { return Ok(None) };
-        let value = STANDARD.decode(text).map_err(|error| broken(format!("a value: {error}")))?;
-        let at = version.expires_at.map(|at| {
-            humantime::parse_rfc3339(&at).map_err(|error| broken(format!("expires_at: {error}")))
+        let value = STANDARD.decode(text).map_err(|error| invalid(format!("a value: {error}")))?;
+        let expires_at = version.expires_at.map(|expires_at| {
+            humantime::parse_rfc3339(&expires_at)
+                .map_err(|error| invalid(format!("expires_at: {error}")))
         });
         Ok(Some(StoredValue {
             value: value.into(),
             content_type: version.content_type,
             meta: version.meta,
             written_at: version.written_at,
-            expiry: at.transpose()?.map_or(Expiry::Never, Expiry::At),
+            expiry: expires_at.transpose()?.map_or(Expiry::Never, Expiry::At),
         }))
     }
 
@@ -197,13 +200,13 @@ impl Client {
         value: StoredValue,
         context: Option<&Context>,
     ) -> Result<Written, ClientError> {
-        let (object, more) = value.into_new();
+        let (object, extra_headers) = value.into_request();
         let options = RequestOptions::default();
-        Ok(self.put_with(name, object, more, context, &options).await?.0)
+        Ok(self.put_with_headers(name, object, extra_headers, context, &options).await?.0)
     }
 }
 
-/// A collection with the headers of its first page.
+/// Builds a collection's object from its members and its first page's headers.
 fn collection(headers: &HeaderMap, members: &Document) -> StoredObject {
     let text = |name| headers.get(name)?.to_str().ok();
     let expires_at = text(EXPIRES).and_then(|at| humantime::parse_rfc3339(at).ok());
@@ -214,5 +217,5 @@ fn collection(headers: &HeaderMap, members: &Document) -> StoredObject {
         written_at: None,
         expiry: expires_at.map_or(Expiry::Never, Expiry::At),
     };
-    StoredObject { context: context(headers), etag: None, values: vec![value] }
+    StoredObject { context: parse_context(headers), etag: None, values: vec![value] }
 }
