@@ -6,16 +6,16 @@ mod report;
 
 use std::path::Path;
 
-use stator_bench::{Measured, measure, nothing_succeeded, plot};
+use stator_bench::{Measurement, all_failed_error, measure, plot};
 
 use self::progress::Progress;
 use crate::cli::BenchArgs;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
 pub(crate) use report::{latencies, time};
 
-pub(crate) async fn run(args: BenchArgs) -> Ended {
+pub(crate) async fn run(args: BenchArgs) -> CommandResult {
     let (plan, servers) = asked::plan(&args)?;
     let told = asked::document(&args, &plan);
     if let Some(path) = &args.plot {
@@ -25,7 +25,7 @@ pub(crate) async fn run(args: BenchArgs) -> Ended {
     let progress = Progress::shown();
     let measured = measure(plan, &servers, move |reached| progress.show(reached)).await?;
     if measured.tally.operations() == 0 {
-        return Err(nothing_succeeded(&measured.tally));
+        return Err(all_failed_error(&measured.tally));
     }
     if let Some(path) = &args.plot {
         draw(path, &args, &measured)?;
@@ -35,10 +35,10 @@ pub(crate) async fn run(args: BenchArgs) -> Ended {
     } else {
         report::print(&measured)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn draw(path: &Path, args: &BenchArgs, measured: &Measured) -> Result<(), Failure> {
+fn draw(path: &Path, args: &BenchArgs, measured: &Measurement) -> Result<(), Failure> {
     let figure = plot::Figure {
         title: &asked::title(args),
         tally: &measured.tally,
@@ -51,6 +51,6 @@ fn draw(path: &Path, args: &BenchArgs, measured: &Measured) -> Result<(), Failur
 fn write_figure(path: &Path, text: &str) -> Result<(), Failure> {
     std::fs::write(path, text).map_err(|error| {
         Failure::new(format!("can't write the figure {}: {error}", path.display()))
-            .try_next("choose a file in an existing folder with --plot")
+            .with_advice("choose a file in an existing folder with --plot")
     })
 }

@@ -30,10 +30,10 @@ use std::path::PathBuf;
 
 use crate::cli::{BackupCommand, BucketCommand, Cli, ClusterCommand, Command};
 use crate::config::misspelt_variables;
-use crate::failure::{Ended, Failure};
+use crate::failure::{CommandResult, Failure};
 use crate::{bench, demo, output, panics, private_files};
 
-pub(crate) fn run(cli: Cli) -> Ended {
+pub(crate) fn run(cli: Cli) -> CommandResult {
     // `serve` reports them in the node's log.
     if !matches!(cli.command, Command::Serve(_)) {
         for (name, meant) in misspelt_variables() {
@@ -96,7 +96,7 @@ fn private_target(command: &Command) -> Option<PathBuf> {
     }
 }
 
-async fn execute(command: Command) -> Ended {
+async fn execute(command: Command) -> CommandResult {
     match command {
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => restore::run(args).await,

@@ -16,7 +16,7 @@ pub(crate) use self::probe::choose;
 use crate::cli::{Certificates, Connection, Endpoints};
 use crate::config::{admin_token_of_environment, client_key_of_environment};
 use crate::failure::Failure;
-use crate::key_format::show;
+use crate::key_format::format_key;
 use crate::prompt;
 
 /// Whoever has the cluster's secret.
@@ -85,7 +85,7 @@ impl Connection {
         if user == OPERATOR {
             let token = admin_token_of_environment()?.ok_or_else(|| {
                 Failure::usage("the operator signs in with the cluster's secret, which is not set")
-                    .try_next("set STATOR_SECRET_FILE to the name of the file that has it")
+                    .with_advice("set STATOR_SECRET_FILE to the name of the file that has it")
             })?;
             return Ok(Some(Credentials::Token(token)));
         }
@@ -93,8 +93,9 @@ impl Connection {
             return Ok(Some(Credentials::Password { user: user.clone(), password }));
         }
         if !std::io::stdin().is_terminal() {
-            return Err(Failure::usage(format!("the password of {user} is missing"))
-                .try_next("set STATOR_PASSWORD, or STATOR_PASSWORD_FILE to the name of a file"));
+            return Err(Failure::usage(format!("the password of {user} is missing")).with_advice(
+                "set STATOR_PASSWORD, or STATOR_PASSWORD_FILE to the name of a file",
+            ));
         }
         let password = prompt::hidden(&format!("Password of {user}: "))
             .map_err(|error| Failure::new(format!("can't read the password: {error}")))?;
@@ -118,9 +119,10 @@ impl Connection {
         timeout: Option<Duration>,
     ) -> Result<StrongBucket, Failure> {
         if !name.starts_with(b"strong.") {
-            let text = format!("{} is not a strong bucket", show(&name));
-            return Err(Failure::usage(text)
-                .try_next("choose a bucket whose name begins with strong., such as strong.jobs"));
+            let text = format!("{} is not a strong bucket", format_key(&name));
+            return Err(Failure::usage(text).with_advice(
+                "choose a bucket whose name begins with strong., such as strong.jobs",
+            ));
         }
         let bucket = self.ring_client().await?.strong(name);
         Ok(match timeout {

@@ -22,7 +22,7 @@ use crate::cli::DemoArgs;
 use crate::demo::narrator::Narrator;
 use crate::demo::ports::NodePorts;
 use crate::demo::processes::Cluster;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::signals::StopSignals;
 
 /// The most nodes. With one more that joins, all ports stay below 65536 for every valid `--base-port`.
@@ -62,14 +62,14 @@ impl DataDir {
             return Err(Failure::new(format!(
                 "{dir} already has {nodes} nodes: each demo adds one"
             ))
-            .try_next("choose another directory with --data"));
+            .with_advice("choose another directory with --data"));
         }
         Ok(nodes)
     }
 }
 
 /// Starts the cluster, runs the tour, and keeps the cluster running unless told otherwise.
-pub(crate) async fn run(args: DemoArgs) -> Ended {
+pub(crate) async fn run(args: DemoArgs) -> CommandResult {
     let mut signals = StopSignals::listen()?;
     let data = DataDir::of(&args)?;
     let founders = data.nodes(args.nodes)?;
@@ -83,14 +83,14 @@ pub(crate) async fn run(args: DemoArgs) -> Ended {
         signal = signals.next() => if args.exit {
             Err(Failure::new(format!("{signal} received before the end of the tour")))
         } else {
-            Ok(Exit::Done)
+            Ok(Exit::Success)
         },
     };
     cluster.stop().await;
     ended
 }
 
-async fn show(args: &DemoArgs, ports: &[NodePorts], cluster: &mut Cluster) -> Ended {
+async fn show(args: &DemoArgs, ports: &[NodePorts], cluster: &mut Cluster) -> CommandResult {
     let (newcomer, founders) = ports.split_last().expect("a demo has nodes");
     let clients: Vec<Client> = founders.iter().map(|node| Client::new(node.endpoint())).collect();
     let narrator = Narrator { json: args.json };
@@ -98,7 +98,7 @@ async fn show(args: &DemoArgs, ports: &[NodePorts], cluster: &mut Cluster) -> En
     narrator.say(&format!("Watch the tour in the console: {console}"))?;
     let held = steps::all(&narrator, cluster, clients, newcomer).await?;
     if args.exit {
-        return Ok(if held { Exit::Done } else { Exit::Failed });
+        return Ok(if held { Exit::Success } else { Exit::Failed });
     }
     narrator.say("")?;
     narrator.say(

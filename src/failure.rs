@@ -4,11 +4,11 @@ use std::process::ExitCode;
 
 use anstyle::{AnsiColor, Style};
 
-pub(crate) use stator_tool::failure::{Ended, Exit, Failure};
+pub(crate) use stator_tool::failure::{CommandResult, Exit, Failure};
 
 /// Prints the failure on stderr and returns the exit status.
 pub(crate) fn report(failure: &Failure) -> ExitCode {
-    if failure.exit() == Exit::Done {
+    if failure.exit() == Exit::Success {
         return failure.exit().into();
     }
     let red = Style::new().bold().fg_color(Some(AnsiColor::Red.into()));

@@ -9,7 +9,7 @@ use stator_tool::keys::{from_hex, from_percent};
 
 use crate::failure::Failure;
 
-pub(crate) use stator_tool::keys::show;
+pub(crate) use stator_tool::keys::format_key;
 
 /// How a key is written on the command line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

@@ -50,7 +50,7 @@ const ALIASES: [(&str, &str); 7] = [
 fn parsed(filter: &str) -> Result<EnvFilter, Failure> {
     let refused = |why: &str| {
         Failure::usage(format!("log can't be {filter:?}: {why}"))
-            .try_next("write a tracing filter, such as info or info,stator_node=debug")
+            .with_advice("write a tracing filter, such as info or info,stator_node=debug")
     };
     let mut directives: Vec<&str> = filter.split(',').collect();
     for directive in &mut directives {

@@ -47,7 +47,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
             if IS_ONLY_A_REPORT.load(Ordering::Relaxed) {
                 Ok(())
             } else {
-                Err(Failure::reader_gone())
+                Err(Failure::broken_pipe())
             }
         }
         Err(error) => Err(Failure::new(format!("can't write to stdout: {error}"))),

@@ -35,7 +35,7 @@ mod off {
                  without support for traces",
                 settings.trace_ratio
             ))
-            .try_next(
+            .with_advice(
                 "build it with `cargo build --release --features otlp`, or remove the setting \
                  otlp_endpoint",
             ))

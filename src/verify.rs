@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stator_client::{Client, ClientError, Detail, NodeDocument, PartitionDocument};
-use stator_tool::survey::{Survey, Surveyed, ask_all};
+use stator_tool::survey::{Survey, SurveyEntry, query_status};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use reason::Reason;
@@ -33,7 +33,7 @@ type Told<'a> = BTreeMap<u32, Vec<(&'a str, &'a PartitionDocument)>>;
 pub(crate) struct Verdict {
     /// What prevents convergence; empty once the cluster has converged.
     pub(crate) reasons: Vec<Reason>,
-    pub(crate) nodes: Vec<Surveyed>,
+    pub(crate) nodes: Vec<SurveyEntry>,
     /// The newest ring that any node knows.
     pub(crate) ring_version: u64,
     pub(crate) partitions: u64,
@@ -55,7 +55,7 @@ pub(crate) async fn until_converged(
     let begun = Instant::now();
     let mut looks = Looks::default();
     let mut asked = Instant::now();
-    let mut survey = ask_all(first, Detail::Partitions).await?;
+    let mut survey = query_status(first, Detail::Partitions).await?;
     loop {
         let seen = looks.look(&survey, asked);
         let is_over = begun.elapsed() >= within;
@@ -67,7 +67,7 @@ pub(crate) async fn until_converged(
         }
         survey = loop {
             asked = Instant::now();
-            match ask_all(first, Detail::Partitions).await {
+            match query_status(first, Detail::Partitions).await {
                 Ok(next) => break next,
                 Err(error) if begun.elapsed() >= within => {
                     let lost = Reason::Lost { cause: error.to_string() };
@@ -191,7 +191,7 @@ fn troubles(survey: &Survey) -> Vec<Reason> {
     let mut reasons = Vec::new();
     // A node that only wants to join owns no partition.
     for node in survey.nodes.iter().filter(|node| node.member.state != "joining") {
-        match &node.said {
+        match &node.response {
             Err(cause) => reasons
                 .push(Reason::NotAsked { node: node.member.name.clone(), cause: cause.clone() }),
             Ok(said) => of_node(&node.member.name, said, newest, &mut reasons),
@@ -267,8 +267,8 @@ fn told(survey: &Survey) -> Told<'_> {
     told
 }
 
-fn documents(nodes: &[Surveyed]) -> impl Iterator<Item = (&str, &NodeDocument)> {
-    nodes.iter().filter_map(|node| Some((node.member.name.as_str(), node.said.as_ref().ok()?)))
+fn documents(nodes: &[SurveyEntry]) -> impl Iterator<Item = (&str, &NodeDocument)> {
+    nodes.iter().filter_map(|node| Some((node.member.name.as_str(), node.response.as_ref().ok()?)))
 }
 
 fn newest_ring(survey: &Survey) -> u64 {

@@ -58,37 +58,38 @@ fn check(args: &BenchArgs, protocol: Protocol) -> Result<(), Failure> {
     let resp = protocol == Protocol::Resp;
     if args.pipeline.get() > 1 && !resp {
         return Err(Failure::usage("--pipeline requires --protocol resp")
-            .try_next("raise --conns instead: each connection has one request in progress"));
+            .with_advice("raise --conns instead: each connection has one request in progress"));
     }
     if !args.resp.is_empty() && !resp {
         return Err(Failure::usage("--resp requires --protocol resp")
-            .try_next("add --protocol resp, or choose nodes with --endpoint"));
+            .with_advice("add --protocol resp, or choose nodes with --endpoint"));
     }
     if args.tls && !resp {
         return Err(Failure::usage("--tls requires --protocol resp")
-            .try_next("name endpoints that begin with https://"));
+            .with_advice("name endpoints that begin with https://"));
     }
     if args.wait.is_some() && args.target != Target::Redis {
-        return Err(Failure::usage("--wait requires --target redis: Stator has no WAIT").try_next(
-            "set how many replicas must acknowledge with `stator bucket set redis.0 w=N`",
-        ));
+        return Err(Failure::usage("--wait requires --target redis: Stator has no WAIT")
+            .with_advice(
+                "set how many replicas must acknowledge with `stator bucket set redis.0 w=N`",
+            ));
     }
     if args.rate.is_some() && args.mix == Mix::Load {
         return Err(Failure::usage("--mix load can't be combined with --rate")
-            .try_next("omit --rate, or use --mix put"));
+            .with_advice("omit --rate, or use --mix put"));
     }
-    if args.no_fill && args.mix.puts_unread() && !resp {
+    if args.no_fill && args.mix.has_blind_puts() && !resp {
         return Err(Failure::usage(
             "with --no-fill, puts don't know the contexts of the keys and would pile up siblings",
         )
-        .try_next("use --mix get or f, use --protocol resp, or omit --no-fill"));
+        .with_advice("use --mix get or f, use --protocol resp, or omit --no-fill"));
     }
-    if args.mix.writes() && args.mix != Mix::Load && !resp && fewer_keys_than_conns(args) {
+    if args.mix.has_writes() && args.mix != Mix::Load && !resp && fewer_keys_than_conns(args) {
         return Err(Failure::usage(format!(
             "{} keys are fewer than {} connections, but each connection writes its own keys",
             args.keys, args.conns
         ))
-        .try_next("raise --keys, or lower --conns"));
+        .with_advice("raise --keys, or lower --conns"));
     }
     Ok(())
 }
@@ -118,7 +119,7 @@ fn targets(args: &BenchArgs, protocol: Protocol) -> Result<Targets, Failure> {
                 addresses,
                 dbnum,
                 wait,
-                waits_for_disks,
+                wait_aof: waits_for_disks,
                 tls,
                 credentials: credentials()?,
             })
@@ -126,7 +127,7 @@ fn targets(args: &BenchArgs, protocol: Protocol) -> Result<Targets, Failure> {
         Protocol::Native => {
             let key = client_key_of_environment()?.ok_or_else(|| {
                 Failure::usage("native connections require the client key, which is not set")
-                    .try_next(
+                    .with_advice(
                         "run `stator secret --client` where the cluster's secret is, and pass its \
                          output in STATOR_CLIENT_KEY, or in the file STATOR_CLIENT_KEY_FILE",
                     )
@@ -164,7 +165,7 @@ fn threads(args: &BenchArgs) -> NonZeroUsize {
 /// run.
 fn fills(args: &BenchArgs, protocol: Protocol) -> bool {
     let puts_again = args.key_prefix.is_some() && protocol != Protocol::Resp;
-    let wanted = args.mix.reads() || puts_again;
+    let wanted = args.mix.has_reads() || puts_again;
     wanted && args.mix != Mix::Load && !args.no_fill
 }
 
@@ -173,7 +174,7 @@ fn prefix(args: &BenchArgs) -> String {
     if let Some(prefix) = &args.key_prefix {
         return prefix.clone();
     }
-    if args.mix.reads() || args.mix == Mix::Load {
+    if args.mix.has_reads() || args.mix == Mix::Load {
         return format!("{}-", args.value_size);
     }
     format!("{:016x}-", rand::rng().next_u64())

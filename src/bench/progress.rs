@@ -1,7 +1,7 @@
 //! Shows the progress of a load.
 
 use indicatif::{ProgressBar, ProgressStyle};
-use stator_bench::Reached;
+use stator_bench::LoadProgress;
 
 use crate::output;
 
@@ -20,7 +20,7 @@ impl Progress {
         Self(bar)
     }
 
-    pub(super) fn show(&self, Reached { done, of, stage }: Reached) {
+    pub(super) fn show(&self, LoadProgress { done, total: of, stage }: LoadProgress) {
         self.0.set_message(stage);
         self.0.set_length(of.max(1));
         self.0.set_position(done.min(of));

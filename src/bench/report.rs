@@ -3,14 +3,14 @@
 use hdrhistogram::Histogram;
 use hdrhistogram::iterators::IterationValue;
 use serde_json::{Map, Value, json};
-use stator_bench::{Measured, Slot, Used};
+use stator_bench::{Measurement, ResourceUsage, Slot};
 
 use crate::cli::BenchArgs;
 use crate::failure::Failure;
 use crate::output;
 
 /// The JSON document that `--json` prints.
-pub(super) fn document(measured: &Measured, plan: Value, args: &BenchArgs) -> Value {
+pub(super) fn document(measured: &Measurement, plan: Value, args: &BenchArgs) -> Value {
     let tally = &measured.tally;
     let seconds = measured.elapsed.as_secs_f64();
     let operations = tally.operations();
@@ -22,10 +22,10 @@ pub(super) fn document(measured: &Measured, plan: Value, args: &BenchArgs) -> Va
         "errors": tally.errors,
         "server_cpu_us_per_operation":
             measured.cpu_per_operation(),
-        "servers": servers(&measured.used, operations),
+        "servers": servers(&measured.usage, operations),
         "over_time": over_time(measured, args.slot.as_secs_f64()),
     });
-    for (name, histogram) in tally.parts() {
+    for (name, histogram) in tally.by_kind() {
         document[name] = latencies(histogram);
         if args.histogram {
             let counts = histogram.iter_recorded();
@@ -51,7 +51,7 @@ pub(crate) fn latencies(histogram: &Histogram<u64>) -> Value {
     })
 }
 
-fn servers(used: &Used, operations: u64) -> Value {
+fn servers(used: &ResourceUsage, operations: u64) -> Value {
     let mut document = Map::new();
     if let Some(used) = &used.processes {
         let figures = [
@@ -75,7 +75,7 @@ fn servers(used: &Used, operations: u64) -> Value {
     Value::Object(document)
 }
 
-fn over_time(measured: &Measured, slot_seconds: f64) -> Vec<Value> {
+fn over_time(measured: &Measurement, slot_seconds: f64) -> Vec<Value> {
     let point = |(number, slot): (usize, &Slot)| {
         json!({
             "from_seconds": number as f64 * slot_seconds,
@@ -90,7 +90,7 @@ fn over_time(measured: &Measured, slot_seconds: f64) -> Vec<Value> {
 }
 
 /// Prints the results as tables.
-pub(super) fn print(measured: &Measured) -> Result<(), Failure> {
+pub(super) fn print(measured: &Measurement) -> Result<(), Failure> {
     let tally = &measured.tally;
     let seconds = measured.elapsed.as_secs_f64();
     let mut table = output::table([
@@ -104,7 +104,7 @@ pub(super) fn print(measured: &Measured) -> Result<(), Failure> {
         "p99.99",
         "max",
     ]);
-    for (name, histogram) in tally.parts() {
+    for (name, histogram) in tally.by_kind() {
         if histogram.is_empty() {
             continue;
         }
@@ -122,7 +122,7 @@ pub(super) fn print(measured: &Measured) -> Result<(), Failure> {
         ]);
     }
     output::print_table(&table)?;
-    for line in servers_told(&measured.used, tally.operations()) {
+    for line in servers_told(&measured.usage, tally.operations()) {
         output::line(&line)?;
     }
     for (kind, count) in &tally.errors {
@@ -131,7 +131,7 @@ pub(super) fn print(measured: &Measured) -> Result<(), Failure> {
     Ok(())
 }
 
-fn servers_told(used: &Used, operations: u64) -> Vec<String> {
+fn servers_told(used: &ResourceUsage, operations: u64) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(used) = &used.processes {
         lines.push(format!(

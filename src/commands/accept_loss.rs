@@ -4,11 +4,11 @@ use std::path::Path;
 
 use stator_node::{AcceptedLoss, accept_loss};
 
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
 
 /// Accepts the loss, and prints what was given up.
-pub(super) fn run(data: &Path) -> Ended {
+pub(super) fn run(data: &Path) -> CommandResult {
     let AcceptedLoss { quarantine_path: aside, dropped } =
         accept_loss(data).map_err(|error| Failure::new(error.to_string()))?;
     for name in &dropped {
@@ -25,5 +25,5 @@ pub(super) fn run(data: &Path) -> Ended {
     } else {
         line("The loss is accepted: start the node.")?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

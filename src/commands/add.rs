@@ -5,10 +5,10 @@ use stator_client::Outcome;
 use stator_client::types::Counter;
 
 use crate::cli::AddArgs;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
-pub(super) async fn run(args: AddArgs) -> Ended {
+pub(super) async fn run(args: AddArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     let is_strong = bucket.starts_with(b"strong.");
     let added = if is_strong {
@@ -27,10 +27,10 @@ pub(super) async fn run(args: AddArgs) -> Ended {
             return failure;
         }
         if !is_strong {
-            return failure.try_next("read the number to see whether this was added");
+            return failure.with_advice("read the number to see whether this was added");
         }
         // Another `stator add` would be another addition.
-        failure.try_next(
+        failure.with_advice(
             "read the number to see whether this was added. With a longer --timeout, the same addition is repeated \
              until a node answers, and counts once",
         )
@@ -40,5 +40,5 @@ pub(super) async fn run(args: AddArgs) -> Ended {
     } else {
         output::line(&sum.to_string())?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

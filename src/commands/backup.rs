@@ -3,12 +3,14 @@
 use std::time::Instant;
 
 use serde::Serialize;
-use stator_backup::{Access, Backup, Damage, Outage, Saving, Target, Time, Verdict, prune, save};
+use stator_backup::{
+    Backup, BackupJob, Damage, Outage, Target, TargetOptions, Time, Verdict, prune, save,
+};
 use stator_client::human::counted;
 
 use crate::cli::{BackupArgs, BackupCommand, Connection, KeyArgs};
 use crate::commands::files;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 use crate::signals::StopSignals;
 
@@ -30,7 +32,7 @@ impl Listed {
     fn of(backup: &Backup) -> Self {
         let contents = backup.contents().unwrap_or_default();
         Self {
-            time: backup.began().to_string(),
+            time: backup.started_at().to_string(),
             objects: contents.objects(),
             bytes: contents.bytes(),
             added_bytes: backup.added_bytes,
@@ -40,15 +42,15 @@ impl Listed {
 }
 
 /// How a command reaches its target.
-pub(super) fn access<'a>(key: &'a KeyArgs, connection: &'a Connection) -> Access<'a> {
-    Access {
+pub(super) fn access<'a>(key: &'a KeyArgs, connection: &'a Connection) -> TargetOptions<'a> {
+    TargetOptions {
         key_file: key.key_file.as_deref(),
         ca_file: connection.certificates.cacert.as_deref(),
         notify: Box::new(|note| anstream::eprintln!("note: {note}")),
     }
 }
 
-pub(super) async fn run(args: BackupArgs) -> Ended {
+pub(super) async fn run(args: BackupArgs) -> CommandResult {
     let open = |place, key| Target::open(place, access(key, &args.connection));
     match &args.command {
         Some(BackupCommand::List { target, key, json }) => {
@@ -62,7 +64,7 @@ pub(super) async fn run(args: BackupArgs) -> Ended {
             let pruned = prune(&target, keep.get(), *keep_within).await?;
             if *json {
                 output::json(&pruned)?;
-                return Ok(Exit::Done);
+                return Ok(Exit::Success);
             }
             let (deleted, kept) = (counted(pruned.backups, "backup"), pruned.kept);
             let freed = output::size(pruned.freed_bytes);
@@ -71,17 +73,17 @@ pub(super) async fn run(args: BackupArgs) -> Ended {
                 let later = output::size(pruned.later_bytes);
                 anstream::eprintln!("note: {later} more can be freed when it is a day old");
             }
-            Ok(Exit::Done)
+            Ok(Exit::Success)
         }
         None => make(&args).await,
     }
 }
 
-async fn make(args: &BackupArgs) -> Ended {
+async fn make(args: &BackupArgs) -> CommandResult {
     let started = Instant::now();
     let place = args.target.clone().unwrap_or_default();
     if COMMAND_LIKE.contains(&&*place) && !std::path::Path::new(&place).exists() {
-        return Err(Failure::usage(format!("`stator backup {place}` is no command")).try_next(format!(
+        return Err(Failure::usage(format!("`stator backup {place}` is no command")).with_advice(format!(
             "see `stator backup --help` and `stator restore --help`; for a new folder of that name, write ./{place}"
         )));
     }
@@ -92,14 +94,14 @@ async fn make(args: &BackupArgs) -> Ended {
     let (shown, wait) = (bar.clone(), humantime::format_duration(args.wait));
     let report = move |outage: Outage<'_>| {
         shown.suspend(|| match outage {
-            Outage::Cause(cause) => anstream::eprintln!("note: waiting up to {wait}: {cause}"),
-            Outage::Over => anstream::eprintln!("note: the backup continues"),
+            Outage::Waiting(cause) => anstream::eprintln!("note: waiting up to {wait}: {cause}"),
+            Outage::Resolved => anstream::eprintln!("note: the backup continues"),
             Outage::Conflict(cause) => anstream::eprintln!(
                 "note: the backup begins again, with what it has copied: {cause}"
             ),
         });
     };
-    let saving = Saving::new(client, target, args.wait, report);
+    let saving = BackupJob::new(client, target, args.wait, report);
     let progress = |done: u32, all: u32| {
         bar.set_length(all.into());
         bar.set_position(done.into());
@@ -107,7 +109,7 @@ async fn make(args: &BackupArgs) -> Ended {
     let saved = tokio::select! {
         saved = save(&saving, progress) => saved,
         Ok(signal) = stop => Err(Failure::new(format!("{signal}: the backup is not complete"))
-            .try_next("run it again: what was copied is kept")),
+            .with_advice("run it again: what was copied is kept")),
     };
     bar.finish_and_clear();
     let (backup, contents) = match saved {
@@ -133,10 +135,10 @@ async fn make(args: &BackupArgs) -> Ended {
     for warning in backup.gaps.iter().chain(&saving.warnings().await) {
         anstream::eprintln!("warning: {warning}");
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-async fn list(target: &Target, json: bool) -> Ended {
+async fn list(target: &Target, json: bool) -> CommandResult {
     let mut table = output::table(["time", "objects", "size", "written", ""]);
     let (times, mut unreadable) = (target.backups().await?, None);
     for &time in &times {
@@ -164,20 +166,20 @@ async fn list(target: &Target, json: bool) -> Ended {
         output::print_table(&table)?;
     }
     if let Some(backup) = target.unfinished(times.last().copied()).await {
-        let time = backup.began();
+        let time = backup.started_at();
         anstream::eprintln!(
             "note: the backup of {time} is under way or was interrupted; `stator backup` continues it"
         );
     }
-    unreadable.map_or(Ok(Exit::Done), Err)
+    unreadable.map_or(Ok(Exit::Success), Err)
 }
 
 /// Reads all objects of some backups, and compares them with the sums that the nodes had.
-async fn verify(target: &Target, only: Option<Time>) -> Ended {
+async fn verify(target: &Target, only: Option<Time>) -> CommandResult {
     let mut times = target.backups().await?;
     if let Some(time) = only {
         if !times.contains(&time) {
-            return Err(target.no_backup(only).exit_with(Exit::Failed));
+            return Err(target.no_backup_error(only).with_exit(Exit::Failed));
         }
         times = vec![time];
     }
@@ -205,7 +207,7 @@ async fn verify(target: &Target, only: Option<Time>) -> Ended {
         }
     }
     if broken == 0 {
-        return if intact == 0 { Err(target.no_backup(only)) } else { Ok(Exit::Done) };
+        return if intact == 0 { Err(target.no_backup_error(only)) } else { Ok(Exit::Success) };
     }
     let advice = match found.unreadable.iter().find_map(Failure::advice) {
         Some(advice) => advice,
@@ -216,5 +218,5 @@ async fn verify(target: &Target, only: Option<Time>) -> Ended {
         }
     };
     let broken = counted(broken, "backup");
-    Err(Failure::new(format!("{broken} can't be restored as a whole")).try_next(advice))
+    Err(Failure::new(format!("{broken} can't be restored as a whole")).with_advice(advice))
 }

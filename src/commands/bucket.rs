@@ -15,7 +15,7 @@ use stator_client::{
 
 use crate::cli::{BucketCommand, Connection};
 use crate::commands::du;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
 /// What `stator bucket set` sets.
@@ -36,7 +36,7 @@ const PROPERTIES: [&str; 14] = [
     "conflicts",
 ];
 
-pub(super) async fn run(command: BucketCommand) -> Ended {
+pub(super) async fn run(command: BucketCommand) -> CommandResult {
     let (document, json) = match command {
         BucketCommand::List(connection) => return list(&connection).await,
         BucketCommand::Copy(args) => return lifecycle::copy(args).await,
@@ -66,7 +66,7 @@ pub(super) async fn run(command: BucketCommand) -> Ended {
     } else {
         print(&document)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn parse(settings: &[(String, String)]) -> BucketSettings {
@@ -76,16 +76,18 @@ fn parse(settings: &[(String, String)]) -> BucketSettings {
 /// Refuses a property where the bucket's name should be: a bucket would be created with that name.
 fn is_a_name(bucket: &str) -> Result<(), Failure> {
     match bucket.split_once('=') {
-        Some((name, _)) if PROPERTIES.contains(&name) => Err(Failure::usage(format!(
-            "the bucket is missing: {bucket} is a property"
-        ))
-        .try_next(format!("name the bucket first, as in `stator bucket set carts {bucket}`"))),
+        Some((name, _)) if PROPERTIES.contains(&name) => {
+            Err(Failure::usage(format!("the bucket is missing: {bucket} is a property"))
+                .with_advice(format!(
+                    "name the bucket first, as in `stator bucket set carts {bucket}`"
+                )))
+        }
         _ => Ok(()),
     }
 }
 
 /// Lists all buckets, with how much they have. Exit status 1 means that some may be missing.
-async fn list(connection: &Connection) -> Ended {
+async fn list(connection: &Connection) -> CommandResult {
     let client = connection.client().await?;
     let mut list = client.buckets().await?;
     let stored = client.stored().await.unwrap_or_else(|error| {
@@ -122,7 +124,7 @@ async fn list(connection: &Connection) -> Ended {
         du::note_missing(&stored);
     }
     if list.complete {
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     Err(incomplete(&list.not_asked))
 }
@@ -139,7 +141,7 @@ pub(super) fn note_empty(bucket: &OsStr) {
 pub(super) fn incomplete(not_asked: &[String]) -> Failure {
     let names = name_list(not_asked);
     Failure::new(format!("some buckets may be missing: {names} could not be queried"))
-        .try_next("try again when `stator cluster status` shows all members as up")
+        .with_advice("try again when `stator cluster status` shows all members as up")
 }
 
 /// Converts a property's value to JSON: `null` for none, a number, or a string. A time to live becomes

@@ -14,14 +14,14 @@ use stator_client::{Tls, credential_file};
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::cli::CertArgs;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
 
 const AUTHORITY: &str = "ca.pem";
 /// Apple's clients accept no certificate that is valid for longer than 825 days.
 const VALID_FOR: Duration = Duration::from_hours(24 * 820);
 
-pub(super) fn run(args: &CertArgs) -> Ended {
+pub(super) fn run(args: &CertArgs) -> CommandResult {
     let dir = &args.dir;
     args.hosts.iter().try_for_each(|host| check(host))?;
     fs::create_dir_all(dir)
@@ -29,12 +29,12 @@ pub(super) fn run(args: &CertArgs) -> Ended {
     let [path, key_path] = files(args);
     if path == dir.join(AUTHORITY) {
         return Err(Failure::usage(format!("{} is the authority's", path.display()))
-            .try_next("name another host first, such as the node's whole name or its address"));
+            .with_advice("name another host first, such as the node's whole name or its address"));
     }
     if let Some(existing) = [&path, &key_path].into_iter().find(|path| path.exists())
         && !args.renew
     {
-        return Err(Failure::new(format!("{} exists", existing.display())).try_next(
+        return Err(Failure::new(format!("{} exists", existing.display())).with_advice(
             "replace it with --renew, which running nodes notice, or choose another folder with --dir",
         ));
     }
@@ -54,7 +54,7 @@ pub(super) fn run(args: &CertArgs) -> Ended {
     write(&path, 0o644, &certificate.pem())?;
     write(&key_path, 0o600, &key.serialize_pem())?;
     tell(args)?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The certificate and its key, named after the first host.
@@ -69,7 +69,7 @@ fn check(host: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::usage(format!("{host:?} is neither a host's name nor an address"))
-        .try_next("write it without scheme and port, such as n1.example or 10.0.0.1"))
+        .with_advice("write it without scheme and port, such as n1.example or 10.0.0.1"))
 }
 
 fn tell(args: &CertArgs) -> Result<(), Failure> {
@@ -96,13 +96,13 @@ fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     let read = |path: &Path| {
         credential_file::read_pem(path).map_err(|error| {
             Failure::new(format!("can't read the authority's {}: {error}", path.display()))
-                .try_next("restore the file, or choose another folder with --dir")
+                .with_advice("restore the file, or choose another folder with --dir")
         })
     };
     let (pem, key) = (read(&path)?, read(&key_path)?);
     let unusable = |error: String| {
         Failure::new(format!("{} can't sign certificates: {error}", path.display()))
-            .try_next("choose another folder with --dir")
+            .with_advice("choose another folder with --dir")
     };
     Tls::of_authorities(pem.as_bytes())
         .and_then(|tls| tls.with_certificate(format!("{pem}\n{key}").as_bytes()))

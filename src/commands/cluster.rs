@@ -18,13 +18,13 @@ use stator_client::{Committed, StageRequest, StalenessQuery};
 
 use crate::cli::{ClusterCommand, Connection, Endpoints};
 use crate::connection::{as_administrator, choose};
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
 const STAGED: &str = "staged; review it with `stator cluster plan`, which shows how to commit it";
 
 /// Runs a subcommand: shows the cluster, or stages or commits a change.
-pub(super) async fn run(command: ClusterCommand) -> Ended {
+pub(super) async fn run(command: ClusterCommand) -> CommandResult {
     match command {
         ClusterCommand::Status(args) => status::run(args).await,
         ClusterCommand::SafeToStop { node, timeout, connection } => {
@@ -78,7 +78,7 @@ async fn commit(
     give_up: &[String],
     wait: Option<Duration>,
     connection: Connection,
-) -> Ended {
+) -> CommandResult {
     let endpoints = connection.endpoints().await?;
     let client = as_administrator(choose(&endpoints).await?)?;
     let committed = match (digest, give_up) {
@@ -100,13 +100,13 @@ async fn commit(
             output::line(&format!("ring version {version} is settled"))?;
         }
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-async fn recover(connection: Connection) -> Ended {
+async fn recover(connection: Connection) -> CommandResult {
     if connection.endpoint.iter().map(|Endpoints(list)| list.len()).sum::<usize>() > 1 {
         return Err(Failure::usage("recover keeps only the members that one node can reach, and several endpoints are named")
-            .try_next("name the node that is to continue with --endpoint"));
+            .with_advice("name the node that is to continue with --endpoint"));
     }
     let recovered = connection.administrator().await?.recover().await?;
     if connection.json {
@@ -122,7 +122,7 @@ async fn recover(connection: Connection) -> Ended {
              this command again once the change is settled",
         )?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn said(version: u64, committed: &Committed) -> String {
@@ -140,7 +140,7 @@ fn said(version: u64, committed: &Committed) -> String {
     )
 }
 
-async fn discard(connection: Connection) -> Ended {
+async fn discard(connection: Connection) -> CommandResult {
     let client = connection.administrator().await?;
     // Changes that can't be planned must still be discarded.
     let staged = client.plan().await.map(|plan| plan.changes).unwrap_or_default();
@@ -158,7 +158,7 @@ async fn discard(connection: Connection) -> Ended {
 }
 
 /// A dead member leaves the ring with the next commit. One that is leaving already is only no longer waited for.
-async fn remove(dead: String, connection: Connection) -> Ended {
+async fn remove(dead: String, connection: Connection) -> CommandResult {
     let client = connection.administrator().await?;
     client.stage(&StageRequest::Remove { node: dead.clone() }).await?;
     if client.plan().await.is_ok_and(|plan| plan.changes.is_empty()) {
@@ -167,12 +167,12 @@ async fn remove(dead: String, connection: Connection) -> Ended {
     done(&connection, STAGED)
 }
 
-async fn stage(change: StageRequest, connection: Connection) -> Ended {
+async fn stage(change: StageRequest, connection: Connection) -> CommandResult {
     connection.administrator().await?.stage(&change).await?;
     done(&connection, STAGED)
 }
 
-async fn give_up(dead: &str, named: &str, connection: Connection) -> Ended {
+async fn give_up(dead: &str, named: &str, connection: Connection) -> CommandResult {
     if dead != named {
         let text = format!("--give-up {named} and --dead {dead} must name the same node");
         return Err(Failure::usage(text));
@@ -184,11 +184,11 @@ async fn give_up(dead: &str, named: &str, connection: Connection) -> Ended {
     )
 }
 
-fn done(connection: &Connection, text: &str) -> Ended {
+fn done(connection: &Connection, text: &str) -> CommandResult {
     if connection.json {
         output::json(&json!({ "ok": true }))?;
     } else {
         output::line(text)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use stator_node::{RestoreOutcome, RestoreScope, declare_restore};
 
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
 
 /// Declares the restore of one node, or with the highest known version that of the whole cluster.
-pub(super) fn run(data: &Path, highest_version: Option<u64>) -> Ended {
+pub(super) fn run(data: &Path, highest_version: Option<u64>) -> CommandResult {
     let restore = highest_version
         .map_or(RestoreScope::Node, |highest_version| RestoreScope::Cluster { highest_version });
     match declare_restore(data, restore).map_err(Failure::new)? {
@@ -20,5 +20,5 @@ pub(super) fn run(data: &Path, highest_version: Option<u64>) -> Ended {
             aside.display()
         ))?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

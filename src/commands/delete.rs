@@ -6,12 +6,12 @@ use stator_client::{Change, ObjectName};
 
 use crate::cli::{Connection, DeleteArgs};
 use crate::commands::{files, put};
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::output;
 
 /// Deletes the versions that the context covers, or without a context those that the coordinator reads.
-pub(super) async fn run(args: DeleteArgs) -> Ended {
+pub(super) async fn run(args: DeleteArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     if args.prefix {
         return by_prefix(&bucket, &key, &args.connection).await;
@@ -30,7 +30,7 @@ pub(super) async fn run(args: DeleteArgs) -> Ended {
         return put::print_json(&written, versions);
     }
     let replicas = put::replicas(&written);
-    output::line(&format!("deleted {}/{}: {replicas}", show(&bucket), show(&key)))?;
+    output::line(&format!("deleted {}/{}: {replicas}", format_key(&bucket), format_key(&key)))?;
     put::print_context(&written)?;
     if let Some(versions) = versions.filter(|versions| versions.values > 0) {
         let left = match versions.values {
@@ -39,13 +39,14 @@ pub(super) async fn run(args: DeleteArgs) -> Ended {
         };
         put::note(&format!("{left} still there; to delete everything, omit --context"));
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-async fn by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> Ended {
+async fn by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> CommandResult {
     if prefix.is_empty() {
-        return Err(Failure::usage("the prefix is empty, so nothing was deleted")
-            .try_next(format!("to delete all keys, run `stator bucket drop {}`", show(bucket))));
+        return Err(Failure::usage("the prefix is empty, so nothing was deleted").with_advice(
+            format!("to delete all keys, run `stator bucket drop {}`", format_key(bucket)),
+        ));
     }
     let bar = files::progress_bar(None);
     let deleted = connection
@@ -58,7 +59,7 @@ async fn by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> End
         let is_partial = error.outcome() == Outcome::Indeterminate;
         let failure = Failure::from(error);
         if is_partial {
-            failure.try_next("run the command again to delete the remaining keys")
+            failure.with_advice("run the command again to delete the remaining keys")
         } else {
             failure
         }
@@ -69,9 +70,9 @@ async fn by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> End
         output::line(&format!(
             "deleted {} of {}/{}…",
             counted(deleted, "key"),
-            show(bucket),
-            show(prefix)
+            format_key(bucket),
+            format_key(prefix)
         ))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

@@ -9,14 +9,14 @@ use stator_client::{Client, StoredBucketsDocument, StoredDocument, StoredLevelDo
 
 use crate::cli::DuArgs;
 use crate::commands::bucket::note_empty;
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::{KeyFormat, show};
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::{KeyFormat, format_key};
 use crate::output;
 
 /// The columns of a [`StoredDocument`].
 pub(super) const COLUMNS: [&str; 4] = ["objects", "size", "in conflict", "deleted"];
 
-pub(super) async fn run(args: DuArgs) -> Ended {
+pub(super) async fn run(args: DuArgs) -> CommandResult {
     let client = args.connection.client().await?;
     let Some(bucket) = &args.bucket else { return buckets(&client, args.connection.json).await };
     let prefix = args.prefix.as_deref().map(|prefix| args.key_format.read(prefix)).transpose()?;
@@ -25,7 +25,7 @@ pub(super) async fn run(args: DuArgs) -> Ended {
     let level = client.stored_below(bucket.as_bytes(), &prefix, delimiter, args.timeout).await?;
     if args.connection.json {
         output::json(&level)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     if level.stored == StoredDocument::default() && level.exact {
         if prefix.is_empty() {
@@ -38,20 +38,20 @@ pub(super) async fn run(args: DuArgs) -> Ended {
             anstream::eprintln!(
                 "note: no key in {} begins with {}",
                 bucket.display(),
-                show(&prefix)
+                format_key(&prefix)
             );
         }
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     print_level(&level)?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-async fn buckets(client: &Client, json: bool) -> Ended {
+async fn buckets(client: &Client, json: bool) -> CommandResult {
     let all = client.stored().await?;
     if json {
         output::json(&all)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let mut table = table("bucket");
     let (mut sum, mut is_exact) = (StoredDocument::default(), true);
@@ -68,7 +68,7 @@ async fn buckets(client: &Client, json: bool) -> Ended {
     }
     output::print_table(&table)?;
     note_missing(&all);
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Says which buckets have no figures, and why others have only estimates.
@@ -97,7 +97,7 @@ fn print_level(level: &StoredLevelDocument) -> Result<(), Failure> {
     let nothing = StoredDocument::default();
     let prefixes = level.prefixes.iter().map(|below| {
         let prefix = KeyFormat::Percent.read(OsStr::new(&below.prefix));
-        let shown = prefix.map_or_else(|_| below.prefix.clone(), |prefix| show(&prefix));
+        let shown = prefix.map_or_else(|_| below.prefix.clone(), |prefix| format_key(&prefix));
         (shown, &below.stored)
     });
     let others = [("(other prefixes)", &level.other_prefixes), ("(keys)", &level.keys)];

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use serde_json::Value;
-use stator_backup::export::{Export, Totals, folder_of};
+use stator_backup::export::{Export, Totals, bucket_dir_name};
 use stator_backup::properties;
 use stator_client::human::counted;
 use stator_tool::owners::Owners;
@@ -17,20 +17,20 @@ use stator_tool::owners::Owners;
 use crate::cli::ExportArgs;
 use crate::commands::bucket::{incomplete, note_empty};
 use crate::commands::files::{self, Bar};
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::KeyFormat;
 use crate::output;
 use crate::signals::StopSignals;
 
 /// Writes every object of the bucket, or of all buckets, below the folder or to a file.
-pub(super) async fn run(args: ExportArgs) -> Ended {
+pub(super) async fn run(args: ExportArgs) -> CommandResult {
     if lines::are_wanted(&args) {
         return lines::run(args).await;
     }
     note_if_named_like_a_file(&args);
     let started = Instant::now();
     let client = args.connection.client().await?;
-    let owners = Arc::new(Owners::find(&client).await?);
+    let owners = Arc::new(Owners::discover(&client).await?);
     let defaults = properties::defaults(&client).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };
     let mut export = Export {
@@ -50,13 +50,13 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
     if let Some(bucket) = &args.bucket {
         let bucket = Bytes::copy_from_slice(bucket.as_bytes());
         let properties = export.client.bucket(&bucket).await?;
-        export.bucket(&bucket, &properties, &args.target, "").await?;
+        export.export_bucket(&bucket, &properties, &args.target, "").await?;
     }
     for properties in list.iter().flat_map(|list| &list.buckets) {
         let Some(shown) = properties.get("bucket").and_then(Value::as_str) else { continue };
         let bucket = KeyFormat::Percent.read(OsStr::new(shown))?;
-        let dir = args.target.join(folder_of(&bucket));
-        let done = export.bucket(&bucket, properties, &dir, &format!("{shown}/")).await;
+        let dir = args.target.join(bucket_dir_name(&bucket));
+        let done = export.export_bucket(&bucket, properties, &dir, &format!("{shown}/")).await;
         match done {
             Err(failure) if !export.is_interrupted => left_out.push((shown.to_owned(), failure)),
             done => done?,
@@ -97,10 +97,10 @@ fn without(buckets: &[(String, Failure)]) -> Failure {
     files::report_failures(&reasons.collect::<Vec<_>>());
     let count = counted(buckets.len() as u64, "bucket");
     Failure::new(format!("{count} could not be exported as a whole"))
-        .try_next("see the reasons above; exporting again skips the files already written")
+        .with_advice("see the reasons above; exporting again skips the files already written")
 }
 
-fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Ended {
+fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> CommandResult {
     files::report_failures(failures);
     if json {
         output::json(totals)?;
@@ -127,16 +127,17 @@ fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Ended {
         return Err(Failure::new(format!(
             "the expiry of {objects} could not be read: imported from this folder, they would never expire"
         ))
-        .try_next("export again: files already written are skipped"));
+        .with_advice("export again: files already written are skipped"));
     }
     if failures.is_empty() {
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let failure =
         Failure::new(format!("{} could not be exported", counted(failures.len() as u64, "object")));
     if totals.failed == 0 {
-        let failure = failure.try_next("merge the siblings of these objects, and export again");
-        return Err(failure.exit_with(Exit::Siblings));
+        let failure = failure.with_advice("merge the siblings of these objects, and export again");
+        return Err(failure.with_exit(Exit::Siblings));
     }
-    Err(failure.try_next("see the reasons above; exporting again skips the files already written"))
+    Err(failure
+        .with_advice("see the reasons above; exporting again skips the files already written"))
 }

@@ -8,25 +8,25 @@ use serde_json::{Value, json};
 use stator_client::{Context, Fetched, Object, ObjectName, Sibling, Siblings};
 
 use crate::cli::GetArgs;
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::output;
 
 /// How many bytes of a binary sibling are shown to people.
 const SHOWN: usize = 64;
 
-pub(super) async fn run(args: GetArgs) -> Ended {
+pub(super) async fn run(args: GetArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     let name = ObjectName { bucket: &bucket, key: &key };
     let fetched = args.connection.ring_client().await?.get(name, &args.read.options()).await?;
-    let shown = format!("{}/{}", show(&bucket), show(&key));
+    let shown = format!("{}/{}", format_key(&bucket), format_key(&key));
     if args.connection.json {
         return print_json(&fetched);
     }
     match fetched {
         Fetched::Object(object) => {
             output::bytes(&object.value)?;
-            Ok(Exit::Done)
+            Ok(Exit::Success)
         }
         Fetched::Siblings(siblings) => {
             output::line(&readable(&shown, &siblings))?;
@@ -40,30 +40,30 @@ pub(super) async fn run(args: GetArgs) -> Ended {
             };
             let failure = Failure::new(format!("{shown} does not exist{what}"));
             Err(failure
-                .try_next(format!(
+                .with_advice(format!(
                     "list the keys with `stator keys {}`",
                     args.object.bucket.display()
                 ))
-                .exit_with(Exit::NotFound))
+                .with_exit(Exit::NotFound))
         }
     }
 }
 
 fn unmerged(shown: &str) -> Failure {
     Failure::new(format!("{shown} has several conflicting values (siblings)"))
-        .try_next("merge them, and put the result with --context and the context shown above")
-        .exit_with(Exit::Siblings)
+        .with_advice("merge them, and put the result with --context and the context shown above")
+        .with_exit(Exit::Siblings)
 }
 
 /// Prints one value, several or none in the same JSON format, which is the server's format for siblings.
-fn print_json(fetched: &Fetched) -> Ended {
+fn print_json(fetched: &Fetched) -> CommandResult {
     let (document, exit) = match fetched {
         Fetched::Object(object) => {
             let mut told = document(object.head.context.as_ref(), vec![of_object(object)]);
             if object.head.deletions > 0 {
                 told["deletions"] = object.head.deletions.into();
             }
-            (told, Exit::Done)
+            (told, Exit::Success)
         }
         Fetched::Siblings(siblings) => {
             let values = siblings.siblings.iter().map(of_sibling).collect();

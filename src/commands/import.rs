@@ -10,12 +10,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use stator_backup::import::{self, Address, Input, Layout, Redis, Stream, Syntax, Wanted};
-use stator_backup::{MARK, is_rdb};
+use stator_backup::import::{self, Address, Input, Layout, RdbOptions, Redis, Stream, Syntax};
+use stator_backup::{MARKER_FILE, is_rdb};
 
 use crate::cli::{Format, ImportArgs};
 use crate::commands::files::{self, Bar};
-use crate::failure::{Ended, Failure};
+use crate::failure::{CommandResult, Failure};
 
 /// What is imported.
 enum Source {
@@ -26,7 +26,7 @@ enum Source {
     Redis(Address),
 }
 
-pub(super) async fn run(args: ImportArgs) -> Ended {
+pub(super) async fn run(args: ImportArgs) -> CommandResult {
     let source = Source::of(&args)?;
     check_flags(&source, &args)?;
     let bucket = args.bucket.as_ref().map(|bucket| Bytes::copy_from_slice(bucket.as_bytes()));
@@ -51,8 +51,8 @@ pub(super) async fn run(args: ImportArgs) -> Ended {
             Stream::Text { input, path, encoding, layout: layout(&args, bucket) }
         }
         (Source::Rdb(input), Some(bucket)) => {
-            let wanted = Wanted { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
-            Stream::Rdb { input, path, wanted }
+            let wanted = RdbOptions { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
+            Stream::Rdb { input, path, options: wanted }
         }
         (Source::Redis(address), Some(bucket)) => {
             Stream::Redis(Redis { address, tls, bucket, as_json: args.as_json })
@@ -91,7 +91,7 @@ fn syntax(args: &ImportArgs) -> Option<Syntax> {
 impl Source {
     fn of(args: &ImportArgs) -> Result<Self, Failure> {
         let path = &args.source;
-        if let Some(address) = path.to_str().and_then(|text| Address::read(text, args.db)) {
+        if let Some(address) = path.to_str().and_then(|text| Address::parse(text, args.db)) {
             return address.map(Self::Redis);
         }
         if args.format.is_none() {
@@ -115,7 +115,7 @@ impl Source {
         file.by_ref().take(16).read_to_end(&mut start).map_err(unreadable)?;
         if let Some(program) = unpacks(&start) {
             let shown = path.display();
-            return Err(Failure::usage(format!("{shown} is compressed")).try_next(format!(
+            return Err(Failure::usage(format!("{shown} is compressed")).with_advice(format!(
                 "unpack it on the way: `{program} -c {shown} | stator import BUCKET -`"
             )));
         }
@@ -130,7 +130,7 @@ impl Source {
                 "the key column of {} is not named",
                 path.display()
             ))
-            .try_next("add --key-field NAME, with a name from its header"));
+            .with_advice("add --key-field NAME, with a name from its header"));
         }
         // Any other file may be meant to be one object.
         if is_text || is_stdin || !path.is_file() {
@@ -158,8 +158,8 @@ fn is_a_database(bucket: &[u8]) -> bool {
 /// Refuses a path that is meant as something else than a folder of files.
 fn check_meant(path: &Path) -> Result<(), Failure> {
     let shown = path.display().to_string();
-    if path.join(MARK).exists() {
-        return Err(Failure::usage(format!("{shown} holds backups")).try_next(format!(
+    if path.join(MARKER_FILE).exists() {
+        return Err(Failure::usage(format!("{shown} holds backups")).with_advice(format!(
             "use `stator restore {shown}`, or add --format files to store its files as objects"
         )));
     }
@@ -167,7 +167,7 @@ fn check_meant(path: &Path) -> Result<(), Failure> {
     let has_port = shown.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if has_port && !path.exists() {
         return Err(Failure::usage(format!("the folder {shown} does not exist"))
-            .try_next(format!("for a Redis, write redis://{shown}")));
+            .with_advice(format!("for a Redis, write redis://{shown}")));
     }
     Ok(())
 }
@@ -196,7 +196,7 @@ fn check_flags(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
     let Some((flag, _)) = given.into_iter().find(|(_, is_wrong)| *is_wrong) else { return Ok(()) };
     let failure = Failure::usage(format!("{flag} has no meaning for {}", source.name()));
     Err(match flag {
-        "--all" => failure.try_next("name the bucket: `stator import BUCKET SOURCE`"),
-        _ => failure.try_next("leave it out"),
+        "--all" => failure.with_advice("name the bucket: `stator import BUCKET SOURCE`"),
+        _ => failure.with_advice("leave it out"),
     })
 }

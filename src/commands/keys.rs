@@ -12,8 +12,8 @@ use stator_client::{ClientError, KeyEntry, KeyStream, KeysQuery, ObjectStream, S
 use crate::cli::KeysArgs;
 use crate::commands::bucket::note_empty;
 use crate::commands::watch;
-use crate::failure::{Ended, Exit};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit};
+use crate::key_format::format_key;
 use crate::output;
 
 /// A longer wait for a limit is reported instead.
@@ -24,7 +24,7 @@ enum Listing {
     Objects(ObjectStream),
 }
 
-pub(super) async fn run(args: KeysArgs) -> Ended {
+pub(super) async fn run(args: KeysArgs) -> CommandResult {
     let prefix =
         args.prefix.or(args.prefix_flag).map(|text| args.key_format.read(&text)).transpose()?;
     // Only a listing of everything says that a bucket is empty.
@@ -44,7 +44,7 @@ pub(super) async fn run(args: KeysArgs) -> Ended {
         listed += 1;
         if args.connection.json {
             let mut line = json!({
-            "key": show(&entry.key),
+            "key": format_key(&entry.key),
             "key_base64": STANDARD.encode(&entry.key),
             "state": entry.state,
             "cursor": entry.cursor,
@@ -56,7 +56,7 @@ pub(super) async fn run(args: KeysArgs) -> Ended {
             }
             output::json(&line)?;
         } else {
-            let shown = show(&entry.key);
+            let shown = format_key(&entry.key);
             encoded += u64::from(shown.as_bytes() != entry.key);
             output::line(&object.map_or_else(
                 || shown.clone(),
@@ -73,7 +73,7 @@ pub(super) async fn run(args: KeysArgs) -> Ended {
              command, add --key-format percent"
         );
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The next key. Each page is a request, so a long listing waits for a limit of requests a second.

@@ -13,8 +13,8 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::LockArgs;
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::signals::{StopSignals, number_of};
 
 /// How often a lock is tried that somebody else has.
@@ -26,18 +26,18 @@ const LATE: Duration = Duration::from_secs(1);
 /// How long the command may take to end after it was asked to.
 const GRACE: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(args: LockArgs) -> Ended {
+pub(super) async fn run(args: LockArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
-    let shown = format!("{}/{}", show(&bucket), show(&key));
+    let shown = format!("{}/{}", format_key(&bucket), format_key(&key));
     let bucket = args.connection.strong(bucket, args.wait.filter(|wait| !wait.is_zero())).await?;
     let mut signals = StopSignals::listen()?;
     let lock = tokio::select! {
         lock = take(&bucket, &key, &shown, &args) => lock?,
         name = signals.next() => {
             let text = format!("{name} came before {shown} was locked: the command was not run");
-            let failure = Failure::new(text).exit_with(Exit::Of(128 + number_of(name)));
+            let failure = Failure::new(text).with_exit(Exit::Child(128 + number_of(name)));
             let ttl = args.ttl;
-            return Err(failure.try_next(format!("try again: if the lock was taken, it ends within {ttl:?}")));
+            return Err(failure.with_advice(format!("try again: if the lock was taken, it ends within {ttl:?}")));
         }
     };
     let (ended, was_stopped) = match Running::start(&args.command, lock.token()) {
@@ -61,7 +61,7 @@ pub(super) async fn run(args: LockArgs) -> Ended {
             let text = format!(
                 "the lock on {shown} was lost while the command ran{stopped}: somebody else may have run at the same time"
             );
-            Err(Failure::new(text).exit_with(Exit::ConditionFailed))
+            Err(Failure::new(text).with_exit(Exit::ConditionFailed))
         }
     }
 }
@@ -93,20 +93,21 @@ async fn take(
         Failure::new(format!("{shown} is locked by {holder:?}, so the command was not run"));
     let longer = if args.wait.is_some() { "a longer --wait" } else { "--wait 10min" };
     Err(failure
-        .try_next(format!("wait for the lock with {longer}"))
-        .exit_with(Exit::ConditionFailed))
+        .with_advice(format!("wait for the lock with {longer}"))
+        .with_exit(Exit::ConditionFailed))
 }
 
 /// Why a lock was not taken, and what that leaves behind.
 fn not_taken(error: ClientError, shown: &str, ttl: Duration) -> Failure {
     let is_in_doubt = error.outcome() == Outcome::Indeterminate;
     let text = format!("the command was not run, since {shown} could not be locked: {error}");
-    let failure = Failure::new(text).exit_with(Failure::from(error).exit());
+    let failure = Failure::new(text).with_exit(Failure::from(error).exit());
     if !is_in_doubt {
-        return failure.try_next("see which nodes are down with `stator cluster status`");
+        return failure.with_advice("see which nodes are down with `stator cluster status`");
     }
-    failure
-        .try_next(format!("try again: the lock may be taken by now, and then ends within {ttl:?}"))
+    failure.with_advice(format!(
+        "try again: the lock may be taken by now, and then ends within {ttl:?}"
+    ))
 }
 
 /// The command under way.
@@ -129,14 +130,14 @@ impl Running {
         let child = command.spawn().map_err(|error| {
             let is_missing = error.kind() == ErrorKind::NotFound;
             let failure = Failure::new(format!("can't run {}: {error}", program.display()));
-            let failure = failure.exit_with(Exit::Of(if is_missing { 127 } else { 126 }));
-            failure.try_next("for a line of shell, write -- sh -c '…'")
+            let failure = failure.with_exit(Exit::Child(if is_missing { 127 } else { 126 }));
+            failure.with_advice("for a line of shell, write -- sh -c '…'")
         })?;
         Ok(Self { child, has_group })
     }
 
     /// Waits until the command ends, and returns whether it had to, because the lock was lost.
-    async fn wait(mut self, lock: &Lock, signals: &mut StopSignals) -> (Ended, bool) {
+    async fn wait(mut self, lock: &Lock, signals: &mut StopSignals) -> (CommandResult, bool) {
         let ended = |status: io::Result<ExitStatus>| status.map(exit).map_err(Failure::new);
         loop {
             tokio::select! {
@@ -172,5 +173,5 @@ impl Running {
 /// The command's own exit status, or 128 and the number of the signal that ended it, as in shells.
 fn exit(status: ExitStatus) -> Exit {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-    Exit::Of(u8::try_from(code.unwrap_or(1)).unwrap_or(1))
+    Exit::Child(u8::try_from(code.unwrap_or(1)).unwrap_or(1))
 }

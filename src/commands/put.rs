@@ -10,11 +10,11 @@ use serde_json::json;
 use stator_client::{Change, Decided, NewObject, ObjectName, Versions, Written};
 
 use crate::cli::PutArgs;
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::output;
 
-pub(super) async fn run(args: PutArgs) -> Ended {
+pub(super) async fn run(args: PutArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     let object = NewObject {
         value: value(&args.value)?,
@@ -35,7 +35,12 @@ pub(super) async fn run(args: PutArgs) -> Ended {
     if args.connection.json {
         return print_json(&written, versions);
     }
-    output::line(&format!("stored {}/{}: {}", show(&bucket), show(&key), replicas(&written)))?;
+    output::line(&format!(
+        "stored {}/{}: {}",
+        format_key(&bucket),
+        format_key(&key),
+        replicas(&written)
+    ))?;
     print_context(&written)?;
     match versions {
         Some(Versions { values: 0 | 1, .. }) => {
@@ -50,7 +55,7 @@ pub(super) async fn run(args: PutArgs) -> Ended {
         )),
         None => {}
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Reports a write that depended on a condition.
@@ -59,18 +64,18 @@ pub(super) fn told(
     what: &str,
     (bucket, key): (&[u8], &[u8]),
     json: bool,
-) -> Ended {
-    let shown = format!("{}/{}", show(bucket), show(key));
+) -> CommandResult {
+    let shown = format!("{}/{}", format_key(bucket), format_key(key));
     match decided {
         Decided::Done { version } if json => output::json(&json!({ "version": version }))?,
         Decided::Done { version: 0 } => output::line(&format!("{what} {shown}"))?,
         Decided::Done { version } => output::line(&format!("{what} {shown}: version {version}"))?,
         Decided::Refused { why, .. } => {
             let text = format!("nothing was written to {shown}: {why}");
-            return Err(Failure::new(text).exit_with(Exit::ConditionFailed));
+            return Err(Failure::new(text).with_exit(Exit::ConditionFailed));
         }
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 pub(super) fn note(text: &str) {
@@ -91,7 +96,7 @@ fn value(argument: &OsStr) -> Result<Bytes, Failure> {
     let path = Path::new(OsStr::from_bytes(path));
     let content = std::fs::read(path).map_err(|error| {
         Failure::new(format!("can't read {}: {error}", path.display()))
-            .try_next("if the value itself begins with @, use - and pass it on stdin")
+            .with_advice("if the value itself begins with @, use - and pass it on stdin")
     })?;
     Ok(content.into())
 }
@@ -113,18 +118,18 @@ pub(super) fn replicas(written: &Written) -> String {
 }
 
 /// Prints the result of a write for scripts.
-pub(super) fn print_json(written: &Written, versions: Option<Versions>) -> Ended {
+pub(super) fn print_json(written: &Written, versions: Option<Versions>) -> CommandResult {
     let Written { context, replicas } = written;
     output::json(&json!({ "context": context, "replicas": replicas, "versions": versions }))?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Prints the context that covers the write.
-pub(super) fn print_context(written: &Written) -> Ended {
+pub(super) fn print_context(written: &Written) -> CommandResult {
     if let Some(context) = &written.context {
         output::line(&format!("context {}", context.0))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 #[cfg(test)]

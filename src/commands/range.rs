@@ -7,13 +7,13 @@ use stator_client::ClientError;
 use stator_client::types::{ScoreQuery, json::text};
 
 use crate::cli::RangeArgs;
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::output;
 
 const PAGE: u64 = 1000;
 
-pub(super) async fn run(args: RangeArgs) -> Ended {
+pub(super) async fn run(args: RangeArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     let set = args.connection.ring_client().await?.typed(bucket, key);
     let (min, max) = (args.min.unwrap_or(Bound::Unbounded), args.max.unwrap_or(Bound::Unbounded));
@@ -22,7 +22,7 @@ pub(super) async fn run(args: RangeArgs) -> Ended {
     let mut left = args.limit.unwrap_or(u64::MAX);
     while left > 0 {
         query.limit = left.min(PAGE) as u32;
-        let page = stator_backup::retried(|| set.by_score(&query)).await.map_err(failure)?;
+        let page = stator_backup::retry(|| set.by_score(&query)).await.map_err(failure)?;
         if page.members.is_empty() && query.after.is_none() {
             anstream::eprintln!("note: the key doesn't exist, or has no member in this range");
         }
@@ -31,19 +31,19 @@ pub(super) async fn run(args: RangeArgs) -> Ended {
                 let score = if score.is_finite() { json!(score) } else { json!(score.to_string()) };
                 output::json(&json!({ "member": text(member), "score": score }))?;
             } else {
-                output::line(&format!("{score}\t{}", show(member)))?;
+                output::line(&format!("{score}\t{}", format_key(member)))?;
             }
         }
         left = if page.next.is_some() { left.saturating_sub(page.members.len() as u64) } else { 0 };
         query.after = page.next;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn failure(error: ClientError) -> Failure {
     match &error {
         ClientError::Problem(problem) if problem.slug == "wrong-type" => {
-            Failure::new("the key is not a sorted set").try_next("read it with `stator get`")
+            Failure::new("the key is not a sorted set").with_advice("read it with `stator get`")
         }
         _ => error.into(),
     }

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use stator_backup::restore::{
-    Action, Contained, Part, Restore, Totals, buckets_of, check_buckets, delete_newer, made_strong,
-    objects, prepare,
+    Action, BackupKeys, Restore, Selector, Totals, check_buckets, delete_newer, describe_buckets,
+    prepare, restore_objects, strong_replacements,
 };
 use stator_backup::{Backup, Target};
 use stator_client::human::counted;
@@ -16,32 +16,32 @@ use stator_client::{BackupSettings, ObjectName};
 use crate::cli::RestoreArgs;
 use crate::commands::backup::access;
 use crate::commands::files::{self, Bar};
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::output;
 use crate::signals::StopSignals;
 
 const AGAIN: &str = "run it again: what was restored is kept";
 
-pub(super) async fn run(args: RestoreArgs) -> Ended {
+pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     let started = Instant::now();
     let target = Target::open(&args.target, access(&args.key, &args.connection)).await?;
     let backup = target.backup(args.at).await?;
-    let time = backup.began();
-    let parts: Vec<Part> = args.only.iter().map(|text| Part::of(text)).collect();
+    let time = backup.started_at();
+    let parts: Vec<Selector> = args.only.iter().map(|text| Selector::parse(text)).collect();
     check_buckets(&backup, &parts)?;
     let into = args.into.as_ref().map(|name| Bytes::copy_from_slice(name.as_bytes()));
     check_options(&backup, &parts, into.as_ref(), args.delete)?;
     let client = args.connection.administrator().await?;
     client.ready().await?;
     let client = args.connection.with_failover(client).await?;
-    let mut renamed = made_strong(&client, &backup, &parts).await?;
+    let mut renamed = strong_replacements(&client, &backup, &parts).await?;
     renamed.extend(parts.first().map(|part| part.bucket().clone()).zip(into));
     let restore = Arc::new(Restore {
         client: client.clone(),
         ring: args.connection.ring_client().await?,
-        replaces: args.replace || args.delete,
-        renamed,
+        overwrite: args.replace || args.delete,
+        bucket_renames: renamed,
         dry_run: args.dry_run.then_some(if args.connection.json {
             print_json
         } else {
@@ -51,14 +51,15 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     prepare(&restore, &backup, &parts).await?;
     let stop = StopSignals::listen()?.first();
     let mut totals =
-        Totals { contained: args.delete.then(Contained::default), ..Totals::default() };
+        Totals { contained: args.delete.then(BackupKeys::default), ..Totals::default() };
     let mut failures = Vec::new();
     let from = (&target, &backup);
     let bar = |total| Bar::new(Some(total));
     let work = async {
-        objects(from, &parts, (&restore, args.jobs.get()), &mut totals, &mut failures, bar).await?;
+        restore_objects(from, &parts, (&restore, args.jobs.get()), &mut totals, &mut failures, bar)
+            .await?;
         // A key in a damaged file would look like a new one, and so would all keys of a misspelt prefix.
-        if args.delete && (totals.damaged > 0 || !parts.iter().all(Part::is_found)) {
+        if args.delete && (totals.damaged > 0 || !parts.iter().all(Selector::has_matched)) {
             anstream::eprintln!(
                 "warning: no key was deleted, since not all of the backup was found"
             );
@@ -69,7 +70,7 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     tokio::select! {
         done = work => done?,
         Ok(signal) = stop => {
-            return Err(Failure::new(format!("{signal}: the restore is not complete")).try_next(AGAIN));
+            return Err(Failure::new(format!("{signal}: the restore is not complete")).with_advice(AGAIN));
         }
     }
     // From then on, this client may have no rights any more.
@@ -86,42 +87,46 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
              or removed since"
         );
     }
-    let is_absent = |part: &&Part| !part.is_found();
-    let absent: Vec<String> = parts.iter().filter(is_absent).map(Part::to_string).collect();
+    let is_absent = |part: &&Selector| !part.has_matched();
+    let absent: Vec<String> = parts.iter().filter(is_absent).map(Selector::to_string).collect();
     if !absent.is_empty() && ended.is_ok() {
         let what = format!("the backup of {time} has nothing of {}", absent.join(", "));
         let has_star = parts.iter().any(|part| part.to_string().ends_with('*'));
         let hint = if has_star { "write a prefix without *; " } else { "" };
-        return Err(Failure::usage(what).try_next(format!("{hint}it has {}", buckets_of(&backup))));
+        return Err(
+            Failure::usage(what).with_advice(format!("{hint}it has {}", describe_buckets(&backup)))
+        );
     }
     ended
 }
 
 fn check_options(
     backup: &Backup,
-    parts: &[Part],
+    parts: &[Selector],
     into: Option<&Bytes>,
     deletes: bool,
 ) -> Result<(), Failure> {
     if let (true, Some(gap)) = (deletes, backup.gaps.first()) {
         return Err(Failure::usage(format!(
             "--delete needs a complete backup, but in that of {}, {gap}",
-            backup.began()
+            backup.started_at()
         ))
-        .try_next("choose another one with --at, or use --replace"));
+        .with_advice("choose another one with --at, or use --replace"));
     }
-    let (Some(into), Some(source)) = (into, parts.first().map(Part::bucket)) else { return Ok(()) };
+    let (Some(into), Some(source)) = (into, parts.first().map(Selector::bucket)) else {
+        return Ok(());
+    };
     if parts.iter().any(|part| part.bucket() != source) {
         return Err(Failure::usage("--into takes the objects of one bucket")
-            .try_next("restore each bucket by itself"));
+            .with_advice("restore each bucket by itself"));
     }
     if source.starts_with(b"strong.") && !into.starts_with(b"strong.") {
         return Err(Failure::usage(format!(
             "{} is a strong bucket, and {} is not",
-            show(source),
-            show(into)
+            format_key(source),
+            format_key(into)
         ))
-        .try_next("restore into a strong bucket, then use `stator bucket copy`"));
+        .with_advice("restore into a strong bucket, then use `stator bucket copy`"));
     }
     Ok(())
 }
@@ -136,16 +141,26 @@ const fn verb(action: Action) -> &'static str {
 
 // If stdout is gone, the totals report that.
 fn print_action(action: Action, name: ObjectName<'_>) {
-    let _ = output::line(&format!("{:8}{}/{}", verb(action), show(name.bucket), show(name.key)));
+    let _ = output::line(&format!(
+        "{:8}{}/{}",
+        verb(action),
+        format_key(name.bucket),
+        format_key(name.key)
+    ));
 }
 
 fn print_json(action: Action, name: ObjectName<'_>) {
     let _ = output::json(
-        &serde_json::json!({ "action": verb(action), "bucket": show(name.bucket), "key": show(name.key) }),
+        &serde_json::json!({ "action": verb(action), "bucket": format_key(name.bucket), "key": format_key(name.key) }),
     );
 }
 
-fn report(totals: &Totals, failures: &[(String, String)], time: &str, args: &RestoreArgs) -> Ended {
+fn report(
+    totals: &Totals,
+    failures: &[(String, String)],
+    time: &str,
+    args: &RestoreArgs,
+) -> CommandResult {
     files::report_failures(failures);
     if args.connection.json {
         output::json(totals)?;
@@ -184,12 +199,12 @@ fn report(totals: &Totals, failures: &[(String, String)], time: &str, args: &Res
         files::report_newest_only(totals.newest_only)?;
     }
     if failures.is_empty() {
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let count = counted(totals.failed + totals.damaged, "object");
     if failures.len() as u64 == totals.failed {
         return Err(Failure::new(format!("{count} could not be restored"))
-            .try_next(format!("correct what is named above, and {AGAIN}")));
+            .with_advice(format!("correct what is named above, and {AGAIN}")));
     }
     // Only a file's contents say which buckets it has.
     let at_most = if args.only.is_empty() { "" } else { "up to " };
@@ -198,8 +213,10 @@ fn report(totals: &Totals, failures: &[(String, String)], time: &str, args: &Res
         return Err(Failure::new(format!(
             "{at_most}{count} could not be restored: packs can't be read"
         ))
-        .try_next(format!("{advice}; then {AGAIN}")));
+        .with_advice(format!("{advice}; then {AGAIN}")));
     }
     Err(Failure::new(format!("{at_most}{count} could not be restored: the backup is damaged"))
-        .try_next("find a whole one with `stator backup verify`, and restore the rest with --at"))
+        .with_advice(
+            "find a whole one with `stator backup verify`, and restore the rest with --at",
+        ))
 }

@@ -10,27 +10,27 @@ use crate::config::{
     GUESSABLE, admin_token_of_environment, generate, is_guessable, of_passphrase,
     secret_of_environment,
 };
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
 use crate::prompt;
 
 /// Prints a new cluster secret, or the client key for the current one, and nothing else.
-pub(super) fn run(args: &SecretArgs) -> Ended {
+pub(super) fn run(args: &SecretArgs) -> CommandResult {
     if args.passphrase {
         line(&of_passphrase(&passphrase()?)?)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     if args.admin {
         let token = admin_token_of_environment()?.ok_or_else(|| {
             Failure::usage("there is no cluster secret")
-                .try_next("set STATOR_SECRET, or STATOR_SECRET_FILE to the name of its file")
+                .with_advice("set STATOR_SECRET, or STATOR_SECRET_FILE to the name of its file")
         })?;
         line(&token)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     if !args.client {
         line(&generate()?)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let secret = secret_of_environment()?;
     if secret.is_none() {
@@ -44,7 +44,7 @@ pub(super) fn run(args: &SecretArgs) -> Ended {
     }
     let secret = Secret::new(secret.unwrap_or_default().into_bytes());
     line(&ClientKey::derive(&secret).expose())?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Asks for a passphrase without showing it, or reads the first line of stdin.

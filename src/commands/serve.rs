@@ -28,7 +28,7 @@ use crate::config::{
     EngineChoice, GUESSABLE, Layers, OTLP_VARIABLE, RespListener, SecretSource, Settings,
     TlsSettings, admin_token, is_guessable, print,
 };
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::signals::StopSignals;
 use crate::traces::Exporter;
 use crate::{logs, open_files, output, private_files};
@@ -36,7 +36,7 @@ use crate::{logs, open_files, output, private_files};
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a node until a signal arrives or the node fails.
-pub(super) async fn run(args: ServeArgs) -> Ended {
+pub(super) async fn run(args: ServeArgs) -> CommandResult {
     let layers = Layers::read(&args, std::env::vars_os())?;
     let settings = Settings::parse(&layers)?;
     let secret = SecretSource::read(&layers)?;
@@ -45,7 +45,7 @@ pub(super) async fn run(args: ServeArgs) -> Ended {
             anstream::eprintln!("warning: {}", unknown(name, meant.as_deref()));
         }
         output::bytes(print(&layers, &secret).as_bytes())?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let log_filter = logs::start(&settings.log, settings.log_format)?;
     for (name, meant) in &layers.unknown_variables {
@@ -80,7 +80,7 @@ pub(super) async fn run(args: ServeArgs) -> Ended {
     while serve(&settings, (&secret, &tls), &mut signals, is_empty).await? == Served::RolledBack {
         set_store_aside(&settings)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Why a node has stopped without a failure.
@@ -120,7 +120,7 @@ fn have_own_addresses(settings: &Settings) -> Result<(), Failure> {
         let same = |(_, other): &&(&str, SocketAddr)| address.port() != 0 && other == address;
         if let Some((other, _)) = listeners[..place].iter().find(same) {
             let text = format!("{other} and {flag} have the same address, {address}");
-            return Err(Failure::new(text).try_next("give each its own port"));
+            return Err(Failure::new(text).with_advice("give each its own port"));
         }
     }
     Ok(())
@@ -134,8 +134,9 @@ async fn serve(
 ) -> Result<Served, Failure> {
     let exporter = Exporter::start(settings)?;
     let listener = TcpListener::bind(settings.http).await.map_err(|error| {
-        Failure::new(format!("can't listen on {} for HTTP: {error}", settings.http))
-            .try_next("stop the program that uses the port, or choose another address with --http")
+        Failure::new(format!("can't listen on {} for HTTP: {error}", settings.http)).with_advice(
+            "stop the program that uses the port, or choose another address with --http",
+        )
     })?;
     let resp_listener = listen_for_resp(settings.resp).await?;
     let bound_at = std::time::Instant::now();
@@ -156,7 +157,7 @@ async fn serve(
     let access = access_control(settings, secret, node.handle().name())?;
     let freezes = FreezeDetector::start().map_err(|error| {
         Failure::new(format!("can't start a thread: {error}"))
-            .try_next("raise the limit of processes (`ulimit -u`, or TasksMax in systemd)")
+            .with_advice("raise the limit of processes (`ulimit -u`, or TasksMax in systemd)")
     })?;
     // The ports were open during the start, so to their clients it looked like a freeze.
     freezes.record(bound_at.elapsed());
@@ -268,7 +269,7 @@ async fn listen_for_resp(resp: RespListener) -> Result<Option<(SocketAddr, TcpLi
         }
         (Err(error), _) => {
             Err(Failure::new(format!("can't listen on {address} for the Redis protocol: {error}"))
-                .try_next(
+                .with_advice(
                     "stop the program that uses the port, or choose another address with --resp",
                 ))
         }
@@ -297,7 +298,7 @@ fn access_control(
     let audit = settings.audit_log.as_ref().map(|path| {
         Audit::open(path, name, settings.audit_writes).map_err(|error| {
             Failure::new(format!("can't write the audit log {}: {error}", path.display()))
-                .try_next("choose another file with --audit-log")
+                .with_advice("choose another file with --audit-log")
         })
     });
     Ok(AccessControl::new(&secrets(secret), audit.transpose()?))

@@ -9,10 +9,10 @@ use stator_client::{
 
 use crate::cli::{UserCommand, UserSettings};
 use crate::connection::warn_of_outer_spaces;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::{output, prompt};
 
-pub(super) async fn run(command: UserCommand) -> Ended {
+pub(super) async fn run(command: UserCommand) -> CommandResult {
     let (document, json) = match command {
         UserCommand::List(connection) => {
             let document = connection.administrator().await?.users().await?;
@@ -24,7 +24,7 @@ pub(super) async fn run(command: UserCommand) -> Ended {
                     anstream::eprintln!("note: there are no users, so everybody may do everything");
                 }
             }
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
         UserCommand::Remove { name, connection, .. } => {
             let client = connection.administrator().await?;
@@ -35,7 +35,7 @@ pub(super) async fn run(command: UserCommand) -> Ended {
                 client.remove_all_users().await?;
                 anstream::eprintln!("there are no users any more: everybody may do everything");
             }
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
         UserCommand::Add { name, settings, connection } => {
             let mut changes = changes(settings)?;
@@ -56,7 +56,7 @@ pub(super) async fn run(command: UserCommand) -> Ended {
                 ..changes(settings)?
             };
             if changes == UserChanges::default() {
-                return Err(Failure::usage("nothing to change is named").try_next(
+                return Err(Failure::usage("nothing to change is named").with_advice(
                     "name it, such as --grant read:carts; `stator user set --help` lists all",
                 ));
             }
@@ -68,7 +68,7 @@ pub(super) async fn run(command: UserCommand) -> Ended {
     };
     if json {
         output::json(&document)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     match &document.token {
         // Alone on stdout, so that it can go to a file.
@@ -79,7 +79,7 @@ pub(super) async fn run(command: UserCommand) -> Ended {
         }
         None => list(std::slice::from_ref(&document))?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Warns if only the cluster's secret lets somebody in who can change users.
@@ -122,7 +122,7 @@ fn password(path: &Path) -> Result<String, Failure> {
     let line = text.and_then(|text| credential_file::first_line(&text).map(str::to_owned));
     line.inspect(|password| warn_of_outer_spaces(password)).map_err(|error| {
         Failure::usage(format!("can't read the password file {}: {error}", path.display()))
-            .try_next("name a file that has the password on its first line")
+            .with_advice("name a file that has the password on its first line")
     })
 }
 
@@ -130,7 +130,7 @@ fn password(path: &Path) -> Result<String, Failure> {
 fn asked_for(name: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(format!("{name} needs a password or a token"))
-            .try_next("name a file with --password-file FILE, or create a token with --token"));
+            .with_advice("name a file with --password-file FILE, or create a token with --token"));
     }
     let ask = |text: &str| {
         prompt::hidden(text)

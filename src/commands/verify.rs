@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 use stator_client::human::{counted, natural_order};
-use stator_tool::survey::Surveyed;
+use stator_tool::survey::SurveyEntry;
 
 use crate::cli::VerifyArgs;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 use crate::verify::{Reason, Verdict, until_converged};
 
@@ -13,14 +13,14 @@ use crate::verify::{Reason, Verdict, until_converged};
 const NAMED: usize = 8;
 
 /// Asks every node until the cluster has converged or the time is up.
-pub(super) async fn run(args: VerifyArgs) -> Ended {
+pub(super) async fn run(args: VerifyArgs) -> CommandResult {
     let verdict = until_converged(&args.connection.client().await?, args.timeout).await?;
     if args.connection.json {
         output::json(&document(&verdict))?;
     } else {
         print(&verdict)?;
     }
-    Ok(if verdict.converged() { Exit::Done } else { Exit::Failed })
+    Ok(if verdict.converged() { Exit::Success } else { Exit::Failed })
 }
 
 fn document(verdict: &Verdict) -> Value {
@@ -37,9 +37,9 @@ fn document(verdict: &Verdict) -> Value {
     })
 }
 
-fn node(node: &Surveyed) -> Value {
+fn node(node: &SurveyEntry) -> Value {
     let member = &node.member;
-    match &node.said {
+    match &node.response {
         Err(cause) => json!({
             "name": member.name, "id": member.id, "state": member.state, "asked": false,
             "cause": cause,
@@ -58,7 +58,7 @@ fn node(node: &Surveyed) -> Value {
 fn print(verdict: &Verdict) -> Result<(), Failure> {
     let mut table =
         output::table(["name", "state", "replicas", "hints", "trees", "damaged", "in reads"]);
-    let mut nodes: Vec<&Surveyed> = verdict.nodes.iter().collect();
+    let mut nodes: Vec<&SurveyEntry> = verdict.nodes.iter().collect();
     nodes.sort_by(|one, other| natural_order(&one.member.name, &other.member.name));
     for node in nodes {
         table.add_row(row(node));
@@ -90,9 +90,9 @@ fn print(verdict: &Verdict) -> Result<(), Failure> {
     Ok(())
 }
 
-fn row(node: &Surveyed) -> [String; 7] {
+fn row(node: &SurveyEntry) -> [String; 7] {
     let (name, state) = (node.member.name.clone(), node.member.state.clone());
-    let Ok(said) = &node.said else {
+    let Ok(said) = &node.response else {
         let unknown = || "?".to_owned();
         return [name, state, unknown(), unknown(), unknown(), unknown(), unknown()];
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
-use stator_backup::line::{self, WrittenLine};
+use stator_backup::line::{self, OutputLine};
 use stator_client::human::name_list;
 use stator_client::types::json;
 use stator_client::{
@@ -17,8 +17,8 @@ use stator_client::{
 };
 
 use crate::cli::WatchArgs;
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::output;
 
 /// Of longer values, people see only the size.
@@ -28,8 +28,8 @@ const LONGEST_SHOWN: usize = 200;
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 enum Line<'a> {
-    Put(WrittenLine<'a>),
-    Delete(WrittenLine<'a>),
+    Put(OutputLine<'a>),
+    Delete(OutputLine<'a>),
     Position {
         position: &'a str,
         caught_up: bool,
@@ -60,7 +60,7 @@ impl Feed {
     }
 }
 
-pub(super) async fn run(args: WatchArgs) -> Ended {
+pub(super) async fn run(args: WatchArgs) -> CommandResult {
     let file = args.position_file.as_deref();
     let saved = file.map(load).transpose()?.flatten();
     let since = match saved.as_deref().or(args.since.as_deref()) {
@@ -72,7 +72,7 @@ pub(super) async fn run(args: WatchArgs) -> Ended {
     let query =
         ChangesQuery { prefix: Bytes::copy_from_slice(prefix.as_bytes()), since, once: args.once };
     let bucket = args.bucket.as_bytes();
-    if let Some((name, rest)) = show(bucket).split_once('/') {
+    if let Some((name, rest)) = format_key(bucket).split_once('/') {
         anstream::eprintln!(
             "note: the slash counts as a part of the bucket's name; for a prefix, run `stator watch {name} {rest}`"
         );
@@ -84,7 +84,7 @@ pub(super) async fn run(args: WatchArgs) -> Ended {
     loop {
         let event = match changes.next().await {
             Ok(Some(event)) => event,
-            Ok(None) => return Ok(Exit::Done),
+            Ok(None) => return Ok(Exit::Success),
             Err(error) if has_begun && !args.once && error.is_retryable() => {
                 notices.interrupted(&error);
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -156,26 +156,26 @@ pub(super) fn values(object: &StoredObject) -> String {
 fn print(event: &MemberEvent) -> Result<(), Failure> {
     match event {
         MemberEvent::Change(ChangeEvent::Put { key, object }) => {
-            output::line(&format!("put     {}  {}", show(key), values(object)))
+            output::line(&format!("put     {}  {}", format_key(key), values(object)))
         }
         MemberEvent::Change(ChangeEvent::Delete { key }) => {
-            output::line(&format!("delete  {}", show(key)))
+            output::line(&format!("delete  {}", format_key(key)))
         }
         MemberEvent::Collection { key, kind, .. } => output::line(&format!(
             "put     {}  (a {}, whose members follow)",
-            show(key),
+            format_key(key),
             kind.name()
         )),
         MemberEvent::Members { key, members, removed } => {
             if !members.is_empty() {
                 output::line(&format!(
                     "insert  {}  {}",
-                    show(key),
+                    format_key(key),
                     shown(json::write(members).as_bytes())
                 ))?;
             }
             removed.iter().try_for_each(|name| {
-                output::line(&format!("remove  {}  {}", show(key), shown(name)))
+                output::line(&format!("remove  {}  {}", format_key(key), shown(name)))
             })
         }
         _ => Ok(()),
@@ -195,10 +195,10 @@ fn print_json(bucket: &[u8], event: &MemberEvent) -> Result<(), Failure> {
             Line::Position { position, caught_up: *caught_up }
         }
         MemberEvent::Collection { key, kind, .. } => {
-            Line::Collection { key: show(key), r#type: kind.name() }
+            Line::Collection { key: format_key(key), r#type: kind.name() }
         }
         MemberEvent::Members { key, members, removed } => Line::Members {
-            key: show(key),
+            key: format_key(key),
             members: RawValue::from_string(json::write(members))
                 .map_err(|error| Failure::new(error.to_string()))?,
             removed: removed.iter().map(|name| json::text(name)).collect(),
@@ -233,14 +233,14 @@ fn save(file: &Path, position: &str) -> io::Result<()> {
 
 fn file_failure(verb: &str, file: &Path, error: &io::Error) -> Failure {
     Failure::new(format!("can't {verb} the position in {}: {error}", file.display()))
-        .try_next("name a file in a folder that exists and that you may write to")
+        .with_advice("name a file in a folder that exists and that you may write to")
 }
 
 fn failure(error: ClientError, file: Option<&Path>) -> Failure {
     let is_position =
         matches!(&error, ClientError::Problem(it) if it.slug.starts_with("position-"));
     match (Failure::from(error), file) {
-        (failure, Some(file)) if is_position => failure.try_next(format!(
+        (failure, Some(file)) if is_position => failure.with_advice(format!(
             "to begin again with all objects, delete {} or name another file",
             file.display()
         )),

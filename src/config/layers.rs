@@ -85,7 +85,7 @@ impl Layers {
             let Some(name) = name.to_str().filter(is_ours) else { continue };
             let value = value.into_string().map_err(|_| {
                 Failure::usage(format!("the variable {name} is not UTF-8"))
-                    .try_next("set it to UTF-8 text, or unset it")
+                    .with_advice("set it to UTF-8 text, or unset it")
             })?;
             match KNOWN.iter().find(|known| variable(known.name) == name) {
                 Some(known) => {
@@ -194,18 +194,18 @@ fn of_flags(flags: &ServeArgs) -> Texts {
 fn of_file(path: &Path) -> Result<Texts, Failure> {
     let text = credential_file::read(path).map_err(|error| {
         Failure::usage(format!("can't read the settings file {}: {error}", path.display()))
-            .try_next("choose another file with --config")
+            .with_advice("choose another file with --config")
     })?;
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         Failure::usage(format!("the settings file {} is not TOML: {error}", path.display()))
-            .try_next("write each setting as NAME = VALUE, with strings in quotes")
+            .with_advice("write each setting as NAME = VALUE, with strings in quotes")
     })?;
     let mut texts = Texts::new();
     for (name, value) in table {
         let (name, text) = entry(path, &name, value)?;
         if texts.contains_key(&name) {
             let twice = format!("the settings file {} sets {name} twice", path.display());
-            return Err(Failure::usage(twice).try_next("remove one of the two lines"));
+            return Err(Failure::usage(twice).with_advice("remove one of the two lines"));
         }
         texts.insert(name, text);
     }
@@ -224,7 +224,7 @@ fn entry(path: &Path, given: &str, value: toml::Value) -> Result<(String, String
             "the settings file {} has the unknown key {given:?}{meant}",
             path.display()
         ))
-        .try_next(next));
+        .with_advice(next));
     }
     match plain(value) {
         Some(text) => Ok((name, text)),

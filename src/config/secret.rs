@@ -49,7 +49,7 @@ impl SecretSource {
         let named = layers.variable("STATOR_SECRET_FILE");
         if text.is_some() && named.is_some() {
             return Err(Failure::usage("STATOR_SECRET and STATOR_SECRET_FILE are both set")
-                .try_next("unset one of them"));
+                .with_advice("unset one of them"));
         }
         if let Some(text) = text {
             return parse(text, Source::Variable("STATOR_SECRET".into()));
@@ -79,7 +79,7 @@ fn private_text(path: &Path, what: &str) -> Result<String, Failure> {
         let failure =
             Failure::usage(format!("can't read the {what} file {}: {error}", path.display()));
         match advice(path, what, error.kind()) {
-            Some(next) => failure.try_next(next),
+            Some(next) => failure.with_advice(next),
             None => failure,
         }
     };
@@ -91,7 +91,7 @@ fn private_text(path: &Path, what: &str) -> Result<String, Failure> {
             path.display(),
             mode & 0o777
         ))
-        .try_next(format!("chmod 600 {}", path.display())));
+        .with_advice(format!("chmod 600 {}", path.display())));
     }
     if metadata.len() > FILE_MAX {
         return Err(Failure::usage(format!(
@@ -126,7 +126,7 @@ fn parse(text: &str, source: Source) -> Result<SecretSource, Failure> {
         text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned);
     let Some(current) = lines.next() else {
         return Err(Failure::usage(format!("the cluster secret is empty ({source})"))
-            .try_next("create one with `stator secret`"));
+            .with_advice("create one with `stator secret`"));
     };
     let older: Vec<String> = lines.collect();
     if let Some(short) = older.iter().chain([&current]).find(|secret| secret.len() < 16) {
@@ -134,7 +134,7 @@ fn parse(text: &str, source: Source) -> Result<SecretSource, Failure> {
             "a cluster secret has only {} characters ({source}): at least 16 are required",
             short.len()
         ))
-        .try_next("create one with `stator secret`"));
+        .with_advice("create one with `stator secret`"));
     }
     Ok(SecretSource { current: Some(current), older, source })
 }
@@ -163,7 +163,7 @@ pub(crate) fn client_key_of_environment() -> Result<Option<ClientKey>, Failure> 
     let (named, given) = match (layers.variable(text), layers.variable(file)) {
         (Some(_), Some(_)) => {
             return Err(Failure::usage(format!("{text} and {file} are both set"))
-                .try_next("unset one of them"));
+                .with_advice("unset one of them"));
         }
         (Some(given), None) => (text, given.to_owned()),
         (None, Some(path)) => (file, private_text(Path::new(path), "client key")?),
@@ -197,7 +197,7 @@ pub(crate) fn of_passphrase(passphrase: &str) -> Result<String, Failure> {
     let passphrase = passphrase.trim();
     if zxcvbn(passphrase, &["stator"]).score() < Score::Four {
         return Err(Failure::usage("the passphrase can be guessed")
-            .try_next("use at least five randomly chosen words, or run `stator secret` alone"));
+            .with_advice("use at least five randomly chosen words, or run `stator secret` alone"));
     }
     let (memory, passes) = GUESS;
     let params = Params::new(memory, passes, 1, Some(32)).expect("they are within Argon2's bounds");

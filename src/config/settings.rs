@@ -262,7 +262,7 @@ impl Settings {
                 "--peer listens on all addresses ({}), so peers don't know which one to connect to",
                 self.peer
             ))
-            .try_next("set this node's host name or address with --advertise HOST"));
+            .with_advice("set this node's host name or address with --advertise HOST"));
         }
         self.advertise = bracketed(self.peer);
         Ok(self)
@@ -277,7 +277,7 @@ impl Settings {
             return Err(Failure::usage(format!(
                 "{open} can be reached from other machines, but there is no cluster secret"
             ))
-            .try_next(
+            .with_advice(
                 "create one with `(umask 077; stator secret > secret)`, copy it to every node, and \
                  set STATOR_SECRET_FILE=secret; or listen on localhost:PORT only",
             ));
@@ -287,7 +287,7 @@ impl Settings {
                 "{} is empty: a node that isn't on loopback requires --init or --join",
                 self.data.display()
             ))
-            .try_next(
+            .with_advice(
                 "start a new cluster with --init, or join an existing one with --join HOST:PORT",
             ));
         }
@@ -366,7 +366,7 @@ fn text(layers: &Layers, name: &str) -> String {
 
 fn wrong(layers: &Layers, name: &str, rule: &str) -> Failure {
     let (text, source) = layers.text(name, default_of(name));
-    Failure::usage(format!("{name} can't be {text:?} ({source})")).try_next(format!(
+    Failure::usage(format!("{name} can't be {text:?} ({source})")).with_advice(format!(
         "{rule} ({}, {}, or {name} in the file)",
         flag(name),
         variable(name)

@@ -35,7 +35,7 @@ impl TlsSettings {
             (None, key)
                 if is_required || [&key, &client_ca, &ca].into_iter().any(Option::is_some) =>
             {
-                return Err(Failure::usage("TLS requires a certificate, but there is none").try_next(
+                return Err(Failure::usage("TLS requires a certificate, but there is none").with_advice(
                     "name one with --tls-cert FILE and --tls-key FILE, or create one with `stator cert`",
                 ));
             }
@@ -44,7 +44,7 @@ impl TlsSettings {
         if client_ca.is_some() && !is_required {
             let text =
                 "with --tls-client-ca, clients could still connect without TLS and show nothing";
-            return Err(Failure::usage(text).try_next("add --tls required"));
+            return Err(Failure::usage(text).with_advice("add --tls required"));
         }
         Ok(Some(Self { files: TlsFiles { certificate, key, client_ca, ca }, is_required }))
     }
@@ -55,7 +55,7 @@ pub(super) fn file(layers: &Layers, name: &str) -> Result<Option<PathBuf>, Failu
     Ok(match layers.text(name, default_of(name)) {
         // Such as that of a variable of the shell that is not set.
         (path, Source::Flag(flag)) if path.is_empty() => {
-            return Err(Failure::usage(format!("{flag} is empty")).try_next("name a file"));
+            return Err(Failure::usage(format!("{flag} is empty")).with_advice("name a file"));
         }
         (path, _) if path.is_empty() => None,
         (path, Source::File(settings)) => Some(relative_to(&settings, &path)),

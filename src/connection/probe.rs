@@ -68,7 +68,7 @@ pub(crate) async fn choose(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     let failure =
         Failure::new(format!("none of the {} endpoints can be used:{causes}", failed.len()));
     Err(match failed.iter().find_map(|(.., error)| error.advice()) {
-        Some(advice) => failure.try_next(advice),
+        Some(advice) => failure.with_advice(advice),
         None => failure,
     })
 }

@@ -9,7 +9,7 @@ use stator_client::{
     Client, Detail, HintsDocument, NewObject, ObjectName, PartitionDocument, RequestOptions,
 };
 use stator_core::quorum::{Level, QuorumOptions};
-use stator_tool::survey::{Survey, ask_all};
+use stator_tool::survey::{Survey, query_status};
 use tokio::time::Instant;
 
 use crate::demo::cart::{CART, expect, fetch, new, one, options, put, text};
@@ -84,7 +84,7 @@ pub(super) async fn strike(
         Vec::new()
     } else {
         until(cluster, "no node holds hints for the dead nodes", async || {
-            let survey = ask_all(alive[0], Detail::Sums).await.ok()?;
+            let survey = query_status(alive[0], Detail::Sums).await.ok()?;
             let held = hints(&survey);
             let for_each = |name: &&str| held.iter().any(|(_, hints)| hints.owner == *name);
             (struck.iter().all(for_each) && !counting(&survey)).then_some(held)
@@ -131,13 +131,13 @@ pub(super) async fn back(
     let ready = began.elapsed();
     narrator.say(&format!("  Restarted {}; ready in {}.", names.join(" and "), seconds(ready)))?;
     let after = until(cluster, "not all hints were delivered", async || {
-        let survey = ask_all(&clients[0], Detail::Sums).await.ok()?;
-        let all_told = survey.nodes.iter().all(|node| node.said.is_ok()) && !counting(&survey);
+        let survey = query_status(&clients[0], Detail::Sums).await.ok()?;
+        let all_told = survey.nodes.iter().all(|node| node.response.is_ok()) && !counting(&survey);
         (all_told && hints(&survey).is_empty()).then_some(survey)
     })
     .await?;
     let home = began.elapsed();
-    let delivered: u64 = after.answers().map(|said| said.since_start.hints_delivered).sum();
+    let delivered: u64 = after.responses().map(|said| said.since_start.hints_delivered).sum();
     narrator.say(&format!("  {delivered} hints delivered; none left after {}.", seconds(home)))?;
     let verdict = converged(&clients[0]).await?;
     let agreed = began.elapsed();
@@ -177,7 +177,7 @@ pub(super) async fn lost(
     put(client, "[\"milk\"]", seen.head.context.as_ref()).await?;
     let before = replica(client, place.partition).await?;
     converged(&clients[0]).await?;
-    let before_loss = moved(&ask_all(&clients[0], Detail::Sums).await?, |node| node != name);
+    let before_loss = moved(&query_status(&clients[0], Detail::Sums).await?, |node| node != name);
 
     cluster.kill(victim).await?;
     let store = cluster.lose_store(victim)?;
@@ -187,7 +187,7 @@ pub(super) async fn lost(
     until(cluster, "a restarted node is not ready", async || client.ready().await.ok()).await?;
     let verdict = converged(&clients[0]).await?;
     let refilled = began.elapsed();
-    let after = ask_all(&clients[0], Detail::Sums).await?;
+    let after = query_status(&clients[0], Detail::Sums).await?;
     // The restarted node's counters began at zero, so everything in them has happened since.
     let all = moved(&after, |_| true);
     let (objects, bytes) = (all.0 - before_loss.0, all.1 - before_loss.1);
@@ -264,18 +264,18 @@ pub(super) async fn converged(client: &Client) -> Result<Verdict, Failure> {
 
 /// All hints, each with the node that stores it.
 fn hints(survey: &Survey) -> Vec<(String, HintsDocument)> {
-    let held = survey.answers().flat_map(|said| said.hints.iter().map(|held| (&said.name, held)));
+    let held = survey.responses().flat_map(|said| said.hints.iter().map(|held| (&said.name, held)));
     held.map(|(at, held)| (at.clone(), held.clone())).collect()
 }
 
 /// Whether any node has started so recently that it still counts its hints.
 fn counting(survey: &Survey) -> bool {
-    survey.answers().any(|said| said.counting_hints)
+    survey.responses().any(|said| said.counting_hints)
 }
 
 /// Objects and bytes that exchanges of these nodes have moved.
 fn moved(survey: &Survey, by: impl Fn(&str) -> bool) -> (u64, u64) {
-    survey.answers().filter(|said| by(&said.name)).fold((0, 0), |(objects, bytes), said| {
+    survey.responses().filter(|said| by(&said.name)).fold((0, 0), |(objects, bytes), said| {
         let done = &said.since_start;
         (objects + done.exchanged_objects, bytes + done.exchanged_bytes)
     })

@@ -45,7 +45,7 @@ pub(super) fn check_free(nodes: &[NodePorts]) -> Result<(), Failure> {
                 address.port(),
                 node.name
             ))
-            .try_next("choose other ports with --base-port, such as --base-port 17400"));
+            .with_advice("choose other ports with --base-port, such as --base-port 17400"));
         }
     }
     Ok(())

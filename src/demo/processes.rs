@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use crate::config::generate;
 use crate::demo::narrator::Narrator;
 use crate::demo::ports::NodePorts;
-use crate::failure::{Ended, Failure};
+use crate::failure::{CommandResult, Failure};
 
 /// How long a node may take to stop before it is killed.
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
@@ -118,7 +118,7 @@ impl Cluster {
 
     /// Waits until no node is left. Users may kill nodes to see what happens: this reports the dead node
     /// with the command that restarts it, while the others continue.
-    pub(super) async fn watch(&mut self, narrator: &Narrator) -> Ended {
+    pub(super) async fn watch(&mut self, narrator: &Narrator) -> CommandResult {
         loop {
             for node in &mut self.nodes {
                 let ended = node.child.as_mut().map(Child::try_wait);
@@ -206,7 +206,7 @@ impl NodeProcess {
             "{} has exited ({status}); the end of its log:\n  {last}",
             self.ports.name
         ))
-        .try_next(format!("see {}", self.log.display()))
+        .with_advice(format!("see {}", self.log.display()))
     }
 }
 

@@ -140,7 +140,7 @@ async fn figures(
         conns: NonZeroUsize::new(16).expect("sixteen is not zero"),
         pipeline: NonZeroUsize::MIN,
         threads: NonZeroUsize::MIN,
-        value_size: ValueSize::of(1024),
+        value_size: ValueSize::fixed(1024),
         keys: NonZeroU32::new(1000).expect("a thousand is not zero"),
         prefix: "1024-".to_owned(),
         distribution: Distribution::Uniform,

@@ -30,8 +30,8 @@ fn a_refused_key_is_shown_as_it_was_typed() {
 #[test]
 fn what_is_shown_can_be_given_back() {
     let key: Vec<u8> = (0..=255).collect();
-    assert_eq!(read(KeyFormat::Percent, &show(&key)), Some(key));
-    assert_eq!(show(b"carts/alice 1"), "carts/alice 1");
+    assert_eq!(read(KeyFormat::Percent, &format_key(&key)), Some(key));
+    assert_eq!(format_key(b"carts/alice 1"), "carts/alice 1");
     for dots in [&b"."[..], b".."] {
         let listed = format!("?key={}", "%2E".repeat(dots.len()));
         assert_eq!(read(KeyFormat::Percent, &listed).as_deref(), Some(dots));
@@ -42,7 +42,7 @@ fn what_is_shown_can_be_given_back() {
 #[test]
 fn names_are_readable_and_what_cannot_be_seen_is_encoded() {
     for plain in ["größe/日本", "-r", "q?u=e#ry", "🍐"] {
-        assert_eq!(show(plain.as_bytes()), plain);
+        assert_eq!(format_key(plain.as_bytes()), plain);
     }
     for (key, shown) in [
         ("a ", "a%20"),
@@ -51,8 +51,8 @@ fn names_are_readable_and_what_cannot_be_seen_is_encoded() {
         ("\u{202e}txt", "%E2%80%AEtxt"),
         ("tab\t", "tab%09"),
     ] {
-        assert_eq!(show(key.as_bytes()), shown);
+        assert_eq!(format_key(key.as_bytes()), shown);
         assert_eq!(read(KeyFormat::Percent, shown), Some(key.into()));
     }
-    assert_eq!(show(b"a\xff\xc3\xa4"), "a%FFä");
+    assert_eq!(format_key(b"a\xff\xc3\xa4"), "a%FFä");
 }

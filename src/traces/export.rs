@@ -41,7 +41,7 @@ impl Exporter {
             .build()
             .map_err(|error| {
                 Failure::usage(format!("can't send traces to {endpoint}: {error}"))
-                    .try_next("check --otlp-endpoint and the OTEL_EXPORTER_OTLP_* variables")
+                    .with_advice("check --otlp-endpoint and the OTEL_EXPORTER_OTLP_* variables")
             })?;
         let mut queue = BatchSpanProcessor::builder(exporter).build();
         queue.set_resource(&resource(settings));

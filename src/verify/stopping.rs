@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_client::human::counted;
 use stator_client::{Client, ClientError, Detail, MemberDocument, PartitionDocument};
-use stator_tool::survey::{Survey, ask_all};
+use stator_tool::survey::{Survey, query_status};
 use tokio::time::{Instant, sleep};
 
 use super::{AGAIN, Told, documents, told};
@@ -90,7 +90,7 @@ pub(crate) async fn until_safe_to_stop(
     let begun = Instant::now();
     let mut copies = Copies::default();
     loop {
-        let survey = match ask_all(first, Detail::Partitions).await {
+        let survey = match query_status(first, Detail::Partitions).await {
             Ok(survey) => survey,
             // The first node may have been stopped just before, and be starting again.
             Err(_) if begun.elapsed() < within => {
@@ -172,7 +172,7 @@ fn obstacles(survey: &Survey, stops: &MemberDocument, copies: &Copies) -> Vec<Ob
     }
     obstacles.extend(too_few_copies(survey, stops, copies));
     let own = survey.nodes.iter().find(|node| node.member.id == stops.id);
-    let hints = own.and_then(|own| own.said.as_ref().ok()).map(|said| &said.hints);
+    let hints = own.and_then(|own| own.response.as_ref().ok()).map(|said| &said.hints);
     obstacles.extend(hints.into_iter().flatten().map(|held| Obstacle::Hints {
         owner: held.owner.clone(),
         objects: held.objects,

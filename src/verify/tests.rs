@@ -22,10 +22,13 @@ fn said(roots: [Option<&str>; 2]) -> NodeDocument {
 }
 
 fn survey(said: impl IntoIterator<Item = Result<NodeDocument, String>>) -> Survey {
-    let nodes: Vec<Surveyed> = said
+    let nodes: Vec<SurveyEntry> = said
         .into_iter()
         .zip(1..)
-        .map(|(said, number)| Surveyed { member: member(&format!("n{number}"), "up"), said })
+        .map(|(said, number)| SurveyEntry {
+            member: member(&format!("n{number}"), "up"),
+            response: said,
+        })
         .collect();
     let members = nodes.iter().map(|node| node.member.clone()).collect();
     Survey {

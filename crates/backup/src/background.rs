@@ -1,4 +1,4 @@
-//! Long work in the background, so that a node on the same machine never waits long for a processor.
+//! Runs long CPU work at idle priority, so that it doesn't delay a node on the same machine.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,59 +6,61 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-/// So many bytes take well under a millisecond to compress, hash or write.
-pub(crate) const PIECE: usize = 128 << 10;
-/// Work on fewer bytes holds up nobody.
-const LITTLE: usize = 1 << 20;
-/// Work that takes longer shows that the machine has no idle time.
-const STARVED: Duration = Duration::from_secs(10);
+/// A chunk of this size takes well under a millisecond to compress, hash or write.
+pub(crate) const CHUNK_BYTES: usize = 128 << 10;
+/// Smaller jobs are too short to delay other threads.
+const MIN_IDLE_JOB_BYTES: usize = 1 << 20;
+/// A job that takes longer indicates that the machine has no idle time.
+const STARVATION_THRESHOLD: Duration = Duration::from_secs(10);
 
-/// For how long work gives way between its pieces. On a busy machine, each time is a long wait.
-const GIVES_WAY: Duration = Duration::from_secs(1);
+/// How long a job keeps yielding between chunks. On a busy machine, each yield is a long wait.
+const YIELD_PERIOD: Duration = Duration::from_secs(1);
 
-/// Runs work in the time that processors would be idle, as long as there is such time.
+/// Runs jobs at idle priority until one of them is starved.
 #[derive(Debug, Default)]
 pub(crate) struct Background {
     is_starved: AtomicBool,
 }
 
 impl Background {
-    /// Does work on so many bytes. It gets a new thread, since only root can raise a thread's priority again.
+    /// Runs a job that processes `bytes` bytes. Each job gets a new thread, since only root can restore a
+    /// thread's priority.
     ///
-    /// Between its pieces, the work calls a function that gives way: Linux sometimes runs an idle thread while another
-    /// waits, until the next tick.
+    /// The job should call the given yield function between chunks, because Linux may keep running an idle
+    /// thread until the next tick while another thread waits.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         bytes: usize,
         work: impl FnOnce(&dyn Fn()) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let yields = bytes >= LITTLE && !self.is_starved.load(Ordering::Relaxed);
-        let (began, (done, result)) = (Instant::now(), oneshot::channel());
+        let should_yield = bytes >= MIN_IDLE_JOB_BYTES && !self.is_starved.load(Ordering::Relaxed);
+        let (started_at, (tx, rx)) = (Instant::now(), oneshot::channel());
         std::thread::Builder::new().spawn(move || {
-            if yields {
-                yield_to_all();
+            if should_yield {
+                set_idle_priority();
             }
-            // Nobody waits if the backup was interrupted.
-            let _ = done.send(work(&|| {
-                if yields && began.elapsed() < GIVES_WAY {
+            // The receiver is gone if the backup was interrupted.
+            let _ = tx.send(work(&|| {
+                if should_yield && started_at.elapsed() < YIELD_PERIOD {
                     std::thread::yield_now();
                 }
             }));
         })?;
-        let result = result.await.map_err(io::Error::other)?;
-        self.is_starved.fetch_or(began.elapsed() > STARVED, Ordering::Relaxed);
+        let result = rx.await.map_err(io::Error::other)?;
+        self.is_starved.fetch_or(started_at.elapsed() > STARVATION_THRESHOLD, Ordering::Relaxed);
         result
     }
 }
 
-/// Lets any other thread interrupt this one at once. A nice thread would finish its time slice, which takes milliseconds.
-fn yield_to_all() {
+/// Lets any other thread preempt this one at once. A merely niced thread would finish its time slice, which
+/// takes milliseconds.
+fn set_idle_priority() {
     #[cfg(target_os = "linux")]
     {
         use thread_priority::{NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy};
         let idle = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
         let thread = thread_priority::thread_native_id();
-        // The work is done either way.
+        // Best effort: on failure, the job runs at normal priority.
         let _ = thread_priority::set_thread_priority_and_policy(thread, ThreadPriority::Min, idle);
     }
 }
@@ -68,16 +70,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_long_work_gets_idle_time_and_only_while_there_is_some() {
+    async fn large_jobs_run_at_idle_priority_unless_starved() {
         use thread_priority::{
             NormalThreadSchedulePolicy, ThreadSchedulePolicy, thread_schedule_policy,
         };
         let policy = |_: &dyn Fn()| thread_schedule_policy().map_err(io::Error::other);
         let (default, idle) =
             (policy(&|| ()).ok(), ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle));
-        assert_eq!(Background::default().run(LITTLE, policy).await.ok(), Some(idle));
-        assert_eq!(Background::default().run(LITTLE - 1, policy).await.ok(), default);
+        assert_eq!(Background::default().run(MIN_IDLE_JOB_BYTES, policy).await.ok(), Some(idle));
+        assert_eq!(Background::default().run(MIN_IDLE_JOB_BYTES - 1, policy).await.ok(), default);
         let starved = Background { is_starved: true.into() };
-        assert_eq!(starved.run(LITTLE, policy).await.ok(), default);
+        assert_eq!(starved.run(MIN_IDLE_JOB_BYTES, policy).await.ok(), default);
     }
 }

@@ -7,14 +7,14 @@ use stator_client::StoredValue;
 use stator_client::types::{Document, json};
 use stator_core::object::Container;
 
-/// How much of a set or a map is sent in one request.
+/// The maximum size of the members sent in one request.
 pub(crate) const PART_BYTES: usize = 64 << 10;
 
 pub(crate) fn is_typed(value: &StoredValue) -> bool {
     value.content_type.as_deref() == Some(json::MEDIA_TYPE)
 }
 
-pub(crate) fn in_parts<'a>(
+pub(crate) fn split_into_parts<'a>(
     container: Container,
     members: impl Iterator<Item = (&'a Bytes, &'a Document)>,
 ) -> Vec<Document> {
@@ -31,8 +31,8 @@ pub(crate) fn in_parts<'a>(
     parts
 }
 
-/// The members of a set or a map, with the values that their rows have.
-pub(crate) fn members_of(document: Document) -> BTreeMap<Bytes, Document> {
+/// The members of a set or map, with their row values.
+pub(crate) fn into_members(document: Document) -> BTreeMap<Bytes, Document> {
     match document {
         Document::Set(names) => {
             names.into_iter().map(|name| (name, Document::Flag(true))).collect()

@@ -1,12 +1,12 @@
 //! Writes a bucket's objects as files, with the key as path; [`lines`] writes them as JSON Lines.
 //!
-//! Works in parallel and can be resumed: what is the same as in the last export, by the manifest, is
-//! skipped. Keys that are no valid path below the folder are listed and skipped, and so are objects with
-//! several values, since only the application can choose between those. What a file can't say about its
-//! object goes into the folder's manifest, and the bucket's properties into a file of their own. A signal ends
-//! an export early, with the manifest of what is there.
+//! An export is parallel and resumable: objects that match the last export's manifest are skipped. Keys that
+//! aren't valid paths under the directory are reported and skipped, as are objects with siblings, which only
+//! the application can merge. Metadata that a file can't hold goes into the manifest, and the bucket's
+//! properties into a separate file. A signal stops the export early, with a manifest of the files written so
+//! far.
 
-mod folder;
+mod dir;
 pub mod lines;
 
 use std::collections::BTreeSet;
@@ -22,17 +22,17 @@ use stator_client::{
     ObjectName, RequestOptions, human,
 };
 use stator_tool::failure::Failure;
-use stator_tool::keys::show;
+use stator_tool::keys::format_key;
 use stator_tool::owners::Owners;
 use tokio::sync::oneshot;
 
-use self::folder::Folder;
+use self::dir::ExportDir;
 use crate::files;
 use crate::manifest::{self, Entry, Manifest};
 use crate::progress::Progress;
 use crate::properties;
 
-/// What became of the keys that were listed.
+/// Counts of the listed keys, by outcome.
 #[derive(Default, Serialize)]
 pub struct Totals {
     pub objects: u64,
@@ -45,23 +45,23 @@ pub struct Totals {
     pub failed: u64,
     /// Files of the last export whose objects no longer exist.
     pub deleted: u64,
-    /// Exported objects that may expire, though the manifest doesn't say so.
+    /// Exported objects whose expiry could not be determined, and is missing from the manifest.
     pub unknown_expiry: u64,
-    /// Files of another bucket in the same folder that now have other contents.
+    /// Files from another bucket's export in the same directory that were overwritten.
     pub overwritten: u64,
     pub seconds: f64,
 }
 
 impl Totals {
-    /// Whether not even a key was listed.
+    /// Whether the listing had no keys at all.
     pub const fn is_empty(&self) -> bool {
         self.objects + self.skipped + self.gone + self.siblings + self.failed == 0
     }
 }
 
-enum Written {
+enum WriteOutcome {
     Object {
-        /// The size of the file; none if it was there already.
+        /// The file's size, or `None` if it was already up to date.
         bytes: Option<u64>,
         entry: Entry,
         knows_expiry: bool,
@@ -69,29 +69,29 @@ enum Written {
     Gone,
 }
 
-enum NotWritten {
+enum WriteError {
     Siblings(usize),
     Failed(String),
 }
 
-/// What is needed to write the objects of one bucket.
-struct Source {
+/// Writes the objects of one bucket.
+struct BucketWriter {
     client: Client,
     owners: Arc<Owners>,
     bucket: Bytes,
-    folder: Folder,
+    dir: ExportDir,
     /// The manifest of the last export.
-    last: Manifest,
+    previous: Manifest,
 }
 
-/// An export of buckets into folders.
+/// An export of buckets into directories.
 pub struct Export {
     pub client: Client,
     pub owners: Arc<Owners>,
-    /// The properties of a bucket that nobody has configured.
+    /// The default bucket properties.
     pub defaults: BucketDocument,
     pub jobs: usize,
-    /// The name of the first signal.
+    /// Receives the name of the first signal.
     pub stop: oneshot::Receiver<&'static str>,
     pub progress: Box<dyn Progress>,
     pub totals: Totals,
@@ -101,28 +101,28 @@ pub struct Export {
     pub is_interrupted: bool,
 }
 
-/// The folder for a bucket: its name, with characters that folders can't have percent-encoded.
-pub fn folder_of(bucket: &[u8]) -> String {
-    let name = show(bucket).replace('/', "%2F");
+/// The directory name for a bucket, with unsafe characters percent-encoded.
+pub fn bucket_dir_name(bucket: &[u8]) -> String {
+    let name = format_key(bucket).replace('/', "%2F");
     if name.starts_with('.') { name.replacen('.', "%2E", 1) } else { name }
 }
 
 impl Export {
-    /// Writes every object of a bucket below a folder. `before` is put before the names of failed keys.
-    pub async fn bucket(
+    /// Writes every object of a bucket under `dir`. Failed keys are reported with `key_prefix`.
+    pub async fn export_bucket(
         &mut self,
         bucket: &Bytes,
         properties: &BucketDocument,
         dir: &Path,
-        before: &str,
+        key_prefix: &str,
     ) -> Result<(), Failure> {
         let other_bucket = properties::other_bucket(dir, properties)?;
-        let own_bucket = other_bucket.is_some().then(|| show(bucket));
-        // Files of earlier exports may remain, and what is known of their objects with them.
-        let last = Manifest::read(dir)?;
-        let mut manifest = last.clone();
+        let own_bucket = other_bucket.is_some().then(|| format_key(bucket));
+        // Files from earlier exports may remain, so keep their manifest entries.
+        let previous = Manifest::read(dir)?;
+        let mut manifest = previous.clone();
         let mut unseen: BTreeSet<Vec<u8>> =
-            last.keys(own_bucket.as_deref()).map(<[u8]>::to_vec).collect();
+            previous.keys(own_bucket.as_deref()).map(<[u8]>::to_vec).collect();
         let Self {
             client,
             owners,
@@ -135,12 +135,12 @@ impl Export {
             notes,
             is_interrupted,
         } = self;
-        let source = Arc::new(Source {
+        let writer = Arc::new(BucketWriter {
             client: client.clone(),
             owners: Arc::clone(owners),
             bucket: bucket.clone(),
-            folder: Folder::open(dir)?,
-            last,
+            dir: ExportDir::open(dir)?,
+            previous,
         });
         if let Some(other) = other_bucket {
             notes.push(format!(
@@ -149,27 +149,27 @@ impl Export {
                 dir.display()
             ));
         } else {
-            let properties = properties::text(properties, defaults);
-            source.folder.note(manifest::PROPERTIES, properties).await?;
+            let properties = properties::encode(properties, defaults);
+            writer.dir.write_metadata(manifest::PROPERTIES_FILE, properties).await?;
         }
-        let keys = listed(client.keys(bucket, KeysQuery::default()));
-        let mut written = std::pin::pin!(
+        let keys = key_stream(client.keys(bucket, KeysQuery::default()));
+        let mut writes = std::pin::pin!(
             keys.map(|key| {
-                let source = Arc::clone(&source);
+                let writer = Arc::clone(&writer);
                 async move {
                     let key = key?;
                     let name = key.clone();
-                    let result = tokio::spawn(async move { source.write(&name).await }).await;
-                    let result = result.unwrap_or_else(|error| Err(failed(&error)));
+                    let result = tokio::spawn(async move { writer.write(&name).await }).await;
+                    let result = result.unwrap_or_else(|error| Err(write_error(&error)));
                     Ok::<_, Failure>((key, result))
                 }
             })
             .buffer_unordered(*jobs)
         );
-        let mut ended = Ok(());
+        let mut outcome = Ok(());
         loop {
             let item = tokio::select! {
-                item = written.next() => item,
+                item = writes.next() => item,
                 Ok(signal) = &mut *stop => {
                     *is_interrupted = true;
                     Some(Err(interrupted(signal)))
@@ -177,40 +177,41 @@ impl Export {
             };
             let (key, result) = match item {
                 None => break,
-                Some(Ok(done)) => done,
+                Some(Ok(item)) => item,
                 Some(Err(failure)) => {
-                    ended = Err(failure);
+                    outcome = Err(failure);
                     break;
                 }
             };
             progress.advance(1);
             unseen.remove(&key[..]);
             match result {
-                Ok(Written::Object { bytes, entry, knows_expiry }) => {
+                Ok(WriteOutcome::Object { bytes, entry, knows_expiry }) => {
                     totals.objects += u64::from(bytes.is_some());
                     totals.skipped += u64::from(bytes.is_none());
                     totals.bytes += bytes.unwrap_or_default();
                     totals.unknown_expiry += u64::from(!knows_expiry);
-                    let is_overwritten =
-                        |last: &Entry| last.bucket != own_bucket && last.blake3 != entry.blake3;
+                    let is_overwritten = |previous: &Entry| {
+                        previous.bucket != own_bucket && previous.blake3 != entry.blake3
+                    };
                     totals.overwritten += u64::from(manifest.get(&key).is_some_and(is_overwritten));
                     manifest.set(&key, Entry { bucket: own_bucket.clone(), ..entry });
                 }
-                Ok(Written::Gone) => totals.gone += 1,
-                Err(NotWritten::Siblings(count)) => {
+                Ok(WriteOutcome::Gone) => totals.gone += 1,
+                Err(WriteError::Siblings(count)) => {
                     totals.siblings += 1;
-                    let key = format!("{before}{}", show(&key));
+                    let key = format!("{key_prefix}{}", format_key(&key));
                     failures.push((key, format!("it has {count} values: merge them first")));
                 }
-                Err(NotWritten::Failed(why)) => {
+                Err(WriteError::Failed(reason)) => {
                     totals.failed += 1;
-                    failures.push((format!("{before}{}", show(&key)), why));
+                    failures.push((format!("{key_prefix}{}", format_key(&key)), reason));
                 }
             }
         }
-        if ended.is_ok() {
+        if outcome.is_ok() {
             for key in unseen {
-                let file = files::path_of(&key).map(|below| dir.join(below));
+                let file = files::key_to_path(&key).map(|relative| dir.join(relative));
                 if file.is_ok_and(|file| file.is_file()) {
                     totals.deleted += 1;
                 } else {
@@ -218,65 +219,67 @@ impl Export {
                 }
             }
         }
-        // The files that were written before a failure need it too.
-        source.folder.note(manifest::NAME, manifest.text()).await?;
-        source.folder.close(ended.is_ok()).await?;
-        ended
+        // Write the manifest even after a failure, for the files written so far.
+        writer.dir.write_metadata(manifest::MANIFEST_FILE, manifest.encode()).await?;
+        writer.dir.close(outcome.is_ok()).await?;
+        outcome
     }
 }
 
-fn listed(keys: KeyStream) -> impl futures_util::Stream<Item = Result<Bytes, Failure>> {
+fn key_stream(keys: KeyStream) -> impl futures_util::Stream<Item = Result<Bytes, Failure>> {
     stream::try_unfold(keys, async |mut keys| {
         let next = files::next_key(&mut keys).await?;
         Ok(next.map(|entry| (entry.key, keys)))
     })
 }
 
-fn failed(error: &impl ToString) -> NotWritten {
-    NotWritten::Failed(error.to_string())
+fn write_error(error: &impl ToString) -> WriteError {
+    WriteError::Failed(error.to_string())
 }
 
 fn interrupted(signal: &str) -> Failure {
     Failure::new(format!("{signal}: the export is not complete"))
-        .try_next("run it again: files already written are skipped")
+        .with_advice("run it again: files already written are skipped")
 }
 
-impl Source {
-    async fn write(&self, key: &[u8]) -> Result<Written, NotWritten> {
-        let below = files::path_of(key).map_err(|why| failed(&why))?;
-        if below.iter().next().is_some_and(manifest::is_of_export) {
-            let why =
+impl BucketWriter {
+    async fn write(&self, key: &[u8]) -> Result<WriteOutcome, WriteError> {
+        let relative = files::key_to_path(key).map_err(|reason| write_error(&reason))?;
+        if relative.iter().next().is_some_and(manifest::is_reserved) {
+            let reason =
                 "exports use this name for files of their own: delete it if an import stored it";
-            return Err(failed(&why));
+            return Err(write_error(&reason));
         }
-        let path = self.folder.path.join(below);
+        let path = self.dir.path.join(relative);
         let name = ObjectName { bucket: &self.bucket, key };
-        let (object, bytes) = if let Some(object) = self.unchanged(name, &path).await? {
+        let (object, bytes) = if let Some(object) = self.get_if_unchanged(name, &path).await? {
             (object, None)
         } else {
             let options = RequestOptions::default();
-            let found = files::retried(|| self.client.get(name, &options)).await;
-            let object = match found.map_err(|error| failed(&error))? {
+            let fetched = files::retry(|| self.client.get(name, &options)).await;
+            let object = match fetched.map_err(|error| write_error(&error))? {
                 Fetched::Object(object) => object,
-                Fetched::Siblings(held) => return Err(NotWritten::Siblings(held.siblings.len())),
-                Fetched::NotFound { .. } => return Ok(Written::Gone),
+                Fetched::Siblings(conflict) => {
+                    return Err(WriteError::Siblings(conflict.siblings.len()));
+                }
+                Fetched::NotFound { .. } => return Ok(WriteOutcome::Gone),
             };
-            self.folder.place(&path, &object.value).await.map_err(NotWritten::Failed)?;
+            self.dir.write(&path, &object.value).await.map_err(WriteError::Failed)?;
             let bytes = object.value.len() as u64;
             (object, Some(bytes))
         };
         let expiry = self.expiry(name, &object.head).await;
         let knows_expiry = expiry.is_ok();
-        let named = files::content_type(&path, &object.value);
+        let guessed_type = files::content_type(&path, &object.value);
         let entry = Entry {
             blake3: Some(files::digest(&object.value)),
-            ..Entry::of(&object.head, named.as_deref(), expiry.unwrap_or_default())
+            ..Entry::new(&object.head, guessed_type.as_deref(), expiry.unwrap_or_default())
         };
-        Ok(Written::Object { bytes, entry, knows_expiry })
+        Ok(WriteOutcome::Object { bytes, entry, knows_expiry })
     }
 
-    /// When an object expires, in RFC 3339. Replicas say that without sending the value again, but this machine may
-    /// reach none of them.
+    /// Returns an object's expiry in RFC 3339. Replicas report it without resending the value, but they may
+    /// all be unreachable from this machine.
     async fn expiry(
         &self,
         name: ObjectName<'_>,
@@ -285,37 +288,37 @@ impl Source {
         if let Ok(expiry) = self.owners.expiry(name, head).await {
             return Ok(expiry);
         }
-        let object = files::retried(|| self.client.get_stored(name)).await?;
+        let object = files::retry(|| self.client.get_stored(name)).await?;
         Ok(match object.values.first().map(|value| value.expiry) {
             Some(Expiry::At(at)) => Some(human::rfc3339(at)),
             Some(_) => None,
-            // It has expired or was deleted since its value was read.
+            // The object expired or was deleted after its value was read.
             None => Some(human::rfc3339(SystemTime::now())),
         })
     }
 
-    /// The object, if neither it nor its file has changed since the last export. Asks the cluster only if
-    /// there is a file.
-    async fn unchanged(
+    /// Returns the object if neither it nor its file has changed since the last export. Queries the cluster
+    /// only if the file exists.
+    async fn get_if_unchanged(
         &self,
         name: ObjectName<'_>,
         path: &Path,
-    ) -> Result<Option<Object>, NotWritten> {
+    ) -> Result<Option<Object>, WriteError> {
         if name.bucket.starts_with(b"strong.") {
-            // Entity tags of strong keys are small numbers, which another cluster has too.
+            // ETags of strong keys are small numbers, so they could match those from another cluster.
             return Ok(None);
         }
-        let Some(last) = self.last.get(name.key) else { return Ok(None) };
+        let Some(previous) = self.previous.get(name.key) else { return Ok(None) };
         let Ok(metadata) = tokio::fs::symlink_metadata(path).await else { return Ok(None) };
         if !metadata.is_file() {
             return Ok(None);
         }
         let Ok(content) = tokio::fs::read(path).await else { return Ok(None) };
-        let found = files::retried(|| files::head(&self.client, name)).await;
-        let Fetched::Object(object) = found.map_err(|error| failed(&error))? else {
+        let fetched = files::retry(|| files::head(&self.client, name)).await;
+        let Fetched::Object(object) = fetched.map_err(|error| write_error(&error))? else {
             return Ok(None);
         };
-        let is_same = last.is_of(&object.head, &files::digest(&content));
+        let is_same = previous.matches(&object.head, &files::digest(&content));
         Ok(is_same.then(|| Object { value: content.into(), ..object }))
     }
 }

@@ -1,7 +1,7 @@
 //! Converts between keys and files, with helpers for both import and export.
 //!
-//! A key is a file's path relative to the folder, byte by byte. Not every key can be a path: if it is
-//! absolute, climbs with `..` or has a NUL, it would be somewhere else or nowhere.
+//! A key is a file's path relative to the directory, byte for byte. A key that is absolute or contains `..`
+//! or NUL has no valid path inside the directory.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -12,19 +12,19 @@ use stator_client::{
     Client, ClientError, Fetched, KeyEntry, KeyStream, ObjectName, RequestOptions,
 };
 
-/// How long a request waits for its turn under a rate limit.
-const RATE_LIMITED: Duration = Duration::from_mins(1);
+/// How long to keep retrying a rate-limited request.
+const RATE_LIMIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The content type that servers report for a value without one.
-pub(crate) const UNTYPED: &str = "application/octet-stream";
+pub(crate) const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
 
-/// How often a refused request is tried in total.
-const ATTEMPTS: u32 = 6;
-/// The first wait between tries; each further one is twice as long.
-const FIRST_WAIT: Duration = Duration::from_millis(100);
+/// The maximum number of attempts for a refused request.
+const MAX_ATTEMPTS: u32 = 6;
+/// The delay before the first retry. It doubles each time.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The path below the folder for a key, or why there is none.
-pub(crate) fn path_of(key: &[u8]) -> Result<PathBuf, &'static str> {
+/// Converts a key to a relative path, or explains why that is impossible.
+pub(crate) fn key_to_path(key: &[u8]) -> Result<PathBuf, &'static str> {
     if key.contains(&0) {
         return Err("it has a NUL byte, which is not allowed in file names");
     }
@@ -43,86 +43,85 @@ pub(crate) fn path_of(key: &[u8]) -> Result<PathBuf, &'static str> {
     Ok(PathBuf::from(OsStr::from_bytes(key)))
 }
 
-/// The key for a file below the folder.
-pub(crate) fn key_of(folder: &Path, file: &Path) -> Option<Vec<u8>> {
-    let relative = file.strip_prefix(folder).ok()?;
+/// Returns the key for a file under `dir`.
+pub(crate) fn path_to_key(dir: &Path, file: &Path) -> Option<Vec<u8>> {
+    let relative = file.strip_prefix(dir).ok()?;
     Some(relative.as_os_str().as_bytes().to_vec())
 }
 
-/// The digest of a file's content, as manifests have it.
+/// The digest of a file's content, as stored in manifests.
 pub(crate) fn digest(content: &[u8]) -> String {
     blake3::hash(content).to_hex().to_string()
 }
 
-/// The content type for a file, derived from its name, if the name has a known one.
+/// Guesses a file's content type from its name.
 pub(crate) fn content_type(file: &Path, content: &[u8]) -> Option<String> {
-    let named = mime_guess::from_path(file).first()?;
-    // Browsers decode text without a declared encoding with a default for their country.
-    let is_text = named.type_() == mime_guess::mime::TEXT;
+    let mime = mime_guess::from_path(file).first()?;
+    // Without a declared charset, browsers fall back to a locale-dependent one.
+    let is_text = mime.type_() == mime_guess::mime::TEXT;
     if is_text && std::str::from_utf8(content).is_ok() {
-        return Some(format!("{named}; charset=utf-8"));
+        return Some(format!("{mime}; charset=utf-8"));
     }
-    Some(named.to_string())
+    Some(mime.to_string())
 }
 
-/// Reads an object's metadata. The answer to a HEAD can't give the reason for a refusal, so the object
-/// itself is asked for then.
+/// Reads an object's metadata. A `HEAD` response has no error details, so a refusal is repeated as a `GET`.
 pub(crate) async fn head(client: &Client, name: ObjectName<'_>) -> Result<Fetched, ClientError> {
     let options = RequestOptions::default();
     match client.head(name, &options).await {
         Err(ClientError::Problem(problem)) if problem.detail.is_empty() => {
             client.get(name, &options).await
         }
-        found => found,
+        result => result,
     }
 }
 
-/// The tries that a request has left.
-struct Tries {
-    left: u32,
-    wait: Duration,
+/// The retry state of one request.
+struct Backoff {
+    remaining: u32,
+    delay: Duration,
 }
 
-impl Tries {
-    const ALL: Self = Self { left: ATTEMPTS, wait: FIRST_WAIT };
+impl Backoff {
+    const INITIAL: Self = Self { remaining: MAX_ATTEMPTS, delay: INITIAL_BACKOFF };
 
-    /// Whether to try again after this error: never if the outcome is unknown.
-    fn go_on(&mut self, error: &ClientError) -> bool {
-        self.left -= 1;
-        self.left > 0 && error.is_retryable()
+    /// Consumes an attempt and returns whether to retry. An indeterminate request is never retried.
+    fn should_retry(&mut self, error: &ClientError) -> bool {
+        self.remaining -= 1;
+        self.remaining > 0 && error.is_retryable()
     }
 
-    async fn pause(&mut self) {
-        tokio::time::sleep(self.wait).await;
-        self.wait *= 2;
+    async fn wait(&mut self) {
+        tokio::time::sleep(self.delay).await;
+        self.delay *= 2;
     }
 }
 
-/// Retries requests that were refused for the moment, but never those with an unknown outcome.
-pub async fn retried<T, Attempt>(mut attempt: impl FnMut() -> Attempt) -> Result<T, ClientError>
+/// Retries a request after transient refusals, but never after an indeterminate outcome.
+pub async fn retry<T, Attempt>(mut attempt: impl FnMut() -> Attempt) -> Result<T, ClientError>
 where
     Attempt: Future<Output = Result<T, ClientError>>,
 {
-    let (mut tries, began) = (Tries::ALL, Instant::now());
+    let (mut backoff, started_at) = (Backoff::INITIAL, Instant::now());
     loop {
         match attempt().await {
             Err(ClientError::Problem(problem))
-                if problem.slug == "too-fast" && began.elapsed() < RATE_LIMITED =>
+                if problem.slug == "too-fast" && started_at.elapsed() < RATE_LIMIT_TIMEOUT =>
             {
-                tokio::time::sleep(problem.retry_after.unwrap_or(FIRST_WAIT)).await;
+                tokio::time::sleep(problem.retry_after.unwrap_or(INITIAL_BACKOFF)).await;
             }
-            Err(error) if tries.go_on(&error) => tries.pause().await,
+            Err(error) if backoff.should_retry(&error) => backoff.wait().await,
             result => return result,
         }
     }
 }
 
-/// The next key of a listing, which goes on after an error in the same way.
+/// Returns the next key of a listing, retrying transient errors with backoff.
 pub(crate) async fn next_key(keys: &mut KeyStream) -> Result<Option<KeyEntry>, ClientError> {
-    let mut tries = Tries::ALL;
+    let mut backoff = Backoff::INITIAL;
     loop {
         match keys.next().await {
-            Err(error) if tries.go_on(&error) => tries.pause().await,
+            Err(error) if backoff.should_retry(&error) => backoff.wait().await,
             result => return result,
         }
     }

@@ -1,4 +1,4 @@
-//! The files of backups, as protobuf.
+//! The protobuf formats of backup files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,31 +12,32 @@ use stator_core::merkle::{LEAVES, LeafIndex, TreeSum};
 use stator_core::object::{NameError, ObjectKey};
 use stator_core::token::{Partition, PartitionCount, Token};
 
-/// When a backup began, in whole seconds. This is its name.
+/// A backup's start time in whole seconds, which also serves as its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time(u64);
 
 impl Time {
-    /// Times beyond the year 9999, as in a damaged file, become the last one that has a name.
+    /// Clamps times beyond the year 9999, which can only come from a damaged file.
     pub(crate) fn new(seconds: u64) -> Self {
         // The addition would overflow for far larger numbers.
-        Self::of(UNIX_EPOCH + Duration::from_secs(seconds.min(1 << 40)))
+        Self::from_system_time(UNIX_EPOCH + Duration::from_secs(seconds.min(1 << 40)))
     }
 
-    fn of(time: SystemTime) -> Self {
+    fn from_system_time(time: SystemTime) -> Self {
         Self(clamp_time(time).duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()))
     }
 
     pub(crate) fn now() -> Self {
-        Self::of(SystemTime::now())
+        Self::from_system_time(SystemTime::now())
     }
 
-    /// The time that names a file, if the name is spelled as a backup does.
-    pub(crate) fn of_file(name: &str) -> Option<Self> {
+    /// Parses a backup's file name, accepting only the canonical format.
+    pub(crate) fn from_file_name(name: &str) -> Option<Self> {
         name.parse().ok().filter(|time: &Self| time.to_string() == name)
     }
 
-    /// The name of a backup that begins at this time, after the last one. None if there is no later time.
+    /// Returns this time, advanced if necessary to be later than `last`. Returns `None` if no later time
+    /// exists.
     pub(crate) fn after(self, last: Option<Self>) -> Option<Self> {
         let Some(last) = last else { return Some(self) };
         Some(self.max(Self::new(last.0 + 1))).filter(|next| *next > last)
@@ -58,50 +59,52 @@ impl FromStr for Time {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         // A time without a zone is in UTC, like the times that Stator prints.
-        let in_utc = |rest: &str| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok();
-        let ago = || {
+        let parse_utc =
+            |suffix: &str| humantime::parse_rfc3339_weak(&format!("{text}{suffix}")).ok();
+        let parse_relative = || {
             SystemTime::now()
                 .checked_sub(humantime::parse_duration(text.strip_suffix("ago")?).ok()?)
         };
-        let time = crate::line::time(text)
-            .or_else(|| ["", ":00", " 00:00:00"].into_iter().find_map(in_utc))
-            .or_else(ago);
-        time.map(Self::of).ok_or(
+        let time = crate::line::parse_time(text)
+            .or_else(|| ["", ":00", " 00:00:00"].into_iter().find_map(parse_utc))
+            .or_else(parse_relative);
+        time.map(Self::from_system_time).ok_or(
             "write a time such as 2026-12-23T08:05:49Z, '2026-12-23 09:05:00+01:00' or '2h ago'",
         )
     }
 }
 
-/// Objects of any partitions.
+/// A file of objects from any number of partitions.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Pack {
     #[prost(message, repeated, tag = "1")]
-    pub(crate) objects: Vec<Stored>,
-    /// Gives the same objects another hash, and so another name.
+    pub(crate) objects: Vec<PackedObject>,
+    /// Changes the pack's hash, and therefore its name, without changing its objects.
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) salt: Bytes,
 }
 
 impl Pack {
-    /// The encoding, in pieces of about so many bytes. Encoded packs add up to one with all their objects.
-    pub(crate) fn into_pieces(self, bytes: usize) -> impl Iterator<Item = Vec<u8>> {
+    /// Encodes the pack in chunks of about `chunk_bytes`. This works because concatenated protobuf messages
+    /// merge into one.
+    pub(crate) fn into_chunks(self, chunk_bytes: usize) -> impl Iterator<Item = Vec<u8>> {
         let mut objects = self.objects.into_iter();
-        let pieces = std::iter::from_fn(move || {
-            let mut piece = Vec::new();
-            while piece.len() < bytes
+        let chunks = std::iter::from_fn(move || {
+            let mut chunk = Vec::new();
+            while chunk.len() < chunk_bytes
                 && let Some(object) = objects.next()
             {
-                Self { objects: vec![object], salt: Bytes::new() }.encode_raw(&mut piece);
+                Self { objects: vec![object], salt: Bytes::new() }.encode_raw(&mut chunk);
             }
-            (!piece.is_empty()).then_some(piece)
+            (!chunk.is_empty()).then_some(chunk)
         });
         let salt = Self { objects: Vec::new(), salt: self.salt }.encode_to_vec();
-        pieces.chain((!salt.is_empty()).then_some(salt))
+        chunks.chain((!salt.is_empty()).then_some(salt))
     }
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Stored {
+pub(crate) struct PackedObject {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) bucket: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
@@ -111,13 +114,13 @@ pub(crate) struct Stored {
     pub(crate) state: Bytes,
 }
 
-/// What a backup has of a leaf.
+/// A backup's index entry for one Merkle leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Leaf {
     pub(crate) sum: TreeSum,
-    /// The index of the pack with its objects.
+    /// The index of the pack that holds the leaf's objects.
     pub(crate) pack: u32,
-    /// Objects with a value.
+    /// The number of objects that have a value.
     pub(crate) objects: u32,
     /// The size of all states.
     pub(crate) bytes: u64,
@@ -126,7 +129,7 @@ pub(crate) struct Leaf {
 /// One backup.
 #[derive(Clone, PartialEq, Message)]
 pub struct Backup {
-    /// When it began, in seconds since 1970.
+    /// The start time, in seconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     began: u64,
     #[prost(uint32, tag = "2")]
@@ -141,7 +144,7 @@ pub struct Backup {
     /// Users and limits, as a node encodes them.
     #[prost(string, tag = "6")]
     pub users: String,
-    /// What may be missing, in words.
+    /// Human-readable descriptions of data that may be missing.
     #[prost(string, repeated, tag = "7")]
     pub gaps: Vec<String>,
     /// How many bytes this backup has added to the target.
@@ -150,7 +153,7 @@ pub struct Backup {
     /// The ids of the cluster's members.
     #[prost(fixed64, repeated, tag = "9")]
     pub(crate) members: Vec<u64>,
-    /// The buckets that were ever dropped. Packs may have rows of their other generations, which don't count.
+    /// The buckets that were ever dropped. Any rows of their other generations in the packs are ignored.
     #[prost(message, repeated, tag = "10")]
     pub(crate) drops: Vec<Drops>,
 }
@@ -168,7 +171,7 @@ pub(crate) struct Drops {
 pub(crate) struct PackEntry {
     #[prost(string, tag = "1")]
     pub(crate) name: String,
-    /// The size of all states when it was written.
+    /// The total size of the pack's states when it was written.
     #[prost(uint64, tag = "2")]
     pub(crate) bytes: u64,
 }
@@ -178,7 +181,7 @@ pub(crate) struct PackEntry {
 struct Index {
     #[prost(uint32, tag = "1")]
     partition: u32,
-    /// The highest collection round, and the highest version or fencing token of a strong key.
+    /// The maximum of the collection round and all strong keys' versions and fencing tokens.
     #[prost(uint64, tag = "2")]
     highest: u64,
     #[prost(uint32, repeated, tag = "3")]
@@ -193,7 +196,7 @@ struct Index {
     bytes: Vec<u64>,
 }
 
-/// What a backup has of each partition.
+/// A backup's leaves, by partition.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
     pub(crate) partitions: BTreeMap<u32, PartitionContents>,
@@ -201,7 +204,7 @@ pub struct Contents {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PartitionContents {
-    pub(crate) highest: u64,
+    pub(crate) max_version: u64,
     pub(crate) leaves: BTreeMap<u16, Leaf>,
 }
 
@@ -209,16 +212,16 @@ impl PartitionContents {
     /// The sums of all leaves, in order.
     pub(crate) fn sums(&self) -> Vec<TreeSum> {
         let mut sums = vec![TreeSum::default(); LEAVES];
-        self.leaves.iter().for_each(|(&leaf, kept)| sums[usize::from(leaf)] = kept.sum);
+        self.leaves.iter().for_each(|(&leaf, entry)| sums[usize::from(leaf)] = entry.sum);
         sums
     }
 }
 
 impl Contents {
     pub(crate) fn leaves(&self) -> impl Iterator<Item = (u32, u16, &Leaf)> {
-        let all = self.partitions.iter();
-        all.flat_map(|(&partition, contents)| {
-            contents.leaves.iter().map(move |(&leaf, kept)| (partition, leaf, kept))
+        let partitions = self.partitions.iter();
+        partitions.flat_map(|(&partition, contents)| {
+            contents.leaves.iter().map(move |(&leaf, entry)| (partition, leaf, entry))
         })
     }
 
@@ -231,22 +234,22 @@ impl Contents {
     }
 
     /// The highest version or fencing token that a strong key has ever had.
-    pub(crate) fn highest(&self) -> u64 {
-        self.partitions.values().map(|contents| contents.highest).max().unwrap_or_default()
+    pub(crate) fn max_version(&self) -> u64 {
+        self.partitions.values().map(|contents| contents.max_version).max().unwrap_or_default()
     }
 }
 
 impl Backup {
-    pub(crate) fn new(began: Time, partitions: u32) -> Self {
-        Self { began: began.0, partitions, ..Self::default() }
+    pub(crate) fn new(started_at: Time, partitions: u32) -> Self {
+        Self { began: started_at.0, partitions, ..Self::default() }
     }
 
-    pub fn began(&self) -> Time {
+    pub fn started_at(&self) -> Time {
         Time::new(self.began)
     }
 
-    /// The backup with the time of its file, which may have been renamed.
-    pub(crate) fn named(self, time: Time) -> Self {
+    /// Overrides the start time with that in the file's name, since the file may have been renamed.
+    pub(crate) fn with_time(self, time: Time) -> Self {
         Self { began: time.0, ..self }
     }
 
@@ -254,7 +257,7 @@ impl Backup {
         self.packs.iter().map(|pack| pack.name.clone()).collect()
     }
 
-    pub(crate) fn is_of_another_cluster(&self, other: &Self) -> bool {
+    pub(crate) fn is_from_other_cluster(&self, other: &Self) -> bool {
         !self.members.is_empty() && !self.members.iter().any(|id| other.members.contains(id))
     }
 
@@ -266,7 +269,7 @@ impl Backup {
     pub(crate) fn set_contents(&mut self, contents: &Contents) {
         let index = |(&partition, contents): (&u32, &PartitionContents)| Index {
             partition,
-            highest: contents.highest,
+            highest: contents.max_version,
             leaves: contents.leaves.keys().copied().map(u32::from).collect(),
             packs: contents.leaves.values().map(|leaf| leaf.pack).collect(),
             sums: contents
@@ -280,7 +283,7 @@ impl Backup {
         self.indexes = contents.partitions.iter().map(index).collect();
     }
 
-    /// What it has of each partition; none if the file is damaged.
+    /// Decodes the partition indexes. Returns `None` if the file is damaged.
     pub fn contents(&self) -> Option<Contents> {
         let mut contents = Contents::default();
         for index in &self.indexes {
@@ -291,44 +294,44 @@ impl Backup {
                 return None;
             }
             let mut leaves = BTreeMap::new();
-            for (at, sum) in sums.iter().enumerate() {
-                let leaf = u16::try_from(index.leaves[at]).ok().and_then(LeafIndex::new)?;
-                let pack = index.packs[at];
+            for (i, sum) in sums.iter().enumerate() {
+                let leaf = u16::try_from(index.leaves[i]).ok().and_then(LeafIndex::new)?;
+                let pack = index.packs[i];
                 if pack as usize >= self.packs.len() {
                     return None;
                 }
                 let sum = TreeSum::from_bits(u128::from_be_bytes(*sum));
-                let (objects, bytes) = (index.objects[at], index.bytes[at]);
+                let (objects, bytes) = (index.objects[i], index.bytes[i]);
                 leaves.insert(leaf.get(), Leaf { sum, pack, objects, bytes });
             }
-            let kept = PartitionContents { highest: index.highest, leaves };
-            contents.partitions.insert(index.partition, kept);
+            let partition = PartitionContents { max_version: index.highest, leaves };
+            contents.partitions.insert(index.partition, partition);
         }
         Some(contents)
     }
 
-    /// Leaves out the packs of which no leaf needs anything.
-    pub(crate) fn without_unused_packs(&mut self, contents: &mut Contents) {
+    /// Removes the packs that no leaf refers to, and renumbers the rest.
+    pub(crate) fn remove_unused_packs(&mut self, contents: &mut Contents) {
         let used: BTreeSet<u32> = contents.leaves().map(|(_, _, leaf)| leaf.pack).collect();
-        let places: BTreeMap<u32, u32> = used.iter().copied().zip(0..).collect();
+        let new_indexes: BTreeMap<u32, u32> = used.iter().copied().zip(0..).collect();
         let packs = std::mem::take(&mut self.packs).into_iter().zip(0_u32..);
-        self.packs = packs.filter(|(_, at)| used.contains(at)).map(|(pack, _)| pack).collect();
-        for kept in contents.partitions.values_mut() {
-            kept.leaves.values_mut().for_each(|leaf| leaf.pack = places[&leaf.pack]);
+        self.packs = packs.filter(|(_, i)| used.contains(i)).map(|(pack, _)| pack).collect();
+        for partition in contents.partitions.values_mut() {
+            partition.leaves.values_mut().for_each(|leaf| leaf.pack = new_indexes[&leaf.pack]);
         }
     }
 }
 
-/// Where an object is.
-pub(crate) fn place_of(partitions: PartitionCount, stored: &Stored) -> (Partition, LeafIndex) {
-    let token = stored
+/// Returns an object's partition and Merkle leaf.
+pub(crate) fn locate(partitions: PartitionCount, object: &PackedObject) -> (Partition, LeafIndex) {
+    let token = object
         .name()
-        .map_or_else(|_| Token::for_key(&stored.bucket, &stored.key), |name| name.token());
+        .map_or_else(|_| Token::for_key(&object.bucket, &object.key), |name| name.token());
     (partitions.partition_of(token), LeafIndex::for_token(partitions, token))
 }
 
-impl Stored {
-    /// The name of the object, or of the row of a member.
+impl PackedObject {
+    /// The key of the object or member row.
     pub(crate) fn name(&self) -> Result<ObjectKey, NameError> {
         ObjectKey::from_encoded_parts(self.bucket.clone(), self.key.clone())
     }
@@ -339,32 +342,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pieces_of_a_pack_add_up_to_its_encoding() {
-        let object = |size: usize| Stored {
+    fn pack_chunks_concatenate_to_encoding() {
+        let object = |size: usize| PackedObject {
             bucket: "b".into(),
             key: size.to_string().into(),
             state: vec![7; size].into(),
         };
         for (salt, count) in [("", 3), ("salt", 4)] {
             let pack = Pack { objects: [0, 60, 60, 500, 1].map(object).into(), salt: salt.into() };
-            let pieces: Vec<Vec<u8>> = pack.clone().into_pieces(100).collect();
-            assert_eq!((pieces.len(), pieces.concat()), (count, pack.encode_to_vec()));
+            let chunks: Vec<Vec<u8>> = pack.clone().into_chunks(100).collect();
+            assert_eq!((chunks.len(), chunks.concat()), (count, pack.encode_to_vec()));
         }
     }
 
     #[test]
-    fn no_time_is_beyond_the_year_9999() {
-        let last = Backup { began: u64::MAX, ..Backup::default() }.began();
+    fn time_is_clamped_to_year_9999() {
+        let last = Backup { began: u64::MAX, ..Backup::default() }.started_at();
         assert_eq!(last.to_string(), "9999-12-31T23:59:59Z");
-        assert_eq!(Time::of_file("9999-12-31T23:59:59Z"), Some(last));
+        assert_eq!(Time::from_file_name("9999-12-31T23:59:59Z"), Some(last));
         assert_eq!(Time::now().after(Some(last)), None);
         for name in ["10000-01-01T00:00:00Z", "1969-12-31T23:59:59Z", "2026-01-01 00:00:00"] {
-            assert_eq!(Time::of_file(name), None, "{name}");
+            assert_eq!(Time::from_file_name(name), None, "{name}");
         }
     }
 
     #[test]
-    fn a_backup_comes_back_from_its_file_without_unused_packs() {
+    fn backup_round_trips_without_unused_packs() {
         let leaf = |pack: u32| Leaf {
             sum: TreeSum::from_bits(u128::from(pack) + 1),
             pack,
@@ -372,19 +375,19 @@ mod tests {
             bytes: 3,
         };
         let leaves = BTreeMap::from([(7, leaf(2)), (4095, leaf(0))]);
-        let kept = PartitionContents { highest: 9, leaves };
-        let mut contents = Contents { partitions: [(3, kept)].into() };
+        let partition = PartitionContents { max_version: 9, leaves };
+        let mut contents = Contents { partitions: [(3, partition)].into() };
         let pack = |name: &str| PackEntry { name: name.to_owned(), bytes: 1 };
         let mut backup = Backup::new(Time(1_800_000_000), 8);
         backup.packs = ["a", "b", "c"].map(pack).into();
-        backup.without_unused_packs(&mut contents);
+        backup.remove_unused_packs(&mut contents);
         backup.set_contents(&contents);
-        let read = Backup::decode(&backup.encode_to_vec()[..]).expect("it was encoded");
-        let names: Vec<&str> = read.packs.iter().map(|pack| &*pack.name).collect();
+        let decoded = Backup::decode(&backup.encode_to_vec()[..]).expect("it was encoded");
+        let names: Vec<&str> = decoded.packs.iter().map(|pack| &*pack.name).collect();
         assert_eq!(names, ["a", "c"]);
-        let found = read.contents().expect("it is whole");
-        assert_eq!(found.partitions[&3].leaves[&7], Leaf { pack: 1, ..leaf(2) });
-        assert_eq!((found.objects(), found.bytes(), found.highest()), (4, 6, 9));
-        assert_eq!(read.began().to_string().parse(), Ok(read.began()));
+        let contents = decoded.contents().expect("it is whole");
+        assert_eq!(contents.partitions[&3].leaves[&7], Leaf { pack: 1, ..leaf(2) });
+        assert_eq!((contents.objects(), contents.bytes(), contents.max_version()), (4, 6, 9));
+        assert_eq!(decoded.started_at().to_string().parse(), Ok(decoded.started_at()));
     }
 }

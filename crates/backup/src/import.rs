@@ -1,17 +1,17 @@
-//! Stores the files of a [`folder`], the records of JSON or CSV, or the keys of Redis.
+//! Imports files from a directory ([`dir`]), JSON or CSV records, or Redis keys.
 //!
 //! ```text
-//! intake, store, totals    store what a source reads, and account for every record
+//! intake, store, totals    store a source's objects, and account for every record
 //! text, json, csv          decode a file and split it into records
 //! lines, records           turn those into objects: lines of an export, or plain records with a key field
 //! rdb, aof, redis, keys    read the files and servers of Redis
-//! copy                     keeps one bucket equal to another
+//! copy                     mirrors one bucket to another
 //! ```
 
 mod aof;
 pub mod copy;
 mod csv;
-pub mod folder;
+pub mod dir;
 mod intake;
 mod json;
 mod keys;
@@ -39,42 +39,42 @@ use crate::progress::Progress;
 
 pub use self::aof::{refuse_aof, refuse_commands};
 pub use self::csv::is_separator;
-pub use self::rdb::Wanted;
+pub use self::rdb::RdbOptions;
 pub use self::redis::{Address, Redis};
 pub use self::text::Encoding;
 pub use self::totals::Totals;
 
-/// A file that is read once, from its beginning to its end.
+/// An input that is read once, sequentially.
 pub type Input = BufReader<Box<dyn Read + Send>>;
 
-/// A source that hands over its objects one by one.
+/// A source that yields objects one at a time.
 pub enum Stream {
-    /// JSON or CSV. Without an encoding, it is detected.
+    /// JSON or CSV. The encoding is detected if not given.
     Text { input: Input, path: PathBuf, encoding: Option<Encoding>, layout: Layout },
     /// An RDB file.
-    Rdb { input: Input, path: PathBuf, wanted: Wanted },
+    Rdb { input: Input, path: PathBuf, options: RdbOptions },
     /// A running Redis.
     Redis(Redis),
 }
 
 /// How a text file describes its objects.
 pub enum Layout {
-    /// As an export does. Without a bucket, each line names its own.
+    /// The export format. If `bucket` is `None`, each line names its own.
     Lines { bucket: Option<Bytes> },
-    /// Each record is a value, and one of its fields the key. Without a syntax, it is detected.
+    /// Each record is a value, keyed by one of its fields. The syntax is detected if not given.
     Records { bucket: Bytes, key_field: String, syntax: Option<Syntax> },
 }
 
 /// The syntax of plain records.
 #[derive(Clone, Copy)]
 pub enum Syntax {
-    /// An array of objects, or one object after the other.
+    /// An array of objects, or concatenated objects.
     Json,
-    /// Without a separator, it is detected.
+    /// CSV. The separator is detected if not given.
     Csv { separator: Option<u8> },
 }
 
-/// Stores the objects of a stream, `jobs` at a time. Returns what became of them, and whether the end was reached.
+/// Stores a stream's objects, `jobs` at a time. Returns the totals, and an error if the import stopped early.
 pub async fn run(
     client: Client,
     jobs: usize,
@@ -97,8 +97,8 @@ pub async fn run(
             };
             intake.read_blocking(read).await
         }
-        Stream::Rdb { input, path, wanted } => {
-            intake.read_blocking(move |intake| rdb::read(input, &path, &wanted, intake)).await
+        Stream::Rdb { input, path, options } => {
+            intake.read_blocking(move |intake| rdb::read(input, &path, &options, intake)).await
         }
         Stream::Redis(source) => redis::read(source, intake).await,
     };

@@ -1,40 +1,42 @@
-//! Copies data out of a cluster and into it: backup, [`restore`], [`import`] and [`export`]. It is a client, and needs no
-//! code of the server. Its caller reports the progress and the results.
+//! Copies data out of and into a cluster: backup, [`restore`], [`import`] and [`export`]. This crate is only
+//! a client, and uses no server code. The caller displays progress and results.
 //!
 //! ```text
-//! save, prune, verify, restore   make, delete, check and restore backups
-//! publish                        lists a backup, safely beside other backups and prunes
-//! format, target, seal           their files, and how they are kept
-//! store, folder, s3              where they are kept
-//! export, import                 folders and JSON Lines; import also reads Redis, and copies buckets
-//! collection                     a large set or map, in parts
+//! save, prune, verify, restore   create, delete, check and restore backups
+//! publish                        commits a backup, despite concurrent backups and prunes
+//! format, target, seal           file formats, layout and encryption
+//! store, local, s3               storage backends
+//! export, import                 directories and JSON Lines; import also reads Redis, and copies buckets
+//! collection                     splits a large set or map into parts
 //! line, manifest, properties     the formats of exports
-//! rdb                            reads the files of Redis
+//! rdb                            reads Redis RDB files
 //! ```
 //!
-//! Backups are of a whole cluster, in a folder or an S3-compatible store:
+//! A backup covers a whole cluster, and is stored in a directory or an S3-compatible store:
 //!
 //! ```text
 //! stator-backup.json          the format, and the salt of the key if the backups are encrypted
 //! backups/TIME                one backup: its settings, and where the objects of each leaf are
 //! packs/HASH                  about 16 MiB of objects, which several backups may share
-//! unfinished                  what an interrupted backup has copied, for the next one
-//! claims, deleting, revoked   what backups and prunes tell each other
+//! unfinished                  the progress of an interrupted backup, for resuming
+//! claims, deleting, revoked   coordination between backups and prunes
 //! ```
 //!
-//! A backup has a Merkle tree, as each replica has. So the next one reads only the leaves that have changed
-//! ([`stator_core::backup`]), and refers to the packs of earlier ones for the rest. Backups and packs are compressed,
-//! and encrypted if there is a key. Their names are the hashes of their contents, or are checked with the contents.
+//! Like a replica, a backup has a Merkle tree. The next backup therefore reads only the changed leaves
+//! ([`stator_core::backup`]), and refers to earlier packs for the rest. Backups and packs are compressed, and
+//! encrypted if there is a key. Each file's name is either the hash of its contents or verified together with
+//! them.
 
 mod background;
 mod cluster;
 mod collection;
+mod compare;
 pub mod export;
 mod files;
-mod folder;
 mod format;
 pub mod import;
 pub mod line;
+mod local;
 mod manifest;
 mod outage;
 mod paced;
@@ -45,7 +47,6 @@ mod publish;
 mod rdb;
 pub mod restore;
 mod s3;
-mod same;
 mod save;
 mod seal;
 mod settings;
@@ -53,12 +54,12 @@ mod store;
 mod target;
 mod verify;
 
-pub use files::retried;
+pub use files::retry;
 pub use format::{Backup, Contents, Time};
 pub use outage::Outage;
 pub use progress::Progress;
-pub use prune::{Pruned, prune};
+pub use prune::{PruneStats, prune};
 pub use rdb::is_rdb;
-pub use save::{Saving, save};
-pub use target::{Access, MARK, Target};
+pub use save::{BackupJob, save};
+pub use target::{MARKER_FILE, Target, TargetOptions};
 pub use verify::{Damage, Verdict, verify};

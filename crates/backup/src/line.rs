@@ -1,10 +1,10 @@
-//! A line of JSON Lines: an object with everything that is known of it.
+//! The JSON Lines format: one object with all its metadata per line.
 //!
-//! Its members have the names that they have in a batch over HTTP. `text`, `json` or `value` (base64) is the value;
-//! the values of an object that has several are in `siblings`. Only the key and a value are required.
+//! The field names are those of an HTTP batch. The value is in `text`, `json` or `value` (base64), or in
+//! `siblings` if there are several. Only the key and a value are required.
 
 mod members;
-mod reading;
+mod parse;
 
 use std::collections::BTreeMap;
 
@@ -16,50 +16,50 @@ use serde_json::value::RawValue;
 use stator_client::{Expiry, ObjectName, StoredObject, StoredValue, human};
 
 pub(crate) use self::members::{members, quoted, scalar_text};
-pub(crate) use self::reading::{read, time};
-use crate::files::UNTYPED;
-use stator_tool::keys::show;
+pub(crate) use self::parse::{parse_time, read};
+use crate::files::DEFAULT_CONTENT_TYPE;
+use stator_tool::keys::format_key;
 
-/// The content types of a text and of JSON, unless the line names another one.
+/// The default content types for `text` and `json`.
 const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";
 
-/// What `expires_at` says of a value that never expires though its bucket has a time to live.
+/// The `expires_at` of a value that never expires although its bucket has a TTL.
 const NEVER: &str = "never";
 
-/// An object as a line describes it.
+/// A parsed line.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Line {
     pub(crate) bucket: Option<Bytes>,
     pub(crate) key: Bytes,
-    /// At least one.
+    /// Never empty.
     pub(crate) values: Vec<StoredValue>,
     pub(crate) warnings: Vec<Warning>,
 }
 
-/// Input that is stored, though its author probably meant something else.
+/// Flags input that was stored but is probably a mistake.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Warning {
     pub(crate) finding: String,
-    /// The same for all warnings of one kind.
+    /// Identical for all warnings of one kind.
     pub(crate) advice: &'static str,
 }
 
-/// An object as a line has it.
+/// The serialized form of an object.
 #[derive(Serialize)]
-pub struct WrittenLine<'a> {
+pub struct OutputLine<'a> {
     bucket: String,
     key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
     #[serde(flatten)]
-    value: Option<WrittenValue<'a>>,
+    value: Option<OutputValue<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    siblings: Vec<WrittenValue<'a>>,
+    siblings: Vec<OutputValue<'a>>,
 }
 
 #[derive(Serialize)]
-struct WrittenValue<'a> {
+struct OutputValue<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,45 +76,46 @@ struct WrittenValue<'a> {
     written_at: Option<&'a str>,
 }
 
-/// The line for an object, with its end. `has_ttl` says whether values of its bucket expire by default.
+/// Encodes an object as a line, including the newline. `has_ttl` is whether its bucket has a default TTL.
 pub(crate) fn write(name: ObjectName<'_>, object: &StoredObject, has_ttl: bool) -> Vec<u8> {
     let mut text = serde_json::to_vec(&document(name, object, has_ttl)).expect("texts are JSON");
     text.push(b'\n');
     text
 }
 
-/// The line for an object, before it is encoded.
+/// Builds an object's line without encoding it.
 pub fn document<'a>(
     name: ObjectName<'_>,
     object: &'a StoredObject,
     has_ttl: bool,
-) -> WrittenLine<'a> {
-    let mut values: Vec<_> = object.values.iter().map(|value| written(value, has_ttl)).collect();
+) -> OutputLine<'a> {
+    let mut values: Vec<_> =
+        object.values.iter().map(|value| output_value(value, has_ttl)).collect();
     let is_strong = name.bucket.starts_with(b"strong.");
     let tag = object.etag.as_deref().filter(|_| is_strong);
-    WrittenLine {
-        bucket: show(name.bucket),
-        key: show(name.key),
+    OutputLine {
+        bucket: format_key(name.bucket),
+        key: format_key(name.key),
         version: tag.and_then(|tag| tag.trim_matches('"').parse().ok()),
         value: if values.len() == 1 { values.pop() } else { None },
         siblings: values,
     }
 }
 
-fn written(value: &StoredValue, has_ttl: bool) -> WrittenValue<'_> {
-    let given = value.content_type.as_deref().unwrap_or(UNTYPED);
-    let json = as_json(&value.value, given);
+fn output_value(value: &StoredValue, has_ttl: bool) -> OutputValue<'_> {
+    let content_type = value.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
+    let json = as_json(&value.value, content_type);
     let text = std::str::from_utf8(&value.value).ok().filter(|_| json.is_none());
     let default = match (json, text) {
         (Some(_), _) => JSON,
         (_, Some(_)) => TEXT,
-        _ => UNTYPED,
+        _ => DEFAULT_CONTENT_TYPE,
     };
-    WrittenValue {
+    OutputValue {
         text,
         json,
         value: (json.is_none() && text.is_none()).then(|| STANDARD.encode(&value.value)),
-        content_type: (given != default).then_some(given),
+        content_type: (content_type != default).then_some(content_type),
         meta: &value.meta,
         expires_at: match value.expiry {
             Expiry::At(at) => Some(human::rfc3339(at)),
@@ -125,16 +126,18 @@ fn written(value: &StoredValue, has_ttl: bool) -> WrittenValue<'_> {
     }
 }
 
-/// The value as it can stand in a line, if it is JSON, or an untyped list or object.
+/// Returns the value for embedding in a line, if it is single-line JSON with the JSON content type, or an
+/// untyped array or object.
 fn as_json<'a>(value: &'a [u8], content_type: &str) -> Option<&'a RawValue> {
     let is_json = content_type.split(';').next().is_some_and(|kind| kind.trim_end() == JSON);
-    let is_collection = content_type == UNTYPED && matches!(value.first(), Some(b'{' | b'['));
+    let is_collection =
+        content_type == DEFAULT_CONTENT_TYPE && matches!(value.first(), Some(b'{' | b'['));
     let is_one_line = !value.iter().any(|byte| matches!(byte, b'\n' | b'\r'));
     if !(is_json || is_collection) || !is_one_line {
         return None;
     }
     let json: &RawValue = serde_json::from_slice(value).ok()?;
-    // Blanks around it would be lost.
+    // Surrounding whitespace would be lost.
     (json.get().len() == value.len()).then_some(json)
 }
 

@@ -1,8 +1,8 @@
-//! The manifest of an exported folder: what a file can't say about its object.
+//! An exported directory's manifest, which holds the object metadata that plain files can't.
 //!
-//! It has one line of JSON for each object: when it expires, its metadata, and a content type that the
-//! file's name does not say. `import` reads it, and does not store it. By the entity tag and the digest the
-//! next export knows what it need not read again.
+//! It has one JSON line per object, with its expiry, its metadata, and its content type unless the file name
+//! implies it. `import` reads the manifest but doesn't store it. The next export uses the ETag and the digest
+//! to skip unchanged objects.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -12,34 +12,34 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 use stator_client::Head;
 use stator_tool::failure::Failure;
-use stator_tool::keys::{from_percent, show};
+use stator_tool::keys::{format_key, from_percent};
 
-use crate::files::UNTYPED;
+use crate::files::DEFAULT_CONTENT_TYPE;
 
-/// The manifest's name, at the top of its folder.
-pub(crate) const NAME: &str = ".stator-manifest.jsonl";
+/// The manifest's file name, in the export's root directory.
+pub(crate) const MANIFEST_FILE: &str = ".stator-manifest.jsonl";
 /// The file with the bucket's properties, beside the manifest.
-pub(crate) const PROPERTIES: &str = ".stator-bucket.json";
-/// The folder for files that are not complete yet, beside the manifest.
-pub(crate) const PARTIAL: &str = ".stator-partial";
+pub(crate) const PROPERTIES_FILE: &str = ".stator-bucket.json";
+/// The directory for incomplete files, next to the manifest.
+pub(crate) const PARTIAL_DIR: &str = ".stator-partial";
 
-/// Metadata that imports of earlier versions have added: the digest of the file.
+/// The metadata entry in which earlier versions of `import` stored the file's digest.
 const DIGEST_META: &str = "blake3";
 
-/// Whether a name at the top of an exported folder is the export's own, and no object's.
-pub(crate) fn is_of_export(name: &OsStr) -> bool {
-    name == NAME || name == PROPERTIES || name == PARTIAL
+/// Whether a name in the root directory is reserved for the export's own files.
+pub(crate) fn is_reserved(name: &OsStr) -> bool {
+    name == MANIFEST_FILE || name == PROPERTIES_FILE || name == PARTIAL_DIR
 }
 
-/// What is known of the objects below a folder, by key.
+/// The metadata of a directory's objects, by key.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Manifest(BTreeMap<Vec<u8>, Entry>);
 
-/// What a file can't say about its object.
+/// The metadata of one exported object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Entry {
-    /// In RFC 3339.
+    /// The expiry time in RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) expires_at: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,65 +49,65 @@ pub(crate) struct Entry {
     /// The entity tag of the object that was exported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) etag: Option<String>,
-    /// The BLAKE3 digest of its file.
+    /// The BLAKE3 digest of the object's file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) blake3: Option<String>,
-    /// The object's bucket, unless it is the first one that was exported into the folder.
+    /// The object's bucket, unless it was the first one exported into this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bucket: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Line {
-    /// As `stator keys` prints it.
+    /// The key, as `stator keys` prints it.
     key: String,
     #[serde(flatten)]
     entry: Entry,
 }
 
 impl Entry {
-    /// The entry for an object whose file's name says this content type, without the file's digest.
-    pub(crate) fn of(head: &Head, named: Option<&str>, expires_at: Option<String>) -> Self {
-        let stored = head.content_type.as_deref().unwrap_or(UNTYPED);
-        let is_named = stored == named.unwrap_or(UNTYPED);
+    /// Creates an entry without a digest. `guessed_type` is the content type that the file name implies.
+    pub(crate) fn new(head: &Head, guessed_type: Option<&str>, expires_at: Option<String>) -> Self {
+        let stored_type = head.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
+        let is_implied = stored_type == guessed_type.unwrap_or(DEFAULT_CONTENT_TYPE);
         let meta = head.meta.iter().filter(|(name, _)| name != DIGEST_META).cloned();
         Self {
             expires_at,
-            content_type: (!is_named).then(|| stored.to_owned()),
+            content_type: (!is_implied).then(|| stored_type.to_owned()),
             meta: meta.collect(),
             etag: head.etag.clone(),
             ..Self::default()
         }
     }
 
-    /// Whether the object is still the one that was exported, and the file what was written then. Manifests
-    /// of older versions don't say.
-    pub(crate) fn is_of(&self, head: &Head, digest: &str) -> bool {
+    /// Whether both the object and its file are unchanged since the export. Always false for manifests from
+    /// older versions.
+    pub(crate) fn matches(&self, head: &Head, digest: &str) -> bool {
         self.etag.is_some() && self.etag == head.etag && self.blake3.as_deref() == Some(digest)
     }
 
-    /// How long the object has left: zero if it has expired, none if it never does.
-    pub(crate) fn time_left(&self) -> Option<Duration> {
+    /// The remaining TTL: zero if the object has expired, or `None` if it never does.
+    pub(crate) fn remaining_ttl(&self) -> Option<Duration> {
         let at = humantime::parse_rfc3339(self.expires_at.as_deref()?).ok()?;
         Some(at.duration_since(SystemTime::now()).unwrap_or_default())
     }
 }
 
 impl Manifest {
-    /// Reads a folder's manifest; an empty one if it has none.
-    pub(crate) fn read(folder: &Path) -> Result<Self, Failure> {
-        let path = folder.join(NAME);
+    /// Reads a directory's manifest, or returns an empty one if there is none.
+    pub(crate) fn read(dir: &Path) -> Result<Self, Failure> {
+        let path = dir.join(MANIFEST_FILE);
         if !path.is_file() {
             return Ok(Self::default());
         }
-        let invalid = |why: String| {
-            Failure::new(format!("can't read the manifest {}: {why}", path.display())).try_next(
+        let invalid = |reason: String| {
+            Failure::new(format!("can't read the manifest {}: {reason}", path.display())).with_advice(
                 "correct it, or remove it to do without the expiries and metadata of its objects",
             )
         };
         let text = std::fs::read_to_string(&path).map_err(|error| invalid(error.to_string()))?;
         let lines = (1..).zip(text.lines()).map(|(number, line)| {
-            entry(line).map_err(|why| invalid(format!("line {number}: {why}")))
+            parse_line(line).map_err(|reason| invalid(format!("line {number}: {reason}")))
         });
         Ok(Self(lines.collect::<Result<_, _>>()?))
     }
@@ -130,17 +130,17 @@ impl Manifest {
         }
     }
 
-    /// The manifest's lines; empty if there is nothing to say.
-    pub(crate) fn text(&self) -> String {
+    /// Encodes the manifest as JSON Lines. Empty if it has no entries.
+    pub(crate) fn encode(&self) -> String {
         let line = |(key, entry): (&Vec<u8>, &Entry)| {
-            let line = Line { key: show(key), entry: entry.clone() };
+            let line = Line { key: format_key(key), entry: entry.clone() };
             serde_json::to_string(&line).expect("texts are JSON") + "\n"
         };
         self.0.iter().map(line).collect()
     }
 }
 
-fn entry(line: &str) -> Result<(Vec<u8>, Entry), String> {
+fn parse_line(line: &str) -> Result<(Vec<u8>, Entry), String> {
     let Line { key, entry } = serde_json::from_str(line).map_err(|error| error.to_string())?;
     if let Some(at) = &entry.expires_at {
         humantime::parse_rfc3339(at).map_err(|error| format!("expires_at {at:?}: {error}"))?;

@@ -1,21 +1,21 @@
-//! How long a backup waits for nodes that it needs, and what it reports meanwhile.
+//! Limits and reports the time that a backup waits for unavailable nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// News of a delay.
+/// A notification about a delay.
 pub enum Outage<'a> {
-    /// The backup waits, for this reason.
-    Cause(&'a str),
-    Over,
-    /// The backup begins again because of another backup or a prune, for this reason.
+    /// The backup is waiting for the given reason.
+    Waiting(&'a str),
+    Resolved,
+    /// The backup is restarting because of the given conflict with another backup or a prune.
     Conflict(&'a str),
 }
 
-/// One wait for all partitions, since the same nodes are missing in many. It begins when nodes are missed, not with the
-/// backup, which may take hours.
+/// One timeout shared by all partitions, since a missing node affects many of them. It runs from the start of
+/// the outage rather than of the backup, which may take hours.
 pub(crate) struct OutageTimer {
     timeout: Duration,
     since: Option<Instant>,
@@ -42,12 +42,12 @@ impl OutageTimer {
         (self.report)(outage);
     }
 
-    /// A reader has failed. Returns whether it should try again.
+    /// Records a reader's failure, and returns whether it should retry.
     pub(crate) fn may_retry(&mut self, reader: Reader, cause: &str, now: Instant) -> bool {
         let may_retry = now - *self.since.get_or_insert(now) < self.timeout;
-        // The first cause may come from a look at the cluster that is older than the outage.
+        // Skip a reader's first cause, which may come from a cluster view that predates the outage.
         if self.waiting.contains(&reader) && self.causes.insert(cause.to_owned()) {
-            (self.report)(Outage::Cause(cause));
+            (self.report)(Outage::Waiting(cause));
         }
         if may_retry {
             self.waiting.insert(reader);
@@ -55,14 +55,14 @@ impl OutageTimer {
         may_retry
     }
 
-    /// A reader has made progress. If it has waited, the others get the whole wait again.
-    pub(crate) fn renew(&mut self, reader: Reader) {
+    /// Records a reader's progress. If it was waiting, the timeout restarts for the others.
+    pub(crate) fn record_progress(&mut self, reader: Reader) {
         if !self.waiting.remove(&reader) {
             return;
         }
         self.since = None;
         if self.waiting.is_empty() && !std::mem::take(&mut self.causes).is_empty() {
-            (self.report)(Outage::Over);
+            (self.report)(Outage::Resolved);
         }
     }
 }
@@ -73,32 +73,32 @@ mod tests {
 
     use super::*;
 
-    const WAIT: Duration = Duration::from_mins(5);
+    const TIMEOUT: Duration = Duration::from_mins(5);
     const READERS: [Reader; 2] = [Reader::Partition(1), Reader::Partition(2)];
 
     #[test]
-    fn each_outage_gets_the_whole_wait() {
-        let (mut timer, began) = (OutageTimer::new(WAIT, |_| {}), Instant::now());
+    fn each_outage_gets_full_timeout() {
+        let (mut timer, started_at) = (OutageTimer::new(TIMEOUT, |_| {}), Instant::now());
         for outage in [[60, 64, 65], [90, 94, 95]] {
-            let times = outage.map(|minute| began + Duration::from_mins(minute));
+            let times = outage.map(|minute| started_at + Duration::from_mins(minute));
             assert_eq!(times.map(|now| timer.may_retry(READERS[0], "", now)), [true, true, false]);
-            timer.renew(READERS[0]);
+            timer.record_progress(READERS[0]);
         }
     }
 
     #[test]
-    fn each_cause_is_reported_once_and_the_end_when_no_reader_waits() {
+    fn reports_each_cause_once_then_recovery() {
         let (sender, reports) = channel();
-        let mut timer = OutageTimer::new(WAIT, move |outage| {
-            let text = if let Outage::Cause(cause) = outage { cause } else { "over" };
+        let mut timer = OutageTimer::new(TIMEOUT, move |outage| {
+            let text = if let Outage::Waiting(cause) = outage { cause } else { "over" };
             sender.send(text.to_owned()).expect("the test listens");
         });
         for cause in ["out of date", "down", "down", "behind"] {
             assert!(READERS.iter().all(|reader| timer.may_retry(*reader, cause, Instant::now())));
         }
-        timer.renew(READERS[0]);
+        timer.record_progress(READERS[0]);
         assert_eq!(reports.try_iter().collect::<Vec<_>>(), ["down", "behind"]);
-        timer.renew(READERS[1]);
+        timer.record_progress(READERS[1]);
         assert_eq!(reports.try_iter().collect::<Vec<_>>(), ["over"]);
     }
 }

@@ -1,16 +1,16 @@
-//! How a restore, an import or an export reports to its caller while it runs.
+//! Progress reporting for restores, imports and exports.
 
-/// Receives what can't wait for the totals.
+/// Receives events while an operation is running.
 pub trait Progress {
     /// Counts processed objects, whether copied or skipped.
     fn advance(&self, objects: u64);
 
-    /// An object could not be copied. Failures that are returned with the totals are not reported here.
-    fn failed(&self, name: &str, why: &str);
+    /// Reports an object that could not be copied, except for failures that are returned with the totals.
+    fn failed(&self, name: &str, reason: &str);
 
-    /// Something that the user may not expect, though it is no failure.
+    /// Reports something that may surprise the user but isn't a failure.
     fn note(&self, text: &str);
 
-    /// Input that was copied, though its author probably meant something else.
+    /// Reports input that was copied but is probably a mistake.
     fn warn(&self, text: &str);
 }

@@ -1,6 +1,7 @@
-//! The first and the last step of a backup: it chooses the packs to share, and gets listed.
+//! The first and last steps of a backup: choosing the packs to reuse, and publishing its manifest.
 //!
-//! A backup is listed only while all its packs exist, whatever other backups and prunes do (decision 28).
+//! A backup is listed only while all its packs exist, regardless of concurrent backups and prunes (decision
+//! 28).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,26 +11,27 @@ use stator_core::token::PartitionCount;
 use stator_tool::failure::Failure;
 
 use crate::format::{Backup, Contents, Time};
-use crate::seal::{SALT, random};
+use crate::seal::{SALT_LEN, random};
 use crate::target::Target;
 
-/// A pack of which less than one such part is still needed is not kept: its objects are copied again.
-const MIN_USED_PART: u64 = 4;
-/// How many of the latest backups are tried as a base before everything is copied.
+/// A pack is not reused if its size exceeds its live bytes by more than this factor. Its objects are copied
+/// again instead.
+const MAX_SPACE_AMPLIFICATION: u64 = 4;
+/// The number of recent backups to try as a base before falling back to a full copy.
 const MAX_BASES: usize = 3;
-/// A last backup that is further ahead of the clock gets a warning.
+/// Warn if the last backup is dated further in the future than this.
 const MAX_AHEAD_SECONDS: u64 = 600;
 
-/// A backup that is being made.
+/// A backup in progress.
 #[derive(Default)]
 pub(crate) struct Draft {
     pub(crate) backup: Backup,
     pub(crate) contents: Contents,
-    /// Makes the names of new packs differ from those that a prune may delete. Empty if there are none.
+    /// Gives new packs different names from any that a prune may delete. Empty if there are no such packs.
     pub(crate) salt: Bytes,
 }
 
-/// Why a backup must begin again, with what is left of its draft.
+/// Why a backup must restart. It reuses the still valid parts of its draft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Conflict {
     NameTaken,
@@ -54,33 +56,33 @@ pub(crate) struct Source {
     pub(crate) members: Vec<u64>,
 }
 
-/// Begins a backup with the contents of an attempt that had a conflict, of an interrupted backup, or of the last one.
-/// Also returns warnings for the user.
-pub(crate) async fn begin(
+/// Starts a backup based on a conflicted attempt, an interrupted backup, or the last complete one. Also
+/// returns warnings for the user.
+pub(crate) async fn start_draft(
     target: &Target,
     source: Source,
     attempt: Option<Backup>,
 ) -> Result<(Draft, Vec<String>), Failure> {
-    let (place, times) = (target.place(), target.backups().await?);
-    let newest = times.last().copied().max(attempt.as_ref().map(Backup::began));
+    let (location, times) = (target.location(), target.backups().await?);
+    let newest = times.last().copied().max(attempt.as_ref().map(Backup::started_at));
     let Some(time) = source.now.after(newest) else {
         return Err(Failure::new(format!(
-            "{place} has a backup of the last second of the year 9999"
+            "{location} has a backup of the last second of the year 9999"
         ))
-        .try_next("move that file out of backups/"));
+        .with_advice("move that file out of backups/"));
     };
     let mut backup = Backup::new(time, source.partitions.get());
     backup.members = source.members;
     let mut warnings = Vec::new();
     if time.seconds_since(source.now) > MAX_AHEAD_SECONDS {
         warnings.push(format!(
-            "the last backup in {place} is dated in the future, so this one is too: check the clocks"
+            "the last backup in {location} is dated in the future, so this one is too: check the clocks"
         ));
     }
     let mut last = None;
     for &time in times.iter().rev().take(MAX_BASES) {
         match target.find(time).await {
-            Ok(found) => last = found,
+            Ok(candidate) => last = candidate,
             Err(failure) => {
                 warnings.push(format!("{failure}. The new backup doesn't depend on it"));
             }
@@ -89,14 +91,14 @@ pub(crate) async fn begin(
             break;
         }
     }
-    if let Some(last) = last.as_ref().filter(|last| last.is_of_another_cluster(&backup)) {
-        let time = last.began();
+    if let Some(last) = last.as_ref().filter(|last| last.is_from_other_cluster(&backup)) {
+        let time = last.started_at();
         warnings.push(format!(
-            "the backup of {time} in {place} is of another cluster. To restore that one, add \
+            "the backup of {time} in {location} is of another cluster. To restore that one, add \
              --at {time}; `stator backup prune` deletes it like any other"
         ));
     }
-    let is_repeated = attempt.is_some();
+    let is_retry = attempt.is_some();
     let base = match attempt {
         Some(attempt) => Some(attempt),
         None => target.unfinished(times.last().copied()).await.or(last),
@@ -107,26 +109,26 @@ pub(crate) async fn begin(
         draft.contents = shared_contents(&base, &packs);
         draft.backup.packs = base.packs;
     }
-    if is_repeated || !packs.condemned.is_empty() {
-        draft.salt = random::<SALT>().map_err(Failure::new)?.to_vec().into();
+    if is_retry || !packs.condemned.is_empty() {
+        draft.salt = random::<SALT_LEN>().map_err(Failure::new)?.to_vec().into();
     }
     Ok((draft, warnings))
 }
 
-/// Lists a complete backup, unless there is a conflict.
+/// Publishes a complete backup, unless there is a conflict.
 pub(crate) async fn publish(
     target: &Target,
     backup: &Backup,
 ) -> Result<Result<(), Conflict>, Failure> {
-    let claim = target.claim(backup.began(), &backup.pack_names()).await?;
-    // After an error the claim stays, since the manifest may still arrive.
-    let published = publish_claimed(target, backup).await?;
-    // The credentials may not allow deletes. Both files only keep packs for longer.
+    let claim = target.claim(backup.started_at(), &backup.pack_names()).await?;
+    // Keep the claim after an error, since the manifest write may still take effect.
+    let result = publish_claimed(target, backup).await?;
+    // The credentials may not allow deletes. Leaving either file behind only retains packs for longer.
     let _ = target.withdraw(claim).await;
-    if published.is_ok() {
+    if result.is_ok() {
         let _ = target.delete_unfinished().await;
     }
-    Ok(published)
+    Ok(result)
 }
 
 async fn publish_claimed(
@@ -137,11 +139,11 @@ async fn publish_claimed(
     if !backup.packs.iter().all(|pack| packs.is_usable(&pack.name)) {
         return Ok(Err(Conflict::PacksLost));
     }
-    target.check_mark().await?;
+    target.check_marker().await?;
     if !target.create_backup(backup).await? {
         return Ok(Err(Conflict::NameTaken));
     }
-    let is_listed = target.backups().await?.contains(&backup.began());
+    let is_listed = target.backups().await?.contains(&backup.started_at());
     Ok(if is_listed { Ok(()) } else { Err(Conflict::Revoked) })
 }
 
@@ -153,8 +155,8 @@ struct Packs {
 
 impl Packs {
     async fn read(target: &Target) -> Result<Self, Failure> {
-        // In this order: a prune withdraws its intent after its last delete.
-        let condemned = target.condemned().await?;
+        // Read intents before packs, because a prune withdraws its intent after its last delete.
+        let condemned = target.condemned_packs().await?;
         let present = target.packs().await?.into_iter().map(|pack| pack.name).collect();
         Ok(Self { condemned, present })
     }
@@ -167,17 +169,18 @@ impl Packs {
 /// The leaves of an earlier backup whose packs are usable and worth keeping.
 fn shared_contents(base: &Backup, packs: &Packs) -> Contents {
     let mut contents = base.contents().unwrap_or_default();
-    let mut used = vec![0_u64; base.packs.len()];
+    let mut live_bytes = vec![0_u64; base.packs.len()];
     for (_, _, leaf) in contents.leaves() {
-        used[leaf.pack as usize] = used[leaf.pack as usize].saturating_add(leaf.bytes);
+        live_bytes[leaf.pack as usize] = live_bytes[leaf.pack as usize].saturating_add(leaf.bytes);
     }
-    let is_shared: Vec<bool> = std::iter::zip(&base.packs, used)
-        .map(|(pack, used)| {
-            used.saturating_mul(MIN_USED_PART) >= pack.bytes && packs.is_usable(&pack.name)
+    let is_shared: Vec<bool> = std::iter::zip(&base.packs, live_bytes)
+        .map(|(pack, live_bytes)| {
+            live_bytes.saturating_mul(MAX_SPACE_AMPLIFICATION) >= pack.bytes
+                && packs.is_usable(&pack.name)
         })
         .collect();
-    for kept in contents.partitions.values_mut() {
-        kept.leaves.retain(|_, leaf| is_shared[leaf.pack as usize]);
+    for partition in contents.partitions.values_mut() {
+        partition.leaves.retain(|_, leaf| is_shared[leaf.pack as usize]);
     }
     contents
 }

@@ -1,11 +1,11 @@
-//! Reads what Redis and Valkey write: RDB files, and the answer to `DUMP`.
+//! Parses the RDB files and `DUMP` payloads of Redis and Valkey.
 //!
-//! A file has a header, opcodes, and keys with their values; a checksum ends it. Both servers say little about the
-//! format outside their sources. Valkey's `rdb.h` lists the types and opcodes, and files of Redis 6.2 to 8.8 and of
-//! Valkey 9 are test data here. Valkey 8 writes the format of Redis 7.2.
+//! A file consists of a header, opcodes, key-value pairs and a final checksum. The format is barely
+//! documented outside the servers' sources. Valkey's `rdb.h` lists the types and opcodes, and the tests use
+//! files from Redis 6.2 to 8.8 and Valkey 9. Valkey 8 writes the format of Redis 7.2.
 //!
-//! Nothing is allocated for a length before its bytes are there, so a damaged file costs no memory. A value that no
-//! node could store is skipped.
+//! Memory is allocated as bytes arrive, not for declared lengths, so a damaged file can't exhaust it. A value
+//! too large for any node is skipped.
 
 mod error;
 mod input;
@@ -17,36 +17,36 @@ mod value;
 use std::io::Read;
 
 pub(crate) use self::error::RdbError;
-use self::error::Why;
+use self::error::RdbErrorKind;
 use self::input::Input;
 pub(crate) use self::input::MAX_VALUE_BYTES;
 pub(crate) use self::value::Value;
-use self::value::Values;
+use self::value::ValueReader;
 
-/// What a file of Redis begins with, before the four digits of the format's version.
-const REDIS: &[u8] = b"REDIS";
-/// The same for Valkey since version 9, with three digits.
-const VALKEY: &[u8] = b"VALKEY";
-/// Valkey's own formats have versions from here on.
-const FIRST_OF_VALKEY: u32 = 80;
+/// The magic bytes of a Redis file, followed by a four-digit format version.
+const REDIS_MAGIC: &[u8] = b"REDIS";
+/// The magic bytes since Valkey 9, followed by a three-digit format version.
+const VALKEY_MAGIC: &[u8] = b"VALKEY";
+/// Versions from this one on are Valkey's own formats.
+const FIRST_VALKEY_VERSION: u32 = 80;
 /// Earlier versions have no checksum.
-const FIRST_WITH_SUM: u32 = 5;
-/// `redis-cli --rdb -` leaves so many hexadecimal digits behind the file: the end mark of replication.
+const FIRST_CHECKSUM_VERSION: u32 = 5;
+/// The length of the hexadecimal replication end mark that `redis-cli --rdb -` appends to the file.
 const END_MARK_BYTES: usize = 40;
 
-/// An RDB file that is being read.
+/// A streaming reader of an RDB file.
 pub(crate) struct Rdb<R> {
-    values: Values<R>,
+    reader: ValueReader<R>,
     version: u32,
     db: u64,
     origin: Origin,
 }
 
-/// Signs that a file holds only a part of the data, as far as it has been read.
+/// Signs, in the part read so far, that a file holds only some of the data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) aof: Option<AofPart>,
-    /// Whether a node of a cluster saved it. Files of Redis 7.2 and earlier don't show that.
+    /// Whether a Redis Cluster node saved the file. Redis 7.2 and earlier don't record this.
     pub(crate) is_shard: bool,
 }
 
@@ -62,44 +62,44 @@ pub(crate) enum AofPart {
 /// A key and its value.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Entry {
-    /// The number of its database.
+    /// The database number.
     pub(crate) db: u64,
     pub(crate) key: Vec<u8>,
-    /// In milliseconds since 1970.
+    /// The expiry, in milliseconds since the Unix epoch.
     pub(crate) expires_at: Option<u64>,
     pub(crate) value: Value,
 }
 
 /// Whether these are the first bytes of an RDB file.
 pub fn is_rdb(start: &[u8]) -> bool {
-    [REDIS, VALKEY].iter().any(|magic| {
+    [REDIS_MAGIC, VALKEY_MAGIC].iter().any(|magic| {
         let digits = start.strip_prefix(*magic).and_then(|rest| rest.get(..3));
         digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit))
     })
 }
 
-/// Reads the answer to `DUMP`: one value, the format's version and a checksum.
-pub(crate) fn dumped(payload: &[u8]) -> Result<Value, RdbError> {
-    let short = RdbError { at: payload.len() as u64, why: Why::EndsEarly };
-    let Some((rest, sum)) = payload.split_last_chunk::<8>() else { return Err(short) };
-    let Some((_, version)) = rest.split_last_chunk::<2>() else { return Err(short) };
-    if input::sum_of(rest) != u64::from_le_bytes(*sum) {
-        return Err(RdbError { at: rest.len() as u64, why: Why::Sum });
+/// Parses a `DUMP` payload: one value, the format version and a checksum.
+pub(crate) fn parse_dump(payload: &[u8]) -> Result<Value, RdbError> {
+    let truncated = RdbError { offset: payload.len() as u64, reason: RdbErrorKind::Truncated };
+    let Some((rest, checksum)) = payload.split_last_chunk::<8>() else { return Err(truncated) };
+    let Some((_, version)) = rest.split_last_chunk::<2>() else { return Err(truncated) };
+    if input::crc64(rest) != u64::from_le_bytes(*checksum) {
+        return Err(RdbError { offset: rest.len() as u64, reason: RdbErrorKind::BadChecksum });
     }
-    let is_valkey = u32::from(u16::from_le_bytes(*version)) >= FIRST_OF_VALKEY;
-    let mut values = Values::new(Input::new(payload), is_valkey, true);
-    let kind = values.input.byte();
-    kind.and_then(|kind| values.read(kind)).map_err(|why| values.input.error(why))
+    let is_valkey = u32::from(u16::from_le_bytes(*version)) >= FIRST_VALKEY_VERSION;
+    let mut reader = ValueReader::new(Input::new(payload), is_valkey, true);
+    let kind = reader.input.byte();
+    kind.and_then(|kind| reader.read(kind)).map_err(|reason| reader.input.error(reason))
 }
 
 impl<R: Read> Rdb<R> {
-    /// Reads the header. Unless it `keeps_all`, lists, streams and arrays are returned empty.
-    pub(crate) fn open(source: R, keeps_all: bool) -> Result<Self, RdbError> {
+    /// Reads the header. Unless `keep_all` is set, lists, streams and arrays are returned empty.
+    pub(crate) fn open(source: R, keep_all: bool) -> Result<Self, RdbError> {
         let mut input = Input::new(source);
-        let version = version(&mut input).map_err(|why| input.error(why))?;
-        let is_valkey = version >= FIRST_OF_VALKEY;
+        let version = read_version(&mut input).map_err(|reason| input.error(reason))?;
+        let is_valkey = version >= FIRST_VALKEY_VERSION;
         Ok(Self {
-            values: Values::new(input, is_valkey, keeps_all),
+            reader: ValueReader::new(input, is_valkey, keep_all),
             version,
             db: 0,
             origin: Origin::default(),
@@ -108,7 +108,7 @@ impl<R: Read> Rdb<R> {
 
     /// The next key; none at the end of the file.
     pub(crate) fn next(&mut self) -> Result<Option<Entry>, RdbError> {
-        self.entry().map_err(|why| self.values.input.error(why))
+        self.read_entry().map_err(|reason| self.reader.input.error(reason))
     }
 
     pub(crate) const fn origin(&self) -> Origin {
@@ -117,74 +117,74 @@ impl<R: Read> Rdb<R> {
 
     /// Whether more data follows the checksum, as in an append-only file. Call it after the last key.
     pub(crate) fn has_tail(&mut self) -> Result<bool, RdbError> {
-        let input = &mut self.values.input;
-        let tail = input.up_to(4096).map_err(|why| input.error(why))?;
+        let input = &mut self.reader.input;
+        let tail = input.read_up_to(4096).map_err(|reason| input.error(reason))?;
         let is_end_mark = tail.len() == END_MARK_BYTES && tail.iter().all(u8::is_ascii_hexdigit);
         let is_padding = tail.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace());
         Ok(!is_end_mark && !is_padding)
     }
 
-    fn entry(&mut self) -> Result<Option<Entry>, Why> {
+    fn read_entry(&mut self) -> Result<Option<Entry>, RdbErrorKind> {
         let mut expires_at = None;
         loop {
-            let input = &mut self.values.input;
-            input.begin_value();
+            let input = &mut self.reader.input;
+            input.reset_budget();
             match input.byte()? {
-                // Slots of a cluster: their number, size and keys that expire.
+                // Cluster slot info: the slot's number, its size, and its count of expiring keys.
                 244 => {
                     (0..3).try_for_each(|_| input.count().map(drop))?;
                     self.origin.is_shard = true;
                 }
                 // Functions.
                 245 => drop(input.string()?),
-                243 if !self.values.is_valkey => self.values.skip_metadata()?,
-                247 => self.values.skip_module()?,
-                // How long the next key was not used, or how often it was.
+                243 if !self.reader.is_valkey => self.reader.skip_metadata()?,
+                247 => self.reader.skip_module()?,
+                // The next key's LRU idle time or LFU frequency.
                 248 => drop(input.count()?),
                 249 => drop(input.byte()?),
-                // A property of the server.
+                // An auxiliary field that describes the server.
                 250 => match (&input.string()?[..], &input.string()?[..]) {
                     (b"aof-preamble", b"1") => self.origin.aof = Some(AofPart::Preamble),
                     (b"aof-base", b"1") => self.origin.aof = Some(AofPart::Base),
                     (b"slot-info", _) => self.origin.is_shard = true,
                     _ => {}
                 },
-                // The sizes of the database.
+                // Size hints for the database.
                 251 => {
                     input.count()?;
                     input.count()?;
                 }
-                // Servers treat a time before 1970 as past.
-                252 => expires_at = Some(i64::from_le_bytes(input.exact()?).max(0) as u64),
-                253 => expires_at = Some(1000 * u64::from(u32::from_le_bytes(input.exact()?))),
+                // Servers treat a time before 1970 as already expired.
+                252 => expires_at = Some(i64::from_le_bytes(input.array()?).max(0) as u64),
+                253 => expires_at = Some(1000 * u64::from(u32::from_le_bytes(input.array()?))),
                 254 => self.db = input.count()?,
-                255 => return self.check_sum().map(|()| None),
-                kind if kind <= value::LAST_KIND => {
+                255 => return self.verify_checksum().map(|()| None),
+                kind if kind <= value::MAX_KIND => {
                     let key = input.string()?;
-                    let value = self.values.read(kind)?;
+                    let value = self.reader.read(kind)?;
                     return Ok(Some(Entry { db: self.db, key, expires_at, value }));
                 }
-                kind => return Err(Why::Unknown { kind }),
+                kind => return Err(RdbErrorKind::UnknownType { kind }),
             }
         }
     }
 
-    fn check_sum(&mut self) -> Result<(), Why> {
-        if self.version < FIRST_WITH_SUM {
+    fn verify_checksum(&mut self) -> Result<(), RdbErrorKind> {
+        if self.version < FIRST_CHECKSUM_VERSION {
             return Ok(());
         }
-        let found = self.values.input.sum();
-        let sum = u64::from_le_bytes(self.values.input.exact()?);
+        let actual = self.reader.input.checksum();
+        let expected = u64::from_le_bytes(self.reader.input.array()?);
         // Servers with `rdbchecksum no` write 0.
-        if sum == 0 || sum == found { Ok(()) } else { Err(Why::Sum) }
+        if expected == 0 || expected == actual { Ok(()) } else { Err(RdbErrorKind::BadChecksum) }
     }
 }
 
-fn version<R: Read>(input: &mut Input<R>) -> Result<u32, Why> {
-    let start: [u8; 9] = input.exact().map_err(|_| Why::NoRdb)?;
-    let digits = start.strip_prefix(REDIS).or_else(|| start.strip_prefix(VALKEY));
+fn read_version<R: Read>(input: &mut Input<R>) -> Result<u32, RdbErrorKind> {
+    let header: [u8; 9] = input.array().map_err(|_| RdbErrorKind::BadMagic)?;
+    let digits = header.strip_prefix(REDIS_MAGIC).or_else(|| header.strip_prefix(VALKEY_MAGIC));
     let digits = digits.and_then(|digits| std::str::from_utf8(digits).ok());
-    digits.and_then(|digits| digits.parse().ok()).ok_or(Why::NoRdb)
+    digits.and_then(|digits| digits.parse().ok()).ok_or(RdbErrorKind::BadMagic)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Stores the objects of a backup, in an empty cluster or in one that is used.
+//! Restores a backup's objects into a cluster, which may be empty or in use.
 //!
-//! Everything is written anew, so what was deleted before the backup stays deleted, and what was written since is newer.
-//! Strong keys get versions above the backup's highest, with a margin for versions issued after the backup.
+//! Objects are restored as new writes. Keys deleted before the backup stay deleted, and values written since
+//! count as newer. Strong keys get versions above the backup's highest, with a margin for versions issued
+//! after the backup.
 
 mod newer;
 mod object;
@@ -21,92 +22,92 @@ use stator_client::human::counted;
 use stator_client::{BackupSettings, BucketSettings, Client, ClientError, Detail};
 use stator_core::object::ObjectKey;
 use stator_tool::failure::Failure;
-use stator_tool::keys::{from_percent, show};
-use stator_tool::survey::ask_all;
+use stator_tool::keys::{format_key, from_percent};
+use stator_tool::survey::query_status;
 use tokio::task::JoinSet;
 
-use self::store::{NotRestored, Restored};
-use crate::format::{Backup, Stored};
+use self::store::{RestoreError, RestoreOutcome};
+use crate::format::{Backup, PackedObject};
 use crate::progress::Progress;
 use crate::target::{ReadError, Target};
 use crate::verify::PackIndex;
 use crate::{files, properties};
 
-pub use self::newer::{Contained, delete_newer};
+pub use self::newer::{BackupKeys, delete_newer};
 pub use self::store::{Action, Restore};
 
-/// How many versions a strong key may have got since the backup. This is also how far a node that has lost its store goes
-/// (rule 21).
-const VERSIONS_SINCE: u64 = 1 << 40;
+/// An upper bound on the versions that a strong key can have used since the backup. A node that has lost its
+/// store skips ahead by the same amount (rule 21).
+const VERSION_MARGIN: u64 = 1 << 40;
 
-/// What became of the objects of a backup.
+/// Counts of a backup's objects, by outcome.
 #[derive(Default, Serialize)]
 pub struct Totals {
     pub objects: u64,
     pub bytes: u64,
-    /// Objects that were written since, and stay as they are.
+    /// Objects that were written after the backup and left unchanged.
     pub kept: u64,
     pub expired: u64,
-    /// Keys that were deleted because the backup lacks them.
+    /// Keys that were deleted because they aren't in the backup.
     pub deleted: u64,
-    /// Objects with several values, in buckets that keep one: the newest was stored.
+    /// Objects reduced to their newest value, because their bucket keeps only one.
     pub newest_only: u64,
     pub failed: u64,
     /// Objects in files that can't be read, whether or not they were to be restored.
     pub damaged: u64,
-    /// Why a file was not delivered, if it may be intact.
+    /// The error for a file that could not be fetched but may be intact.
     #[serde(skip)]
     pub unreadable: Option<Failure>,
     pub seconds: f64,
-    /// The keys that have a value in the backup, if others are to be deleted.
+    /// The keys that have a value in the backup. Only tracked if other keys are to be deleted.
     #[serde(skip)]
-    pub contained: Option<Contained>,
+    pub contained: Option<BackupKeys>,
 }
 
-/// A bucket, or the keys of a bucket that begin with a prefix.
-pub struct Part {
+/// Selects a bucket, or its keys with a given prefix.
+pub struct Selector {
     bucket: Bytes,
     prefix: Bytes,
-    /// Whether the backup has any of it.
-    is_found: AtomicBool,
+    /// Whether anything in the backup has matched.
+    has_matched: AtomicBool,
 }
 
-impl Part {
+impl Selector {
     /// Parses `BUCKET` or `BUCKET/PREFIX`.
-    pub fn of(text: &OsStr) -> Self {
+    pub fn parse(text: &OsStr) -> Self {
         let text = text.as_bytes();
         let slash = text.iter().position(|&byte| byte == b'/');
-        let (bucket, prefix) = slash.map_or((text, &b""[..]), |at| (&text[..at], &text[at + 1..]));
+        let (bucket, prefix) = slash.map_or((text, &b""[..]), |i| (&text[..i], &text[i + 1..]));
         Self {
-            // As lists show it, since a name may have a slash.
+            // The bucket is percent-encoded as in listings, since its name may contain a slash.
             bucket: from_percent(OsStr::from_bytes(bucket))
                 .unwrap_or_else(|_| Bytes::copy_from_slice(bucket)),
             prefix: Bytes::copy_from_slice(prefix),
-            is_found: AtomicBool::new(false),
+            has_matched: AtomicBool::new(false),
         }
     }
 
-    /// Whether the restore has met any of it in the backup so far.
-    pub fn is_found(&self) -> bool {
-        self.is_found.load(Ordering::Relaxed)
+    /// Whether anything in the backup has matched so far.
+    pub fn has_matched(&self) -> bool {
+        self.has_matched.load(Ordering::Relaxed)
     }
 
     pub const fn bucket(&self) -> &Bytes {
         &self.bucket
     }
 
-    fn has(&self, name: &ObjectKey) -> bool {
-        let has_it = *name.bucket().as_bytes() == self.bucket
+    fn matches(&self, name: &ObjectKey) -> bool {
+        let is_match = *name.bucket().as_bytes() == self.bucket
             && name.key().as_bytes().starts_with(&self.prefix);
-        self.is_found.fetch_or(has_it, Ordering::Relaxed);
-        has_it
+        self.has_matched.fetch_or(is_match, Ordering::Relaxed);
+        is_match
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&show(&self.bucket))?;
-        if self.prefix.is_empty() { Ok(()) } else { write!(f, "/{}", show(&self.prefix)) }
+        f.write_str(&format_key(&self.bucket))?;
+        if self.prefix.is_empty() { Ok(()) } else { write!(f, "/{}", format_key(&self.prefix)) }
     }
 }
 
@@ -118,19 +119,24 @@ fn bucket_names(backup: &Backup) -> Vec<Bytes> {
     backup.buckets.iter().filter_map(name).collect()
 }
 
-/// Refuses `carts eu/` before all of `carts` is restored: the second name was probably meant as a prefix.
-pub fn check_buckets(backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
-    let known = bucket_names(backup);
-    let Some(part) = parts.iter().skip(1).find(|part| !known.contains(&part.bucket)) else {
+/// Refuses an unknown bucket after the first selector. For example, `carts eu/` probably means `carts/eu/`,
+/// and would otherwise restore all of `carts`.
+pub fn check_buckets(backup: &Backup, selectors: &[Selector]) -> Result<(), Failure> {
+    let buckets = bucket_names(backup);
+    let Some(selector) =
+        selectors.iter().skip(1).find(|selector| !buckets.contains(&selector.bucket))
+    else {
         return Ok(());
     };
-    let what = format!("the backup has nothing of {part}, so nothing was restored");
-    Err(Failure::usage(what)
-        .try_next(format!("write a prefix as BUCKET/PREFIX; it has {}", buckets_of(backup))))
+    let message = format!("the backup has nothing of {selector}, so nothing was restored");
+    Err(Failure::usage(message).with_advice(format!(
+        "write a prefix as BUCKET/PREFIX; it has {}",
+        describe_buckets(backup)
+    )))
 }
 
-/// The names of the buckets that a backup has, in words.
-pub fn buckets_of(backup: &Backup) -> String {
+/// Lists a backup's buckets for use in a message.
+pub fn describe_buckets(backup: &Backup) -> String {
     let name = |text: &String| {
         let bucket: BucketSettings = serde_json::from_str(text).ok()?;
         Some(bucket.get("bucket")?.as_str()?.to_owned())
@@ -143,22 +149,23 @@ pub fn buckets_of(backup: &Backup) -> String {
     }
 }
 
-/// The buckets of Redis databases that were made strong since the backup, each with the bucket that it uses now.
-pub async fn made_strong(
+/// Maps each Redis database that was made strong since the backup from its old bucket to its current one.
+pub async fn strong_replacements(
     client: &Client,
     backup: &Backup,
-    parts: &[Part],
+    selectors: &[Selector],
 ) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
     let mut renamed = BTreeMap::new();
-    let is_restored =
-        |name: &Bytes| parts.is_empty() || parts.iter().any(|part| part.bucket == name);
+    let is_restored = |name: &Bytes| {
+        selectors.is_empty() || selectors.iter().any(|selector| selector.bucket == name)
+    };
     for name in bucket_names(backup)
         .into_iter()
         .filter(|name| name.starts_with(b"redis.") && is_restored(name))
     {
-        let found = files::retried(|| client.bucket(&name)).await?;
+        let current = files::retry(|| client.bucket(&name)).await?;
         renamed.extend(
-            found
+            current
                 .get("replaced_by")
                 .and_then(Value::as_str)
                 .map(|strong| (name, strong.to_owned().into())),
@@ -168,78 +175,85 @@ pub async fn made_strong(
 }
 
 /// Creates buckets with their properties, and raises the versions of strong keys.
-pub async fn prepare(restore: &Restore, backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
+pub async fn prepare(
+    restore: &Restore,
+    backup: &Backup,
+    selectors: &[Selector],
+) -> Result<(), Failure> {
     let client = &restore.client;
     let mut has_strong = false;
     for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
-        let mut chosen: BucketSettings = serde_json::from_str(text)
+        let mut overrides: BucketSettings = serde_json::from_str(text)
             .map_err(|error| Failure::new(format!("the backup has a damaged bucket: {error}")))?;
-        let name = chosen.remove("bucket");
+        let name = overrides.remove("bucket");
         let name = name.as_ref().and_then(Value::as_str).unwrap_or_default();
         let name: Bytes = from_percent(name.as_ref())?;
-        if !parts.is_empty() && !parts.iter().any(|part| part.bucket == name) {
+        if !selectors.is_empty() && !selectors.iter().any(|selector| selector.bucket == name) {
             continue;
         }
-        for part in parts.iter().filter(|part| part.bucket == name && part.prefix.is_empty()) {
-            part.is_found.store(true, Ordering::Relaxed);
+        for selector in selectors
+            .iter()
+            .filter(|selector| selector.bucket == name && selector.prefix.is_empty())
+        {
+            selector.has_matched.store(true, Ordering::Relaxed);
         }
         if restore.dry_run.is_some() {
             continue;
         }
-        let name = restore.target(&name).clone();
+        let name = restore.target_bucket(&name).clone();
         has_strong |= name.starts_with(b"strong.");
-        properties::drop_inapplicable(&name, &mut chosen);
-        let found = files::retried(|| client.bucket(&name)).await?;
-        if found.get("made") == Some(&Value::Bool(false)) && !chosen.is_empty() {
-            files::retried(|| client.set_bucket(&name, &chosen)).await?;
+        properties::drop_inapplicable(&name, &mut overrides);
+        let current = files::retry(|| client.bucket(&name)).await?;
+        if current.get("made") == Some(&Value::Bool(false)) && !overrides.is_empty() {
+            files::retry(|| client.set_bucket(&name, &overrides)).await?;
         }
     }
     if has_strong {
-        let found = ask_all(client, Detail::Sums).await?;
-        let highest = backup.contents().unwrap_or_default().highest();
-        let above = Some(highest.saturating_add(VERSIONS_SINCE));
-        let settings = BackupSettings { users: None, versions_above: above };
-        for node in &found.nodes {
+        let survey = query_status(client, Detail::Sums).await?;
+        let max_version = backup.contents().unwrap_or_default().max_version();
+        let version_floor = Some(max_version.saturating_add(VERSION_MARGIN));
+        let settings = BackupSettings { users: None, versions_above: version_floor };
+        for node in &survey.nodes {
             let name = &node.member.name;
-            let failed = |why: String| {
-                Failure::new(format!("{name} can't be prepared for strong keys: {why}")).try_next(
+            let prepare_error = |reason: String| {
+                Failure::new(format!("{name} can't be prepared for strong keys: {reason}")).with_advice(
                     "start all nodes and restore again, or name only buckets that are not strong",
                 )
             };
             let endpoint = client.endpoint().of_member(&node.member.http);
-            let endpoint = endpoint.map_err(|error| failed(error.to_string()))?;
-            let prepared = Client::new(endpoint).set_backup_settings(&settings).await;
-            prepared.map_err(|error| failed(error.to_string()))?;
+            let endpoint = endpoint.map_err(|error| prepare_error(error.to_string()))?;
+            let result = Client::new(endpoint).set_backup_settings(&settings).await;
+            result.map_err(|error| prepare_error(error.to_string()))?;
         }
     }
     Ok(())
 }
 
-/// Stores all objects of a backup that belong to these parts. `progress` gets the number of all objects.
-pub async fn objects<P: Progress>(
+/// Restores all objects that match `selectors`. `progress` is called with the backup's total object count.
+pub async fn restore_objects<P: Progress>(
     (target, backup): (&Target, &Backup),
-    parts: &[Part],
+    selectors: &[Selector],
     (restore, jobs): (&Arc<Restore>, usize),
     totals: &mut Totals,
     failures: &mut Vec<(String, String)>,
     progress: impl FnOnce(u64) -> P,
 ) -> Result<(), Failure> {
-    let packs = PackIndex::all(backup)?;
+    let packs = PackIndex::for_backup(backup)?;
     let drops: BTreeMap<&Bytes, u64> =
         backup.drops.iter().map(|drops| (&drops.bucket, drops.count)).collect();
-    let progress = progress(packs.iter().map(PackIndex::objects).sum());
+    let progress = progress(packs.iter().map(PackIndex::object_count).sum());
     for pack in packs {
         let rows = match pack.read(target).await {
             Ok((rows, None)) => rows,
-            // Its other objects are intact.
+            // The pack's other objects are intact.
             Ok((rows, Some(mismatch))) => {
                 totals.damaged += mismatch.objects;
                 failures.push((format!("packs/{}", pack.name), mismatch.failure.to_string()));
                 rows
             }
             Err(error) => {
-                totals.damaged += pack.objects();
-                progress.advance(pack.objects());
+                totals.damaged += pack.object_count();
+                progress.advance(pack.object_count());
                 let (ReadError::Damaged(failure) | ReadError::Unreadable(failure)) = &error;
                 failures.push((format!("packs/{}", pack.name), failure.to_string()));
                 if let ReadError::Unreadable(failure) = error {
@@ -250,81 +264,84 @@ pub async fn objects<P: Progress>(
         };
         // A head and its members are in one leaf, and so in one pack.
         let (mut members, mut heads) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        for stored in rows {
-            match stored.name() {
+        for row in rows {
+            match row.name() {
                 Ok(name)
                     if name.generation().0
                         != drops.get(name.bucket().as_bytes()).copied().unwrap_or(0) => {}
                 Ok(name) if name.is_member() => {
-                    members.entry(name.head()).or_default().push((name, stored.state));
+                    members.entry(name.head()).or_default().push((name, row.state));
                 }
-                Ok(name) => heads.push((name, stored.state)),
+                Ok(name) => heads.push((name, row.state)),
                 Err(error) => {
                     totals.failed += 1;
                     failures.push((
-                        format!("{}/{}", show(&stored.bucket), show(&stored.key)),
+                        format!("{}/{}", format_key(&row.bucket), format_key(&row.key)),
                         error.to_string(),
                     ));
                 }
             }
         }
-        heads.retain(|(name, _)| parts.is_empty() || parts.iter().any(|part| part.has(name)));
-        let (mut heads, mut stop) = (heads.into_iter(), None);
-        // Each object stays here until its task has ended, so none goes uncounted.
+        heads.retain(|(name, _)| {
+            selectors.is_empty() || selectors.iter().any(|selector| selector.matches(name))
+        });
+        let (mut heads, mut fatal_error) = (heads.into_iter(), None);
+        // Track each object until its task ends, so that none goes uncounted.
         let (mut tasks, mut in_flight) = (JoinSet::new(), BTreeMap::new());
         loop {
-            while stop.is_none()
+            while fatal_error.is_none()
                 && tasks.len() < jobs
                 && let Some((name, state)) = heads.next()
             {
                 let (bucket, key) = (
-                    restore.target(name.bucket().as_bytes()).clone(),
+                    restore.target_bucket(name.bucket().as_bytes()).clone(),
                     name.key().as_bytes().clone(),
                 );
-                let stored = Stored { bucket: bucket.clone(), key: key.clone(), state };
+                let object = PackedObject { bucket: bucket.clone(), key: key.clone(), state };
                 let (restore, members) = (Arc::clone(restore), members.remove(&name));
-                let store = async move { restore.store(stored, members.unwrap_or_default()).await };
+                let store = async move { restore.store(object, members.unwrap_or_default()).await };
                 in_flight.insert(tasks.spawn(store).id(), (bucket, key));
             }
             let Some(joined) = tasks.join_next_with_id().await else { break };
-            let (task, restored) =
+            let (task, result) =
                 joined.unwrap_or_else(|error| (error.id(), Err(error.to_string().into())));
             let (bucket, key) = in_flight.remove(&task).unwrap_or_default();
             progress.advance(1);
-            if let Some(contained) = &mut totals.contained
-                && !matches!(restored, Ok(Restored::Expired | Restored::Deleted))
+            if let Some(backup_keys) = &mut totals.contained
+                && !matches!(result, Ok(RestoreOutcome::Expired | RestoreOutcome::Deleted))
             {
-                contained.insert(&bucket, &key);
+                backup_keys.insert(&bucket, &key);
             }
-            match restored {
-                Ok(Restored::Stored { bytes, newest_only }) => {
+            match result {
+                Ok(RestoreOutcome::Stored { bytes, newest_only }) => {
                     totals.objects += 1;
                     totals.newest_only += u64::from(newest_only);
                     totals.bytes += bytes;
                 }
-                Ok(Restored::Kept) => totals.kept += 1,
-                Ok(Restored::Expired) => totals.expired += 1,
-                Ok(Restored::Deleted) => {}
-                Err(NotRestored::Stopped(error)) => stop = stop.or(Some(error)),
-                Err(NotRestored::Failed(why)) => {
+                Ok(RestoreOutcome::Kept) => totals.kept += 1,
+                Ok(RestoreOutcome::Expired) => totals.expired += 1,
+                Ok(RestoreOutcome::Deleted) => {}
+                Err(RestoreError::Fatal(error)) => fatal_error = fatal_error.or(Some(error)),
+                Err(RestoreError::Failed(reason)) => {
                     totals.failed += 1;
-                    failures.push((format!("{}/{}", show(&bucket), show(&key)), why));
+                    failures
+                        .push((format!("{}/{}", format_key(&bucket), format_key(&key)), reason));
                 }
             }
         }
-        if let Some(error) = stop {
-            return Err(stopped(totals, &error));
+        if let Some(error) = fatal_error {
+            return Err(stopped_error(totals, &error));
         }
     }
     Ok(())
 }
 
-fn stopped(totals: &Totals, error: &ClientError) -> Failure {
+fn stopped_error(totals: &Totals, error: &ClientError) -> Failure {
     let stored = counted(totals.objects, "object");
-    let with = match error {
+    let remedy = match error {
         ClientError::Unreachable { .. } => "the --endpoint of a node that runs",
         _ => "the token of a user who has the right cluster, and may read and write these buckets",
     };
     Failure::new(format!("the restore has stopped after {stored}: {error}"))
-        .try_next(format!("run it again with {with}: what was restored is kept"))
+        .with_advice(format!("run it again with {remedy}: what was restored is kept"))
 }

@@ -5,7 +5,7 @@
 //! config, source         the store's address and options, and where credentials come from
 //! credentials            fetches and renews them
 //! client                 the library's HTTP client, with redirects and the store's own errors
-//! error, retry           what an error means, and how long to try again
+//! error, retry           error classification and the retry policy
 //! ```
 
 mod client;
@@ -35,28 +35,29 @@ use self::credentials::Credentials;
 use self::environment::Environment;
 use self::error::RequestError;
 use self::retry::Retries;
-use crate::store::{Created, Entry, Store};
+use crate::store::{CreateOutcome, Entry, Store};
 
 pub(crate) struct S3 {
     client: AmazonS3,
     location: Location,
-    /// For advice: whether requests may go through a proxy.
+    /// Whether requests may go through a proxy. Only used for the advice in error messages.
     has_proxy: bool,
     retries: Retries,
 }
 
 impl S3 {
-    /// Sends no request yet. Everything but the location is in the variables and files that other S3 clients use.
+    /// Creates the client without sending a request. All other settings come from the standard AWS variables
+    /// and files.
     pub(crate) fn open(
         location: Location,
         ca_file: Option<&Path>,
         notify: Box<dyn Fn(&str) + Send + Sync>,
     ) -> Result<Self, Failure> {
-        let config = Config::new(&Environment::of_process()?, &location, ca_file)?;
+        let config = Config::new(&Environment::from_process()?, &location, ca_file)?;
         let credentials: AwsCredentialProvider =
             Arc::new(Credentials::new(config.source, &config.options)?);
         let signer = Signer { credentials: Arc::clone(&credentials), region: config.region };
-        // Without credentials of ours, the library would ask the instance metadata service.
+        // Without explicit credentials, the library would query the instance metadata service.
         let builder = config.builder.with_credentials(credentials);
         let builder = builder.with_client_options(config.options);
         let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
@@ -67,27 +68,27 @@ impl S3 {
     }
 
     fn key(&self, name: &str) -> Key {
-        self.location.folder.parts().chain(name.split('/').map(Into::into)).collect()
+        self.location.prefix.parts().chain(name.split('/').map(Into::into)).collect()
     }
 
-    fn failed(&self, verb: &str, name: &str, error: &RequestError) -> Failure {
+    fn failure(&self, verb: &str, name: &str, error: &RequestError) -> Failure {
         let failure = Failure::new(format!("can't {verb} {name} in {}: {error}", self.location));
         match error.advice(self.has_proxy) {
-            Some(advice) => failure.try_next(advice),
+            Some(advice) => failure.with_advice(advice),
             None => failure,
         }
     }
 
     async fn get(&self, key: &Key, timeout: Duration) -> Result<Bytes, RequestError> {
-        let found = within(timeout, self.client.get(key)).await??;
-        Ok(collect(found.into_stream(), timeout).await?.concat().into())
+        let response = with_timeout(timeout, self.client.get(key)).await??;
+        Ok(collect(response.into_stream(), timeout).await?.concat().into())
     }
 
     async fn put(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), RequestError> {
         let key = self.key(name);
         let attempt = |timeout| {
             let put = self.client.put_opts(&key, bytes.clone().into(), mode.clone().into());
-            async move { Ok(within(timeout, put).await?.map(drop)?) }
+            async move { Ok(with_timeout(timeout, put).await?.map(drop)?) }
         };
         self.retries.run(bytes.len(), attempt).await
     }
@@ -100,48 +101,50 @@ impl Store for S3 {
         match self.retries.run(0, |timeout| self.get(&key, timeout)).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.is_missing_key() => Ok(None),
-            Err(error) => Err(self.failed("read", name, &error)),
+            Err(error) => Err(self.failure("read", name, &error)),
         }
     }
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
-        let put = self.put(name, bytes, PutMode::Overwrite).await;
-        put.map_err(|error| self.failed("write", name, &error))
+        let result = self.put(name, bytes, PutMode::Overwrite).await;
+        result.map_err(|error| self.failure("write", name, &error))
     }
 
-    async fn create(&self, name: &str, bytes: Bytes) -> Result<Created, Failure> {
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<CreateOutcome, Failure> {
         match self.put(name, bytes, PutMode::Create).await {
-            Ok(()) => Ok(Created::Written),
-            Err(error) if error.is_failed_condition() => Ok(Created::Exists),
-            Err(error) if error.is_unsupported() => Ok(Created::Unsupported),
-            Err(error) => Err(self.failed("write", name, &error)),
+            Ok(()) => Ok(CreateOutcome::Written),
+            Err(error) if error.is_precondition_failure() => Ok(CreateOutcome::Exists),
+            Err(error) if error.is_unsupported() => Ok(CreateOutcome::Unsupported),
+            Err(error) => Err(self.failure("write", name, &error)),
         }
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, Failure> {
-        let prefix = self.key(folder);
+    async fn list(&self, dir: &str) -> Result<Vec<Entry>, Failure> {
+        let prefix = self.key(dir);
         let attempt = |timeout| collect(self.client.list(Some(&prefix)), timeout);
-        let found = self.retries.run(0, attempt).await;
-        let entry = |found: object_store::ObjectMeta| {
-            let name = found.location.filename().filter(|name| {
-                found.location.as_ref().strip_suffix(name) == Some(&format!("{prefix}/"))
+        let result = self.retries.run(0, attempt).await;
+        let to_entry = |object: object_store::ObjectMeta| {
+            let name = object.location.filename().filter(|name| {
+                object.location.as_ref().strip_suffix(name) == Some(&format!("{prefix}/"))
             })?;
-            let age = SystemTime::from(found.last_modified).elapsed().unwrap_or_default();
-            Some(Entry { name: name.to_owned(), bytes: found.size, age })
+            let age = SystemTime::from(object.last_modified).elapsed().unwrap_or_default();
+            Some(Entry { name: name.to_owned(), bytes: object.size, age })
         };
-        let found = found.map_err(|error| self.failed("list", folder, &error))?;
-        Ok(found.into_iter().filter_map(entry).collect())
+        let objects = result.map_err(|error| self.failure("list", dir, &error))?;
+        Ok(objects.into_iter().filter_map(to_entry).collect())
     }
 
     async fn delete(&self, name: &str) -> Result<(), Failure> {
         let key = &self.key(name);
-        let delete = |timeout| async move { Ok(within(timeout, self.client.delete(key)).await??) };
+        let delete =
+            |timeout| async move { Ok(with_timeout(timeout, self.client.delete(key)).await??) };
         let Err(error) = self.retries.run(0, delete).await else { return Ok(()) };
         // Stores differ in how they report a missing file here: Garage 2.2 has an error of its own.
-        let head = |timeout| async move { Ok(within(timeout, self.client.head(key)).await??) };
+        let head =
+            |timeout| async move { Ok(with_timeout(timeout, self.client.head(key)).await??) };
         match self.retries.run(0, head).await {
             Err(error) if error.is_missing_key() => Ok(()),
-            _ => Err(self.failed("delete", name, &error)),
+            _ => Err(self.failure("delete", name, &error)),
         }
     }
 
@@ -150,18 +153,21 @@ impl Store for S3 {
     }
 }
 
-async fn within<T>(timeout: Duration, work: impl Future<Output = T>) -> Result<T, RequestError> {
-    tokio::time::timeout(timeout, work).await.map_err(|_| RequestError::Timeout(timeout))
+async fn with_timeout<T>(
+    timeout: Duration,
+    future: impl Future<Output = T>,
+) -> Result<T, RequestError> {
+    tokio::time::timeout(timeout, future).await.map_err(|_| RequestError::Timeout(timeout))
 }
 
-/// All items of a response. The timeout is for each, so a slow link is no error.
+/// Collects a response stream. The timeout applies per item, so that a slow link doesn't cause an error.
 async fn collect<T>(
-    mut items: impl Stream<Item = object_store::Result<T>> + Unpin,
+    mut stream: impl Stream<Item = object_store::Result<T>> + Unpin,
     timeout: Duration,
 ) -> Result<Vec<T>, RequestError> {
-    let mut all = Vec::new();
-    while let Some(item) = within(timeout, items.next()).await? {
-        all.push(item?);
+    let mut items = Vec::new();
+    while let Some(item) = with_timeout(timeout, stream.next()).await? {
+        items.push(item?);
     }
-    Ok(all)
+    Ok(items)
 }

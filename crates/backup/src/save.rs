@@ -1,4 +1,4 @@
-//! Makes a backup: asks the nodes for what has changed, and writes it in packs.
+//! Creates a backup: fetches changed data from the nodes and writes it in packs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,39 +18,40 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{Cluster, Look, is_denied};
-use crate::format::{Backup, Contents, Leaf, Pack, PackEntry, Stored, Time};
+use crate::cluster::{Cluster, ClusterView, is_denied};
+use crate::format::{Backup, Contents, Leaf, Pack, PackEntry, PackedObject, Time};
 use crate::outage::{Outage, OutageTimer, Reader};
-use crate::paced::Pace;
-use crate::publish::{Draft, Source, begin, publish};
+use crate::paced::WriteRate;
+use crate::publish::{Draft, Source, publish, start_draft};
 use crate::seal::random;
 use crate::settings;
 use crate::target::Target;
 
-/// How many partitions are copied at a time for each shard of the cluster, since each shard pauses between its pages ...
-const PER_SHARD: usize = 2;
-/// ... but at least and at most so many.
-const AT_ONCE: (usize, usize) = (8, 128);
+/// Partitions copied concurrently per shard in the cluster. More than one, because a shard pauses between
+/// pages.
+const CONCURRENCY_PER_SHARD: usize = 2;
+/// The minimum and maximum number of partitions copied concurrently.
+const CONCURRENCY_BOUNDS: (usize, usize) = (8, 128);
 /// A pack is written when it has this many bytes.
 const PACK_BYTES: u64 = 16 << 20;
-/// How many packs may be on their way to the target.
-const PACKS_AT_ONCE: usize = 3;
-/// How many copies of a write may be missing: it is on W nodes, 2 by default.
-const SPARE: usize = 1;
-/// How long to wait for hints on their way before the first partition is read.
-const SETTLING: Duration = Duration::from_secs(10);
-/// The pause after a node has used up its budget for background work, and after a partition could not be read.
-const BUSY: Duration = Duration::from_millis(20);
-const AGAIN: Duration = Duration::from_secs(1);
-/// How often what was copied is noted, in case this process is killed.
-const NOTED_EVERY: Duration = Duration::from_mins(1);
-/// How often a backup begins again because of other backups and prunes.
+/// The limit on concurrent pack writes to the target.
+const MAX_PACKS_IN_FLIGHT: usize = 3;
+/// How many replicas may be unavailable: an acknowledged write is on W nodes, 2 by default.
+const MAX_MISSING_REPLICAS: usize = 1;
+/// How long to wait for pending hints to be delivered before reading the first partition.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay after a node reports that its background budget is exhausted.
+const BUSY_DELAY: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often progress is checkpointed, in case the process is killed.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(1);
+/// The maximum number of restarts caused by concurrent backups and prunes.
 const MAX_CONFLICTS: u32 = 30;
-/// How long a backup that has failed or was stopped waits for its last packs, and then for its note.
+/// How long a failed or stopped backup waits for its last packs, and again for its checkpoint.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A backup that is being made.
-pub struct Saving {
+/// A backup in progress.
+pub struct BackupJob {
     target: Arc<Target>,
     cluster: Cluster,
     state: Mutex<State>,
@@ -60,24 +61,24 @@ pub struct Saving {
 struct State {
     draft: Draft,
     /// Objects for the next pack, and the leaves that they make up.
-    open: Open,
-    writing: JoinSet<Result<WrittenPack, Failure>>,
-    /// Follows the speed at which the last full pack was filled.
-    pace: Pace,
-    noted: Instant,
-    copied: u64,
-    /// Objects that were read from the nodes, and are not on the target yet.
+    open_pack: OpenPack,
+    pack_writes: JoinSet<Result<WrittenPack, Failure>>,
+    /// The write rate, based on how fast the last full pack was filled.
+    pace: WriteRate,
+    last_checkpoint: Instant,
+    copied_bytes: u64,
+    /// The number of objects read from the nodes but not yet written to the target.
     in_flight: usize,
     warnings: BTreeSet<String>,
 }
 
 #[derive(Default)]
-struct Open {
-    objects: Vec<Stored>,
+struct OpenPack {
+    objects: Vec<PackedObject>,
     leaves: BTreeMap<(u32, u16), Leaf>,
     bytes: u64,
     /// When the first object arrived.
-    since: Option<Instant>,
+    opened_at: Option<Instant>,
 }
 
 struct WrittenPack {
@@ -87,18 +88,18 @@ struct WrittenPack {
     file_bytes: u64,
 }
 
-/// Backs up a cluster. Calls `progress` with the number of partitions that are done, and that of all.
+/// Backs up a cluster. Calls `progress` with the completed and total numbers of partitions.
 pub async fn save(
-    saving: &Saving,
+    job: &BackupJob,
     progress: impl Fn(u32, u32),
 ) -> Result<(Backup, Contents), Failure> {
-    saving.cluster.check_rights().await?;
-    let (mut attempt, mut conflicts) = (None, 0);
+    job.cluster.check_permission().await?;
+    let (mut previous_attempt, mut conflicts) = (None, 0);
     loop {
-        let (backup, contents) = copy_cluster(saving, attempt, &progress).await?;
-        let Err(conflict) = publish(&saving.target, &backup).await? else {
+        let (backup, contents) = copy_cluster(job, previous_attempt, &progress).await?;
+        let Err(conflict) = publish(&job.target, &backup).await? else {
             if backup.gaps.is_empty() {
-                saving.record().await;
+                job.record_completion().await;
             }
             return Ok((backup, contents));
         };
@@ -106,35 +107,36 @@ pub async fn save(
             return Err(Failure::new(format!(
                 "the backup has begun {conflicts} times: {conflict}"
             ))
-            .try_next("run fewer backups and prunes at a time, and check the target"));
+            .with_advice("run fewer backups and prunes at a time, and check the target"));
         }
-        saving.outage.lock().await.report(Outage::Conflict(&conflict.to_string()));
-        // Many backups that began together must not collide again.
+        job.outage.lock().await.report(Outage::Conflict(&conflict.to_string()));
+        // Jitter keeps backups that started together from colliding again.
         let [seconds] = random().map_err(Failure::new)?;
         sleep(Duration::from_secs((u32::from(seconds) % (conflicts + 1)).into())).await;
-        // Its new name is a later time, so it must have the writes until then.
-        saving.cluster.forget().await;
-        (attempt, conflicts) = (Some(backup), conflicts + 1);
+        // The next attempt is named after a later time, so it needs a fresh view that includes the writes up
+        // to then.
+        job.cluster.invalidate().await;
+        (previous_attempt, conflicts) = (Some(backup), conflicts + 1);
     }
 }
 
 /// Copies what has changed, and returns the manifest.
 async fn copy_cluster(
-    saving: &Saving,
-    attempt: Option<Backup>,
+    job: &BackupJob,
+    previous_attempt: Option<Backup>,
     progress: &impl Fn(u32, u32),
 ) -> Result<(Backup, Contents), Failure> {
-    let Saving { cluster, state, .. } = saving;
-    let look = cluster.settle(SETTLING).await?;
-    let count = look.nodes.values().map(|node| node.document.ring_partitions).max();
+    let BackupJob { cluster, state, .. } = job;
+    let snapshot = cluster.settle(SETTLE_TIMEOUT).await?;
+    let count = snapshot.nodes.values().map(|node| node.document.ring_partitions).max();
     let count = count.and_then(|count| PartitionCount::new(u32::try_from(count).ok()?).ok());
     let Some(partitions) = count else {
         return Err(Failure::new("the node is not a member of a cluster yet")
-            .try_next("see `stator cluster status`"));
+            .with_advice("see `stator cluster status`"));
     };
-    let members = look.names.keys().map(|node| node.get()).collect();
+    let members = snapshot.names.keys().map(|node| node.get()).collect();
     let source = Source { now: Time::now(), partitions, members };
-    let (draft, warnings) = begin(&saving.target, source, attempt).await?;
+    let (draft, warnings) = start_draft(&job.target, source, previous_attempt).await?;
     {
         let mut state = state.lock().await;
         state.draft = draft;
@@ -143,65 +145,66 @@ async fn copy_cluster(
     let mut missing: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
     let mut gaps = BTreeSet::new();
     let copies = partitions.all().map(|partition| async move {
-        (partition.get(), saving.copy((partitions, partition)).await)
+        (partition.get(), job.copy_partition((partitions, partition)).await)
     });
-    let shards: usize = look.nodes.values().map(|node| node.document.shards as usize).sum();
-    let at_once = (PER_SHARD * shards).clamp(AT_ONCE.0, AT_ONCE.1);
-    let mut copies = std::pin::pin!(stream::iter(copies).buffer_unordered(at_once));
+    let shards: usize = snapshot.nodes.values().map(|node| node.document.shards as usize).sum();
+    let concurrency =
+        (CONCURRENCY_PER_SHARD * shards).clamp(CONCURRENCY_BOUNDS.0, CONCURRENCY_BOUNDS.1);
+    let mut copies = std::pin::pin!(stream::iter(copies).buffer_unordered(concurrency));
     let mut done = 0;
-    while let Some((partition, copied)) = copies.next().await {
-        match copied? {
+    while let Some((partition, result)) = copies.next().await {
+        match result? {
             Ok(absent) => gaps.extend(absent),
             Err(absent) => drop(missing.insert(partition, absent)),
         }
         done += 1;
         progress(done, partitions.get());
     }
-    state.lock().await.write_all(&saving.target).await?;
-    let look = saving.look(Reader::Settings).await?;
+    state.lock().await.flush(&job.target).await?;
+    let snapshot = job.snapshot(Reader::Settings).await?;
     if !missing.is_empty() {
-        state.lock().await.suspend(&saving.target).await?;
-        return Err(incomplete(&missing, &look));
+        state.lock().await.checkpoint(&job.target).await?;
+        return Err(incomplete_error(&missing, &snapshot));
     }
-    saving.outage.lock().await.renew(Reader::Settings);
-    let settings = settings::read(&look.first).await?;
+    job.outage.lock().await.record_progress(Reader::Settings);
+    let settings = settings::read(&snapshot.seed).await?;
     let mut state = state.lock().await;
-    let State { draft: Draft { backup, contents, .. }, copied, in_flight, .. } = &mut *state;
+    let State { draft: Draft { backup, contents, .. }, copied_bytes, in_flight, .. } = &mut *state;
     if *in_flight > 0 {
         return Err(Failure::new(format!("{in_flight} objects were read but not stored"))
-            .try_next("run the backup again"));
+            .with_advice("run the backup again"));
     }
     backup.gaps = settings.gaps;
-    if !gaps.is_empty() && !settings.weak.is_empty() {
+    if !gaps.is_empty() && !settings.weak_buckets.is_empty() {
         backup.gaps.push(format!(
             "{} could not be read: writes that only one node has acknowledged may be missing in {}",
-            look.named(&gaps),
-            settings.weak.join(", ")
+            snapshot.format_names(&gaps),
+            settings.weak_buckets.join(", ")
         ));
     }
     (backup.buckets, backup.users, backup.drops) =
         (settings.buckets, settings.users, settings.drops);
-    backup.added_bytes = *copied;
-    backup.without_unused_packs(contents);
+    backup.added_bytes = *copied_bytes;
+    backup.remove_unused_packs(contents);
     backup.set_contents(contents);
     Ok((backup.clone(), contents.clone()))
 }
 
-fn incomplete(missing: &BTreeMap<u32, BTreeSet<NodeId>>, look: &Look) -> Failure {
+fn incomplete_error(missing: &BTreeMap<u32, BTreeSet<NodeId>>, snapshot: &ClusterView) -> Failure {
     let numbers = ranges(&missing.keys().copied().collect::<Vec<_>>());
     let nodes: BTreeSet<NodeId> = missing.values().flatten().copied().collect();
-    let which = if missing.len() == 1 { "partition" } else { "partitions" };
+    let noun = if missing.len() == 1 { "partition" } else { "partitions" };
     Failure::new(format!(
-        "too few copies could be read of {which} {numbers}: {}",
-        look.why_missing(&nodes)
+        "too few copies could be read of {noun} {numbers}: {}",
+        snapshot.explain_missing(&nodes)
     ))
-    .try_next(
+    .with_advice(
         "start these nodes, or remove them from the cluster, and run the backup again: what was copied is kept",
     )
 }
 
-impl Saving {
-    /// Prepares a backup, which waits so long for nodes that are needed, and reports why.
+impl BackupJob {
+    /// Prepares a backup. It waits up to `timeout` for required nodes, and passes each outage to `report`.
     pub fn new(
         client: Client,
         target: Target,
@@ -210,11 +213,11 @@ impl Saving {
     ) -> Self {
         let state = State {
             draft: Draft::default(),
-            open: Open::default(),
-            writing: JoinSet::new(),
-            pace: Pace::default(),
-            noted: Instant::now(),
-            copied: 0,
+            open_pack: OpenPack::default(),
+            pack_writes: JoinSet::new(),
+            pace: WriteRate::default(),
+            last_checkpoint: Instant::now(),
+            copied_bytes: 0,
             in_flight: 0,
             warnings: BTreeSet::new(),
         };
@@ -226,21 +229,21 @@ impl Saving {
         }
     }
 
-    /// Copies what has changed in a partition. Returns the nodes that were missing; they are an error if that are too
-    /// many.
-    async fn copy(
+    /// Copies the changes in a partition. The inner result holds the unavailable nodes, and is `Err` if there
+    /// were too many.
+    async fn copy_partition(
         &self,
-        place: (PartitionCount, Partition),
+        position: (PartitionCount, Partition),
     ) -> Result<Result<BTreeSet<NodeId>, BTreeSet<NodeId>>, Failure> {
-        let partition = place.1.get();
+        let partition = position.1.get();
         let reader = Reader::Partition(partition);
-        let mut look = match self.cluster.last_look().await {
-            Some(look) => look,
-            None => self.look(reader).await?,
+        let mut snapshot = match self.cluster.cached_view().await {
+            Some(snapshot) => snapshot,
+            None => self.snapshot(reader).await?,
         };
-        let mut is_first = true;
+        let mut is_first_attempt = true;
         loop {
-            let own = {
+            let leaf_sums = {
                 let state = self.state.lock().await;
                 state
                     .draft
@@ -249,80 +252,84 @@ impl Saving {
                     .get(&partition)
                     .map(super::format::PartitionContents::sums)
             };
-            let own = own.unwrap_or_default();
-            let root = own.iter().fold(TreeSum::default(), |root, &leaf| root.plus(leaf));
-            if look.all_have(partition, &root.to_string()) {
-                self.outage.lock().await.renew(reader);
+            let leaf_sums = leaf_sums.unwrap_or_default();
+            let root = leaf_sums.iter().fold(TreeSum::default(), |root, &leaf| root.plus(leaf));
+            if snapshot.all_match_root(partition, &root.to_string()) {
+                self.outage.lock().await.record_progress(reader);
                 return Ok(Ok(BTreeSet::new()));
             }
-            let owners = look.owners(partition);
-            let survey = Arc::clone(&look.survey);
-            let mut copy = PartitionCopy::new(place, owners, survey, SPARE, own);
-            let mut has_kept = false;
+            let owners = snapshot.owners(partition);
+            let survey = Arc::clone(&snapshot.survey);
+            let mut copy =
+                PartitionCopy::new(position, owners, survey, MAX_MISSING_REPLICAS, leaf_sums);
+            let mut has_copied = false;
             let missing = loop {
                 match copy.step() {
-                    CopyAction::Send(node, asked) => {
-                        let answer = look.ask(node, &asked).await?;
+                    CopyAction::Send(node, request) => {
+                        let response = snapshot.send(node, &request).await?;
                         let is_busy =
-                            answer.as_ref().is_some_and(|reply| reply.answer == CopyAnswer::Busy);
-                        copy.on_response(node, answer);
+                            response.as_ref().is_some_and(|reply| reply.answer == CopyAnswer::Busy);
+                        copy.on_response(node, response);
                         if is_busy {
-                            sleep(BUSY).await;
+                            sleep(BUSY_DELAY).await;
                         }
                     }
                     CopyAction::Store(leaves) => {
                         if leaves.iter().any(|leaf| !leaf.objects.is_empty()) {
-                            self.outage.lock().await.renew(reader);
+                            self.outage.lock().await.record_progress(reader);
                         }
-                        has_kept = true;
-                        self.keep(partition, copy.round().0, leaves).await?;
+                        has_copied = true;
+                        self.add_leaves(partition, copy.round().0, leaves).await?;
                     }
                     CopyAction::Done => {
                         if !copy.missing().is_empty() {
-                            // The next partitions need not wait for a node that is gone, nor lack one that is back.
-                            self.look(reader).await?;
+                            // Refresh the snapshot, so that later partitions skip nodes that are down and use
+                            // those that are back.
+                            self.snapshot(reader).await?;
                         }
-                        self.outage.lock().await.renew(reader);
+                        self.outage.lock().await.record_progress(reader);
                         return Ok(Ok(copy.missing().clone()));
                     }
                     CopyAction::Missing(missing) => break missing,
                 }
             };
-            if has_kept {
-                // What is read again must not be overtaken by its pack.
-                self.state.lock().await.write_all(&self.target).await?;
+            if has_copied {
+                // Flush first, so that a pending pack can't overwrite the newer leaves that the retry reads.
+                self.state.lock().await.flush(&self.target).await?;
             }
-            // The first look may only have been out of date.
-            if !std::mem::take(&mut is_first)
-                && !self.wait(reader, &look.why_missing(&missing)).await
+            // Retry the first failure immediately: the snapshot may just have been stale.
+            if !std::mem::take(&mut is_first_attempt)
+                && !self.wait_for_retry(reader, &snapshot.explain_missing(&missing)).await
             {
                 return Ok(Err(missing));
             }
-            look = self.look(reader).await?;
+            snapshot = self.snapshot(reader).await?;
         }
     }
 
-    /// A recent look at the cluster. Waits if no node answers.
-    async fn look(&self, reader: Reader) -> Result<Look, ClientError> {
+    /// Returns a recent snapshot of the cluster, waiting if no node responds.
+    async fn snapshot(&self, reader: Reader) -> Result<ClusterView, ClientError> {
         loop {
-            match self.cluster.look().await {
-                Err(error) if !is_denied(&error) && self.wait(reader, "no node answers").await => {}
-                looked => return looked,
+            match self.cluster.poll().await {
+                Err(error)
+                    if !is_denied(&error)
+                        && self.wait_for_retry(reader, "no node answers").await => {}
+                result => return result,
             }
         }
     }
 
-    /// Pauses before another attempt. Returns false if the backup has waited long enough.
-    async fn wait(&self, reader: Reader, cause: &str) -> bool {
-        let lasts = self.outage.lock().await.may_retry(reader, cause, Instant::now());
-        if lasts {
-            sleep(AGAIN).await;
+    /// Sleeps before a retry. Returns `false` if the outage timeout has expired.
+    async fn wait_for_retry(&self, reader: Reader, cause: &str) -> bool {
+        let may_retry = self.outage.lock().await.may_retry(reader, cause, Instant::now());
+        if may_retry {
+            sleep(RETRY_DELAY).await;
         }
-        lasts
+        may_retry
     }
 
-    /// Takes the new contents of leaves.
-    async fn keep(
+    /// Adds copied leaves to the open pack, writing packs and checkpoints as they become due.
+    async fn add_leaves(
         &self,
         partition: u32,
         round: u64,
@@ -330,25 +337,25 @@ impl Saving {
     ) -> Result<(), Failure> {
         let mut state = self.state.lock().await;
         for leaf in leaves {
-            state.keep(partition, round, leaf);
-            let since = *state.open.since.get_or_insert_with(Instant::now);
-            if state.open.bytes >= PACK_BYTES {
-                state.pace = Pace::for_arrivals(state.open.bytes, since.elapsed());
-                state.write(&self.target).await?;
+            state.add_leaf(partition, round, leaf);
+            let opened_at = *state.open_pack.opened_at.get_or_insert_with(Instant::now);
+            if state.open_pack.bytes >= PACK_BYTES {
+                state.pace = WriteRate::for_arrivals(state.open_pack.bytes, opened_at.elapsed());
+                state.start_pack_write(&self.target).await?;
             }
         }
-        if state.noted.elapsed() >= NOTED_EVERY {
-            state.noted = Instant::now();
-            // Without the packs on their way, since all partitions would have to wait for them.
-            let (backup, pace) = (state.unfinished(), state.pace);
+        if state.last_checkpoint.elapsed() >= CHECKPOINT_INTERVAL {
+            state.last_checkpoint = Instant::now();
+            // The checkpoint omits in-flight packs, since waiting for them would stall all partitions.
+            let (backup, pace) = (state.partial_manifest(), state.pace);
             drop(state);
-            self.target.suspend(backup, pace).await?;
+            self.target.write_checkpoint(backup, pace).await?;
         }
         Ok(())
     }
 
-    /// Tells the nodes that the backup is complete. It is valid without that.
-    async fn record(&self) {
+    /// Notifies the nodes that the backup is complete. The backup is valid even if this fails.
+    async fn record_completion(&self) {
         let warning = match self.cluster.record_backup().await {
             Ok(()) => return,
             // Older versions have no such route, and no metric that could go stale.
@@ -358,28 +365,28 @@ impl Saving {
         self.state.lock().await.warnings.insert(warning);
     }
 
-    /// What the user should know about the target.
+    /// Warnings about the target, to show to the user.
     pub async fn warnings(&self) -> BTreeSet<String> {
         self.state.lock().await.warnings.clone()
     }
 
-    /// Ends a backup that has failed or was stopped. Notes what was copied, unless the target hangs.
+    /// Shuts down a failed or stopped backup, and checkpoints its progress unless the target hangs.
     pub async fn stop(&self) {
         let mut state = self.state.lock().await;
-        // Both steps only save work for the next backup.
-        let _ = timeout(STOP_TIMEOUT, state.write_all(&self.target)).await;
-        state.writing.shutdown().await;
-        let _ = timeout(STOP_TIMEOUT, state.suspend(&self.target)).await;
+        // Best effort: both steps only reduce the work of the next backup.
+        let _ = timeout(STOP_TIMEOUT, state.flush(&self.target)).await;
+        state.pack_writes.shutdown().await;
+        let _ = timeout(STOP_TIMEOUT, state.checkpoint(&self.target)).await;
     }
 }
 
 impl State {
-    fn keep(&mut self, partition: u32, round: u64, copied: CopiedLeaf) {
-        let kept = self.draft.contents.partitions.entry(partition).or_default();
-        kept.highest = kept.highest.max(round);
+    fn add_leaf(&mut self, partition: u32, round: u64, copied: CopiedLeaf) {
+        let contents = self.draft.contents.partitions.entry(partition).or_default();
+        contents.max_version = contents.max_version.max(round);
         let leaf = copied.leaf.get();
         if copied.objects.is_empty() {
-            kept.leaves.remove(&leaf);
+            contents.leaves.remove(&leaf);
             return;
         }
         self.in_flight += copied.objects.len();
@@ -388,33 +395,33 @@ impl State {
             entry.bytes += state.as_bytes().len() as u64;
             if let Ok(strong) = StrongState::decode(state.as_bytes()) {
                 let highest = strong.version.max(strong.fence).max(strong.ballot.round);
-                kept.highest = kept.highest.max(highest);
+                contents.max_version = contents.max_version.max(highest);
             }
             let versions = ObjectState::decode(state.as_bytes()).unwrap_or_default();
             entry.objects += u32::from(versions.has_values() && !key.is_member());
             let (bucket, key) = key.encoded_parts();
-            self.open.objects.push(Stored {
+            self.open_pack.objects.push(PackedObject {
                 bucket: bucket.clone(),
                 key: key.clone(),
                 state: state.as_bytes().clone(),
             });
         }
-        self.open.bytes += entry.bytes;
-        self.open.leaves.insert((partition, leaf), entry);
+        self.open_pack.bytes += entry.bytes;
+        self.open_pack.leaves.insert((partition, leaf), entry);
     }
 
-    /// Begins to write the open pack.
-    async fn write(&mut self, target: &Arc<Target>) -> Result<(), Failure> {
-        while self.writing.len() >= PACKS_AT_ONCE {
-            self.written().await?;
+    /// Starts writing the open pack.
+    async fn start_pack_write(&mut self, target: &Arc<Target>) -> Result<(), Failure> {
+        while self.pack_writes.len() >= MAX_PACKS_IN_FLIGHT {
+            self.finish_pack_write().await?;
         }
-        let Open { objects, leaves, bytes, .. } = std::mem::take(&mut self.open);
+        let OpenPack { objects, leaves, bytes, .. } = std::mem::take(&mut self.open_pack);
         if objects.is_empty() {
             return Ok(());
         }
         let (target, pace) = (Arc::clone(target), self.pace);
         let pack = Pack { objects, salt: self.draft.salt.clone() };
-        self.writing.spawn(async move {
+        self.pack_writes.spawn(async move {
             let objects = pack.objects.len();
             let (name, file_bytes) = target.write_pack(pack, pace).await?;
             Ok(WrittenPack { entry: PackEntry { name, bytes }, leaves, objects, file_bytes })
@@ -422,39 +429,40 @@ impl State {
         Ok(())
     }
 
-    async fn write_all(&mut self, target: &Arc<Target>) -> Result<(), Failure> {
-        self.write(target).await?;
-        while !self.writing.is_empty() {
-            self.written().await?;
+    async fn flush(&mut self, target: &Arc<Target>) -> Result<(), Failure> {
+        self.start_pack_write(target).await?;
+        while !self.pack_writes.is_empty() {
+            self.finish_pack_write().await?;
         }
         Ok(())
     }
 
-    /// Waits for a pack to be on the target. Only then are its leaves part of the backup.
-    async fn written(&mut self) -> Result<(), Failure> {
-        let Some(written) = self.writing.join_next().await else { return Ok(()) };
+    /// Waits for one pack write to finish. Only then do its leaves become part of the backup.
+    async fn finish_pack_write(&mut self) -> Result<(), Failure> {
+        let Some(written) = self.pack_writes.join_next().await else { return Ok(()) };
         let written =
             written.map_err(|error| Failure::new(format!("can't write a pack: {error}")))??;
         let pack = self.draft.backup.packs.len() as u32;
         self.draft.backup.packs.push(written.entry);
-        self.copied += written.file_bytes;
+        self.copied_bytes += written.file_bytes;
         self.in_flight -= written.objects;
         for ((partition, leaf), entry) in written.leaves {
-            let kept = self.draft.contents.partitions.entry(partition).or_default();
-            kept.leaves.insert(leaf, Leaf { pack, ..entry });
+            let contents = self.draft.contents.partitions.entry(partition).or_default();
+            contents.leaves.insert(leaf, Leaf { pack, ..entry });
         }
         Ok(())
     }
 
-    /// Notes what is on the target, for the next backup. If that is nothing, the next one begins where this one did.
-    async fn suspend(&self, target: &Target) -> Result<(), Failure> {
-        if self.copied == 0 {
+    /// Records the packs written so far, so that the next backup can resume. If there are none, the previous
+    /// starting point is kept.
+    async fn checkpoint(&self, target: &Target) -> Result<(), Failure> {
+        if self.copied_bytes == 0 {
             return Ok(());
         }
-        target.suspend(self.unfinished(), Pace::default()).await
+        target.write_checkpoint(self.partial_manifest(), WriteRate::default()).await
     }
 
-    fn unfinished(&self) -> Backup {
+    fn partial_manifest(&self) -> Backup {
         let mut backup = self.draft.backup.clone();
         backup.set_contents(&self.draft.contents);
         backup

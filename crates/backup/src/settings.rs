@@ -1,4 +1,4 @@
-//! Reads what a backup has beside objects: the properties of buckets, and users.
+//! Reads the cluster metadata that a backup includes: bucket properties and users.
 
 use serde_json::Value;
 use stator_client::Client;
@@ -8,16 +8,16 @@ use stator_tool::failure::Failure;
 use crate::format::Drops;
 use crate::properties;
 
-/// What a cluster has beside objects.
+/// The cluster metadata in a backup.
 #[derive(Default)]
 pub(crate) struct Settings {
     /// The properties of each bucket, as JSON.
     pub(crate) buckets: Vec<String>,
     /// Buckets whose writes may be on a single node.
-    pub(crate) weak: Vec<String>,
+    pub(crate) weak_buckets: Vec<String>,
     pub(crate) users: String,
     pub(crate) drops: Vec<Drops>,
-    /// What could not be learned, in words.
+    /// Descriptions of any metadata that could not be read.
     pub(crate) gaps: Vec<String>,
 }
 
@@ -37,9 +37,9 @@ pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
             |name: &str| bucket.get(name).is_some_and(|value| *value == 1 || *value == "one");
         let name = bucket.get("bucket").and_then(Value::as_str).unwrap_or_default();
         if ["n", "w", "dw"].into_iter().any(is_one) {
-            settings.weak.push(name.to_owned());
+            settings.weak_buckets.push(name.to_owned());
         }
-        settings.buckets.push(properties::text(bucket, &defaults));
+        settings.buckets.push(properties::encode(bucket, &defaults));
     }
     // A majority knows all properties that were ever set.
     let members = client.members().await?.len();

@@ -1,7 +1,7 @@
-//! The operations that backups need of a folder or a bucket.
+//! The storage interface for backups, implemented for local directories and S3 buckets.
 //!
-//! Each write is atomic and durable, and later reads and listings see it. A listing is not atomic: it has the files that
-//! exist from its start to its end, and maybe others.
+//! Each write is atomic, durable, and visible to later reads and listings. A listing is not atomic: it
+//! includes every file that exists throughout the call, and possibly others.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use stator_tool::failure::Failure;
 
 /// A file in a listing.
 pub(crate) struct Entry {
-    /// Without its folder.
+    /// The file name, without the directory.
     pub(crate) name: String,
     pub(crate) bytes: u64,
     pub(crate) age: Duration,
@@ -20,55 +20,55 @@ pub(crate) struct Entry {
 
 /// The result of a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Created {
-    /// Also if the store has ignored the condition.
+pub(crate) enum CreateOutcome {
+    /// The file was written, possibly because the store ignored the condition.
     Written,
     Exists,
     /// The store has no conditional writes, and nothing was written.
     Unsupported,
 }
 
-/// Files by name, such as `packs/HASH`.
+/// A store of named files, such as `packs/HASH`.
 #[async_trait]
 pub(crate) trait Store: Send + Sync {
-    /// None if there is no such file.
+    /// Reads a file, or returns `None` if it doesn't exist.
     async fn read(&self, name: &str) -> Result<Option<Bytes>, Failure>;
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Failure>;
 
     /// Writes a file unless it exists.
-    async fn create(&self, name: &str, bytes: Bytes) -> Result<Created, Failure>;
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<CreateOutcome, Failure>;
 
-    /// The files directly in a folder; none if there is no such folder.
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, Failure>;
+    /// Lists the files directly in `dir`. A missing directory is treated as empty.
+    async fn list(&self, dir: &str) -> Result<Vec<Entry>, Failure>;
 
     /// Deletes a file, if it exists.
     async fn delete(&self, name: &str) -> Result<(), Failure>;
 
-    /// The location, however it was typed.
+    /// The normalised location, independent of how the user spelled it.
     fn canonical_name(&self) -> String;
 
-    /// The root, if the files are on this machine.
-    fn folder(&self) -> Option<&Path> {
+    /// The root directory, if the store is local.
+    fn local_dir(&self) -> Option<&Path> {
         None
     }
 }
 
-/// Writes a file unless it exists, and returns whether the file has these bytes now. Without conditional writes, the
-/// second of two simultaneous writers may replace the file of the first.
+/// Writes a file unless it exists, and returns whether it now contains `bytes`. Without conditional writes,
+/// one of two concurrent writers may overwrite the other's file.
 pub(crate) async fn create_once(
     store: &dyn Store,
     name: &str,
     bytes: Bytes,
 ) -> Result<bool, Failure> {
-    if let Some(found) = store.read(name).await? {
-        return Ok(found == bytes);
+    if let Some(existing) = store.read(name).await? {
+        return Ok(existing == bytes);
     }
     match store.create(name, bytes.clone()).await? {
-        Created::Written => Ok(true),
+        CreateOutcome::Written => Ok(true),
         // The write may have been repeated because its response was lost.
-        Created::Exists => Ok(store.read(name).await? == Some(bytes)),
-        Created::Unsupported => store.write(name, bytes).await.map(|()| true),
+        CreateOutcome::Exists => Ok(store.read(name).await? == Some(bytes)),
+        CreateOutcome::Unsupported => store.write(name, bytes).await.map(|()| true),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks that a backup has the objects that the nodes had.
+//! Verifies a backup's objects against the Merkle sums that the nodes reported.
 
 use std::collections::BTreeMap;
 
@@ -7,58 +7,58 @@ use stator_core::object::ObjectDigest;
 use stator_core::token::PartitionCount;
 use stator_tool::failure::Failure;
 
-use crate::format::{Backup, Leaf, Stored, Time, place_of};
+use crate::format::{Backup, Leaf, PackedObject, Time, locate};
 use crate::target::{ReadError, Target};
 
-/// What a backup needs of one pack.
+/// The leaves that a backup references in one pack.
 pub(crate) struct PackIndex<'a> {
     pub(crate) name: &'a str,
     partitions: PartitionCount,
-    /// By partition and leaf.
+    /// Keyed by partition and leaf.
     leaves: BTreeMap<(u32, u16), Leaf>,
 }
 
 impl<'a> PackIndex<'a> {
-    /// One for each pack of a backup.
-    pub(crate) fn all(backup: &'a Backup) -> Result<Vec<Self>, Failure> {
+    /// Builds an index for each pack of a backup.
+    pub(crate) fn for_backup(backup: &'a Backup) -> Result<Vec<Self>, Failure> {
         let Some((contents, partitions)) = backup.contents().zip(backup.partitions()) else {
             return Err(Failure::new("the index of the backup is damaged: use an earlier one"));
         };
         let mut packs = BTreeMap::new();
-        for (partition, leaf, kept) in contents.leaves() {
-            let name = &backup.packs[kept.pack as usize].name;
+        for (partition, leaf, entry) in contents.leaves() {
+            let name = &backup.packs[entry.pack as usize].name;
             let empty = Self { name, partitions, leaves: BTreeMap::new() };
-            packs.entry(kept.pack).or_insert(empty).leaves.insert((partition, leaf), *kept);
+            packs.entry(entry.pack).or_insert(empty).leaves.insert((partition, leaf), *entry);
         }
         Ok(packs.into_values().collect())
     }
 
     /// The number of objects with a value.
-    pub(crate) fn objects(&self) -> u64 {
+    pub(crate) fn object_count(&self) -> u64 {
         self.leaves.values().map(|leaf| u64::from(leaf.objects)).sum()
     }
 
-    /// The backup's objects in the pack; the others belong to earlier backups. Also returns how they differ from those
-    /// that the nodes had.
+    /// Reads this backup's objects from the pack, skipping those that belong only to earlier backups. Also
+    /// returns any mismatch with the nodes' sums.
     pub(crate) async fn read(
         &self,
         target: &Target,
-    ) -> Result<(Vec<Stored>, Option<Mismatch>), ReadError> {
+    ) -> Result<(Vec<PackedObject>, Option<Mismatch>), ReadError> {
         let mut objects = target.read_pack(self.name).await?.objects;
-        let mut left: BTreeMap<(u32, u16), TreeSum> =
-            self.leaves.iter().map(|(place, leaf)| (*place, leaf.sum)).collect();
+        let mut residuals: BTreeMap<(u32, u16), TreeSum> =
+            self.leaves.iter().map(|(id, leaf)| (*id, leaf.sum)).collect();
         objects.retain(|stored| {
-            let (partition, leaf) = place_of(self.partitions, stored);
-            let Some(sum) = left.get_mut(&(partition.get(), leaf.get())) else { return false };
+            let (partition, leaf) = locate(self.partitions, stored);
+            let Some(sum) = residuals.get_mut(&(partition.get(), leaf.get())) else { return false };
             if let Ok(key) = stored.name() {
                 *sum =
                     sum.minus(TreeSum::for_object(&key, ObjectDigest::from_encoded(&stored.state)));
             }
             true
         });
-        left.retain(|_, sum| *sum != TreeSum::default());
-        let mismatch = (!left.is_empty()).then(|| Mismatch {
-            objects: left.keys().map(|place| u64::from(self.leaves[place].objects)).sum(),
+        residuals.retain(|_, sum| *sum != TreeSum::default());
+        let mismatch = (!residuals.is_empty()).then(|| Mismatch {
+            objects: residuals.keys().map(|id| u64::from(self.leaves[id].objects)).sum(),
             failure: Failure::new(format!(
                 "pack {} has other objects than the nodes had",
                 self.name
@@ -75,12 +75,12 @@ pub(crate) struct Mismatch {
     pub(crate) failure: Failure,
 }
 
-/// What is wrong with backups.
+/// The problems found while verifying backups.
 #[derive(Debug, Default)]
 pub struct Damage {
-    /// Files that are missing or have changed.
+    /// Files that are missing or corrupt.
     pub damaged: Vec<Failure>,
-    /// Files that the store or the disk doesn't deliver. They may be intact.
+    /// Files that could not be read from the store or disk. They may be intact.
     pub unreadable: Vec<Failure>,
 }
 
@@ -95,10 +95,10 @@ impl Damage {
 
 /// The result of reading a whole backup.
 pub enum Verdict {
-    /// With the gaps that the backup has recorded.
+    /// The backup is intact. Contains the gaps recorded when it was taken.
     Intact(Vec<String>),
     Broken(Damage),
-    /// A prune has deleted it meanwhile.
+    /// The backup was pruned during verification.
     Pruned,
 }
 
@@ -107,9 +107,11 @@ pub async fn verify(target: &Target, time: Time) -> Result<Verdict, Failure> {
     let mut damage = Damage::default();
     match target.read_backup(time).await {
         Ok(Some(backup)) => {
-            for pack in PackIndex::all(&backup)? {
+            for pack in PackIndex::for_backup(&backup)? {
                 match pack.read(target).await {
-                    Ok((_, mismatch)) => damage.damaged.extend(mismatch.map(|found| found.failure)),
+                    Ok((_, mismatch)) => {
+                        damage.damaged.extend(mismatch.map(|mismatch| mismatch.failure))
+                    }
                     Err(error) => damage.add(error),
                 }
             }
@@ -128,21 +130,21 @@ pub async fn verify(target: &Target, time: Time) -> Result<Verdict, Failure> {
 mod tests {
     use super::*;
     use crate::format::{Contents, Pack, PackEntry};
-    use crate::paced::Pace;
-    use crate::store::memory::Memory;
+    use crate::paced::WriteRate;
+    use crate::store::memory::MemoryStore;
 
     #[tokio::test]
-    async fn an_intact_pack_that_lacks_an_object_is_reported_and_gives_the_others() {
-        let target = Target::in_memory(Memory::default());
+    async fn missing_object_is_reported_and_rest_of_pack_is_readable() {
+        let target = Target::in_memory(MemoryStore::default());
         let partitions = PartitionCount::new(8).expect("valid");
-        let objects = ["a", "b"].map(|key| Stored {
+        let objects = ["a", "b"].map(|key| PackedObject {
             bucket: "carts".into(),
             key: key.into(),
             state: "state".into(),
         });
         let mut contents = Contents::default();
         for stored in &objects {
-            let (partition, leaf) = place_of(partitions, stored);
+            let (partition, leaf) = locate(partitions, stored);
             let digest = ObjectDigest::from_encoded(&stored.state);
             let sum = TreeSum::for_object(&stored.name().expect("valid"), digest);
             let leaves = &mut contents.partitions.entry(partition.get()).or_default().leaves;
@@ -150,15 +152,15 @@ mod tests {
         }
         for (count, lost) in [(2, None), (1, Some(1))] {
             let pack = Pack { objects: objects[..count].to_vec(), ..Pack::default() };
-            let (name, _) = target.write_pack(pack, Pace::default()).await.expect("writable");
+            let (name, _) = target.write_pack(pack, WriteRate::default()).await.expect("writable");
             let mut backup = Backup::new(Time::new(count as u64), partitions.get());
             backup.packs.push(PackEntry { name, bytes: 10 });
             backup.set_contents(&contents);
             assert!(target.create_backup(&backup).await.expect("writable"));
-            let packs = PackIndex::all(&backup).expect("valid");
-            let (found, mismatch) = packs[0].read(&target).await.expect("intact");
-            assert_eq!((found.len(), mismatch.map(|found| found.objects)), (count, lost));
-            let verdict = verify(&target, backup.began()).await.expect("readable");
+            let packs = PackIndex::for_backup(&backup).expect("valid");
+            let (recovered, mismatch) = packs[0].read(&target).await.expect("intact");
+            assert_eq!((recovered.len(), mismatch.map(|mismatch| mismatch.objects)), (count, lost));
+            let verdict = verify(&target, backup.started_at()).await.expect("readable");
             assert_eq!(matches!(verdict, Verdict::Broken(_)), lost.is_some());
         }
     }

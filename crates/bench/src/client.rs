@@ -1,5 +1,4 @@
-//! One thread of the load, with its connections on its own runtime, so that no data moves between
-//! threads.
+//! A load-generating thread. Each has its own runtime and connections, so that no data moves between threads.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -10,155 +9,154 @@ use stator_client::{RingClient, RingOptions};
 use stator_tool::failure::Failure;
 use tokio::sync::oneshot;
 
-use crate::clock::MachineClock;
-use crate::pace::Pace;
+use crate::clock::SystemClock;
+use crate::pace::Pacer;
 use crate::plan::{LoadPlan, Targets};
-use crate::protocol::{HttpProtocol, NativeProtocol, Objects, Protocol, RespProtocol};
+use crate::protocol::{HttpProtocol, Keyspace, NativeProtocol, Protocol, RespProtocol};
 use crate::tally::Tally;
-use crate::worker::{Missing, Work, Worker};
+use crate::worker::{MissingKeys, Worker, Workload};
 
-/// What all threads share.
+/// State shared by all threads.
 #[derive(Clone)]
-pub(crate) struct Share {
+pub(crate) struct Shared {
     pub(crate) plan: Arc<LoadPlan>,
-    pub(crate) work: Arc<Work>,
-    pub(crate) objects: Objects,
+    pub(crate) workload: Arc<Workload>,
+    pub(crate) keyspace: Keyspace,
 }
 
-/// A thread that is ready for the load.
+/// A thread that is waiting for the load to start.
 pub(crate) struct ClientThread {
     /// The keys that the thread could not store before the load.
-    pub(crate) missing: oneshot::Receiver<Missing>,
-    begin: oneshot::Sender<Arc<Pace>>,
+    pub(crate) missing: oneshot::Receiver<MissingKeys>,
+    start_tx: oneshot::Sender<Arc<Pacer>>,
     thread: JoinHandle<Result<Tally, Failure>>,
 }
 
 impl ClientThread {
-    /// Starts thread `number`, which stores missing keys and then waits.
-    pub(crate) fn start(share: Share, number: usize) -> Result<Self, Failure> {
-        let (filled, missing) = oneshot::channel();
-        let (begin, begun) = oneshot::channel();
+    /// Spawns a thread that stores the missing keys and then waits for the load to start.
+    pub(crate) fn spawn(shared: Shared, index: usize) -> Result<Self, Failure> {
+        let (missing_tx, missing) = oneshot::channel();
+        let (start_tx, start_rx) = oneshot::channel();
         let thread = std::thread::Builder::new()
-            .name(format!("bench-{number}"))
+            .name(format!("bench-{index}"))
             .spawn(move || {
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_all()
                     .build()
-                    .map_err(no_thread)?;
-                Ok(runtime.block_on(share.run(number, filled, begun)))
+                    .map_err(spawn_error)?;
+                Ok(runtime.block_on(shared.run(index, missing_tx, start_rx)))
             })
-            .map_err(no_thread)?;
-        Ok(Self { missing, begin, thread })
+            .map_err(spawn_error)?;
+        Ok(Self { missing, start_tx, thread })
     }
 
     /// Starts the thread's part of the load.
-    pub(crate) fn begin(self, pace: Arc<Pace>) -> Running {
+    pub(crate) fn start(self, pacer: Arc<Pacer>) -> RunningThread {
         // If the thread has ended early, joining it reports that.
-        let _ = self.begin.send(pace);
-        Running(self.thread)
+        let _ = self.start_tx.send(pacer);
+        RunningThread(self.thread)
     }
 }
 
-fn no_thread(error: std::io::Error) -> Failure {
+fn spawn_error(error: std::io::Error) -> Failure {
     Failure::new(format!("can't start threads: {error}"))
 }
 
 /// A thread that is sending its part of the load.
-pub(crate) struct Running(JoinHandle<Result<Tally, Failure>>);
+pub(crate) struct RunningThread(JoinHandle<Result<Tally, Failure>>);
 
-impl Running {
-    pub(crate) async fn tally(self) -> Result<Tally, Failure> {
-        let joined = tokio::task::spawn_blocking(|| self.0.join()).await;
-        match joined {
+impl RunningThread {
+    pub(crate) async fn join(self) -> Result<Tally, Failure> {
+        let result = tokio::task::spawn_blocking(|| self.0.join()).await;
+        match result {
             Ok(Ok(tally)) => tally,
             _ => Err(Failure::new("a thread ended early")),
         }
     }
 }
 
-impl Share {
+impl Shared {
     async fn run(
         self,
-        number: usize,
-        filled: oneshot::Sender<Missing>,
-        begun: oneshot::Receiver<Arc<Pace>>,
+        index: usize,
+        missing_tx: oneshot::Sender<MissingKeys>,
+        start_rx: oneshot::Receiver<Arc<Pacer>>,
     ) -> Tally {
         let plan = self.plan.clone();
-        let numbers = (number..plan.conns.get()).step_by(plan.threads.get());
+        let indexes = (index..plan.conns.get()).step_by(plan.threads.get());
         match &plan.targets {
             Targets::Http(endpoints) => {
-                let protocol = |number: usize| {
+                let protocol = |index: usize| {
                     HttpProtocol::new(
-                        endpoints[number % endpoints.len()].clone(),
-                        self.objects.clone(),
+                        endpoints[index % endpoints.len()].clone(),
+                        self.keyspace.clone(),
                     )
                 };
-                self.drive(numbers, protocol, filled, begun).await
+                self.drive(indexes, protocol, missing_tx, start_rx).await
             }
             Targets::Resp(targets) => {
-                let protocol = |number: usize| {
-                    let address = targets.addresses[number % targets.addresses.len()].clone();
-                    RespProtocol::new(address, targets, self.objects.clone())
+                let protocol = |index: usize| {
+                    let address = targets.addresses[index % targets.addresses.len()].clone();
+                    RespProtocol::new(address, targets, self.keyspace.clone())
                 };
-                self.drive(numbers, protocol, filled, begun).await
+                self.drive(indexes, protocol, missing_tx, start_rx).await
             }
             Targets::Native(endpoints, key) => {
                 let mut options =
                     RingOptions::new(endpoints[0].clone()).with_key(Some(key.clone()));
                 options.endpoints = endpoints.clone();
                 let client = RingClient::new(options);
-                let protocol = |_| NativeProtocol::new(client.clone(), self.objects.clone());
-                self.drive(numbers, protocol, filled, begun).await
+                let protocol = |_| NativeProtocol::new(client.clone(), self.keyspace.clone());
+                self.drive(indexes, protocol, missing_tx, start_rx).await
             }
         }
     }
 
     async fn drive<D: Protocol>(
         &self,
-        numbers: impl Iterator<Item = usize>,
+        indexes: impl Iterator<Item = usize>,
         protocol: impl Fn(usize) -> D,
-        filled: oneshot::Sender<Missing>,
-        begun: oneshot::Receiver<Arc<Pace>>,
+        missing_tx: oneshot::Sender<MissingKeys>,
+        start_rx: oneshot::Receiver<Arc<Pacer>>,
     ) -> Tally {
-        let clock = MachineClock::default();
-        let worker = |number: usize| {
+        let clock = SystemClock::default();
+        let worker = |index: usize| {
             let worker =
-                Worker::new(self.work.clone(), protocol(number), clock.clone(), number as u64);
-            (number, worker)
+                Worker::new(self.workload.clone(), protocol(index), clock.clone(), index as u64);
+            (index, worker)
         };
-        let mut workers: Vec<_> = numbers.map(worker).collect();
-        if self.fill(&mut workers, filled).await.is_break() {
+        let mut workers: Vec<_> = indexes.map(worker).collect();
+        if self.fill(&mut workers, missing_tx).await.is_break() {
             return Tally::default();
         }
         // The load was never started, because of an error that is reported elsewhere.
-        let Ok(pace) = begun.await else { return Tally::default() };
-        let running = workers.into_iter().map(|(_, worker)| worker.run(pace.clone()));
+        let Ok(pacer) = start_rx.await else { return Tally::default() };
+        let tasks = workers.into_iter().map(|(_, worker)| worker.run(pacer.clone()));
         let tallies = tokio::select! {
             biased;
-            tallies = join_all(running) => tallies,
+            tallies = join_all(tasks) => tallies,
             never = clock.run() => match never {},
         };
-        let mut whole = Tally::default();
+        let mut total = Tally::default();
         for tally in &tallies {
-            whole.absorb(tally);
+            total.merge(tally);
         }
-        whole
+        total
     }
 
     async fn fill<D: Protocol>(
         &self,
-        workers: &mut [(usize, Worker<D, MachineClock>)],
-        filled: oneshot::Sender<Missing>,
+        workers: &mut [(usize, Worker<D, SystemClock>)],
+        missing_tx: oneshot::Sender<MissingKeys>,
     ) -> ControlFlow<()> {
-        let mut missing = Missing::default();
+        let mut missing = MissingKeys::default();
         if self.plan.fill {
-            let keys = |number: usize| {
-                (number as u32..self.plan.keys.get()).step_by(self.plan.conns.get())
-            };
-            let filling = workers.iter_mut().map(|(number, worker)| worker.fill(keys(*number)));
-            missing = join_all(filling).await.into_iter().fold(missing, Missing::and);
+            let keys =
+                |index: usize| (index as u32..self.plan.keys.get()).step_by(self.plan.conns.get());
+            let fills = workers.iter_mut().map(|(index, worker)| worker.fill(keys(*index)));
+            missing = join_all(fills).await.into_iter().fold(missing, MissingKeys::merge);
         }
-        match filled.send(missing) {
+        match missing_tx.send(missing) {
             Ok(()) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),
         }

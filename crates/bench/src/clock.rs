@@ -1,8 +1,8 @@
-//! The time for due requests, precise to a tenth of a millisecond.
+//! A clock for scheduling requests, precise to a tenth of a millisecond.
 //!
-//! A sleep of the runtime ends at the next whole millisecond, which would be counted as the servers'
-//! latency. So a timer of the kernel (`timerfd`) is used instead, one for all workers of a thread: the
-//! busier the thread, the more workers are woken at once.
+//! Tokio rounds sleeps up to a whole millisecond, which would be counted as server latency. So each thread
+//! uses one kernel timer (`timerfd`) for all its workers: the busier the thread, the more workers each expiry
+//! wakes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,44 +26,44 @@ use tokio::sync::Notify;
 
 pub(crate) trait Clock {
     fn now(&self) -> Instant;
-    async fn until(&mut self, at: Instant);
+    async fn sleep_until(&mut self, deadline: Instant);
 }
 
-/// The machine's clock, for the workers of one thread. Clones share the timer, which needs a task that
-/// runs [`Self::run`].
+/// The system clock, for the workers of one thread. Clones share one timer, which a task must drive with
+/// [`Self::run`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MachineClock(Rc<Alarms>);
+pub(crate) struct SystemClock(Rc<Alarms>);
 
-/// Waiting workers, by time.
+/// Sleeping workers, ordered by deadline.
 #[derive(Debug, Default)]
 struct Alarms {
-    waiting: RefCell<BTreeMap<(Instant, u64), Waker>>,
-    given: Cell<u64>,
-    /// Notified when a worker waits for an earlier time than all others.
-    earlier: Notify,
+    waiters: RefCell<BTreeMap<(Instant, u64), Waker>>,
+    next_id: Cell<u64>,
+    /// Notified when a worker registers a new earliest deadline.
+    deadline_changed: Notify,
 }
 
-impl MachineClock {
+impl SystemClock {
     /// Wakes the waiting workers for as long as this future is polled. Needs a tokio runtime.
     pub(crate) async fn run(&self) -> Infallible {
         let timer = Timer::new();
         loop {
             let Some(next) = self.wake_due(Instant::now()) else {
-                self.0.earlier.notified().await;
+                self.0.deadline_changed.notified().await;
                 continue;
             };
             tokio::select! {
                 biased;
-                () = self.0.earlier.notified() => {}
-                () = timer.until(next) => {}
+                () = self.0.deadline_changed.notified() => {}
+                () = timer.sleep_until(next) => {}
             }
         }
     }
 
-    /// Wakes all workers whose time has come, and returns the next time.
+    /// Wakes all workers that are due, and returns the next deadline.
     fn wake_due(&self, now: Instant) -> Option<Instant> {
-        let mut waiting = self.0.waiting.borrow_mut();
-        while let Some(first) = waiting.first_entry() {
+        let mut waiters = self.0.waiters.borrow_mut();
+        while let Some(first) = waiters.first_entry() {
             if first.key().0 > now {
                 return Some(first.key().0);
             }
@@ -72,39 +72,39 @@ impl MachineClock {
         None
     }
 
-    fn wake_at(&self, place: (Instant, u64), waker: Waker) {
-        let mut waiting = self.0.waiting.borrow_mut();
-        if waiting.first_key_value().is_none_or(|(first, _)| place < *first) {
-            self.0.earlier.notify_one();
+    fn wake_at(&self, key: (Instant, u64), waker: Waker) {
+        let mut waiters = self.0.waiters.borrow_mut();
+        if waiters.first_key_value().is_none_or(|(first, _)| key < *first) {
+            self.0.deadline_changed.notify_one();
         }
-        waiting.insert(place, waker);
+        waiters.insert(key, waker);
     }
 }
 
-impl Clock for MachineClock {
+impl Clock for SystemClock {
     fn now(&self) -> Instant {
         Instant::now()
     }
 
-    async fn until(&mut self, at: Instant) {
-        let place = (at, self.0.given.replace(self.0.given.get() + 1));
-        poll_fn(|context| {
-            if Instant::now() >= at {
-                self.0.waiting.borrow_mut().remove(&place);
+    async fn sleep_until(&mut self, deadline: Instant) {
+        let key = (deadline, self.0.next_id.replace(self.0.next_id.get() + 1));
+        poll_fn(|cx| {
+            if Instant::now() >= deadline {
+                self.0.waiters.borrow_mut().remove(&key);
                 return Poll::Ready(());
             }
-            self.wake_at(place, context.waker().clone());
+            self.wake_at(key, cx.waker().clone());
             Poll::Pending
         })
         .await;
     }
 }
 
-/// A timer of the kernel, or of the runtime if there is none.
+/// A kernel timer, with the runtime's timer as a fallback.
 #[derive(Debug)]
 struct Timer {
     #[cfg(target_os = "linux")]
-    precise: Option<AsyncFd<OwnedFd>>,
+    timerfd: Option<AsyncFd<OwnedFd>>,
 }
 
 impl Timer {
@@ -113,8 +113,8 @@ impl Timer {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags).ok();
         #[expect(deprecated, reason = "an owned descriptor stays the same one: this is sound")]
-        let precise = timer.and_then(|timer| AsyncFd::new(timer).ok());
-        Self { precise }
+        let timerfd = timer.and_then(|timer| AsyncFd::new(timer).ok());
+        Self { timerfd }
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -122,25 +122,25 @@ impl Timer {
         Self {}
     }
 
-    async fn until(&self, at: Instant) {
-        let left = at.saturating_duration_since(Instant::now());
-        if !left.is_zero() && self.precisely(left).await.is_none() {
-            tokio::time::sleep_until(at.into()).await;
+    async fn sleep_until(&self, deadline: Instant) {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if !remaining.is_zero() && self.precisely(remaining).await.is_none() {
+            tokio::time::sleep_until(deadline.into()).await;
         }
     }
 
     #[cfg(target_os = "linux")]
-    async fn precisely(&self, left: Duration) -> Option<()> {
-        let timer = self.precise.as_ref()?;
-        let it_value = Timespec::try_from(left).ok()?;
-        let once = Itimerspec { it_interval: Timespec::default(), it_value };
-        timerfd_settime(timer, TimerfdTimerFlags::empty(), &once).ok()?;
+    async fn precisely(&self, remaining: Duration) -> Option<()> {
+        let timer = self.timerfd.as_ref()?;
+        let it_value = Timespec::try_from(remaining).ok()?;
+        let spec = Itimerspec { it_interval: Timespec::default(), it_value };
+        timerfd_settime(timer, TimerfdTimerFlags::empty(), &spec).ok()?;
         loop {
             let mut readable = timer.readable().await.ok()?;
             let mut expirations = [0; 8];
-            let read = readable.try_io(|timer| Ok(rustix::io::read(timer, &mut expirations)?));
-            if let Ok(read) = read {
-                return read.ok().map(|_| ());
+            let result = readable.try_io(|timer| Ok(rustix::io::read(timer, &mut expirations)?));
+            if let Ok(result) = result {
+                return result.ok().map(|_| ());
             }
         }
     }
@@ -158,25 +158,27 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn everybody_is_woken_and_nobody_before_the_time() {
-        let clock = MachineClock::default();
+    async fn wakes_all_workers_and_none_early() {
+        let clock = SystemClock::default();
         let start = clock.now();
         let wait = |micros: u64| {
             let mut clock = clock.clone();
             async move {
-                // At the second time, all but the first worker are waiting already.
-                for at in [micros, 2 * micros].map(|micros| start + Duration::from_micros(micros)) {
-                    clock.until(at).await;
-                    assert!(clock.now() >= at, "{micros} µs");
+                // When a worker sleeps for the second time, the others are already waiting.
+                for deadline in
+                    [micros, 2 * micros].map(|micros| start + Duration::from_micros(micros))
+                {
+                    clock.sleep_until(deadline).await;
+                    assert!(clock.now() >= deadline, "{micros} µs");
                 }
             }
         };
-        let all = join_all([9_000, 0, 1, 150, 3_000, 700, 700, 40].map(wait));
+        let sleepers = join_all([9_000, 0, 1, 150, 3_000, 700, 700, 40].map(wait));
         tokio::select! {
             biased;
-            _ = all => {}
+            _ = sleepers => {}
             never = clock.run() => match never {},
         }
-        assert!(clock.0.waiting.borrow().is_empty());
+        assert!(clock.0.waiters.borrow().is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! The contexts of earlier puts by key, for protocols whose puts say what they replace.
+//! Tracks the latest context of each key, for protocols whose puts carry a causal context.
 //!
 //! Invariant: only one connection at a time puts a key, with the context of the previous put. So the
 //! measured puts replace values and create no siblings, however popular a key is.
@@ -8,17 +8,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use stator_client::Context;
 
-const SHELVES: usize = 64;
+const STRIPES: usize = 64;
 
-/// What is known about each key.
+/// The latest context of each key, and which keys are being written.
 #[derive(Debug)]
 pub(crate) struct Ledger {
-    keys: u32,
-    shelves: Vec<Mutex<HashMap<u32, Held>>>,
+    key_count: u32,
+    stripes: Vec<Mutex<HashMap<u32, KeyState>>>,
 }
 
 #[derive(Debug)]
-enum Held {
+enum KeyState {
     /// No put is in progress.
     Free(Context),
     /// A connection is putting the key.
@@ -26,22 +26,22 @@ enum Held {
 }
 
 impl Ledger {
-    /// A ledger for this many keys, without any contexts.
-    pub(crate) fn new(keys: u32) -> Self {
-        Self { keys, shelves: (0..SHELVES).map(|_| Mutex::default()).collect() }
+    /// Creates an empty ledger for `key_count` keys.
+    pub(crate) fn new(key_count: u32) -> Self {
+        Self { key_count, stripes: (0..STRIPES).map(|_| Mutex::default()).collect() }
     }
 
     /// Claims a key, or the next one that is free, with the context of its last put. There are always
     /// more keys than claims.
     pub(crate) fn claim(&self, key: u32) -> Claim<'_> {
-        let others = (key..self.keys).chain(0..key);
-        for key in others {
-            let mut shelf = self.shelf(key);
-            if matches!(shelf.get(&key), Some(Held::Claimed)) {
+        let candidates = (key..self.key_count).chain(0..key);
+        for key in candidates {
+            let mut stripe = self.stripe(key);
+            if matches!(stripe.get(&key), Some(KeyState::Claimed)) {
                 continue;
             }
-            let context = match shelf.insert(key, Held::Claimed) {
-                Some(Held::Free(context)) => Some(context),
+            let context = match stripe.insert(key, KeyState::Claimed) {
+                Some(KeyState::Free(context)) => Some(context),
                 _ => None,
             };
             return Claim { ledger: self, key, context };
@@ -50,16 +50,16 @@ impl Ledger {
     }
 
     /// Stores the context that a read returned.
-    pub(crate) fn learn(&self, key: u32, context: Context) {
-        self.shelf(key).insert(key, Held::Free(context));
+    pub(crate) fn set_context(&self, key: u32, context: Context) {
+        self.stripe(key).insert(key, KeyState::Free(context));
     }
 
-    fn shelf(&self, key: u32) -> MutexGuard<'_, HashMap<u32, Held>> {
-        self.shelves[key as usize % SHELVES].lock().unwrap_or_else(PoisonError::into_inner)
+    fn stripe(&self, key: u32) -> MutexGuard<'_, HashMap<u32, KeyState>> {
+        self.stripes[key as usize % STRIPES].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A key that no other connection puts in the meantime.
+/// Exclusive permission to put a key, released on drop.
 #[derive(Debug)]
 pub(crate) struct Claim<'a> {
     ledger: &'a Ledger,
@@ -70,10 +70,10 @@ pub(crate) struct Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut shelf = self.ledger.shelf(self.key);
+        let mut stripe = self.ledger.stripe(self.key);
         match self.context.take() {
-            Some(context) => shelf.insert(self.key, Held::Free(context)),
-            None => shelf.remove(&self.key),
+            Some(context) => stripe.insert(self.key, KeyState::Free(context)),
+            None => stripe.remove(&self.key),
         };
     }
 }
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_key_is_nobody_elses_and_the_next_one_is_taken() {
+    fn claim_skips_claimed_keys() {
         let ledger = Ledger::new(4);
         let claims = [3, 3, 0].map(|key| ledger.claim(key));
         assert_eq!(claims.each_ref().map(|claim| claim.key), [3, 0, 1]);
@@ -96,16 +96,16 @@ mod tests {
     }
 
     #[test]
-    fn a_put_sends_back_what_the_one_before_got() {
+    fn claim_returns_previous_context() {
         let ledger = Ledger::new(4);
         let mut claim = ledger.claim(2);
         assert_eq!(claim.context, None);
         claim.context = Some(context("first"));
         drop(claim);
         assert_eq!(ledger.claim(2).context, Some(context("first")));
-        // The context went back unchanged, as after a failed put.
+        // Dropping a claim unchanged, as after a failed put, preserves the context.
         assert_eq!(ledger.claim(2).context, Some(context("first")));
-        ledger.learn(2, context("read"));
+        ledger.set_context(2, context("read"));
         assert_eq!(ledger.claim(2).context, Some(context("read")));
         assert_eq!(ledger.claim(1).context, None);
     }

@@ -7,11 +7,11 @@
 //! pace     when requests are due             worker   one connection's loop
 //! keys     which keys, and how popular       ledger   contexts of earlier puts
 //! protocol HTTP, Redis and native clients    servers  /proc, and the nodes' metrics
-//! tally    latencies, in all and over time   plot     the same as a figure
+//! tally    latencies, total and over time    plot     charts of the latencies
 //! ```
 //!
-//! Invariant: the client must not become what is measured. Each thread has its own connections, random
-//! choices and histograms, and recording a latency allocates nothing.
+//! Invariant: the client must not be the bottleneck. Each thread has its own connections, random generators
+//! and histograms, and recording a latency doesn't allocate.
 
 mod client;
 mod clock;
@@ -29,9 +29,9 @@ mod tally;
 mod worker;
 
 pub use keys::Distribution;
-pub use load::{Measured, measure, nothing_succeeded};
+pub use load::{Measurement, all_failed_error, measure};
 pub use mix::{Mix, ValueSize};
 pub use plan::{LoadPlan, RespTargets, Targets};
-pub use progress::Reached;
-pub use servers::{Disk, Servers, Used, UsedByProcesses};
+pub use progress::LoadProgress;
+pub use servers::{DiskIo, ProcessUsage, ResourceUsage, Servers};
 pub use tally::{ErrorKind, Slot, Tally};

@@ -8,177 +8,182 @@ use futures_util::future::{join_all, try_join_all};
 use stator_client::human::{clamp_duration, counted};
 use stator_tool::failure::Failure;
 
-use crate::client::{ClientThread, Running, Share};
-use crate::keys::Keys;
+use crate::client::{ClientThread, RunningThread, Shared};
+use crate::keys::KeyGenerator;
 use crate::ledger::Ledger;
 use crate::mix::Mix;
-use crate::pace::{Arrivals, Pace, Window};
+use crate::pace::{Arrivals, Pacer, Window};
 use crate::plan::{LoadPlan, Targets};
-use crate::progress::{Reached, during};
-use crate::protocol::{NOT_RESP, Objects};
-use crate::servers::{Servers, Used};
+use crate::progress::{LoadProgress, with_progress};
+use crate::protocol::{Keyspace, NOT_RESP};
+use crate::servers::{ResourceUsage, Servers};
 use crate::tally::Tally;
-use crate::worker::{Missing, Values, Work};
+use crate::worker::{MissingKeys, ValueGenerator, Workload};
 
-/// Longer than any load that ends by itself.
-const NO_END: Duration = Duration::from_hours(24 * 365);
+/// The window length for loads that have no time limit.
+const UNBOUNDED_DURATION: Duration = Duration::from_hours(24 * 365);
 /// The error for operations that were never sent.
 const NOT_SENT: &str = "due, and not sent before the end: the rate is too high";
 
 /// The results of a load.
-pub struct Measured {
+pub struct Measurement {
     pub tally: Tally,
-    /// The length of the measured part.
+    /// The length of the measurement window.
     pub elapsed: Duration,
-    /// The resources that the servers used during the measured part.
-    pub used: Used,
+    /// The servers' resource usage during the measurement window.
+    pub usage: ResourceUsage,
 }
 
-impl Measured {
-    /// Processor time of the servers per operation, in microseconds; none if no processes were given.
+impl Measurement {
+    /// Server CPU time per operation, in microseconds. `None` if no processes are monitored.
     pub fn cpu_per_operation(&self) -> Option<f64> {
-        let used = self.used.processes.as_ref()?;
-        Some(used.cpu_micros() as f64 / self.tally.operations().max(1) as f64)
+        let usage = self.usage.processes.as_ref()?;
+        Some(usage.cpu_micros() as f64 / self.tally.operations().max(1) as f64)
     }
 }
 
-/// Sends the load, and measures it and the servers' resource usage. Calls `progress` a few times a second.
+/// Runs the load and measures its latencies and the servers' resource usage. Calls `on_progress` a few times
+/// a second.
 pub async fn measure(
     plan: LoadPlan,
     servers: &Servers,
-    progress: impl Fn(Reached),
-) -> Result<Measured, Failure> {
-    servers.look().await?;
+    on_progress: impl Fn(LoadProgress),
+) -> Result<Measurement, Failure> {
+    servers.snapshot().await?;
     let plan = Arc::new(plan);
-    let share = share(&plan);
-    let work = share.work.clone();
-    let threads = (0..plan.threads.get()).map(|number| ClientThread::start(share.clone(), number));
+    let shared = shared_state(&plan);
+    let workload = shared.workload.clone();
+    let threads = (0..plan.threads.get()).map(|index| ClientThread::spawn(shared.clone(), index));
     let mut threads: Vec<ClientThread> = threads.collect::<Result<_, _>>()?;
-    let filled = || Reached {
-        done: work.filled.load(Ordering::Relaxed),
-        of: plan.keys.get().into(),
+    let fill_progress = || LoadProgress {
+        done: workload.filled_keys.load(Ordering::Relaxed),
+        total: plan.keys.get().into(),
         stage: "storing keys",
     };
-    during(&progress, filled, fill(&mut threads)).await?;
+    with_progress(&on_progress, fill_progress, fill(&mut threads)).await?;
 
-    let pace = Arc::new(pace(&plan));
-    let started = Instant::now();
-    let reached = || reached(&plan, &pace, started);
-    during(&progress, reached, send(&plan, servers, threads, &pace)).await
+    let pacer = Arc::new(pacer(&plan));
+    let start = Instant::now();
+    let current_progress = || load_progress(&plan, &pacer, start);
+    with_progress(&on_progress, current_progress, run_load(&plan, servers, threads, &pacer)).await
 }
 
-fn reached(plan: &LoadPlan, pace: &Pace, started: Instant) -> Reached {
-    if let Pace::Once { left, .. } = pace {
+fn load_progress(plan: &LoadPlan, pacer: &Pacer, start: Instant) -> LoadProgress {
+    if let Pacer::Once { remaining, .. } = pacer {
         let keys = u64::from(plan.keys.get());
-        let done = keys.saturating_sub(left.load(Ordering::Relaxed));
-        return Reached { done, of: keys, stage: "storing keys" };
+        let done = keys.saturating_sub(remaining.load(Ordering::Relaxed));
+        return LoadProgress { done, total: keys, stage: "storing keys" };
     }
-    let stage = if Instant::now() < pace.window().from { "warming up" } else { "measuring" };
+    let stage = if Instant::now() < pacer.window().start { "warming up" } else { "measuring" };
     let millis = |time: Duration| time.as_millis() as u64;
-    Reached { done: millis(started.elapsed()), of: millis(plan.warm_up + plan.duration), stage }
+    LoadProgress {
+        done: millis(start.elapsed()),
+        total: millis(plan.warm_up + plan.duration),
+        stage,
+    }
 }
 
-async fn send(
+async fn run_load(
     plan: &LoadPlan,
     servers: &Servers,
     threads: Vec<ClientThread>,
-    pace: &Arc<Pace>,
-) -> Result<Measured, Failure> {
-    let window = pace.window();
-    let running: Vec<Running> =
-        threads.into_iter().map(|thread| thread.begin(pace.clone())).collect();
-    tokio::time::sleep_until(window.from.into()).await;
-    let before = servers.look().await?;
-    let ending = try_join_all(running.into_iter().map(Running::tally));
+    pacer: &Arc<Pacer>,
+) -> Result<Measurement, Failure> {
+    let window = pacer.window();
+    let running: Vec<RunningThread> =
+        threads.into_iter().map(|thread| thread.start(pacer.clone())).collect();
+    tokio::time::sleep_until(window.start.into()).await;
+    let before = servers.snapshot().await?;
+    let join = try_join_all(running.into_iter().map(RunningThread::join));
     let (tallies, after, elapsed) = if plan.mix == Mix::Load {
-        let tallies = ending.await?;
-        let elapsed = window.from.elapsed();
-        (tallies, servers.look().await?, elapsed)
+        let tallies = join.await?;
+        let elapsed = window.start.elapsed();
+        (tallies, servers.snapshot().await?, elapsed)
     } else {
-        tokio::time::sleep_until(window.to.into()).await;
-        let after = servers.look().await?;
-        (ending.await?, after, plan.duration)
+        tokio::time::sleep_until(window.end.into()).await;
+        let after = servers.snapshot().await?;
+        (join.await?, after, plan.duration)
     };
 
     let mut tally = Tally::default();
-    for measured in &tallies {
-        tally.absorb(measured);
+    for thread_tally in &tallies {
+        tally.merge(thread_tally);
     }
     let sent = tally.operations() + tally.failures();
-    if let Some(unsent) = pace.expected().map(|expected| expected.saturating_sub(sent))
+    if let Some(unsent) = pacer.expected_requests().map(|expected| expected.saturating_sub(sent))
         && unsent > 0
     {
         tally.errors.insert(NOT_SENT.into(), unsent);
     }
-    Ok(Measured { tally, elapsed, used: after.since(&before) })
+    Ok(Measurement { tally, elapsed, usage: after.since(&before) })
 }
 
-fn share(plan: &Arc<LoadPlan>) -> Share {
+fn shared_state(plan: &Arc<LoadPlan>) -> Shared {
     let has_contexts = matches!(plan.targets, Targets::Http(_) | Targets::Native(..));
-    let keeps = has_contexts && plan.mix != Mix::Load && plan.mix.writes();
-    let objects = Objects {
+    let needs_ledger = has_contexts && plan.mix != Mix::Load && plan.mix.has_writes();
+    let keyspace = Keyspace {
         bucket: plan.bucket.as_str().into(),
         prefix: plan.prefix.as_str().into(),
-        ledger: keeps.then(|| Arc::new(Ledger::new(plan.keys.get()))),
+        ledger: needs_ledger.then(|| Arc::new(Ledger::new(plan.keys.get()))),
     };
-    let work = Work {
+    let workload = Workload {
         mix: plan.mix,
-        keys: Keys::new(plan.keys, plan.distribution, plan.zipf_exponent),
-        values: Values::new(plan.value_size),
+        keys: KeyGenerator::new(plan.keys, plan.distribution, plan.zipf_exponent),
+        values: ValueGenerator::new(plan.value_size),
         pipeline: plan.pipeline.get(),
         slot: plan.slot,
-        filled: AtomicU64::new(0),
+        filled_keys: AtomicU64::new(0),
     };
-    Share { plan: plan.clone(), work: Arc::new(work), objects }
+    Shared { plan: plan.clone(), workload: Arc::new(workload), keyspace }
 }
 
 /// Waits until all threads have stored the missing keys.
 async fn fill(threads: &mut [ClientThread]) -> Result<(), Failure> {
-    let waiting = threads.iter_mut().map(|thread| &mut thread.missing);
-    let missing = join_all(waiting).await.into_iter().map(Result::unwrap_or_default);
-    let missing = missing.fold(Missing::default(), Missing::and);
-    if missing.keys == 0 {
+    let receivers = threads.iter_mut().map(|thread| &mut thread.missing);
+    let missing = join_all(receivers).await.into_iter().map(Result::unwrap_or_default);
+    let missing = missing.fold(MissingKeys::default(), MissingKeys::merge);
+    if missing.count == 0 {
         return Ok(());
     }
-    let why = missing.why.unwrap_or_default();
-    let keys = counted(missing.keys as u64, "key");
-    Err(Failure::new(format!("{keys} could not be stored before the measurement: {why}"))
-        .try_next(way_out(&why)))
+    let reason = missing.reason.unwrap_or_default();
+    let keys = counted(missing.count as u64, "key");
+    Err(Failure::new(format!("{keys} could not be stored before the measurement: {reason}"))
+        .with_advice(advice(&reason)))
 }
 
-fn pace(plan: &LoadPlan) -> Pace {
+fn pacer(plan: &LoadPlan) -> Pacer {
     let start = Instant::now();
     if plan.mix == Mix::Load {
-        let window = Window { from: start, to: start + NO_END };
-        return Pace::Once { window, left: AtomicU64::new(plan.keys.get().into()) };
+        let window = Window { start, end: start + UNBOUNDED_DURATION };
+        return Pacer::Once { window, remaining: AtomicU64::new(plan.keys.get().into()) };
     }
-    let from = start + clamp_duration(plan.warm_up);
-    let window = Window { from, to: from + clamp_duration(plan.duration) };
+    let window_start = start + clamp_duration(plan.warm_up);
+    let window = Window { start: window_start, end: window_start + clamp_duration(plan.duration) };
     match plan.rate {
-        Some(rate) => Pace::Open(window, Arrivals::new(start, rate)),
-        None => Pace::Closed(window),
+        Some(rate) => Pacer::Open(window, Arrivals::new(start, rate)),
+        None => Pacer::Closed(window),
     }
 }
 
-/// The failure of a load in which no operation has succeeded.
-pub fn nothing_succeeded(tally: &Tally) -> Failure {
+/// The error for a load in which every operation failed.
+pub fn all_failed_error(tally: &Tally) -> Failure {
     let mut kinds: Vec<&str> = tally.errors.keys().map(AsRef::as_ref).collect();
     if kinds.is_empty() {
         kinds.push("no request was answered in the measured time");
     }
-    let why = kinds.join(", ");
-    Failure::new(format!("no operation succeeded: {why}")).try_next(way_out(&why))
+    let reason = kinds.join(", ");
+    Failure::new(format!("no operation succeeded: {reason}")).with_advice(advice(&reason))
 }
 
-/// What to try after this error of a load.
-fn way_out(why: &str) -> &'static str {
-    if why.contains(NOT_RESP) {
+/// Advice for the user, based on the text of an error.
+fn advice(reason: &str) -> &'static str {
+    if reason.contains(NOT_RESP) {
         "name the port for the Redis protocol with --resp"
-    } else if why.contains("too large") {
+    } else if reason.contains("too large") {
         "choose a smaller --value-size, or start every node with a larger --max-object-bytes"
-    } else if why.contains("WAITAOF") || why.contains("not synced") {
+    } else if reason.contains("WAITAOF") || reason.contains("not synced") {
         "--wait-aof needs Valkey, or Redis 7.2 or later, with `appendonly yes`"
-    } else if why.contains("replicas have it") {
+    } else if reason.contains("replicas have it") {
         "connect more replicas, or lower --wait; with --wait-aof, they need `appendonly yes`"
     } else {
         "check that the servers are up: `stator cluster status` or `redis-cli ping`"

@@ -1,4 +1,4 @@
-//! What a load is made of: its operations and the sizes of its values.
+//! The composition of a load: its operation mix and value sizes.
 
 use std::str::FromStr;
 
@@ -6,50 +6,50 @@ use stator_client::human;
 
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum OperationKind {
     Put,
     Get,
-    /// Read one, then store another with the context that was read
+    /// Reads a value, then writes a new one with the returned context.
     Modify,
 }
 
-/// Of which operations a load consists.
+/// The mix of operations in a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mix {
     /// Each key is put once.
     Load,
     /// The percentages of puts and read-modify-writes; the rest are gets.
-    Of { puts: u8, modifies: u8 },
+    Ratio { puts: u8, modifies: u8 },
 }
 
 impl Mix {
     const fn puts(puts: u8) -> Self {
-        Self::Of { puts, modifies: 0 }
+        Self::Ratio { puts, modifies: 0 }
     }
 
-    /// Whether keys must be there before.
-    pub const fn reads(self) -> bool {
+    /// Whether the mix includes reads, so that its keys must exist beforehand.
+    pub const fn has_reads(self) -> bool {
         match self {
             Self::Load => false,
-            Self::Of { puts, .. } => puts < 100,
+            Self::Ratio { puts, .. } => puts < 100,
         }
     }
 
-    /// Whether values are put by who has not just read what they take the place of.
-    pub const fn puts_unread(self) -> bool {
-        matches!(self, Self::Of { puts: 1.., .. })
+    /// Whether the mix includes puts that overwrite a value without reading it first.
+    pub const fn has_blind_puts(self) -> bool {
+        matches!(self, Self::Ratio { puts: 1.., .. })
     }
 
-    pub const fn writes(self) -> bool {
-        !matches!(self, Self::Of { puts: 0, modifies: 0 })
+    pub const fn has_writes(self) -> bool {
+        !matches!(self, Self::Ratio { puts: 0, modifies: 0 })
     }
 
-    /// The operation for a number below a hundred.
-    pub(crate) const fn part(self, of_hundred: u8) -> Part {
+    /// Maps a random number in `0..100` to an operation.
+    pub(crate) const fn pick(self, roll: u8) -> OperationKind {
         match self {
-            Self::Of { puts, modifies } if of_hundred >= puts + modifies => Part::Get,
-            Self::Of { puts, .. } if of_hundred >= puts => Part::Modify,
-            _ => Part::Put,
+            Self::Ratio { puts, modifies } if roll >= puts + modifies => OperationKind::Get,
+            Self::Ratio { puts, .. } if roll >= puts => OperationKind::Modify,
+            _ => OperationKind::Put,
         }
     }
 }
@@ -58,10 +58,10 @@ impl std::fmt::Display for Mix {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Load => f.write_str("load"),
-            Self::Of { modifies: 1.., .. } => f.write_str("f"),
-            Self::Of { puts: 100, .. } => f.write_str("put"),
-            Self::Of { puts: 0, .. } => f.write_str("get"),
-            Self::Of { puts, .. } => write!(f, "{puts}/{}", 100 - puts),
+            Self::Ratio { modifies: 1.., .. } => f.write_str("f"),
+            Self::Ratio { puts: 100, .. } => f.write_str("put"),
+            Self::Ratio { puts: 0, .. } => f.write_str("get"),
+            Self::Ratio { puts, .. } => write!(f, "{puts}/{}", 100 - puts),
         }
     }
 }
@@ -70,7 +70,7 @@ impl FromStr for Mix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || {
+        let invalid = || {
             format!("{text:?} is not a mix: use put, get, load, a, b, c, f or 50/50 (PUTS/GETS)")
         };
         let (puts, gets) = match text {
@@ -79,16 +79,16 @@ impl FromStr for Mix {
             "get" | "c" => return Ok(Self::puts(0)),
             "a" => return Ok(Self::puts(50)),
             "b" => return Ok(Self::puts(5)),
-            "f" => return Ok(Self::Of { puts: 0, modifies: 50 }),
+            "f" => return Ok(Self::Ratio { puts: 0, modifies: 50 }),
             "d" | "e" => {
                 return Err(format!(
                     "YCSB's {text} inserts or scans, which is not supported: use a, b, c or f"
                 ));
             }
-            _ => text.split_once('/').ok_or_else(wrong)?,
+            _ => text.split_once('/').ok_or_else(invalid)?,
         };
-        let puts: u8 = puts.parse().map_err(|_| wrong())?;
-        let gets: u8 = gets.parse().map_err(|_| wrong())?;
+        let puts: u8 = puts.parse().map_err(|_| invalid())?;
+        let gets: u8 = gets.parse().map_err(|_| invalid())?;
         if puts.checked_add(gets) != Some(100) {
             return Err(format!("{text:?} is not a mix: the two parts must add up to 100"));
         }
@@ -96,7 +96,7 @@ impl FromStr for Mix {
     }
 }
 
-/// How large values are: drawn evenly from this range.
+/// The range from which value sizes are drawn uniformly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueSize {
     pub min: usize,
@@ -104,7 +104,7 @@ pub struct ValueSize {
 }
 
 impl ValueSize {
-    pub const fn of(size: usize) -> Self {
+    pub const fn fixed(size: usize) -> Self {
         Self { min: size, max: size }
     }
 }
@@ -123,7 +123,7 @@ impl FromStr for ValueSize {
             let allowed = usize::try_from(bytes).ok().filter(|_| bytes <= MAX_VALUE_BYTES);
             allowed.ok_or_else(|| format!("{text:?} is too large: a value has at most 4 GiB"))
         };
-        let Some((min, max)) = text.split_once('-') else { return size(text).map(Self::of) };
+        let Some((min, max)) = text.split_once('-') else { return size(text).map(Self::fixed) };
         let (min, max) = (size(min)?, size(max)?);
         if min > max {
             return Err(format!("{text:?} is not a range: {min} is more than {max}"));

@@ -3,13 +3,12 @@
 //! ```text
 //! closed loop   when the previous request was answered
 //! open loop     the k-th at start + k / rate, by an idle worker, or by the next one that is free
-//! once          as in the closed loop, until each key had its turn
+//! once          as in the closed loop, until every key has been written
 //! ```
 //!
-//! Invariant: in the open loop, a request's latency is measured from the time when it was due. A server
-//! that stalls for a second delays all requests due in that second, and every one of them shows it. A
-//! client that waits for answers before it sends, and measures from the sending, would show a single
-//! slow request (G. Tene calls this coordinated omission).
+//! Invariant: in the open loop, latency is measured from the time a request was due. If a server stalls for a
+//! second, every request due in that second shows the delay. A client that waits for each response and
+//! measures from the send would record only one slow request (G. Tene's "coordinated omission").
 
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,48 +17,48 @@ use std::time::{Duration, Instant};
 /// The measured period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Window {
-    pub(crate) from: Instant,
-    pub(crate) to: Instant,
+    pub(crate) start: Instant,
+    pub(crate) end: Instant,
 }
 
 impl Window {
-    pub(crate) fn has(self, at: Instant) -> bool {
-        self.from <= at && at < self.to
+    pub(crate) fn contains(self, at: Instant) -> bool {
+        self.start <= at && at < self.end
     }
 }
 
-/// Gives all workers the times at which their requests are due.
+/// Schedules the requests of all workers.
 #[derive(Debug)]
-pub(crate) enum Pace {
-    /// At once, until the window closes.
+pub(crate) enum Pacer {
+    /// Closed loop: requests are due immediately, until the window closes.
     Closed(Window),
-    /// At fixed times, until the window closes.
+    /// Open loop: requests are due at fixed times, until the window closes.
     Open(Window, Arrivals),
-    /// At once, for this many requests.
-    Once { window: Window, left: AtomicU64 },
+    /// A fixed number of requests, each due immediately.
+    Once { window: Window, remaining: AtomicU64 },
 }
 
-impl Pace {
-    /// When the next request is due, which may be in the future; none at the end. Only some paces use
-    /// `now`.
+impl Pacer {
+    /// Takes the next request and returns its due time, which may be in the future. Returns `None` once the
+    /// load is over.
     pub(crate) fn next(&self, now: Instant) -> Option<Instant> {
         match self {
-            Self::Closed(window) => (now < window.to).then_some(now),
+            Self::Closed(window) => (now < window.end).then_some(now),
             Self::Open(window, arrivals) => {
-                // Requests that are late when the window closes are not sent, but counted as such.
-                if now >= window.to {
+                // Requests still overdue when the window closes are counted as unsent.
+                if now >= window.end {
                     return None;
                 }
-                Some(arrivals.take()).filter(|due| *due < window.to)
+                Some(arrivals.take()).filter(|due| *due < window.end)
             }
-            Self::Once { left, .. } => take_one(left).then_some(now),
+            Self::Once { remaining, .. } => take_one(remaining).then_some(now),
         }
     }
 
-    /// When a further request is due, if that is now.
+    /// Like [`Self::next`], but only takes a request that is already due.
     pub(crate) fn next_due(&self, now: Instant) -> Option<Instant> {
         match self {
-            Self::Open(window, arrivals) => arrivals.take_due(now).filter(|due| *due < window.to),
+            Self::Open(window, arrivals) => arrivals.take_due(now).filter(|due| *due < window.end),
             _ => self.next(now),
         }
     }
@@ -72,31 +71,31 @@ impl Pace {
 
     /// Whether a request is measured: in the open loop if it was due in the window, in the closed loop
     /// if it was answered in it.
-    pub(crate) fn counts(&self, due: Instant, answered: Instant) -> bool {
+    pub(crate) fn is_measured(&self, due: Instant, completed_at: Instant) -> bool {
         match self {
-            Self::Closed(window) => window.has(answered),
-            Self::Open(window, _) => window.has(due),
+            Self::Closed(window) => window.contains(completed_at),
+            Self::Open(window, _) => window.contains(due),
             Self::Once { .. } => true,
         }
     }
 
     /// How many requests were due in the window, if that is known in advance.
-    pub(crate) fn expected(&self) -> Option<u64> {
+    pub(crate) fn expected_requests(&self) -> Option<u64> {
         match self {
             Self::Open(window, arrivals) => {
-                Some(arrivals.before(window.to) - arrivals.before(window.from))
+                Some(arrivals.count_before(window.end) - arrivals.count_before(window.start))
             }
             _ => None,
         }
     }
 }
 
-fn take_one(left: &AtomicU64) -> bool {
-    let less = |left: u64| left.checked_sub(1);
-    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+fn take_one(remaining: &AtomicU64) -> bool {
+    let decrement = |remaining: u64| remaining.checked_sub(1);
+    remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
 }
 
-/// Times at equal intervals.
+/// Evenly spaced arrival times.
 #[derive(Debug)]
 pub(crate) struct Arrivals {
     start: Instant,
@@ -105,32 +104,32 @@ pub(crate) struct Arrivals {
 }
 
 impl Arrivals {
-    /// With this many a second.
+    /// Creates a sequence of `rate` arrivals per second.
     pub(crate) const fn new(start: Instant, rate: NonZeroU32) -> Self {
         Self { start, rate, next: AtomicU64::new(0) }
     }
 
-    fn at(&self, number: u64) -> Instant {
-        let nanos = u128::from(number) * 1_000_000_000 / u128::from(self.rate.get());
+    fn time_of(&self, index: u64) -> Instant {
+        let nanos = u128::from(index) * 1_000_000_000 / u128::from(self.rate.get());
         self.start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
     fn take(&self) -> Instant {
-        self.at(self.next.fetch_add(1, Ordering::Relaxed))
+        self.time_of(self.next.fetch_add(1, Ordering::Relaxed))
     }
 
     fn take_due(&self, now: Instant) -> Option<Instant> {
-        let due = |number: u64| (self.at(number) <= now).then_some(number + 1);
-        let taken = self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due);
-        taken.ok().map(|number| self.at(number))
+        let advance_if_due = |index: u64| (self.time_of(index) <= now).then_some(index + 1);
+        let result = self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance_if_due);
+        result.ok().map(|index| self.time_of(index))
     }
 
-    /// How many of the times are before this moment.
-    fn before(&self, moment: Instant) -> u64 {
-        let nanos = moment.saturating_duration_since(self.start).as_nanos();
-        let whole = (nanos * u128::from(self.rate.get())).div_ceil(1_000_000_000) as u64;
-        // Times are rounded down to whole nanoseconds, which may put one more before the moment.
-        if self.at(whole) < moment { whole + 1 } else { whole }
+    /// The number of arrivals before `time`.
+    fn count_before(&self, time: Instant) -> u64 {
+        let nanos = time.saturating_duration_since(self.start).as_nanos();
+        let count = (nanos * u128::from(self.rate.get())).div_ceil(1_000_000_000) as u64;
+        // Arrival times are rounded down to nanoseconds, which may move one more of them before `time`.
+        if self.time_of(count) < time { count + 1 } else { count }
     }
 }
 

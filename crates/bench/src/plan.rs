@@ -14,11 +14,11 @@ pub enum Targets {
     /// The nodes' HTTP APIs.
     Http(Vec<Endpoint>),
     Resp(RespTargets),
-    /// Native connections to all nodes of the cluster to which these belong.
+    /// The native protocol. The client discovers the rest of the cluster from these endpoints.
     Native(Vec<Endpoint>, ClientKey),
 }
 
-/// Servers with the Redis protocol, and options for them.
+/// Redis-protocol servers and their connection options.
 #[derive(Clone, Debug)]
 pub struct RespTargets {
     /// `host:port`
@@ -26,11 +26,11 @@ pub struct RespTargets {
     pub dbnum: u8,
     /// How many replicas must have a value before its SET counts as done.
     pub wait: Option<NonZeroU32>,
-    /// Whether they and the primary must also have synced it.
-    pub waits_for_disks: bool,
-    /// None for connections that are not encrypted.
+    /// Whether the replicas and the primary must also have synced the value to disk (`WAITAOF`).
+    pub wait_aof: bool,
+    /// `None` for plaintext connections.
     pub tls: Option<Tls>,
-    /// None for servers that answer anybody.
+    /// `None` if the servers don't require authentication.
     pub credentials: Option<Credentials>,
 }
 
@@ -52,10 +52,10 @@ pub struct LoadPlan {
     pub zipf_exponent: f64,
     pub mix: Mix,
     pub fill: bool,
-    /// Requests a second; if absent, as many as are answered.
+    /// Requests per second, or `None` for a closed loop.
     pub rate: Option<NonZeroU32>,
     pub warm_up: Duration,
     pub duration: Duration,
-    /// The length of time that each point in the figures over time stands for.
+    /// The interval that each point of the time series covers.
     pub slot: Duration,
 }

@@ -1,32 +1,31 @@
 //! Reports the progress of a load.
 //!
-//! A separate task reads the progress a few times a second, so that the threads that send the load lose
-//! no time with it.
+//! A separate task polls the progress a few times a second, so that reporting doesn't slow the load threads.
 
 use std::time::Duration;
 
 /// How often the progress is updated.
-const EVERY: Duration = Duration::from_millis(200);
+const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How far a load has got.
+/// The progress of a load's current stage.
 #[derive(Clone, Copy, Debug)]
-pub struct Reached {
+pub struct LoadProgress {
     pub done: u64,
-    pub of: u64,
+    pub total: u64,
     pub stage: &'static str,
 }
 
 /// Reports the progress while waiting for the work.
-pub(crate) async fn during<T>(
-    progress: impl Fn(Reached),
-    reached: impl Fn() -> Reached,
+pub(crate) async fn with_progress<T>(
+    report: impl Fn(LoadProgress),
+    poll: impl Fn() -> LoadProgress,
     work: impl Future<Output = T>,
 ) -> T {
     let mut work = std::pin::pin!(work);
     loop {
-        progress(reached());
-        if let Ok(done) = tokio::time::timeout(EVERY, &mut work).await {
-            return done;
+        report(poll());
+        if let Ok(output) = tokio::time::timeout(UPDATE_INTERVAL, &mut work).await {
+            return output;
         }
     }
 }
@@ -38,19 +37,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_looked_at_until_the_work_is_done() {
-        let looks = Cell::new(0);
-        let reached = || {
-            looks.set(looks.get() + 1);
-            Reached { done: looks.get(), of: 5, stage: "measuring" }
+    async fn polls_progress_until_work_completes() {
+        let polls = Cell::new(0);
+        let poll = || {
+            polls.set(polls.get() + 1);
+            LoadProgress { done: polls.get(), total: 5, stage: "measuring" }
         };
-        let shown = Cell::new(0);
-        let progress = |reached: Reached| shown.set(reached.done);
-        let done = during(progress, reached, async {
+        let last_reported = Cell::new(0);
+        let report = |progress: LoadProgress| last_reported.set(progress.done);
+        let future = with_progress(report, poll, async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             7
         });
-        assert_eq!(done.await, 7);
-        assert_eq!((looks.get(), shown.get()), (5, 5));
+        assert_eq!(future.await, 7);
+        assert_eq!((polls.get(), last_reported.get()), (5, 5));
     }
 }

@@ -1,4 +1,4 @@
-//! The protocols that a load can use, and how operations are carried out with each.
+//! The protocols that a load can use, and how each executes operations.
 
 mod http;
 mod native;
@@ -11,21 +11,21 @@ use bytes::Bytes;
 use stator_client::Context;
 
 use crate::ledger::Ledger;
-use crate::mix::Part;
+use crate::mix::OperationKind;
 use crate::tally::ErrorKind;
 
 pub(crate) use self::http::HttpProtocol;
 pub(crate) use native::NativeProtocol;
 pub(crate) use resp::RespProtocol;
 
-/// How long an answer may take: longer than any server's timeout.
+/// The response timeout, which is longer than any server's own timeout.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 /// The error for reading a missing key.
 pub(crate) const NOT_FOUND: &str = "get: not found";
 /// The error for a server that doesn't speak the Redis protocol.
 pub(crate) const NOT_RESP: &str = "an answer that is not RESP";
 /// How long to wait before trying to connect again.
-const AGAIN: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// What an operation does.
 #[derive(Clone, Debug)]
@@ -34,17 +34,17 @@ pub(crate) enum Task {
     Get,
     /// Reads, and then stores this value with the context of the read.
     Modify(Bytes),
-    /// Checks whether the key exists, and learns its context.
-    Look,
+    /// Checks whether the key exists, and records its context.
+    Probe,
 }
 
 impl Task {
     /// The kind under which the task is counted.
-    pub(crate) const fn part(&self) -> Part {
+    pub(crate) const fn kind(&self) -> OperationKind {
         match self {
-            Self::Put(_) => Part::Put,
-            Self::Get | Self::Look => Part::Get,
-            Self::Modify(_) => Part::Modify,
+            Self::Put(_) => OperationKind::Put,
+            Self::Get | Self::Probe => OperationKind::Get,
+            Self::Modify(_) => OperationKind::Modify,
         }
     }
 }
@@ -55,48 +55,48 @@ pub(crate) struct Operation {
     pub(crate) key: u32,
     pub(crate) task: Task,
     pub(crate) due: Instant,
-    /// The result, and when it came.
-    pub(crate) answer: Option<(Instant, Result<(), ErrorKind>)>,
+    /// The completion time and the result.
+    pub(crate) completion: Option<(Instant, Result<(), ErrorKind>)>,
 }
 
 impl Operation {
     pub(crate) const fn new(key: u32, task: Task, due: Instant) -> Self {
-        Self { key, task, due, answer: None }
+        Self { key, task, due, completion: None }
     }
 
-    fn ends(&mut self, outcome: Result<(), ErrorKind>) {
-        self.answer = Some((Instant::now(), outcome));
+    fn complete(&mut self, outcome: Result<(), ErrorKind>) {
+        self.completion = Some((Instant::now(), outcome));
     }
 }
 
-/// One connection. It is opened when it is first needed, and again after it broke.
+/// A connection that is opened on first use and reopened after a failure.
 pub(crate) trait Protocol {
-    /// Carries out a batch. Afterwards each operation has a result.
+    /// Executes a batch, setting the result of every operation.
     async fn execute(&mut self, batch: &mut [Operation]);
 }
 
-/// A connection with one request at a time, whose puts say what they replace.
-trait WithContexts {
+/// A protocol that sends one request at a time, and whose puts carry a causal context.
+trait CausalProtocol {
     fn ledger(&self) -> Option<Arc<Ledger>>;
 
-    /// Reads an object, or only its `head`, and returns its context.
-    async fn read(&mut self, key: u32, head: bool) -> Result<Option<Context>, ErrorKind>;
+    /// Reads an object, or just its metadata if `head_only`, and returns its context.
+    async fn read(&mut self, key: u32, head_only: bool) -> Result<Option<Context>, ErrorKind>;
 
     /// Stores a value, and returns the new context.
     async fn put(
         &mut self,
         key: u32,
         value: &Bytes,
-        seen: Option<&Context>,
+        context: Option<&Context>,
     ) -> Result<Option<Context>, ErrorKind>;
 
-    async fn one(&mut self, key: u32, task: &Task) -> Result<(), ErrorKind> {
+    async fn execute_one(&mut self, key: u32, task: &Task) -> Result<(), ErrorKind> {
         match task {
             Task::Get => drop(self.read(key, false).await?),
-            Task::Look => {
+            Task::Probe => {
                 let context = self.read(key, true).await?;
                 if let (Some(ledger), Some(context)) = (self.ledger(), context) {
-                    ledger.learn(key, context);
+                    ledger.set_context(key, context);
                 }
             }
             Task::Put(value) | Task::Modify(value) => {
@@ -114,18 +114,18 @@ trait WithContexts {
     }
 }
 
-impl<P: WithContexts> Protocol for P {
+impl<P: CausalProtocol> Protocol for P {
     async fn execute(&mut self, batch: &mut [Operation]) {
         for operation in batch {
-            let outcome = self.one(operation.key, &operation.task).await;
-            operation.ends(outcome);
+            let outcome = self.execute_one(operation.key, &operation.task).await;
+            operation.complete(outcome);
         }
     }
 }
 
-/// How objects are named, and the contexts of earlier puts: the same for all connections.
+/// Object naming and the context ledger, shared by all connections.
 #[derive(Clone, Debug)]
-pub(crate) struct Objects {
+pub(crate) struct Keyspace {
     pub(crate) bucket: Arc<str>,
     pub(crate) prefix: Arc<str>,
     /// None if puts use no context.

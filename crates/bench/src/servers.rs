@@ -1,4 +1,4 @@
-//! Measures the servers' resource usage: of processes through `/proc`, and syncs through the nodes'
+//! Measures the servers' resource usage: process statistics from `/proc`, and sync counts from the nodes'
 //! metrics.
 
 mod metrics;
@@ -7,9 +7,9 @@ mod process;
 use stator_client::Endpoint;
 use stator_tool::failure::Failure;
 
-use self::process::Process;
+use self::process::ProcessStats;
 
-pub use self::process::Disk;
+pub use self::process::DiskIo;
 
 /// The servers to measure.
 #[derive(Clone, Debug, Default)]
@@ -21,55 +21,55 @@ pub struct Servers {
 
 /// The total usage of all servers so far, and their current memory.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Look {
-    processes: Option<Process>,
+pub(crate) struct UsageSnapshot {
+    processes: Option<ProcessStats>,
     syncs: Option<u64>,
 }
 
-/// The usage between two looks.
+/// The resource usage between two snapshots.
 #[derive(Clone, Debug, Default)]
-pub struct Used {
+pub struct ResourceUsage {
     /// None if no processes were given.
-    pub processes: Option<UsedByProcesses>,
+    pub processes: Option<ProcessUsage>,
     /// None if a node did not report its syncs.
     pub syncs: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
-pub struct UsedByProcesses {
-    /// Time spent in the processes' own code.
+pub struct ProcessUsage {
+    /// CPU time in user mode.
     pub user_micros: u64,
-    /// Time that the system spent on their behalf.
+    /// CPU time in kernel mode.
     pub system_micros: u64,
-    pub disk: Option<Disk>,
-    /// How often their threads gave up or lost a processor.
+    pub disk: Option<DiskIo>,
+    /// Voluntary and involuntary context switches of all threads.
     pub context_switches: u64,
     pub resident_before: u64,
     pub resident_after: u64,
 }
 
-impl UsedByProcesses {
+impl ProcessUsage {
     pub const fn cpu_micros(&self) -> u64 {
         self.user_micros + self.system_micros
     }
 }
 
 impl Servers {
-    pub(crate) async fn look(&self) -> Result<Look, Failure> {
+    pub(crate) async fn snapshot(&self) -> Result<UsageSnapshot, Failure> {
         let syncs = if self.nodes.is_empty() { None } else { metrics::syncs(&self.nodes).await };
-        let processes = self.pids.iter().map(|&pid| Process::read(pid));
-        let processes: Vec<Process> = processes.collect::<Result<_, _>>()?;
-        Ok(Look { processes: processes.into_iter().reduce(Process::and), syncs })
+        let processes = self.pids.iter().map(|&pid| ProcessStats::read(pid));
+        let processes: Vec<ProcessStats> = processes.collect::<Result<_, _>>()?;
+        Ok(UsageSnapshot { processes: processes.into_iter().reduce(ProcessStats::merge), syncs })
     }
 }
 
-impl Look {
-    /// The usage since an earlier look.
-    pub(crate) fn since(&self, earlier: &Self) -> Used {
-        let both = self.processes.as_ref().zip(earlier.processes.as_ref());
+impl UsageSnapshot {
+    /// The usage since an earlier snapshot.
+    pub(crate) fn since(&self, earlier: &Self) -> ResourceUsage {
+        let processes = self.processes.as_ref().zip(earlier.processes.as_ref());
         let syncs = self.syncs.zip(earlier.syncs);
-        Used {
-            processes: both.map(|(after, before)| after.since(before)),
+        ResourceUsage {
+            processes: processes.map(|(after, before)| after.since(before)),
             syncs: syncs.map(|(after, before)| after.saturating_sub(before)),
         }
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use crate::mix::Part;
+use crate::mix::OperationKind;
 
-/// Two minutes in microseconds. No request takes longer, even if it was due long before.
-const LONGEST_MICROS: u64 = 120_000_000;
-/// Enough for an hour of the shortest slots; nobody plots more points.
+/// Two minutes: an upper bound on latency, even for requests that were long overdue.
+const MAX_LATENCY_MICROS: u64 = 120_000_000;
+/// Enough for an hour at the shortest slot length, and more than a plot can show.
 const MAX_SLOTS: usize = 1 << 20;
 
 /// Why an operation failed.
@@ -24,11 +24,11 @@ pub struct Tally {
     /// Read-modify-writes, from the read to the acknowledgement.
     pub modifies: Histogram<u64>,
     pub errors: BTreeMap<ErrorKind, u64>,
-    /// All operations, by the time of their answer.
+    /// All operations, grouped by completion time.
     pub slots: Vec<Slot>,
 }
 
-/// The operations answered within a short time.
+/// The operations that completed in one interval.
 #[derive(Clone, Debug)]
 pub struct Slot {
     /// Latencies of all operations, less precise than the totals.
@@ -46,7 +46,7 @@ impl Default for Slot {
 impl Default for Tally {
     fn default() -> Self {
         let histogram = || {
-            Histogram::new_with_bounds(1, LONGEST_MICROS, 3)
+            Histogram::new_with_bounds(1, MAX_LATENCY_MICROS, 3)
                 .expect("the bounds and the digits are ones that the histogram takes")
         };
         Self {
@@ -61,7 +61,7 @@ impl Default for Tally {
 
 impl Tally {
     pub fn operations(&self) -> u64 {
-        self.parts().iter().map(|(_, histogram)| histogram.len()).sum()
+        self.by_kind().iter().map(|(_, histogram)| histogram.len()).sum()
     }
 
     pub fn failures(&self) -> u64 {
@@ -69,26 +69,31 @@ impl Tally {
     }
 
     /// The latencies by kind of operation.
-    pub const fn parts(&self) -> [(&'static str, &Histogram<u64>); 3] {
+    pub const fn by_kind(&self) -> [(&'static str, &Histogram<u64>); 3] {
         [("put", &self.puts), ("get", &self.gets), ("rmw", &self.modifies)]
     }
 
-    /// Counts an operation by its latency, or by why it failed.
-    pub(crate) fn count(&mut self, part: Part, latency: Duration, outcome: Result<(), ErrorKind>) {
+    /// Records an operation's latency, or its error.
+    pub(crate) fn record(
+        &mut self,
+        operation: OperationKind,
+        latency: Duration,
+        outcome: Result<(), ErrorKind>,
+    ) {
         if let Err(kind) = outcome {
             *self.errors.entry(kind).or_default() += 1;
             return;
         }
-        let histogram = match part {
-            Part::Put => &mut self.puts,
-            Part::Get => &mut self.gets,
-            Part::Modify => &mut self.modifies,
+        let histogram = match operation {
+            OperationKind::Put => &mut self.puts,
+            OperationKind::Get => &mut self.gets,
+            OperationKind::Modify => &mut self.modifies,
         };
         histogram.saturating_record(micros(latency));
     }
 
     /// Counts an operation in its time slot.
-    pub(crate) fn count_in_slot(&mut self, slot: usize, latency: Duration, succeeded: bool) {
+    pub(crate) fn record_in_slot(&mut self, slot: usize, latency: Duration, succeeded: bool) {
         if slot >= MAX_SLOTS {
             return;
         }
@@ -97,19 +102,19 @@ impl Tally {
         }
         let slot = &mut self.slots[slot];
         if succeeded {
-            let grows = "a histogram that grows takes what is no longer than the longest";
-            slot.latencies.record(micros(latency)).expect(grows);
+            let message = "a histogram that grows takes what is no longer than the longest";
+            slot.latencies.record(micros(latency)).expect(message);
         } else {
             slot.errors += 1;
         }
     }
 
     /// Adds the measurements of another worker.
-    pub(crate) fn absorb(&mut self, other: &Self) {
-        let same = "histograms of the same bounds, or ones that grow, can be added";
-        self.puts.add(&other.puts).expect(same);
-        self.gets.add(&other.gets).expect(same);
-        self.modifies.add(&other.modifies).expect(same);
+    pub(crate) fn merge(&mut self, other: &Self) {
+        let message = "histograms of the same bounds, or ones that grow, can be added";
+        self.puts.add(&other.puts).expect(message);
+        self.gets.add(&other.gets).expect(message);
+        self.modifies.add(&other.modifies).expect(message);
         for (kind, count) in &other.errors {
             *self.errors.entry(kind.clone()).or_default() += count;
         }
@@ -117,12 +122,12 @@ impl Tally {
             self.slots.resize_with(other.slots.len(), Slot::default);
         }
         for (slot, other) in self.slots.iter_mut().zip(&other.slots) {
-            slot.latencies.add(&other.latencies).expect(same);
+            slot.latencies.add(&other.latencies).expect(message);
             slot.errors += other.errors;
         }
     }
 }
 
 fn micros(latency: Duration) -> u64 {
-    u64::try_from(latency.as_micros()).unwrap_or(LONGEST_MICROS).clamp(1, LONGEST_MICROS)
+    u64::try_from(latency.as_micros()).unwrap_or(MAX_LATENCY_MICROS).clamp(1, MAX_LATENCY_MICROS)
 }

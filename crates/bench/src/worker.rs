@@ -1,5 +1,5 @@
-//! One connection's loop: takes what is due, chooses operations and keys, carries them out, and counts
-//! the results.
+//! The loop of one connection: waits until requests are due, picks operations and keys, executes them, and
+//! records the results.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,102 +10,102 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
 use crate::clock::Clock;
-use crate::keys::Keys;
-use crate::mix::{Mix, Part, ValueSize};
-use crate::pace::Pace;
+use crate::keys::KeyGenerator;
+use crate::mix::{Mix, OperationKind, ValueSize};
+use crate::pace::Pacer;
 use crate::protocol::{NOT_FOUND, Operation, Protocol, Task};
 use crate::tally::{ErrorKind, Tally};
 
-/// The number of places in the random bytes at which a value may begin.
-const VARIETY: usize = 4096;
-/// How often the fill tries to find or store a key before it gives up.
-const TRIES: usize = 5;
+/// The number of offsets in the random buffer at which a value can start.
+const VALUE_OFFSETS: usize = 4096;
+/// How many times the fill phase tries to find or store a key.
+const MAX_FILL_ATTEMPTS: usize = 5;
 
-/// What all workers share.
+/// The workload, shared by all workers.
 #[derive(Debug)]
-pub(crate) struct Work {
+pub(crate) struct Workload {
     pub(crate) mix: Mix,
-    pub(crate) keys: Keys,
-    pub(crate) values: Values,
+    pub(crate) keys: KeyGenerator,
+    pub(crate) values: ValueGenerator,
     /// The number of operations in a batch.
     pub(crate) pipeline: usize,
     pub(crate) slot: Duration,
     /// The number of keys that were checked, and stored if missing, before the load.
-    pub(crate) filled: AtomicU64,
+    pub(crate) filled_keys: AtomicU64,
 }
 
-/// Random bytes, of which values are slices.
+/// Generates values by slicing a buffer of random bytes.
 #[derive(Clone, Debug)]
-pub(crate) struct Values {
+pub(crate) struct ValueGenerator {
     bytes: Bytes,
     size: ValueSize,
 }
 
-impl Values {
+impl ValueGenerator {
     pub(crate) fn new(size: ValueSize) -> Self {
-        let mut bytes = vec![0; size.max + VARIETY];
+        let mut bytes = vec![0; size.max + VALUE_OFFSETS];
         SmallRng::seed_from_u64(0x5eed).fill_bytes(&mut bytes);
         Self { bytes: bytes.into(), size }
     }
 
-    fn next(&self, random: &mut SmallRng) -> Bytes {
-        let length = random.random_range(self.size.min..=self.size.max);
-        let from = random.random_range(0..VARIETY);
-        self.bytes.slice(from..from + length)
+    fn next(&self, rng: &mut SmallRng) -> Bytes {
+        let length = rng.random_range(self.size.min..=self.size.max);
+        let start = rng.random_range(0..VALUE_OFFSETS);
+        self.bytes.slice(start..start + length)
     }
 }
 
 /// Keys that could not be stored before the load.
 #[derive(Debug, Default)]
-pub(crate) struct Missing {
-    pub(crate) keys: usize,
-    /// Why one of them could not.
-    pub(crate) why: Option<ErrorKind>,
+pub(crate) struct MissingKeys {
+    pub(crate) count: usize,
+    /// The error for one of the keys.
+    pub(crate) reason: Option<ErrorKind>,
 }
 
-impl Missing {
-    pub(crate) fn and(self, other: Self) -> Self {
-        Self { keys: self.keys + other.keys, why: self.why.or(other.why) }
+impl MissingKeys {
+    pub(crate) fn merge(self, other: Self) -> Self {
+        Self { count: self.count + other.count, reason: self.reason.or(other.reason) }
     }
 }
 
-/// A connection, and what is needed to choose its operations.
+/// Generates operations and runs them on one connection.
 pub(crate) struct Worker<D, C> {
-    work: Arc<Work>,
+    workload: Arc<Workload>,
     protocol: D,
     clock: C,
-    random: SmallRng,
+    rng: SmallRng,
     batch: Vec<Operation>,
 }
 
 impl<D: Protocol, C: Clock> Worker<D, C> {
-    /// A worker. Its number is the seed of its choices.
-    pub(crate) fn new(work: Arc<Work>, protocol: D, clock: C, number: u64) -> Self {
-        let random = SmallRng::seed_from_u64(number);
-        Self { batch: Vec::with_capacity(work.pipeline), work, protocol, clock, random }
+    /// Creates a worker whose random choices derive from `seed`.
+    pub(crate) fn new(workload: Arc<Workload>, protocol: D, clock: C, seed: u64) -> Self {
+        let rng = SmallRng::seed_from_u64(seed);
+        Self { batch: Vec::with_capacity(workload.pipeline), workload, protocol, clock, rng }
     }
 
-    /// Stores the missing ones of these keys and learns the contexts of the others. Returns those that
-    /// could not be stored.
-    pub(crate) async fn fill(&mut self, mut keys: impl Iterator<Item = u32>) -> Missing {
+    /// Stores any of `keys` that are missing, and records the contexts of the rest. Returns how many could
+    /// not be stored, and why.
+    pub(crate) async fn fill(&mut self, mut keys: impl Iterator<Item = u32>) -> MissingKeys {
         loop {
             let now = self.clock.now();
-            let looks = keys.by_ref().take(self.work.pipeline);
+            let batch_keys = keys.by_ref().take(self.workload.pipeline);
             self.batch.clear();
-            self.batch.extend(looks.map(|key| Operation::new(key, Task::Look, now)));
-            let looked = self.batch.len() as u64;
-            if looked == 0 {
-                return Missing::default();
+            self.batch.extend(batch_keys.map(|key| Operation::new(key, Task::Probe, now)));
+            let batch_len = self.batch.len() as u64;
+            if batch_len == 0 {
+                return MissingKeys::default();
             }
-            for _ in 0..TRIES {
+            for _ in 0..MAX_FILL_ATTEMPTS {
                 if !self.batch.is_empty() {
                     self.store_absent().await;
                 }
             }
-            self.work.filled.fetch_add(looked, Ordering::Relaxed);
-            if let Some(Operation { answer, .. }) = self.batch.first() {
-                let why = answer.as_ref().and_then(|(_, outcome)| outcome.clone().err());
-                return Missing { keys: self.batch.len() + keys.count(), why };
+            self.workload.filled_keys.fetch_add(batch_len, Ordering::Relaxed);
+            if let Some(Operation { completion, .. }) = self.batch.first() {
+                let reason = completion.as_ref().and_then(|(_, outcome)| outcome.clone().err());
+                return MissingKeys { count: self.batch.len() + keys.count(), reason };
             }
         }
     }
@@ -113,76 +113,76 @@ impl<D: Protocol, C: Clock> Worker<D, C> {
     /// Checks the keys of the batch and stores the missing ones. Keys that still fail stay in the batch.
     async fn store_absent(&mut self) {
         for operation in &mut self.batch {
-            (operation.task, operation.answer) = (Task::Look, None);
+            (operation.task, operation.completion) = (Task::Probe, None);
         }
         self.protocol.execute(&mut self.batch).await;
         self.batch.retain(|operation| !succeeded(operation));
-        // Store only keys that are known to be missing: others may have a value, and another one would
-        // be a sibling.
+        // Only store keys that are known to be missing. The others may have a value, so a put could create a
+        // sibling.
         let mut absent: Vec<Operation> =
             self.batch.extract_if(.., |operation| is_absent(operation)).collect();
         for operation in &mut absent {
-            operation.task = Task::Put(self.work.values.next(&mut self.random));
-            operation.answer = None;
+            operation.task = Task::Put(self.workload.values.next(&mut self.rng));
+            operation.completion = None;
         }
         self.protocol.execute(&mut absent).await;
         self.batch.extend(absent.into_iter().filter(|operation| !succeeded(operation)));
     }
 
     /// Sends one batch after the other as long as requests are due.
-    pub(crate) async fn run(mut self, pace: Arc<Pace>) -> Tally {
+    pub(crate) async fn run(mut self, pacer: Arc<Pacer>) -> Tally {
         let mut tally = Tally::default();
-        while let Some(due) = pace.next(self.clock.now()) {
-            self.clock.until(due).await;
+        while let Some(due) = pacer.next(self.clock.now()) {
+            self.clock.sleep_until(due).await;
             self.batch.clear();
-            let operation = self.choose(due);
+            let operation = self.next_operation(due);
             self.batch.push(operation);
-            while self.batch.len() < self.work.pipeline {
-                let Some(due) = pace.next_due(self.clock.now()) else { break };
-                let operation = self.choose(due);
+            while self.batch.len() < self.workload.pipeline {
+                let Some(due) = pacer.next_due(self.clock.now()) else { break };
+                let operation = self.next_operation(due);
                 self.batch.push(operation);
             }
             self.protocol.execute(&mut self.batch).await;
-            self.count(&pace, &mut tally);
+            self.record_batch(&pacer, &mut tally);
         }
         tally
     }
 
-    fn choose(&mut self, due: std::time::Instant) -> Operation {
-        let random = &mut self.random;
-        let key = self.work.keys.next(random);
-        let task = match self.work.mix.part(random.random_range(0..100)) {
-            Part::Put => Task::Put(self.work.values.next(random)),
-            Part::Get => Task::Get,
-            Part::Modify => Task::Modify(self.work.values.next(random)),
+    fn next_operation(&mut self, due: std::time::Instant) -> Operation {
+        let rng = &mut self.rng;
+        let key = self.workload.keys.next(rng);
+        let task = match self.workload.mix.pick(rng.random_range(0..100)) {
+            OperationKind::Put => Task::Put(self.workload.values.next(rng)),
+            OperationKind::Get => Task::Get,
+            OperationKind::Modify => Task::Modify(self.workload.values.next(rng)),
         };
         Operation::new(key, task, due)
     }
 
-    fn count(&mut self, pace: &Pace, tally: &mut Tally) {
-        let window = pace.window();
+    fn record_batch(&mut self, pacer: &Pacer, tally: &mut Tally) {
+        let window = pacer.window();
         for operation in self.batch.drain(..) {
-            let part = operation.task.part();
-            let Some((answered, outcome)) = operation.answer else { continue };
-            let latency = answered.saturating_duration_since(operation.due);
-            if window.has(answered) {
-                let since = answered - window.from;
-                let slot = (since.as_nanos() / self.work.slot.as_nanos().max(1)) as usize;
-                tally.count_in_slot(slot, latency, outcome.is_ok());
+            let kind = operation.task.kind();
+            let Some((completed_at, outcome)) = operation.completion else { continue };
+            let latency = completed_at.saturating_duration_since(operation.due);
+            if window.contains(completed_at) {
+                let offset = completed_at - window.start;
+                let slot = (offset.as_nanos() / self.workload.slot.as_nanos().max(1)) as usize;
+                tally.record_in_slot(slot, latency, outcome.is_ok());
             }
-            if pace.counts(operation.due, answered) {
-                tally.count(part, latency, outcome);
+            if pacer.is_measured(operation.due, completed_at) {
+                tally.record(kind, latency, outcome);
             }
         }
     }
 }
 
 fn succeeded(operation: &Operation) -> bool {
-    matches!(&operation.answer, Some((_, Ok(()))))
+    matches!(&operation.completion, Some((_, Ok(()))))
 }
 
 fn is_absent(operation: &Operation) -> bool {
-    matches!(&operation.answer, Some((_, Err(kind))) if kind == NOT_FOUND)
+    matches!(&operation.completion, Some((_, Err(kind))) if kind == NOT_FOUND)
 }
 
 #[cfg(test)]

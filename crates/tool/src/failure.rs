@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use stator_client::{ClientError, Outcome};
 
-pub type Ended = Result<Exit, Failure>;
+pub type CommandResult = Result<Exit, Failure>;
 
 /// Exit statuses, which are fixed, since scripts depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    Done,
+    Success,
     /// The command failed or was refused: nothing was written.
     Failed,
     /// The command line or the configuration is invalid.
@@ -24,20 +24,20 @@ pub enum Exit {
     /// A condition did not hold: nothing was written.
     ConditionFailed,
     /// That of a command which this one has run.
-    Of(u8),
+    Child(u8),
 }
 
 impl Exit {
     pub const fn status(self) -> u8 {
         match self {
-            Self::Done => 0,
+            Self::Success => 0,
             Self::Failed => 1,
             Self::Usage => 2,
             Self::Indeterminate => 3,
             Self::NotFound => 4,
             Self::Siblings => 5,
             Self::ConditionFailed => 6,
-            Self::Of(status) => status,
+            Self::Child(status) => status,
         }
     }
 }
@@ -52,14 +52,14 @@ impl From<Exit> for ExitCode {
 #[derive(Debug)]
 pub struct Failure {
     cause: String,
-    next: Option<String>,
+    advice: Option<String>,
     exit: Exit,
 }
 
 impl Failure {
     /// A failure with exit status 1.
     pub fn new(cause: impl Display) -> Self {
-        Self { cause: cause.to_string(), next: None, exit: Exit::Failed }
+        Self { cause: cause.to_string(), advice: None, exit: Exit::Failed }
     }
 
     /// An invalid command line or configuration.
@@ -69,15 +69,15 @@ impl Failure {
 
     /// The silent end of a command whose output is no longer read, for instance by `head`. This is no
     /// failure.
-    pub fn reader_gone() -> Self {
-        Self { cause: String::new(), next: None, exit: Exit::Done }
+    pub fn broken_pipe() -> Self {
+        Self { cause: String::new(), advice: None, exit: Exit::Success }
     }
 
-    pub fn try_next(self, next: impl Display) -> Self {
-        Self { next: Some(next.to_string()), ..self }
+    pub fn with_advice(self, advice: impl Display) -> Self {
+        Self { advice: Some(advice.to_string()), ..self }
     }
 
-    pub fn exit_with(self, exit: Exit) -> Self {
+    pub fn with_exit(self, exit: Exit) -> Self {
         Self { exit, ..self }
     }
 
@@ -91,12 +91,12 @@ impl Failure {
 
     /// What to try next, if there is advice.
     pub fn advice(&self) -> Option<&str> {
-        self.next.as_deref()
+        self.advice.as_deref()
     }
 }
 
 /// Headers that nodes name in their reasons, and the flags that set them.
-const FLAGS: [(&str, &str); 4] = [
+const HEADER_FLAGS: [(&str, &str); 4] = [
     ("Stator-Context", "--context"),
     ("Stator-TTL", "--ttl"),
     ("Stator-Meta-*", "--meta"),
@@ -105,20 +105,21 @@ const FLAGS: [(&str, &str); 4] = [
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        let doubt = error.outcome() == Outcome::Indeterminate;
-        let cause = if doubt {
+        let is_indeterminate = error.outcome() == Outcome::Indeterminate;
+        let cause = if is_indeterminate {
             format!("{error}; the outcome is indeterminate: the write may appear later")
         } else {
             error.to_string()
         };
-        let cause = FLAGS.iter().fold(cause, |cause, (header, flag)| cause.replace(header, flag));
+        let cause =
+            HEADER_FLAGS.iter().fold(cause, |cause, (header, flag)| cause.replace(header, flag));
         let exit = match &error {
-            _ if doubt => Exit::Indeterminate,
+            _ if is_indeterminate => Exit::Indeterminate,
             ClientError::Problem(problem) if problem.slug == "not-found" => Exit::NotFound,
             ClientError::Problem(problem) if problem.status == 412 => Exit::ConditionFailed,
             _ => Exit::Failed,
         };
-        Self { cause, next: error.advice(), exit }
+        Self { cause, advice: error.advice(), exit }
     }
 }
 

@@ -10,22 +10,22 @@ use crate::failure::Failure;
 
 /// The bytes that a percent-encoded text stands for.
 pub fn from_percent(text: &OsStr) -> Result<Bytes, Failure> {
-    let given = text.as_bytes();
+    let input = text.as_bytes();
     // Listings over HTTP name the keys `.` and `..` like this: no URL's path can carry them.
-    let is_dots = matches!(given, b"?key=%2E" | b"?key=%2E%2E");
-    let given = if is_dots { &given[5..] } else { given };
-    decode(given, Decoder::Percent).map_err(|what| invalid(text, &what))
+    let is_dots = matches!(input, b"?key=%2E" | b"?key=%2E%2E");
+    let input = if is_dots { &input[5..] } else { input };
+    decode(input, Decoder::Percent).map_err(|reason| invalid(text, &reason))
 }
 
 /// The bytes that pairs of hexadecimal digits stand for.
 pub fn from_hex(text: &OsStr) -> Result<Bytes, Failure> {
-    decode(text.as_bytes(), Decoder::Hex).map_err(|what| invalid(text, &what))
+    decode(text.as_bytes(), Decoder::Hex).map_err(|reason| invalid(text, &reason))
 }
 
-fn invalid(text: &OsStr, what: &str) -> Failure {
-    let typed = text.to_string_lossy();
-    Failure::usage(format!("{typed:?} is not a key in this format: {what}"))
-        .try_next("choose the matching --key-format: raw, percent or hex")
+fn invalid(text: &OsStr, reason: &str) -> Failure {
+    let input = text.to_string_lossy();
+    Failure::usage(format!("{input:?} is not a key in this format: {reason}"))
+        .with_advice("choose the matching --key-format: raw, percent or hex")
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,24 +34,24 @@ enum Decoder {
     Hex,
 }
 
-fn decode(given: &[u8], decoder: Decoder) -> Result<Bytes, String> {
-    let mut bytes = Vec::with_capacity(given.len());
-    let mut rest = given;
-    while let Some((&first, after)) = rest.split_first() {
+fn decode(input: &[u8], decoder: Decoder) -> Result<Bytes, String> {
+    let mut bytes = Vec::with_capacity(input.len());
+    let mut rest = input;
+    while let Some((&first, tail)) = rest.split_first() {
         if decoder == Decoder::Percent && first != b'%' {
             bytes.push(first);
-            rest = after;
+            rest = tail;
             continue;
         }
-        let digits = if decoder == Decoder::Percent { after } else { rest };
-        let Some((pair, after)) = digits.split_at_checked(2) else {
+        let digits = if decoder == Decoder::Percent { tail } else { rest };
+        let Some((pair, tail)) = digits.split_at_checked(2) else {
             return Err("the last byte is incomplete".to_owned());
         };
         let (Some(high), Some(low)) = (digit(pair[0]), digit(pair[1])) else {
             return Err(format!("\"{}\" is not two hexadecimal digits", pair.escape_ascii()));
         };
         bytes.push(high << 4 | low);
-        rest = after;
+        rest = tail;
     }
     Ok(bytes.into())
 }
@@ -62,7 +62,7 @@ fn digit(byte: u8) -> Option<u8> {
 
 /// Shows a key for people: text as it is, and what can't be seen (and `%`) percent-encoded. What is
 /// shown can be given back with `--key-format percent`, and as it is where it has no `%`.
-pub fn show(key: &[u8]) -> String {
+pub fn format_key(key: &[u8]) -> String {
     let mut text = String::with_capacity(key.len());
     let encode = |text: &mut String, bytes: &[u8]| {
         for byte in bytes {
@@ -70,11 +70,11 @@ pub fn show(key: &[u8]) -> String {
         }
     };
     for chunk in key.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            if is_seen(letter) {
-                text.push(letter);
+        for c in chunk.valid().chars() {
+            if is_printable(c) {
+                text.push(c);
             } else {
-                encode(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes());
+                encode(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes());
             }
         }
         encode(&mut text, chunk.invalid());
@@ -88,13 +88,13 @@ pub fn show(key: &[u8]) -> String {
 }
 
 /// Whether a letter is seen for what it is, and stays what it is when it is copied.
-fn is_seen(letter: char) -> bool {
-    let is_blank = letter.is_whitespace() && letter != ' ';
+fn is_printable(c: char) -> bool {
+    let is_blank = c.is_whitespace() && c != ' ';
     let is_hidden = matches!(
-        letter,
+        c,
         '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
             | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}'
             | '\u{e0000}'..='\u{e007f}'
     );
-    letter != '%' && !letter.is_control() && !is_blank && !is_hidden
+    c != '%' && !c.is_control() && !is_blank && !is_hidden
 }

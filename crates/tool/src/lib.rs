@@ -2,10 +2,10 @@
 //! prints or parses flags.
 //!
 //! ```text
-//! failure  exit statuses; the cause of a failure and what to try next
+//! failure  exit statuses; a failure's cause and advice
 //! keys     keys as text
 //! text     sizes, lists of partitions and times to live as text
-//! survey   asks every member of a cluster about itself
+//! survey   queries every member of a cluster for its status
 //! owners   the members' own copies of an object
 //! wire     connections to servers, plain or with TLS
 //! ```

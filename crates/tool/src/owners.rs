@@ -19,11 +19,12 @@ pub struct Owners {
 
 impl Owners {
     /// Asks this node for the members, and keeps those that answer.
-    pub async fn find(client: &Client) -> Result<Self, ClientError> {
-        let answering: Vec<MemberDocument> = match survey::ask_all(client, Detail::Sums).await {
+    pub async fn discover(client: &Client) -> Result<Self, ClientError> {
+        let reachable: Vec<MemberDocument> = match survey::query_status(client, Detail::Sums).await
+        {
             Ok(survey) => {
-                let answering = survey.nodes.into_iter().filter(|node| node.said.is_ok());
-                answering.map(|node| node.member).collect()
+                let reachable = survey.nodes.into_iter().filter(|node| node.response.is_ok());
+                reachable.map(|node| node.member).collect()
             }
             // Whoever may not see the state of the cluster may still export.
             Err(ClientError::Problem(problem)) if problem.status == 403 => {
@@ -31,7 +32,7 @@ impl Owners {
             }
             Err(error) => return Err(error),
         };
-        let members = answering.into_iter().filter_map(|member| {
+        let members = reachable.into_iter().filter_map(|member| {
             let endpoint = client.endpoint().of_member(&member.http).ok()?;
             Some((member.id, Client::new(endpoint)))
         });
@@ -40,40 +41,42 @@ impl Owners {
 
     /// What each replica of the object has, without replicas that can't be asked.
     pub async fn copies(&self, name: ObjectName<'_>) -> Result<Vec<ReplicaDocument>, String> {
-        let located = self.client.locate(name).await.map_err(|error| error.to_string())?;
+        let location = self.client.locate(name).await.map_err(|error| error.to_string())?;
         let mut copies = Vec::new();
-        let mut why = "none of its replicas can be reached".to_owned();
-        for owner in &located.primaries {
+        let mut reason = "none of its replicas can be reached".to_owned();
+        for owner in &location.primaries {
             let Some(member) = self.members.get(&owner.id) else { continue };
             match member.replica(name).await {
                 Ok(copy) if copy.counts => copies.push(copy),
-                Ok(copy) => why = format!("{} is still being refilled: try again later", copy.name),
-                Err(error) => why = error.to_string(),
+                Ok(copy) => {
+                    reason = format!("{} is still being refilled: try again later", copy.name)
+                }
+                Err(error) => reason = error.to_string(),
             }
         }
-        if copies.is_empty() { Err(why) } else { Ok(copies) }
+        if copies.is_empty() { Err(reason) } else { Ok(copies) }
     }
 
     /// When the object that a get has found expires, in RFC 3339; none if never.
     pub async fn expiry(
         &self,
         name: ObjectName<'_>,
-        found: &Head,
+        head: &Head,
     ) -> Result<Option<String>, String> {
         // The entity tag of an object with one version is the digest of its state. The first node
         // usually has that state, and then no other one has to be asked.
-        let tag = found.etag.as_deref().unwrap_or_default().trim_matches('"');
-        let own = self.client.replica(name).await.map_err(|error| error.to_string())?;
-        if let Some(state) = own.state.filter(|state| state.digest == tag) {
+        let tag = head.etag.as_deref().unwrap_or_default().trim_matches('"');
+        let local = self.client.replica(name).await.map_err(|error| error.to_string())?;
+        if let Some(state) = local.state.filter(|state| state.digest == tag) {
             return Ok(state.siblings.into_iter().find_map(|version| version.expires_at));
         }
         let now = human::rfc3339(SystemTime::now());
-        let lives = |version: &VersionDocument| {
+        let is_live = |version: &VersionDocument| {
             !version.deleted && version.expires_at.as_ref().is_none_or(|at| *at > now)
         };
         let states = self.copies(name).await?.into_iter().filter_map(|copy| copy.state);
-        let living = states.flat_map(|state| state.siblings).filter(lives);
-        let newest = living.max_by(|one, other| one.written_at.cmp(&other.written_at));
+        let live_versions = states.flat_map(|state| state.siblings).filter(is_live);
+        let newest = live_versions.max_by(|a, b| a.written_at.cmp(&b.written_at));
         Ok(newest.ok_or("none of its replicas has it any more")?.expires_at)
     }
 }

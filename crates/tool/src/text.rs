@@ -5,7 +5,7 @@ use std::time::Duration;
 use stator_client::human;
 
 /// How many partitions, or ranges of them, are listed for people.
-const NAMED: usize = 8;
+const MAX_LISTED_RANGES: usize = 8;
 
 /// Formats a number of bytes for people, in powers of 1024.
 pub fn size(bytes: u64) -> String {
@@ -21,16 +21,16 @@ pub fn size(bytes: u64) -> String {
 
 /// Formats partitions as `0-7, 12, 14 and 3 more`.
 pub fn ranges(partitions: &[u32]) -> String {
-    let mut ranges = partitions.chunk_by(|one, next| one + 1 == *next);
-    let named: Vec<String> = (ranges.by_ref().take(NAMED))
+    let mut ranges = partitions.chunk_by(|prev, next| prev + 1 == *next);
+    let parts: Vec<String> = (ranges.by_ref().take(MAX_LISTED_RANGES))
         .map(|range| match range {
             [first, .., last] => format!("{first}-{last}"),
-            one => one.iter().map(u32::to_string).collect(),
+            single => single.iter().map(u32::to_string).collect(),
         })
         .collect();
-    let more: usize = ranges.map(<[u32]>::len).sum();
-    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-    named.join(", ") + &more
+    let remaining: usize = ranges.map(<[u32]>::len).sum();
+    let suffix = if remaining == 0 { String::new() } else { format!(" and {remaining} more") };
+    parts.join(", ") + &suffix
 }
 
 /// Parses a time to live, which is stored in whole seconds.

@@ -14,10 +14,10 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-pub type Wire = Box<dyn Duplex>;
+pub type BoxedStream = Box<dyn Duplex>;
 
 /// Connects to `host:port`.
-pub async fn connect(address: &str, tls: Option<&Tls>) -> io::Result<Wire> {
+pub async fn connect(address: &str, tls: Option<&Tls>) -> io::Result<BoxedStream> {
     let stream = TcpStream::connect(address).await?;
     let _ = stream.set_nodelay(true);
     let Some(tls) = tls else { return Ok(Box::new(stream)) };

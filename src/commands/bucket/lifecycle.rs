@@ -13,30 +13,30 @@ use stator_client::human::counted;
 
 use crate::cli::{Connection, CopyArgs};
 use crate::commands::files::{self, Bar};
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::output;
 use crate::signals::StopSignals;
 
 const AGAIN: &str = "run the same copy again: objects that are equal are skipped";
 
-pub(super) async fn copy(args: CopyArgs) -> Ended {
+pub(super) async fn copy(args: CopyArgs) -> CommandResult {
     super::is_a_name(&args.target.to_string_lossy())?;
     if args.source == args.target {
         return Err(Failure::usage("the source and the target are the same bucket")
-            .try_next("copy it to a new name, drop it, and copy it back"));
+            .with_advice("copy it to a new name, drop it, and copy it back"));
     }
     let client = args.connection.with_failover(args.connection.administrator().await?).await?;
     let [source, target] =
         [&args.source, &args.target].map(|name| Bytes::copy_from_slice(name.as_bytes()));
-    let copy = BucketCopy { client, source, target, jobs: args.jobs.get(), follows: args.follow };
+    let copy = BucketCopy { client, source, target, jobs: args.jobs.get(), follow: args.follow };
     copy.prepare(super::parse(&args.settings)).await?;
     let (stop, bar) = (StopSignals::listen()?.first(), Bar::new(None));
     let (mut totals, started) = (Totals::default(), Instant::now());
     tokio::select! {
     done = copy.run(&mut totals, &bar) => done?,
     Ok(signal) = stop => if !args.follow {
-    return Err(Failure::new(format!("{signal}: the copy is not complete")).try_next(AGAIN));
+    return Err(Failure::new(format!("{signal}: the copy is not complete")).with_advice(AGAIN));
     },
     }
     drop(bar);
@@ -50,17 +50,17 @@ pub(super) async fn copy(args: CopyArgs) -> Ended {
     if totals.failed > 0 {
         let failure =
             Failure::new(format!("{} could not be copied", counted(totals.failed, "object")));
-        return Err(failure.try_next(format!("correct what is named above, and {AGAIN}")));
+        return Err(failure.with_advice(format!("correct what is named above, and {AGAIN}")));
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 pub(super) async fn drop_bucket(
     bucket: &[u8],
     is_confirmed: bool,
     connection: &Connection,
-) -> Ended {
-    let (client, name) = (connection.administrator().await?, show(bucket));
+) -> CommandResult {
+    let (client, name) = (connection.administrator().await?, format_key(bucket));
     if !is_confirmed {
         confirm(&client, &name).await?;
     }
@@ -70,7 +70,7 @@ pub(super) async fn drop_bucket(
     } else {
         output::line(&format!("dropped {name}; the nodes free its space in the background"))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Has the user type the bucket's name.
@@ -87,7 +87,7 @@ async fn confirm(client: &Client, name: &str) -> Result<(), Failure> {
     );
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(format!("{warning}; nothing was dropped yet"))
-            .try_next("add --yes to confirm"));
+            .with_advice("add --yes to confirm"));
     }
     anstream::eprint!("warning: {warning}. Type its name to confirm: ");
     let mut typed = String::new();
@@ -97,7 +97,7 @@ async fn confirm(client: &Client, name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn make_strong(database: u8, connection: &Connection) -> Ended {
+pub(super) async fn make_strong(database: u8, connection: &Connection) -> CommandResult {
     connection.administrator().await?.make_strong(database).await?;
     let bucket = format!("strong.redis.{database}");
     if connection.json {
@@ -107,5 +107,5 @@ pub(super) async fn make_strong(database: u8, connection: &Connection) -> Ended 
             "Redis database {database} is strong. Its bucket is {bucket}, which needs rights and limits of its own"
         ))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

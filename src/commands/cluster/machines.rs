@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_client::{Client, ClientError, Detail, NodeReport};
 use stator_core::time::MAX_CLOCK_SKEW;
-use stator_tool::survey::{Survey, ask_for_reports};
+use stator_tool::survey::{Survey, query_reports};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]
@@ -54,8 +54,8 @@ fn faults_in(reports: &[&NodeReport]) -> Vec<MachineFault> {
 
 /// Asks all nodes for their condition.
 pub(super) async fn survey(first: &Client) -> Result<(Survey, Vec<MachineFault>), ClientError> {
-    let reports = ask_for_reports(first, Detail::Sums).await?;
-    let faults = faults_in(&reports.answers().collect::<Vec<_>>());
+    let reports = query_reports(first, Detail::Sums).await?;
+    let faults = faults_in(&reports.responses().collect::<Vec<_>>());
     Ok((reports.into(), faults))
 }
 

@@ -8,14 +8,14 @@ use stator_client::human::{counted, name_list, natural_order};
 use stator_client::{PlanChange, PlanDocument};
 
 use crate::cli::Connection;
-use crate::failure::{Ended, Exit};
+use crate::failure::{CommandResult, Exit};
 use crate::output;
 
-pub(super) async fn run(connection: Connection) -> Ended {
+pub(super) async fn run(connection: Connection) -> CommandResult {
     let mut plan = connection.client().await?.plan().await?;
     if connection.json {
         output::json(&plan)?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     if plan.changes.is_empty() {
         for warning in &plan.warnings {
@@ -24,7 +24,7 @@ pub(super) async fn run(connection: Connection) -> Ended {
         output::line(
             "nothing is staged: start a node with `stator serve --join`, or stage a change",
         )?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let (dangers, warnings): (Vec<&String>, Vec<&String>) =
         plan.warnings.iter().partition(|warning| warning.starts_with("DANGER"));
@@ -63,7 +63,7 @@ pub(super) async fn run(connection: Connection) -> Ended {
         output::line(&format!("warning: {warning}"))?;
     }
     output::line(&format!("commit it with: {}", command(&plan)))?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The command that commits exactly this plan. Scripts expect the version behind the other flags.

@@ -25,8 +25,8 @@ use tokio::sync::Mutex;
 
 use crate::cli::Connection;
 use crate::commands::files;
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::format_key;
 use crate::output;
 
 const JOBS: usize = 16;
@@ -65,22 +65,22 @@ struct Rescue {
 }
 
 /// Copies data that only exists in this data directory back to the cluster.
-pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection) -> Ended {
+pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection) -> CommandResult {
     let client = connection.administrator().await?;
     client.ready().await?;
     let mut remains = OfflineStore::open(data).map_err(|error| {
         Failure::new(error.to_string())
-            .try_next("stop the node, and name its data directory with --data")
+            .with_advice("stop the node, and name its data directory with --data")
     })?;
     let members = client.cluster().await?.members;
     if members.iter().any(|member| member.id == remains.id() && member.state != "removed") {
         let text = format!("{} is a member of the cluster, so its data is not lost", remains.name);
-        return Err(Failure::new(text).try_next("start the node again"));
+        return Err(Failure::new(text).with_advice("start the node again"));
     }
     if let Some(gap) = remains.gap {
         anstream::eprintln!("warning: {gap}; the rest is rescued");
     }
-    let owners = Owners::find(&client).await?;
+    let owners = Owners::discover(&client).await?;
     let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = WallTime::from_millis(since_epoch.as_millis() as u64);
     let rescue = Rescue { client, owners, with_doubtful, now, drops: Mutex::default() };
@@ -128,8 +128,9 @@ struct Found {
 impl Rescue {
     async fn bring_back(&self, object: OfflineObject) -> (String, Result<Found, String>) {
         let (bucket, key) = (object.key.bucket().as_bytes(), object.key.key().as_bytes());
-        let member = object.key.member().map(|(_, name)| format!(", member {}", show(&name)));
-        let shown = format!("{}/{}{}", show(bucket), show(key), member.unwrap_or_default());
+        let member = object.key.member().map(|(_, name)| format!(", member {}", format_key(&name)));
+        let shown =
+            format!("{}/{}{}", format_key(bucket), format_key(key), member.unwrap_or_default());
         let found = self.put_unseen(ObjectName { bucket, key }, &object).await;
         (shown, found)
     }
@@ -175,7 +176,7 @@ impl Rescue {
         if let Some(drops) = known.get(bucket) {
             return Ok(*drops);
         }
-        let found = stator_backup::retried(|| self.client.bucket(bucket)).await?;
+        let found = stator_backup::retry(|| self.client.bucket(bucket)).await?;
         let drops = found.get("drops").and_then(serde_json::Value::as_u64).unwrap_or(0);
         Ok(*known.entry(bucket.to_vec()).or_insert(drops))
     }
@@ -184,7 +185,7 @@ impl Rescue {
         let row = Seen { round: object.round, generation: None, state: state.clone() };
         let mut request = RescueRequest::new(&object.key, &row);
         request.with_doubtful = self.with_doubtful;
-        match stator_backup::retried(|| self.client.rescue(&request)).await {
+        match stator_backup::retry(|| self.client.rescue(&request)).await {
             Ok(RescueResponse::Known) => Ok(Found::default()),
             Ok(RescueResponse::Merged) => Ok(Found { put_back: 1, doubtful: 0 }),
             Ok(RescueResponse::MayBeCounted) if self.with_doubtful => {
@@ -225,7 +226,7 @@ impl Rescue {
             expiry: expires_at.map_or(Expiry::Never, |at| Expiry::At(SystemTime::UNIX_EPOCH + at)),
         };
         let expiry = value.expiry;
-        match stator_backup::retried(|| self.client.store(name, value.clone(), None)).await {
+        match stator_backup::retry(|| self.client.store(name, value.clone(), None)).await {
             // It has expired during the rescue.
             Err(_) if matches!(expiry, Expiry::At(at) if at <= SystemTime::now()) => Ok(false),
             stored => stored.map(|_| true),
@@ -272,7 +273,7 @@ fn judge(
     }
 }
 
-fn report(totals: &Totals, json: bool) -> Ended {
+fn report(totals: &Totals, json: bool) -> CommandResult {
     if json {
         output::json(totals)?;
     } else {
@@ -290,14 +291,14 @@ fn report(totals: &Totals, json: bool) -> Ended {
     }
     let lost = totals.failed + totals.unreadable;
     if lost == 0 {
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let nameless = match totals.unreadable {
         0 => String::new(),
         some => format!(", {some} of them so damaged that their names are unknown"),
     };
     let text = format!("{lost} objects could not be restored{nameless}");
-    Err(Failure::new(text).try_next("run the command again: restored objects are skipped"))
+    Err(Failure::new(text).with_advice("run the command again: restored objects are skipped"))
 }
 
 #[cfg(test)]

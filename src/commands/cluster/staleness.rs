@@ -3,33 +3,34 @@
 use serde_json::{Value, json};
 use stator_client::human::natural_order;
 use stator_client::{Client, EstimateDocument, SpreadDocument, StalenessDocument, StalenessQuery};
-use stator_tool::survey::{Survey, Surveyed, ask_each};
+use stator_tool::survey::{Survey, SurveyEntry, query_all};
 
 use crate::cli::Connection;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
 /// Asks every member and shows their joint estimate.
-pub(super) async fn run(query: StalenessQuery, connection: Connection) -> Ended {
+pub(super) async fn run(query: StalenessQuery, connection: Connection) -> CommandResult {
     let client = connection.client().await?;
     // An invalid query is reported once here, not as a fault of every node.
     client.staleness(&query).await?;
     let question = async |client: Client| client.staleness(&query).await;
-    let mut survey = ask_each(&client, question, |said| (&said.id, &said.node)).await?;
-    let estimates = EstimateDocument::together(survey.answers());
+    let mut survey = query_all(&client, question, |said| (&said.id, &said.node)).await?;
+    let estimates = EstimateDocument::together(survey.responses());
     if connection.json {
         output::json(&document(&survey, &estimates))?;
     } else {
         survey.nodes.sort_by(|one, other| natural_order(&one.member.name, &other.member.name));
         print(&survey, &estimates)?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// The joint estimates as `estimates`, and each member's own document, or the error if it could not be
 /// asked.
 fn document(survey: &Survey<StalenessDocument>, estimates: &[EstimateDocument]) -> Value {
-    let told = |Surveyed { member, said }: &Surveyed<StalenessDocument>| match said {
+    let told = |SurveyEntry { member, response: said }: &SurveyEntry<StalenessDocument>| match said
+    {
         Ok(said) => json!(said),
         Err(cause) => json!({ "node": member.name, "id": member.id, "error": cause }),
     };
@@ -59,12 +60,12 @@ fn print(
     output::line("")?;
     let mut table =
         output::table(["name", "puts measured", "own sync", "round trip to slowest", "its sync"]);
-    for node in survey.answers() {
+    for node in survey.responses() {
         table.add_row(delays(node));
     }
     output::print_table(&table)?;
     for node in &survey.nodes {
-        if let Err(cause) = &node.said {
+        if let Err(cause) = &node.response {
             output::line(&format!("{} can't be queried: {cause}", node.member.name))?;
         }
     }

@@ -12,14 +12,14 @@ use stator_client::{
     Client, ClusterDocument, EnduresDocument, Health, HintsDocument, LossesDocument,
     MemberDocument, NodeDocument, PlanChange, UnderReplicatedDocument,
 };
-use stator_tool::survey::{Survey, Surveyed};
+use stator_tool::survey::{Survey, SurveyEntry};
 
 use super::legacy::{self, LegacyBucket};
 use super::machines::{self, MachineFault};
 use super::zones;
 use crate::cli::StatusArgs;
 use crate::connection::choose;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
 const AGAIN: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ enum Layout {
 }
 
 /// Shows the members and their state; with `watch`, repeatedly.
-pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Ended {
+pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> CommandResult {
     let endpoints = connection.endpoints().await?;
     loop {
         let client = choose(&endpoints).await?;
@@ -55,7 +55,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> En
             print_members(survey, layout, &legacy)?;
         }
         if !watch {
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
         tokio::time::sleep(AGAIN).await;
     }
@@ -66,7 +66,7 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> En
 fn document(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -> Value {
     let mut document = json!(survey.cluster);
     let mut members = Vec::new();
-    for Surveyed { member, said } in &survey.nodes {
+    for SurveyEntry { member, response: said } in &survey.nodes {
         let mut told = json!(member);
         match said {
             Ok(node) => {
@@ -88,7 +88,7 @@ fn document(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -
 }
 
 fn reports(survey: &Survey) -> impl Iterator<Item = Result<&NodeDocument, &str>> {
-    survey.nodes.iter().map(|node| node.said.as_ref().map_err(String::as_str))
+    survey.nodes.iter().map(|node| node.response.as_ref().map_err(String::as_str))
 }
 
 /// The ids of the members whose replacement or removal is staged. That matters only while one is down, and the status
@@ -142,14 +142,14 @@ fn print_nodes(survey: &Survey) -> Result<(), Failure> {
         "scrubbed",
     ]);
     for node in &survey.nodes {
-        if let Ok(said) = &node.said {
+        if let Ok(said) = &node.response {
             table.add_row(work(&node.member, said));
         }
     }
     output::print_table(&table)?;
     output::line("")?;
     for node in &survey.nodes {
-        if let Err(cause) = &node.said {
+        if let Err(cause) = &node.response {
             output::line(&format!("{} can't be queried: {cause}", node.member.name))?;
         }
     }
@@ -167,7 +167,7 @@ fn print_members(
         Layout::Zones => output::line(&zones::summary(&survey.nodes))?,
     }
     for node in &survey.nodes {
-        let (name, Ok(said)) = (&node.member.name, &node.said) else { continue };
+        let (name, Ok(said)) = (&node.member.name, &node.response) else { continue };
         if said.disk_reserved && layout == Layout::Nodes {
             output::line(&format!("{name} takes no new values: its disk is nearly full"))?;
         }
@@ -176,9 +176,10 @@ fn print_members(
         }
     }
     let those = |is_open: fn(&NodeDocument) -> bool| {
-        let nodes = survey.nodes.iter().filter(|node| node.said.as_ref().is_ok_and(is_open));
+        let nodes = survey.nodes.iter().filter(|node| node.response.as_ref().is_ok_and(is_open));
         let names: Vec<&str> = nodes.map(|node| &*node.member.name).collect();
-        if layout == Layout::Zones && names.len() == survey.answers().count() && !names.is_empty() {
+        if layout == Layout::Zones && names.len() == survey.responses().count() && !names.is_empty()
+        {
             return "every node that answered".to_owned();
         }
         name_list(names)
@@ -242,7 +243,7 @@ fn ring(cluster: &ClusterDocument) -> String {
     }
 }
 
-fn row(node: &Surveyed) -> [String; 9] {
+fn row(node: &SurveyEntry) -> [String; 9] {
     let member = &node.member;
     [
         member.name.clone(),
@@ -253,7 +254,7 @@ fn row(node: &Surveyed) -> [String; 9] {
         member.state.clone(),
         suspicion(member.phi),
         output::percent(member.share),
-        node.said.as_ref().map_or_else(|_| "?".to_owned(), |said| held(said).to_string()),
+        node.response.as_ref().map_or_else(|_| "?".to_owned(), |said| held(said).to_string()),
     ]
 }
 

@@ -45,7 +45,7 @@ pub(super) async fn until_settled(
             Err(error) if is_denied(&error) || answered.elapsed() >= MAX_OUTAGE => {
                 let text =
                     format!("can't learn whether ring version {version} is settled: {error}");
-                return Err(Failure::new(text).try_next(ADVICE));
+                return Err(Failure::new(text).with_advice(ADVICE));
             }
             Err(error) => {
                 nodes.rotate_left(1);
@@ -55,7 +55,7 @@ pub(super) async fn until_settled(
         if began.elapsed() >= timeout {
             let timeout = humantime::format_duration(timeout);
             let text = format!("ring version {version} is not settled after {timeout}: {state}");
-            return Err(Failure::new(text).try_next(ADVICE));
+            return Err(Failure::new(text).with_advice(ADVICE));
         }
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();

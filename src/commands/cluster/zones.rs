@@ -2,18 +2,18 @@
 
 use stator_client::zones::by_zone;
 use stator_client::{NodeDocument, needing_attention};
-use stator_tool::survey::Surveyed;
+use stator_tool::survey::SurveyEntry;
 
 use crate::output;
 
-pub(super) fn summary(nodes: &[Surveyed]) -> String {
+pub(super) fn summary(nodes: &[SurveyEntry]) -> String {
     let mut table = output::table(["zone", "nodes", "up", "down", "share", "on disk", "hints"]);
     for (zone, nodes) in by_zone(nodes.iter().map(|node| (&*node.member.zone, node))) {
         table.add_row(row(zone, &nodes));
     }
     let mut lines = vec![table.trim_fmt(), String::new()];
     let reports =
-        nodes.iter().map(|node| (&node.member, node.said.as_ref().map_err(String::as_str)));
+        nodes.iter().map(|node| (&node.member, node.response.as_ref().map_err(String::as_str)));
     for (problem, names) in needing_attention(reports) {
         lines.push(format!("{problem}: {}", names.join(", ")));
     }
@@ -21,10 +21,10 @@ pub(super) fn summary(nodes: &[Surveyed]) -> String {
     lines.join("\n")
 }
 
-fn row(zone: &str, nodes: &[&Surveyed]) -> [String; 7] {
+fn row(zone: &str, nodes: &[&SurveyEntry]) -> [String; 7] {
     let in_state = |state: &str| nodes.iter().filter(|node| node.member.state == state).count();
     let total = |of: fn(&NodeDocument) -> u64, show: fn(u64) -> String| {
-        let known = nodes.iter().filter_map(|node| node.said.as_ref().ok()).map(of);
+        let known = nodes.iter().filter_map(|node| node.response.as_ref().ok()).map(of);
         known.reduce(u64::saturating_add).map_or_else(|| "?".to_owned(), show)
     };
     [
@@ -59,9 +59,12 @@ mod tests {
                 ..NodeDocument::default()
             };
             let said = if is_down { Err("refused".to_owned()) } else { Ok(report) };
-            Surveyed { member: serde_json::from_value(member).expect("a member"), said }
+            SurveyEntry {
+                member: serde_json::from_value(member).expect("a member"),
+                response: said,
+            }
         };
-        let nodes: Vec<Surveyed> = (1..=15).map(node).collect();
+        let nodes: Vec<SurveyEntry> = (1..=15).map(node).collect();
         assert_eq!(
             summary(&nodes).lines().collect::<Vec<_>>(),
             [

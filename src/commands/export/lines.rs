@@ -14,8 +14,8 @@ use stator_client::human::counted;
 use crate::cli::{ExportArgs, Format};
 use crate::commands::bucket::{incomplete, note_empty};
 use crate::commands::files::{self, Bar};
-use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::{KeyFormat, show};
+use crate::failure::{CommandResult, Exit, Failure};
+use crate::key_format::{KeyFormat, format_key};
 use crate::output;
 use crate::signals::StopSignals;
 
@@ -30,7 +30,7 @@ pub(super) fn are_wanted(args: &ExportArgs) -> bool {
 }
 
 /// Writes every object of the bucket, or of all buckets.
-pub(super) async fn run(args: ExportArgs) -> Ended {
+pub(super) async fn run(args: ExportArgs) -> CommandResult {
     let started = Instant::now();
     let client = args.connection.client().await?;
     let defaults = properties::defaults(&client).await?;
@@ -53,7 +53,7 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
         totals: Totals::default(),
     };
     for (bucket, properties) in &buckets {
-        export.bucket(bucket, properties).await?;
+        export.export_bucket(bucket, properties).await?;
     }
     let Export { target, progress, mut totals, .. } = export;
     let is_stdout = matches!(target, Target::Stdout(_));
@@ -67,7 +67,7 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
             return Err(Failure::usage(format!(
                 "there is no bucket {bucket}, so {file} was left as it is"
             ))
-            .try_next("`stator bucket list` shows all buckets"));
+            .with_advice("`stator bucket list` shows all buckets"));
         }
         note_empty(&bucket);
     }
@@ -79,7 +79,7 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
     report(&totals, is_stdout, args.connection.json)?;
     match list.filter(|list| !list.complete) {
         Some(list) => Err(incomplete(&list.not_asked)),
-        None => Ok(Exit::Done),
+        None => Ok(Exit::Success),
     }
 }
 
@@ -88,7 +88,7 @@ fn note_properties(bucket: &Bytes, properties: &BucketDocument, defaults: &Bucke
     let chosen = properties::settings(properties, defaults);
     // Whoever may not ask for the defaults can't know what was chosen.
     if !chosen.is_empty() && !defaults.is_empty() {
-        let bucket = show(bucket);
+        let bucket = format_key(bucket);
         anstream::eprintln!(
             "note: JSON Lines don't have the properties of the bucket {bucket}; before an import \
              into a new cluster, run `stator bucket set {bucket} {chosen}`"
@@ -114,5 +114,5 @@ fn report(totals: &Totals, is_stdout: bool, json: bool) -> Result<(), Failure> {
         return Ok(());
     }
     let failed = counted(failed, "object");
-    Err(Failure::new(format!("{failed} could not be exported")).try_next("export again"))
+    Err(Failure::new(format!("{failed} could not be exported")).with_advice("export again"))
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use stator_backup::import::folder::{Folder, Imported, Totals};
+use stator_backup::import::dir::{ImportResult, SourceDir, Totals};
 use stator_backup::properties;
 use stator_client::human::counted;
 
@@ -11,14 +11,14 @@ use super::totals::GRANT;
 use crate::cli::ImportArgs;
 use crate::commands::files::{self, Bar};
 use crate::connection::as_administrator;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
 /// Stores every regular file below the folder.
-pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> Ended {
+pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> CommandResult {
     let started = Instant::now();
     let connection = &args.connection;
-    let folder = Folder::scan(&args.source, &args.exclude)?;
+    let folder = SourceDir::scan(&args.source, &args.exclude)?;
     let client = connection.client().await?;
     client.ready().await?;
     properties::restore(
@@ -29,8 +29,8 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> Ended {
     )
     .await?;
     let client = connection.with_failover(client).await?;
-    let bar = Bar::new(Some(folder.files()));
-    let Imported { mut totals, failures, stopped_by } =
+    let bar = Bar::new(Some(folder.file_count()));
+    let ImportResult { mut totals, failures, stopped_by } =
         folder.store(client, bucket, args.jobs.get(), bar).await;
     totals.seconds = started.elapsed().as_secs_f64();
     report(&totals, &failures, connection.json)?;
@@ -61,12 +61,12 @@ fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Result<
     Ok(())
 }
 
-fn ended(totals: &Totals) -> Ended {
+fn ended(totals: &Totals) -> CommandResult {
     if totals.failed == 0 {
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let failure = Failure::new(format!("{} of the files could not be stored", totals.failed));
-    let failure = failure.try_next(if totals.too_large == totals.failed {
+    let failure = failure.with_advice(if totals.too_large == totals.failed {
         "leave them out with --exclude, or start every node with a larger --max-object-bytes; all \
          other files are stored"
     } else if totals.denied > 0 {
@@ -75,5 +75,5 @@ fn ended(totals: &Totals) -> Ended {
         "run the same import again: files already stored are skipped"
     });
     let in_doubt = totals.indeterminate > 0 && totals.indeterminate == totals.failed;
-    Err(if in_doubt { failure.exit_with(Exit::Indeterminate) } else { failure })
+    Err(if in_doubt { failure.with_exit(Exit::Indeterminate) } else { failure })
 }

@@ -4,7 +4,7 @@ use stator_backup::import::Totals;
 use stator_client::human::counted;
 
 use crate::commands::files;
-use crate::failure::{Ended, Exit, Failure};
+use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
 pub(super) fn report(totals: &Totals, json: bool) -> Result<(), Failure> {
@@ -35,7 +35,7 @@ pub(super) const GRANT: &str = "an import reads each key before it writes it, an
                                 same import again";
 
 /// How the import ends. Whatever is not stored makes it fail.
-pub(super) fn ended(totals: &Totals) -> Ended {
+pub(super) fn ended(totals: &Totals) -> CommandResult {
     let left_out = (!totals.left_out.is_empty()).then(|| left_out_text(totals));
     if totals.failed > 0 {
         if let Some(text) = left_out {
@@ -43,17 +43,17 @@ pub(super) fn ended(totals: &Totals) -> Ended {
         }
         let failed = counted(totals.failed, "object");
         let failure = Failure::new(format!("{failed} could not be stored"));
-        let failure = failure.try_next(if totals.denied > 0 {
+        let failure = failure.with_advice(if totals.denied > 0 {
             GRANT
         } else {
             "correct what is named above, and run the same import again: objects already \
                  stored are skipped"
         });
         let in_doubt = totals.indeterminate == totals.failed;
-        return Err(if in_doubt { failure.exit_with(Exit::Indeterminate) } else { failure });
+        return Err(if in_doubt { failure.with_exit(Exit::Indeterminate) } else { failure });
     }
-    let Some(text) = left_out else { return Ok(Exit::Done) };
-    Err(Failure::new(text).try_next("add --as-json to store them as JSON documents"))
+    let Some(text) = left_out else { return Ok(Exit::Success) };
+    Err(Failure::new(text).with_advice("add --as-json to store them as JSON documents"))
 }
 
 fn left_out_text(totals: &Totals) -> String {

@@ -1,5 +1,5 @@
 use stator_client::{ClusterDocument, HintsDocument, NodeDocument};
-use stator_tool::survey::Surveyed;
+use stator_tool::survey::SurveyEntry;
 
 use super::*;
 
@@ -33,9 +33,9 @@ fn survey(said: [Option<PartitionDocument>; 3]) -> Survey {
             ..NodeDocument::default()
         });
         let member = serde_json::from_value(member).expect("a member needs no more");
-        Surveyed { member, said: said.ok_or_else(|| "it is down".to_owned()) }
+        SurveyEntry { member, response: said.ok_or_else(|| "it is down".to_owned()) }
     });
-    let nodes: Vec<Surveyed> = nodes.collect();
+    let nodes: Vec<SurveyEntry> = nodes.collect();
     let cluster = ClusterDocument {
         ring_version: 2,
         members: nodes.iter().map(|node| node.member.clone()).collect(),
@@ -100,7 +100,7 @@ fn hints_for_others_and_a_change_of_the_ring_are_waited_for() {
     let whole = || survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
     let mut holding = whole();
     let hints = HintsDocument { owner: "n3".to_owned(), objects: 2, ..HintsDocument::default() };
-    holding.nodes[0].said.as_mut().expect("it answers").hints.push(hints);
+    holding.nodes[0].response.as_mut().expect("it answers").hints.push(hints);
     assert_eq!(told(&[holding], "n1"), ["it holds 2 hints for n3 (0 B)"]);
     let mut moving = whole();
     let change = serde_json::json!({ "version": 3, "partitions": 9, "partitions_left": 4 });

@@ -1,6 +1,6 @@
 //! Writes objects as JSON Lines, to a file or to stdout.
 //!
-//! The file appears once it is complete, in place of an older one. Objects come in the order of the listing.
+//! The file atomically replaces any older one once it is complete. Objects are written in listing order.
 
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
@@ -11,15 +11,15 @@ use serde::Serialize;
 use serde_json::Value;
 use stator_client::{BucketDocument, Client, KeysQuery, ObjectName};
 use stator_tool::failure::Failure;
-use stator_tool::keys::show;
+use stator_tool::keys::format_key;
 use tempfile::NamedTempFile;
 use tokio::sync::oneshot;
 
-use super::{interrupted, listed};
+use super::{interrupted, key_stream};
 use crate::progress::Progress;
 use crate::{files, line};
 
-/// What became of the keys that were listed.
+/// Counts of the listed keys, by outcome.
 #[derive(Default, Serialize)]
 pub struct Totals {
     pub objects: u64,
@@ -30,10 +30,10 @@ pub struct Totals {
     pub seconds: f64,
 }
 
-/// Where the lines go.
+/// The export's destination.
 pub enum Target {
     Stdout(BufWriter<io::Stdout>),
-    /// A device or a pipe, which stays what it is.
+    /// A device or a pipe, which is written directly instead of being replaced.
     Pipe(BufWriter<std::fs::File>),
     File(BufWriter<NamedTempFile>),
 }
@@ -43,7 +43,7 @@ pub struct Export {
     pub client: Client,
     pub jobs: usize,
     pub target: Target,
-    /// The name of the first signal.
+    /// Receives the name of the first signal.
     pub stop: oneshot::Receiver<&'static str>,
     pub progress: Box<dyn Progress>,
     pub totals: Totals,
@@ -51,33 +51,33 @@ pub struct Export {
 
 impl Export {
     /// Writes every object of a bucket.
-    pub async fn bucket(
+    pub async fn export_bucket(
         &mut self,
         bucket: &Bytes,
         properties: &BucketDocument,
     ) -> Result<(), Failure> {
         let has_ttl = properties.get("ttl").is_some_and(|ttl| *ttl != Value::Null);
         let Self { client, jobs, target, stop, progress, totals } = self;
-        let keys = listed(client.keys(bucket, KeysQuery::default()));
-        let read = keys.map(|key| {
+        let keys = key_stream(client.keys(bucket, KeysQuery::default()));
+        let reads = keys.map(|key| {
             let (client, bucket) = (client.clone(), bucket.clone());
             async move {
                 let key = key?;
-                let reading = tokio::spawn(async move {
+                let task = tokio::spawn(async move {
                     let name = ObjectName { bucket: &bucket, key: &key };
-                    let found = files::retried(|| client.get_stored(name)).await;
-                    let line = found.map(|object| {
+                    let result = files::retry(|| client.get_stored(name)).await;
+                    let line = result.map(|object| {
                         (!object.values.is_empty()).then(|| line::write(name, &object, has_ttl))
                     });
                     (key, line)
                 });
-                reading.await.map_err(|error| Failure::new(format!("a read has stopped: {error}")))
+                task.await.map_err(|error| Failure::new(format!("a read has stopped: {error}")))
             }
         });
-        let mut read = std::pin::pin!(read.buffered(*jobs));
+        let mut reads = std::pin::pin!(reads.buffered(*jobs));
         loop {
             let next = tokio::select! {
-                next = read.next() => next,
+                next = reads.next() => next,
                 Ok(signal) = &mut *stop => return Err(interrupted(signal)),
             };
             let Some(next) = next else { return Ok(()) };
@@ -90,7 +90,7 @@ impl Export {
                 }
                 (_, Ok(None)) => totals.gone += 1,
                 (key, Err(error)) => {
-                    let name = format!("{}/{}", show(bucket), show(&key));
+                    let name = format!("{}/{}", format_key(bucket), format_key(&key));
                     progress.failed(&name, &error.to_string());
                     totals.failed += 1;
                 }
@@ -107,53 +107,53 @@ impl Target {
         }
         if path.exists() && !path.is_file() {
             let file = std::fs::File::options().write(true).open(path);
-            return Ok(Self::Pipe(BufWriter::new(file.map_err(|error| unwritable(path, &error))?)));
+            return Ok(Self::Pipe(BufWriter::new(file.map_err(|error| path_error(path, &error))?)));
         }
-        let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let dir = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let mut builder = tempfile::Builder::new();
         // The umask applies as for any new file.
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o666));
-        let file = builder.tempfile_in(folder.unwrap_or(Path::new(".")));
-        Ok(Self::File(BufWriter::new(file.map_err(|error| unwritable(path, &error))?)))
+        let file = builder.tempfile_in(dir.unwrap_or(Path::new(".")));
+        Ok(Self::File(BufWriter::new(file.map_err(|error| path_error(path, &error))?)))
     }
 
     fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
-        let written = match self {
-            Self::Stdout(out) => return out.write_all(line).map_err(|error| not_printed(&error)),
+        let result = match self {
+            Self::Stdout(out) => return out.write_all(line).map_err(|error| stdout_error(&error)),
             Self::Pipe(out) => out.write_all(line),
             Self::File(out) => out.write_all(line),
         };
-        written.map_err(|error| not_written(&error))
+        result.map_err(|error| write_error(&error))
     }
 
-    /// Puts a file in its place once it is on disk.
+    /// Flushes the output. A file is synced and then renamed to `path`.
     pub fn close(self, path: &Path) -> Result<(), Failure> {
-        let flushed = match self {
-            Self::Stdout(mut out) => return out.flush().map_err(|error| not_printed(&error)),
+        let result = match self {
+            Self::Stdout(mut out) => return out.flush().map_err(|error| stdout_error(&error)),
             Self::Pipe(mut out) => out.flush(),
             Self::File(out) => {
-                let file = out.into_inner().map_err(|error| not_written(error.error()))?;
-                file.as_file().sync_all().map_err(|error| not_written(&error))?;
-                // A link stays, and leads to the new file.
-                let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-                file.persist(place).map_err(|error| unwritable(path, &error.error))?;
+                let file = out.into_inner().map_err(|error| write_error(error.error()))?;
+                file.as_file().sync_all().map_err(|error| write_error(&error))?;
+                // Resolve symbolic links, so that the link is kept and points to the new file.
+                let destination = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+                file.persist(destination).map_err(|error| path_error(path, &error.error))?;
                 Ok(())
             }
         };
-        flushed.map_err(|error| not_written(&error))
+        result.map_err(|error| write_error(&error))
     }
 }
 
-fn unwritable(path: &Path, error: &io::Error) -> Failure {
+fn path_error(path: &Path, error: &io::Error) -> Failure {
     Failure::new(format!("can't write {}: {error}", path.display()))
 }
 
-fn not_written(error: &io::Error) -> Failure {
+fn write_error(error: &io::Error) -> Failure {
     Failure::new(format!("the export can't be written: {error}"))
 }
 
-/// The reader of stdout may stop early, as `head` does, and the shell reports its status. Nobody reports that of the
-/// reader of a named pipe.
-fn not_printed(error: &io::Error) -> Failure {
-    if error.kind() == ErrorKind::BrokenPipe { Failure::reader_gone() } else { not_written(error) }
+/// A broken pipe on stdout is not an error: a reader such as `head` may stop early, and the shell reports its
+/// status. That doesn't hold for a named pipe.
+fn stdout_error(error: &io::Error) -> Failure {
+    if error.kind() == ErrorKind::BrokenPipe { Failure::broken_pipe() } else { write_error(error) }
 }

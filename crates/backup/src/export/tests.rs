@@ -1,8 +1,8 @@
 use super::*;
 
 #[test]
-fn every_bucket_has_a_folder_of_its_own_below_the_one_that_was_named() {
-    for (bucket, folder) in [
+fn bucket_dir_names_are_escaped() {
+    for (bucket, dir) in [
         (&b"carts"[..], "carts"),
         (b"redis.0", "redis.0"),
         (b"a b", "a b"),
@@ -11,6 +11,6 @@ fn every_bucket_has_a_folder_of_its_own_below_the_one_that_was_named() {
         (b"50%", "50%25"),
         (b"\xff", "%FF"),
     ] {
-        assert_eq!(folder_of(bucket), folder);
+        assert_eq!(bucket_dir_name(bucket), dir);
     }
 }

@@ -1,4 +1,5 @@
-//! Recognises the append-only files of Redis. Their commands are not replayed, and their RDB part alone has old values.
+//! Detects Redis append-only files. They are refused because their commands are not replayed, and their RDB
+//! part alone is stale.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -7,14 +8,15 @@ use std::path::{Path, PathBuf};
 
 use stator_tool::failure::Failure;
 
-use super::text::name_of;
+use super::text::display_name;
 use crate::rdb::{AofPart, Rdb};
 
 const ADVICE: &str = "import from the running server, or from the RDB file that `redis-cli --rdb dump.rdb` \
                       saves. If it is gone, start one on a copy of these files: `redis-server \
                       --appendonly yes --dir FOLDER`";
 
-/// Refuses an append-only file with commands, a folder that holds one, and any part of it, before a key is stored.
+/// Refuses an append-only file with commands, any part of one, or a directory that holds one, before any key
+/// is stored.
 pub fn refuse_aof(path: &Path) -> Result<(), Failure> {
     let is_aof = if path.is_dir() {
         !listed_files(path).is_empty()
@@ -32,36 +34,36 @@ pub fn refuse_commands(path: &Path, start: &[u8]) -> Result<(), Failure> {
 }
 
 fn refusal(path: &Path) -> Failure {
-    let shown = name_of(path);
+    let name = display_name(path);
     Failure::usage(format!(
-        "{shown} belongs to an append-only file of Redis, whose commands can't be imported"
+        "{name} belongs to an append-only file of Redis, whose commands can't be imported"
     ))
-    .try_next(ADVICE)
+    .with_advice(ADVICE)
 }
 
-/// The failure for a file that turned out to be a part after its keys were stored.
-pub(super) fn partly_imported(path: &Path) -> Failure {
-    let shown = name_of(path);
+/// The error for a file that turned out to be part of an AOF after its keys were stored.
+pub(super) fn partial_import_error(path: &Path) -> Failure {
+    let name = display_name(path);
     Failure::new(format!(
-        "{shown} was imported only in part: it begins an append-only file, or more data follows its \
+        "{name} was imported only in part: it begins an append-only file, or more data follows its \
          RDB part, so later writes are missing"
     ))
-    .try_next(ADVICE)
+    .with_advice(ADVICE)
 }
 
-/// Whether a manifest beside a file lists it, so that [`refuse_aof`] has seen the other parts.
+/// Whether a manifest in the same directory lists `path`. If so, [`refuse_aof`] has checked the other parts.
 pub(super) fn is_listed_in_manifest(path: &Path) -> bool {
-    listed_files(folder_of(path)).iter().any(|file| file.file_name() == path.file_name())
+    listed_files(parent_dir(path)).iter().any(|file| file.file_name() == path.file_name())
 }
 
 fn has_later_files(path: &Path) -> bool {
     let has_commands = |file: &PathBuf| {
         file.file_name() != path.file_name() && !file.metadata().is_ok_and(|file| file.len() == 0)
     };
-    is_listed_in_manifest(path) && listed_files(folder_of(path)).iter().any(has_commands)
+    is_listed_in_manifest(path) && listed_files(parent_dir(path)).iter().any(has_commands)
 }
 
-/// Whether commands follow the RDB part of a file. Only a file that calls itself a preamble is read for that.
+/// Whether commands follow the file's RDB part. Only files marked as an AOF preamble are scanned.
 fn has_later_commands(path: &Path) -> bool {
     let scan = || {
         let mut file = Rdb::open(BufReader::new(File::open(path).ok()?), false).ok()?;
@@ -73,21 +75,21 @@ fn has_later_commands(path: &Path) -> bool {
     scan().unwrap_or(false)
 }
 
-fn folder_of(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+fn parent_dir(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 fn is_manifest(path: &Path) -> bool {
     !parts(path).is_empty()
 }
 
-/// The current parts that the manifests in a folder list.
-fn listed_files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// The current parts listed by the manifests in `dir`.
+fn listed_files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.flat_map(|entry| parts(&entry.path())).collect()
 }
 
-/// The base and the increments that a manifest lists; none for any other file.
+/// The base and incremental files that a manifest lists. Empty if the file isn't a manifest.
 fn parts(manifest: &Path) -> Vec<PathBuf> {
     let mut text = String::new();
     if manifest.extension() == Some(OsStr::new("manifest")) && manifest.is_file() {
@@ -96,7 +98,7 @@ fn parts(manifest: &Path) -> Vec<PathBuf> {
     let part = |line: &str| {
         let (name, rest) = line.strip_prefix("file ")?.rsplit_once(" seq ")?;
         let is_current = rest.contains(" type b") || rest.contains(" type i");
-        is_current.then(|| folder_of(manifest).join(name.trim_matches('"')))
+        is_current.then(|| parent_dir(manifest).join(name.trim_matches('"')))
     };
     text.lines().filter_map(part).collect()
 }

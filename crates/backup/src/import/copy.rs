@@ -1,4 +1,4 @@
-//! Copies a bucket to another one through the change feed, so that writes during the copy arrive too.
+//! Copies one bucket to another through the change feed, so that concurrent writes are included.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,16 @@ use stator_client::{
     StoredValue,
 };
 use stator_tool::failure::Failure;
-use stator_tool::keys::show;
+use stator_tool::keys::format_key;
 
-use super::store::{Buckets, NotStored, Store, Stored};
+use super::store::{Buckets, Store, StoreError, StoreOutcome};
 use super::totals::Totals;
 use crate::progress::Progress;
 use crate::{files, properties};
 
-/// Changes are applied when there are this many, or this many bytes of them.
-const BATCH: usize = 1024;
-const BATCH_BYTES: usize = 32 << 20;
+/// A batch is applied once it reaches either limit.
+const MAX_BATCH_KEYS: usize = 1024;
+const MAX_BATCH_BYTES: usize = 32 << 20;
 
 /// A copy from one bucket to another.
 pub struct BucketCopy {
@@ -27,44 +27,45 @@ pub struct BucketCopy {
     pub source: Bytes,
     pub target: Bytes,
     pub jobs: usize,
-    /// Whether it goes on with later changes once it has caught up.
-    pub follows: bool,
+    /// Whether to keep following changes after catching up.
+    pub follow: bool,
 }
 
 impl BucketCopy {
-    /// Creates the target with the source's properties and these changes. One that exists only gets the changes.
+    /// Creates the target with the source's properties plus `changes`. An existing target only gets
+    /// `changes`.
     pub async fn prepare(&self, changes: BucketSettings) -> Result<(), Failure> {
         let exists = |bucket: &BucketSettings| bucket.get("made") != Some(&Value::Bool(false));
-        // Makes the node learn of buckets that were just created at others.
+        // Listing makes the node discover buckets that were just created on other nodes.
         self.client.buckets().await?;
         let source = self.client.bucket(&self.source).await?;
         if !exists(&source) {
-            return Err(Failure::usage(format!("there is no bucket {}", show(&self.source)))
-                .try_next("see all with `stator bucket list`"));
+            return Err(Failure::usage(format!("there is no bucket {}", format_key(&self.source)))
+                .with_advice("see all with `stator bucket list`"));
         }
         let mut settings = BucketSettings::new();
         if !exists(&self.client.bucket(&self.target).await?) {
-            settings = properties::chosen(&source, &properties::defaults(&self.client).await?);
+            settings = properties::overrides(&source, &properties::defaults(&self.client).await?);
             properties::drop_inapplicable(&self.target, &mut settings);
             // Quorums that were chosen for another number of replicas may be impossible.
             if changes.contains_key("n") {
-                settings.retain(|name, _| !properties::QUORUMS.contains(&name.as_str()));
+                settings.retain(|name, _| !properties::QUORUM_FIELDS.contains(&name.as_str()));
             }
         }
         settings.extend(changes);
         if !settings.is_empty() {
-            files::retried(|| self.client.set_bucket(&self.target, &settings)).await?;
+            files::retry(|| self.client.set_bucket(&self.target, &settings)).await?;
         }
         Ok(())
     }
 
     pub async fn run(&self, totals: &mut Totals, progress: &impl Progress) -> Result<(), Failure> {
         let mut store = Store::new(self.client.clone(), Buckets::One);
-        store.noun = "copy";
+        store.operation = "copy";
         let drops = self.target_drops().await?;
         let mut changes = self
             .client
-            .changes(&self.source, ChangesQuery { once: !self.follows, ..ChangesQuery::default() });
+            .changes(&self.source, ChangesQuery { once: !self.follow, ..ChangesQuery::default() });
         // Only the last change of a key counts, so no two writes of one key race.
         let (mut batch, mut bytes, mut has_caught_up) = (BTreeMap::new(), 0, false);
         while let Some(event) = changes.next().await.map_err(|error| self.source_failure(error))? {
@@ -78,16 +79,20 @@ impl BucketCopy {
                 ChangeEvent::Delete { key } => _ = batch.insert(key, Vec::new()),
                 ChangeEvent::Position { .. } => {}
             }
-            if is_position || batch.len() >= BATCH || bytes >= BATCH_BYTES {
+            if is_position || batch.len() >= MAX_BATCH_KEYS || bytes >= MAX_BATCH_BYTES {
                 if self.target_drops().await? != drops {
-                    let what =
-                        format!("the copy has stopped, since {} was dropped", show(&self.target));
-                    return Err(Failure::new(what).try_next("run the copy again to create it anew"));
+                    let message = format!(
+                        "the copy has stopped, since {} was dropped",
+                        format_key(&self.target)
+                    );
+                    return Err(
+                        Failure::new(message).with_advice("run the copy again to create it anew")
+                    );
                 }
                 self.apply(&store, std::mem::take(&mut batch), totals, progress).await?;
                 bytes = 0;
             }
-            if self.follows && is_caught_up && !std::mem::replace(&mut has_caught_up, true) {
+            if self.follow && is_caught_up && !std::mem::replace(&mut has_caught_up, true) {
                 progress.note("the copy has caught up, and follows later changes: stop it with Ctrl-C once nothing writes to the source");
             }
         }
@@ -95,15 +100,15 @@ impl BucketCopy {
     }
 
     async fn target_drops(&self) -> Result<Option<Value>, ClientError> {
-        Ok(files::retried(|| self.client.bucket(&self.target)).await?.remove("drops"))
+        Ok(files::retry(|| self.client.bucket(&self.target)).await?.remove("drops"))
     }
 
     fn source_failure(&self, error: ClientError) -> Failure {
         if !matches!(&error, ClientError::Problem(problem) if problem.status == 410) {
             return error.into();
         }
-        let (source, target) = (show(&self.source), show(&self.target));
-        Failure::new(format!("the copy has stopped, since {source} was dropped or its change feed has a gap; {target} keeps what was copied")).try_next(format!("if {source} still exists, drop {target} and copy again"))
+        let (source, target) = (format_key(&self.source), format_key(&self.target));
+        Failure::new(format!("the copy has stopped, since {source} was dropped or its change feed has a gap; {target} keeps what was copied")).with_advice(format!("if {source} still exists, drop {target} and copy again"))
     }
 
     async fn apply(
@@ -116,18 +121,19 @@ impl BucketCopy {
         let write = async |(key, values): (Bytes, Vec<StoredValue>)| {
             (self.write(store, &key, values).await, key)
         };
-        let mut written = stream::iter(batch).map(write).buffer_unordered(self.jobs);
-        while let Some((result, key)) = written.next().await {
+        let mut writes = stream::iter(batch).map(write).buffer_unordered(self.jobs);
+        while let Some((result, key)) = writes.next().await {
             totals.read += 1;
             progress.advance(1);
             match result {
-                Ok(Some(stored)) => totals.add(&stored),
+                Ok(Some(outcome)) => totals.add(&outcome),
                 Ok(None) => totals.deleted += 1,
-                Err(NotStored::Fatal(failure)) => return Err(failure),
+                Err(StoreError::Fatal(failure)) => return Err(failure),
                 Err(failure) => {
-                    totals.fail(&failure);
-                    if let NotStored::Failed { why, .. } | NotStored::Denied(why) = failure {
-                        progress.failed(&show(&key), &why);
+                    totals.add_failure(&failure);
+                    if let StoreError::Failed { reason, .. } | StoreError::Denied(reason) = failure
+                    {
+                        progress.failed(&format_key(&key), &reason);
                     }
                 }
             }
@@ -135,20 +141,21 @@ impl BucketCopy {
         Ok(())
     }
 
-    /// Stores the values of a key. Without any, it deletes the key and returns none.
+    /// Stores a key's values. If there are none, deletes the key and returns `None`.
     async fn write(
         &self,
         store: &Store,
         key: &[u8],
         values: Vec<StoredValue>,
-    ) -> Result<Option<Stored>, NotStored> {
+    ) -> Result<Option<StoreOutcome>, StoreError> {
         if !values.is_empty() {
             return store.store(&self.target, key, values).await.map(Some);
         }
         let (name, options) = (ObjectName { bucket: &self.target, key }, RequestOptions::default());
-        let deleted = files::retried(|| self.client.delete(name, None, &options)).await;
-        deleted
-            .map(|_| None)
-            .map_err(|error| NotStored::Failed { why: error.to_string(), outcome: error.outcome() })
+        let result = files::retry(|| self.client.delete(name, None, &options)).await;
+        result.map(|_| None).map_err(|error| StoreError::Failed {
+            reason: error.to_string(),
+            outcome: error.outcome(),
+        })
     }
 }

@@ -14,26 +14,27 @@ pub(super) const SAMPLE_BYTES: u64 = 1 << 20;
 /// How many rows of titles and export details may precede the header.
 const MAX_TITLE_ROWS: usize = 50;
 const SEPARATORS: [u8; 4] = *b",;\t|";
-/// How many names an error lists.
-const MAX_LISTED: usize = 12;
+/// The maximum number of names listed in an error.
+const MAX_LISTED_NAMES: usize = 12;
 
-/// Where the table is in a file.
+/// A file's separator and header position.
 pub(super) struct Table {
     pub(super) separator: u8,
     pub(super) header_line: u64,
 }
 
-/// A row that names the key field.
+/// A possible header: a row that contains the key field's name.
 struct Candidate {
     table: Table,
-    /// How many rows with cells precede it.
+    /// The number of non-empty rows before this one.
     index: usize,
     width: usize,
 }
 
 impl Candidate {
-    /// A title may name the field too, as `ID` or `Sorted by,id` do. It is narrower than the header and directly above
-    /// it, and one of several cells has an empty line below it. Anything else could be a header with records.
+    /// Whether this row is just a title that mentions the key field, such as `ID` or `Sorted by,id`. A title
+    /// is narrower than the header and directly above it. If it has several cells, an empty line must follow
+    /// it. Any other row could be a real header.
     fn is_title_of(&self, next: &Self) -> bool {
         let has_gap = next.table.header_line > self.table.header_line + 1;
         next.index == self.index + 1 && next.width > self.width && (self.width == 1 || has_gap)
@@ -41,15 +42,15 @@ impl Candidate {
 }
 
 impl Table {
-    /// The separator is the first under which a row of several cells names the key field. The header is the first
-    /// such row that is not a title.
+    /// Picks the separator that first yields a multi-cell row containing the key field. The header is the
+    /// first such row that isn't a title.
     pub(super) fn find(
         sample: &[u8],
         separator: Option<u8>,
         key_field: &str,
     ) -> Result<Self, String> {
-        let given = separator.or_else(|| declared_separator(sample));
-        let separators = given.as_ref().map_or(&SEPARATORS[..], std::slice::from_ref);
+        let explicit = separator.or_else(|| declared_separator(sample));
+        let separators = explicit.as_ref().map_or(&SEPARATORS[..], std::slice::from_ref);
         let (mut candidates, mut widest) = (Vec::new(), Vec::new());
         for &separator in separators {
             for (index, row) in first_rows(sample, separator).enumerate() {
@@ -75,7 +76,7 @@ impl Table {
             .reduce(|row, next| if row.is_title_of(&next) { next } else { row });
         header.map(|row| row.table).ok_or_else(|| match &widest[..] {
             [] => "it has no rows".to_owned(),
-            names => format!("it has no column {}", not_among(key_field, names)),
+            names => format!("it has no column {}", describe_missing(key_field, names)),
         })
     }
 }
@@ -99,18 +100,18 @@ fn declared_separator(sample: &[u8]) -> Option<u8> {
     }
 }
 
-/// Finds a field by its exact name, or else in any case and with any blanks around it.
+/// Finds a field by its exact name, or else ignoring case and surrounding whitespace.
 pub(super) fn position_of(field: &str, names: &[impl AsRef<str>]) -> Option<usize> {
-    let plain = |name: &str| name.trim().to_lowercase();
+    let normalize = |name: &str| name.trim().to_lowercase();
     let exact = names.iter().position(|name| name.as_ref() == field);
-    exact.or_else(|| names.iter().position(|name| plain(name.as_ref()) == plain(field)))
+    exact.or_else(|| names.iter().position(|name| normalize(name.as_ref()) == normalize(field)))
 }
 
-/// A missing name, and those that exist.
-pub(super) fn not_among(field: &str, names: &[impl AsRef<str>]) -> String {
+/// Formats a missing field's name together with the available ones.
+pub(super) fn describe_missing(field: &str, names: &[impl AsRef<str>]) -> String {
     let names = || names.iter().map(AsRef::as_ref);
-    let listed: Vec<_> = names().take(MAX_LISTED).map(crate::line::quoted).collect();
-    let more = if names().count() > MAX_LISTED { ", …" } else { "" };
-    let short = names().filter(|name| name.len() <= 4 * field.len());
-    format!("{field:?}{} among [{}{more}]", did_you_mean(field, short), listed.join(", "))
+    let quoted: Vec<_> = names().take(MAX_LISTED_NAMES).map(crate::line::quoted).collect();
+    let ellipsis = if names().count() > MAX_LISTED_NAMES { ", …" } else { "" };
+    let candidates = names().filter(|name| name.len() <= 4 * field.len());
+    format!("{field:?}{} among [{}{ellipsis}]", did_you_mean(field, candidates), quoted.join(", "))
 }

@@ -1,23 +1,23 @@
-//! Splits JSON into records: one on each line, the items of an array, or indented objects one after the other.
+//! Splits JSON into records: one per line, the items of an array, or concatenated pretty-printed objects.
 //!
-//! Only one record is in memory at a time. A broken line keeps no other out. In an array or among indented objects, the
-//! next record can't be found after broken nesting, so that ends the import.
+//! Only one record is in memory at a time. A malformed line doesn't affect the others. In an array or among
+//! pretty-printed objects, unbalanced nesting hides the next record's start, so it ends the import.
 
 use std::io::{self, Read};
 
 use super::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
 
-/// An exported object has all its siblings on one line.
+/// This is large because an exported object has all its siblings on one line.
 const MAX_RECORD_BYTES: usize = 1 << 30;
 
-/// Whether text that begins like this is JSON.
+/// Whether text that starts with these bytes looks like JSON.
 pub(super) fn is_json(start: &[u8]) -> bool {
     matches!(start.trim_ascii_start().first(), Some(b'{' | b'['))
 }
 
 /// The text of one record, not validated yet.
 pub(super) struct JsonRecord<'a> {
-    pub(super) place: String,
+    pub(super) location: String,
     pub(super) bytes: Result<&'a [u8], String>,
 }
 
@@ -40,7 +40,7 @@ impl<R: Read> Splitter<R> {
     pub(super) fn next(&mut self) -> io::Result<Option<JsonRecord<'_>>> {
         let Some(line) = self.read_record()? else { return Ok(None) };
         self.count += 1;
-        let place = if self.is_in_array {
+        let location = if self.is_in_array {
             format!("record {} (line {line})", self.count)
         } else {
             format!("line {line}")
@@ -50,7 +50,7 @@ impl<R: Read> Splitter<R> {
         } else {
             Ok(self.record.trimmed())
         };
-        Ok(Some(JsonRecord { place, bytes }))
+        Ok(Some(JsonRecord { location, bytes }))
     }
 
     /// Fills the buffer, and returns the line on which the record begins.
@@ -59,7 +59,9 @@ impl<R: Read> Splitter<R> {
             self.record.clear();
             let line = self.scanner.line;
             match self.scanner.peek()? {
-                None if self.is_in_array => return Err(broken(line, "the array has no closing ]")),
+                None if self.is_in_array => {
+                    return Err(syntax_error(line, "the array has no closing ]"));
+                }
                 None => return Ok(None),
                 Some(b'[') if !self.is_in_array => self.is_in_array = true,
                 Some(b']') if self.is_in_array => self.is_in_array = false,
@@ -74,11 +76,11 @@ impl<R: Read> Splitter<R> {
         }
     }
 
-    /// Reads the record that begins with the rest of this line. False if the line has none.
+    /// Reads the record that starts on the rest of this line. Returns `false` if there is none.
     fn read_line(&mut self, line: u64) -> io::Result<bool> {
-        self.scanner.rest_of_line(|piece| self.record.extend(piece))?;
+        self.scanner.rest_of_line(|chunk| self.record.extend(chunk))?;
         match self.record.trimmed() {
-            // Comments, and the fences of Markdown.
+            // Skip comments and Markdown code fences.
             [] | [b'/', b'/', ..] | [b'`', b'`', b'`', ..] if !self.record.is_too_large => {
                 return Ok(false);
             }
@@ -88,7 +90,7 @@ impl<R: Read> Splitter<R> {
             }
             [b'{', ..] if !self.is_in_array => self.is_indented = false,
             _ if self.is_in_array || self.is_indented => {
-                return Err(broken(line, "a record must be a JSON object, in { and }"));
+                return Err(syntax_error(line, "a record must be a JSON object, in { and }"));
             }
             _ => {}
         }
@@ -98,7 +100,7 @@ impl<R: Read> Splitter<R> {
     fn read_object(&mut self, line: u64, mut nesting: Nesting) -> io::Result<()> {
         while let Some(byte) = self.scanner.next()? {
             if nesting.is_in_string && is_line_end(byte) {
-                return Err(broken(self.scanner.line - 1, "a string has no closing quote"));
+                return Err(syntax_error(self.scanner.line - 1, "a string has no closing quote"));
             }
             self.record.extend(&[byte]);
             nesting.step(byte);
@@ -106,12 +108,12 @@ impl<R: Read> Splitter<R> {
                 return Ok(());
             }
         }
-        Err(broken(line, "the object that begins here has no closing }"))
+        Err(syntax_error(line, "the object that begins here has no closing }"))
     }
 }
 
-fn broken(line: u64, why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: {why}"))
+fn syntax_error(line: u64, reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: {reason}"))
 }
 
 /// The bytes of a record, up to the limit.
@@ -127,24 +129,24 @@ impl Buffer {
         self.is_too_large = false;
     }
 
-    fn extend(&mut self, piece: &[u8]) {
-        let length = self.bytes.len() + piece.len();
+    fn extend(&mut self, chunk: &[u8]) {
+        let length = self.bytes.len() + chunk.len();
         self.is_too_large |= length > MAX_RECORD_BYTES;
         if !self.is_too_large {
-            // Powers of two never exceed the limit.
+            // The limit is a power of two, so rounding up never exceeds it.
             self.bytes.reserve_exact(length.next_power_of_two() - self.bytes.len());
-            self.bytes.extend_from_slice(piece);
+            self.bytes.extend_from_slice(chunk);
         }
     }
 
-    /// Without a comma behind the record, or the byte-order mark of a file that was appended to another.
+    /// The record without a trailing comma, or the byte-order mark of a concatenated file.
     fn trimmed(&self) -> &[u8] {
         let bytes = self.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.bytes).trim_ascii();
         bytes.strip_suffix(b"},").map_or(bytes, |_| &bytes[..bytes.len() - 1])
     }
 }
 
-/// The position within JSON text.
+/// Tracks brace depth and string state in JSON text.
 #[derive(Default)]
 struct Nesting {
     depth: u64,
@@ -165,12 +167,12 @@ impl Nesting {
     }
 }
 
-/// Valid JSON without the blanks between its tokens. Numbers, escapes and the order of members stay as they are.
+/// Removes the whitespace between the tokens of valid JSON. Numbers, escapes and member order are preserved.
 pub(super) fn compact(json: &str) -> Vec<u8> {
     let mut nesting = Nesting::default();
-    let is_kept = |byte: &u8| {
+    let keep = |byte: &u8| {
         nesting.step(*byte);
         nesting.is_in_string || !byte.is_ascii_whitespace()
     };
-    json.bytes().filter(is_kept).collect()
+    json.bytes().filter(keep).collect()
 }

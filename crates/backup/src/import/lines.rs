@@ -1,15 +1,15 @@
-//! Imports JSON Lines as an export writes them.
+//! Imports JSON Lines in the export format.
 
 use bytes::Bytes;
 use stator_tool::failure::Failure;
-use stator_tool::keys::show;
+use stator_tool::keys::format_key;
 
 use super::intake::{BlockingIntake, Object, Record};
 use super::json::{JsonRecord, Splitter};
-use super::text::{Text, unreadable};
+use super::text::{Text, read_error};
 use crate::line::{self, Line};
 
-/// Hands over the objects of all lines: to this bucket, or each to its own.
+/// Submits each line's object to `bucket`, or to the line's own bucket if that is `None`.
 pub(super) fn read(
     text: Text,
     bucket: Option<Bytes>,
@@ -17,22 +17,22 @@ pub(super) fn read(
 ) -> Result<(), Failure> {
     let Text { name, bytes, decoder } = text;
     let mut splitter = Splitter::new(bytes);
-    let mut destination = Destination { bucket, exported: None };
-    while let Some(JsonRecord { place, bytes }) =
-        splitter.next().map_err(|error| unreadable(&name, &error))?
+    let mut destination = Destination { bucket, source_bucket: None };
+    while let Some(JsonRecord { location, bytes }) =
+        splitter.next().map_err(|error| read_error(&name, &error))?
     {
         let line = bytes.and_then(|bytes| line::read(decoder.strict(bytes)?));
-        let record = match line.and_then(|line| Ok((destination.bucket_of(&line)?, line))) {
+        let record = match line.and_then(|line| Ok((destination.bucket_for(&line)?, line))) {
             Ok((Some(bucket), Line { key, values, warnings, .. })) => {
                 for warning in warnings {
-                    intake.warn(&place, warning)?;
+                    intake.warn(&location, warning)?;
                 }
-                Record::Object { place, object: Object { bucket, key, values } }
+                Record::Object { location, object: Object { bucket, key, values } }
             }
-            Ok((None, line)) => return Err(destination.has_several_buckets(&place, &line)),
-            Err(why) => Record::Invalid { place, why },
+            Ok((None, line)) => return Err(destination.mixed_buckets_error(&location, &line)),
+            Err(reason) => Record::Invalid { location, reason },
         };
-        intake.take(record)?;
+        intake.submit(record)?;
     }
     Ok(())
 }
@@ -40,28 +40,30 @@ pub(super) fn read(
 struct Destination {
     bucket: Option<Bytes>,
     /// The bucket that the lines name.
-    exported: Option<Bytes>,
+    source_bucket: Option<Bytes>,
 }
 
 impl Destination {
-    /// Where an object goes; none if the lines before it are of another bucket.
-    fn bucket_of(&mut self, line: &Line) -> Result<Option<Bytes>, String> {
+    /// Returns a line's target bucket, or `None` if earlier lines came from a different bucket.
+    fn bucket_for(&mut self, line: &Line) -> Result<Option<Bytes>, String> {
         match (&self.bucket, &line.bucket) {
             (None, None) => Err("it names no bucket, which --all requires".to_owned()),
-            (None, own) => Ok(own.clone()),
+            (None, line_bucket) => Ok(line_bucket.clone()),
             (Some(bucket), None) => Ok(Some(bucket.clone())),
-            (Some(bucket), Some(own)) => {
-                let exported = self.exported.get_or_insert_with(|| own.clone());
-                Ok((exported == own).then(|| bucket.clone()))
+            (Some(bucket), Some(line_bucket)) => {
+                let source_bucket = self.source_bucket.get_or_insert_with(|| line_bucket.clone());
+                Ok((source_bucket == line_bucket).then(|| bucket.clone()))
             }
         }
     }
 
-    /// Objects of several buckets would replace each other in one.
-    fn has_several_buckets(&self, place: &str, line: &Line) -> Failure {
-        let [first, other] =
-            [&self.exported, &line.bucket].map(|name| show(name.as_deref().unwrap_or_default()));
-        Failure::usage(format!("{place} is of the bucket {other}, and those before of {first}"))
-            .try_next("import each object to the bucket that it names: `stator import --all FILE`")
+    /// Objects from several buckets could overwrite each other in a single target.
+    fn mixed_buckets_error(&self, location: &str, line: &Line) -> Failure {
+        let [first, other] = [&self.source_bucket, &line.bucket]
+            .map(|name| format_key(name.as_deref().unwrap_or_default()));
+        Failure::usage(format!("{location} is of the bucket {other}, and those before of {first}"))
+            .with_advice(
+                "import each object to the bucket that it names: `stator import --all FILE`",
+            )
     }
 }

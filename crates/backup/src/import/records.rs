@@ -1,6 +1,6 @@
-//! Imports plain records: each becomes a JSON document, under the key that one of its fields holds.
+//! Imports plain records. Each becomes a JSON document, keyed by one of its fields.
 //!
-//! No value is interpreted. The cells of CSV stay strings, so `01234` and `1.234,5` arrive as they were written.
+//! Values are not interpreted. CSV cells stay strings, so `01234` and `1.234,5` are stored verbatim.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -9,30 +9,31 @@ use bytes::Bytes;
 use stator_client::StoredValue;
 use stator_client::human::counted;
 use stator_tool::failure::Failure;
-use stator_tool::keys::show;
+use stator_tool::keys::format_key;
 
 use super::csv::{self, Row, Rows, Table};
 use super::intake::{BlockingIntake, Object, Record};
 use super::json::{self, JsonRecord, Splitter};
-use super::text::{Decoder, Text, unreadable};
+use super::text::{Decoder, Text, read_error};
 use crate::line::{self, Warning, quoted};
 
-/// How many keys are remembered to find duplicates. They take 136 MiB.
-const MAX_REMEMBERED_KEYS: usize = 7_000_000;
+/// The maximum number of keys tracked to detect duplicates, which takes 136 MiB.
+const MAX_TRACKED_KEYS: usize = 7_000_000;
 /// How many columns are compared to recognise a second header. The cost is quadratic.
 const MAX_COMPARED_COLUMNS: usize = 1_000;
-/// The keys of rows that sum up a table.
-const TOTALS: [&str; 7] = ["total", "totals", "grand total", "subtotal", "sum", "summe", "gesamt"];
+/// Keys that suggest a totals row.
+const TOTAL_ROW_KEYS: [&str; 7] =
+    ["total", "totals", "grand total", "subtotal", "sum", "summe", "gesamt"];
 
-/// The key and the value of a record, or why it has none.
-type Parsed = Result<(String, Vec<u8>), String>;
+/// A record's key and value, or the reason why it is invalid.
+type ParseResult = Result<(String, Vec<u8>), String>;
 
-/// Hands over the records of one file.
+/// Submits the records of one file.
 pub(super) struct Records<'a> {
     bucket: Bytes,
     key_field: String,
     intake: &'a BlockingIntake,
-    /// The hashes of the keys so far.
+    /// Hashes of the keys seen so far.
     keys: HashSet<[u8; 16]>,
     /// The warnings about the current record.
     warnings: Vec<Warning>,
@@ -40,9 +41,9 @@ pub(super) struct Records<'a> {
 
 /// The columns of a table.
 struct Header {
-    /// As the file has them.
+    /// The header cells, verbatim.
     cells: Vec<String>,
-    /// The members of a document: unique, and never empty.
+    /// The JSON field name of each column. Unique and never empty.
     names: Vec<String>,
     key_column: usize,
     /// The number of columns up to the last one with a name.
@@ -57,22 +58,22 @@ impl<'a> Records<'a> {
     pub(super) fn read_json(mut self, text: Text) -> Result<(), Failure> {
         let Text { name, bytes, mut decoder } = text;
         let mut splitter = Splitter::new(bytes);
-        while let Some(JsonRecord { place, bytes }) =
-            splitter.next().map_err(|error| unreadable(&name, &error))?
+        while let Some(JsonRecord { location, bytes }) =
+            splitter.next().map_err(|error| read_error(&name, &error))?
         {
             let parsed = bytes.and_then(|bytes| {
                 let text = self.decode(&mut decoder, bytes)?;
-                Ok((self.key_of(&text)?, json::compact(&text)))
+                Ok((self.extract_key(&text)?, json::compact(&text)))
             });
-            self.take(place, parsed)?;
+            self.submit(location, parsed)?;
         }
         Ok(())
     }
 
-    fn key_of(&self, record: &str) -> Result<String, String> {
+    fn extract_key(&self, record: &str) -> Result<String, String> {
         let (names, values): (Vec<_>, Vec<_>) = line::members(record)?.into_iter().unzip();
         let field = &self.key_field;
-        let Some(found) = csv::position_of(field, &names) else {
+        let Some(index) = csv::position_of(field, &names) else {
             let is_wrapper = values.iter().any(|value| {
                 value
                     .get()
@@ -84,52 +85,55 @@ impl<'a> Records<'a> {
             } else {
                 ""
             };
-            return Err(format!("it has no field {}{advice}", csv::not_among(field, &names)));
+            return Err(format!(
+                "it has no field {}{advice}",
+                csv::describe_missing(field, &names)
+            ));
         };
-        line::scalar_text(values[found])
+        line::scalar_text(values[index])
             .ok_or_else(|| format!("its key, {field:?}, must be a string or a number"))
     }
 
     pub(super) fn read_csv(mut self, mut text: Text, separator: Option<u8>) -> Result<(), Failure> {
         let sample = text.peek(csv::SAMPLE_BYTES)?;
         let Text { name, bytes, mut decoder } = text;
-        let refused = |why| {
-            Failure::usage(format!("{name} can't be read as CSV: {why}")).try_next(
+        let invalid = |reason| {
+            Failure::usage(format!("{name} can't be read as CSV: {reason}")).with_advice(
                 "the file needs a header row that names the --key-field; if the names above are cut \
                  wrongly or garbled, add --separator or --encoding",
             )
         };
-        let table = Table::find(&sample, separator, &self.key_field).map_err(refused)?;
+        let table = Table::find(&sample, separator, &self.key_field).map_err(invalid)?;
         let mut rows = Rows::new(bytes, table.separator);
         let (mut header, mut titles) = (None::<Header>, Vec::new());
-        while let Some(row) = rows.next().map_err(|error| unreadable(&name, &error))? {
-            let place = format!("line {}", row.line);
+        while let Some(row) = rows.next().map_err(|error| read_error(&name, &error))? {
+            let location = format!("line {}", row.line);
             if row.line < table.header_line {
                 titles.push(row);
             } else if let Some(header) = &mut header {
                 let cells = self.cells(&mut decoder, &row);
                 match &cells {
-                    // Files that were joined repeat the header, and Markdown has a fence.
+                    // Skip the repeated header of concatenated files, and Markdown code fences.
                     Ok(cells) if *cells == header.cells || cells[..] == ["```"] => {}
-                    Ok(cells) if header.is_restated_by(cells) => {
+                    Ok(cells) if header.is_redefined_by(cells) => {
                         *header = Header::new(cells, row.width(), &self.key_field)
-                            .map_err(|why| refused(format!("{place}: {why}")))?;
+                            .map_err(|reason| invalid(format!("{location}: {reason}")))?;
                         let finding = "this is taken for a new header".to_owned();
                         self.warn(finding, "the rows below it get its names");
-                        self.report_warnings(&place)?;
+                        self.report_warnings(&location)?;
                     }
                     _ => {
                         let parsed = cells.and_then(|cells| self.document(header, &cells));
-                        self.take(place, parsed)?;
+                        self.submit(location, parsed)?;
                     }
                 }
             } else {
                 let cells = self.cells(&mut decoder, &row);
-                let found =
+                let parsed =
                     cells.and_then(|cells| Header::new(&cells, row.width(), &self.key_field));
-                header = Some(found.map_err(|why| refused(format!("{place}: {why}")))?);
+                header = Some(parsed.map_err(|reason| invalid(format!("{location}: {reason}")))?);
                 self.report_titles(&titles, &row)?;
-                self.report_warnings(&place)?;
+                self.report_warnings(&location)?;
             }
         }
         if rows.has_trimmed() {
@@ -141,7 +145,7 @@ impl<'a> Records<'a> {
 
     fn report_titles(&mut self, titles: &[Row], header: &Row) -> Result<(), Failure> {
         let skipped = counted(titles.len() as u64, "row");
-        if titles.iter().any(|title| title.filled() >= header.filled().max(2)) {
+        if titles.iter().any(|title| title.non_empty_cells() >= header.non_empty_cells().max(2)) {
             let finding = format!("this is taken for the header, which skips {skipped} above it");
             self.warn(finding, "check that no data is among them");
         } else if !titles.is_empty() {
@@ -164,7 +168,7 @@ impl<'a> Records<'a> {
         }
     }
 
-    fn document(&mut self, header: &Header, cells: &[Cow<'_, str>]) -> Parsed {
+    fn document(&mut self, header: &Header, cells: &[Cow<'_, str>]) -> ParseResult {
         let sizes = || {
             format!(
                 "it has {}, and the header {}",
@@ -181,11 +185,11 @@ impl<'a> Records<'a> {
         let cell = |column: usize| cells.get(column).map_or("", |cell| cell);
         let mut members = Vec::new();
         for (column, name) in header.names.iter().enumerate() {
-            let own_name = header.cells[column].trim();
-            if own_name.is_empty() && cell(column).is_empty() {
+            let raw_name = header.cells[column].trim();
+            if raw_name.is_empty() && cell(column).is_empty() {
                 continue;
             }
-            if own_name != name {
+            if raw_name != name {
                 let finding = format!("a cell is stored as {name:?}");
                 self.warn(finding, "give each column a name of its own");
             }
@@ -193,7 +197,8 @@ impl<'a> Records<'a> {
             members.push(format!("{name}:{text}"));
         }
         let key = cell(header.key_column);
-        if TOTALS.iter().any(|total| key.trim_end_matches(':').eq_ignore_ascii_case(total)) {
+        if TOTAL_ROW_KEYS.iter().any(|total| key.trim_end_matches(':').eq_ignore_ascii_case(total))
+        {
             let finding = format!("a row is stored under the key {key:?}");
             self.warn(finding, "if it only has the totals, delete that key");
         } else if header.resembles(cells) {
@@ -220,15 +225,15 @@ impl<'a> Records<'a> {
         Ok(text)
     }
 
-    fn take(&mut self, place: String, parsed: Parsed) -> Result<(), Failure> {
+    fn submit(&mut self, location: String, parsed: ParseResult) -> Result<(), Failure> {
         match parsed.and_then(|(key, value)| self.object(key, value)) {
             Ok(object) => {
-                self.report_warnings(&place)?;
-                self.intake.take(Record::Object { place, object })
+                self.report_warnings(&location)?;
+                self.intake.submit(Record::Object { location, object })
             }
-            Err(why) => {
+            Err(reason) => {
                 self.warnings.clear();
-                self.intake.take(Record::Invalid { place, why })
+                self.intake.submit(Record::Invalid { location, reason })
             }
         }
     }
@@ -241,12 +246,12 @@ impl<'a> Records<'a> {
         if self.keys.contains(&hash) {
             return Err(format!(
                 "an earlier record has the key {} too, and is kept: choose a --key-field that is unique",
-                quoted(&show(key.as_bytes()))
+                quoted(&format_key(key.as_bytes()))
             ));
         }
-        if self.keys.len() < MAX_REMEMBERED_KEYS {
+        if self.keys.len() < MAX_TRACKED_KEYS {
             self.keys.insert(hash);
-            if self.keys.len() == MAX_REMEMBERED_KEYS {
+            if self.keys.len() == MAX_TRACKED_KEYS {
                 let finding = "duplicates among the keys from here on are not detected".to_owned();
                 self.warn(finding, "the last record of a key stays");
             }
@@ -263,19 +268,20 @@ impl<'a> Records<'a> {
         }
     }
 
-    fn report_warnings(&mut self, place: &str) -> Result<(), Failure> {
-        self.warnings.drain(..).try_for_each(|warning| self.intake.warn(place, warning))
+    fn report_warnings(&mut self, location: &str) -> Result<(), Failure> {
+        self.warnings.drain(..).try_for_each(|warning| self.intake.warn(location, warning))
     }
 }
 
 impl Header {
     fn new(cells: &[Cow<'_, str>], width: usize, key_field: &str) -> Result<Self, String> {
-        let key_column = csv::position_of(key_field, cells)
-            .ok_or_else(|| format!("it has no column {}", csv::not_among(key_field, cells)))?;
-        let mut taken = HashSet::new();
+        let key_column = csv::position_of(key_field, cells).ok_or_else(|| {
+            format!("it has no column {}", csv::describe_missing(key_field, cells))
+        })?;
+        let mut used = HashSet::new();
         let names = cells.iter().zip(1..).map(|(cell, number): (_, u32)| {
             let mut name = cell.trim().to_owned();
-            while name.is_empty() || !taken.insert(name.clone()) {
+            while name.is_empty() || !used.insert(name.clone()) {
                 let space = if name.is_empty() { "" } else { " " };
                 name = format!("{name}{space}column {number}");
             }
@@ -289,8 +295,8 @@ impl Header {
         })
     }
 
-    /// How many of the header's names a row has. None count unless the key's name is among them.
-    fn names_in(&self, row: &[Cow<'_, str>]) -> usize {
+    /// Counts the header names that appear in `row`. Returns 0 unless the key column's name is one of them.
+    fn count_shared_names(&self, row: &[Cow<'_, str>]) -> usize {
         let is_in_row = |name: &String| {
             !name.is_empty() && row.iter().any(|cell| cell.eq_ignore_ascii_case(name))
         };
@@ -301,8 +307,8 @@ impl Header {
     }
 
     /// Whether a row is the header of an appended table: its columns are reordered, or some were added or removed.
-    fn is_restated_by(&self, row: &[Cow<'_, str>]) -> bool {
-        let shared = self.names_in(row);
+    fn is_redefined_by(&self, row: &[Cow<'_, str>]) -> bool {
+        let shared = self.count_shared_names(row);
         let in_header = self.cells.iter().filter(|name| !name.is_empty());
         let in_row = row.iter().filter(|cell| !cell.is_empty());
         shared > 0 && (shared == in_header.count() || shared > 1 && shared == in_row.count())
@@ -311,11 +317,11 @@ impl Header {
     /// Whether a row could be a header in which columns were renamed.
     fn resembles(&self, row: &[Cow<'_, str>]) -> bool {
         row.get(self.key_column).is_some_and(|key| *key == self.cells[self.key_column])
-            || self.names_in(row) > 1
+            || self.count_shared_names(row) > 1
     }
 }
 
-/// Whether a cell looks like an ID that a program took for a float: `12.0`, or `1.23457E+11`.
+/// Whether a cell looks like an ID that was reformatted as a float, such as `12.0` or `1.23457E+11`.
 fn is_reformatted_number(cell: &str) -> bool {
     let cell = cell.replace(',', ".");
     cell.parse::<f64>().is_ok() && (cell.ends_with(".0") || cell.to_uppercase().contains("E+"))

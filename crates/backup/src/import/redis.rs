@@ -1,7 +1,7 @@
 //! Imports the keys of a running Redis, or of all masters of a Redis Cluster.
 //!
-//! `SCAN` lists them, so the server goes on serving. A key that changes meanwhile is imported as it was before or
-//! after, and a second import copies the changes since the first. Only commands in `@read` are required.
+//! Keys are listed with `SCAN`, so the server stays responsive. A key that changes during the import gets its
+//! old or its new value, and a second import copies the later changes. Only `@read` commands are required.
 
 mod address;
 mod cluster;
@@ -14,7 +14,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use stator_client::human::counted;
 use stator_client::{Expiry, Tls};
 use stator_tool::failure::Failure;
-use stator_tool::keys::show;
+use stator_tool::keys::format_key;
 use stator_tool::text::ranges;
 
 pub use self::address::Address;
@@ -25,12 +25,12 @@ use super::intake::{Intake, Record};
 use super::keys;
 use crate::rdb::{self, Value};
 
-/// How many keys `SCAN` looks at in one step.
-const STEP: &[u8] = b"500";
-/// How many keys are asked for at a time. The server keeps the answers in memory until they are read.
-const AT_ONCE: usize = 32;
+/// The `COUNT` argument of each `SCAN`.
+const SCAN_COUNT: &[u8] = b"500";
+/// The number of keys per pipeline. The server buffers the replies until they are read.
+const KEYS_PER_PIPELINE: usize = 32;
 
-/// A Redis, and where its keys go.
+/// A source Redis server and the target bucket.
 pub struct Redis {
     pub address: Address,
     pub tls: Option<Tls>,
@@ -39,19 +39,19 @@ pub struct Redis {
     pub as_json: bool,
 }
 
-/// Hands over all keys of a database.
+/// Submits all keys of a database.
 pub(super) async fn read(source: Redis, intake: Intake) -> Result<(), Failure> {
     let mut redis = source.connect(&source.address.server).await?;
     if let Some(slots) = SlotMap::read(&mut redis).await? {
         return source.read_cluster(slots, &intake).await;
     }
     let keys = source.read_server(&mut redis, &intake).await?;
-    let others = other_databases(&mut redis, source.address.db).await;
-    if keys == 0 && others.is_empty() {
+    let other_dbs = other_databases(&mut redis, source.address.db).await;
+    if keys == 0 && other_dbs.is_empty() {
         let note = "this database is empty; `redis-cli info keyspace` shows which have keys";
         intake.note(note.to_owned()).await?;
     }
-    for (db, count) in others {
+    for (db, count) in other_dbs {
         let keys = counted(count, "key");
         intake
             .note(format!("database {db} has {keys} more: end the address in /{db} for those"))
@@ -60,22 +60,25 @@ pub(super) async fn read(source: Redis, intake: Intake) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The numbers of keys in other databases, if the user may ask for them.
-async fn other_databases(redis: &mut Connection, own: u64) -> Vec<(u64, u64)> {
-    let Ok(BytesFrame::BulkString(info)) = redis.answer(&[b"INFO", b"keyspace"]).await else {
+/// The key count of each other database, if the user may run `INFO`.
+async fn other_databases(redis: &mut Connection, current_db: u64) -> Vec<(u64, u64)> {
+    let Ok(BytesFrame::BulkString(info)) = redis.call(&[b"INFO", b"keyspace"]).await else {
         return Vec::new();
     };
-    let database = |line: &str| {
+    let parse_line = |line: &str| {
         let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
         Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?))
     };
     let info = String::from_utf8_lossy(&info);
-    info.lines().filter_map(database).filter(|(db, keys)| *db != own && *keys > 0).collect()
+    info.lines()
+        .filter_map(parse_line)
+        .filter(|(db, keys)| *db != current_db && *keys > 0)
+        .collect()
 }
 
-/// The cursor and the keys of a step.
-fn scanned(answer: BytesFrame) -> Option<(Bytes, Vec<Bytes>)> {
-    let BytesFrame::Array(parts) = answer else { return None };
+/// Parses a `SCAN` reply into its cursor and keys.
+fn parse_scan_reply(reply: BytesFrame) -> Option<(Bytes, Vec<Bytes>)> {
+    let BytesFrame::Array(parts) = reply else { return None };
     let [BytesFrame::BulkString(next), BytesFrame::Array(keys)] = <[_; 2]>::try_from(parts).ok()?
     else {
         return None;
@@ -92,7 +95,7 @@ impl Redis {
         Connection::open(server, &self.address, self.tls.as_ref()).await
     }
 
-    /// Reads every master that can be reached, and fails unless those had all slots the whole time.
+    /// Reads every reachable master. Fails unless they served all slots throughout the import.
     async fn read_cluster(&self, slots: SlotMap, intake: &Intake) -> Result<(), Failure> {
         let masters = counted(slots.masters.len() as u64, "master");
         intake.note(format!("this is a Redis Cluster: reading {masters}")).await?;
@@ -101,7 +104,7 @@ impl Redis {
             gaps.push(format!("no master serves slots {}", ranges(&slots.unserved)));
         }
         let mut has_moved = false;
-        for (master, own) in &slots.masters {
+        for (master, master_slots) in &slots.masters {
             let read = async {
                 let mut redis = self.connect(master).await?;
                 self.read_server(&mut redis, intake).await?;
@@ -110,7 +113,7 @@ impl Redis {
             match read.await {
                 Ok(is_migrating) => has_moved |= is_migrating,
                 Err(failure) => {
-                    gaps.push(format!("slots {} are incomplete: {failure}", ranges(own)));
+                    gaps.push(format!("slots {} are incomplete: {failure}", ranges(master_slots)));
                 }
             }
         }
@@ -123,22 +126,23 @@ impl Redis {
             gaps.push("slots were moving between masters".to_owned());
         }
         let gaps = gaps.join("; ");
-        Err(Failure::new(format!("the Redis Cluster was imported only in part: {gaps}")).try_next(
+        Err(Failure::new(format!("the Redis Cluster was imported only in part: {gaps}")).with_advice(
             "once `redis-cli --cluster check HOST:PORT` succeeds on this machine, run the same import \
              again: keys already stored are skipped",
         ))
     }
 
-    /// Hands over the keys of one server. Returns their number.
+    /// Submits the keys of one server, and returns their count.
     async fn read_server(&self, redis: &mut Connection, intake: &Intake) -> Result<usize, Failure> {
         let (mut cursor, mut count) = (Bytes::from_static(b"0"), 0);
         loop {
-            let found = redis.ask(&[b"SCAN", &cursor, b"COUNT", STEP]).await?;
-            let (next, found) = scanned(found).ok_or_else(|| redis.not_understood("SCAN"))?;
-            for keys in found.chunks(AT_ONCE) {
+            let reply = redis.call_ok(&[b"SCAN", &cursor, b"COUNT", SCAN_COUNT]).await?;
+            let (next, page) =
+                parse_scan_reply(reply).ok_or_else(|| redis.invalid_reply("SCAN"))?;
+            for keys in page.chunks(KEYS_PER_PIPELINE) {
                 self.read_keys(redis, keys, intake).await?;
             }
-            count += found.len();
+            count += page.len();
             if next == "0" {
                 return Ok(count);
             }
@@ -153,10 +157,10 @@ impl Redis {
         intake: &Intake,
     ) -> Result<(), Failure> {
         for key in keys {
-            redis.prepare(&[b"TYPE", key]);
-            // First the value: an old one must not stay for ever, but a new one must not expire with the old one.
-            redis.prepare(&[b"GET", key]);
-            redis.prepare(&[b"PTTL", key]);
+            redis.enqueue(&[b"TYPE", key]);
+            // Read the value before its TTL, so that a new value never inherits the old value's expiry.
+            redis.enqueue(&[b"GET", key]);
+            redis.enqueue(&[b"PTTL", key]);
         }
         redis.send().await?;
         let mut collections = Vec::new();
@@ -164,42 +168,42 @@ impl Redis {
             let replies = [redis.reply().await?, redis.reply().await?, redis.reply().await?];
             match self
                 .inspect(key, replies)
-                .ok_or_else(|| redis.not_understood("TYPE, GET or PTTL"))?
+                .ok_or_else(|| redis.invalid_reply("TYPE, GET or PTTL"))?
             {
-                Inspected::Record(record) => intake.take(record).await?,
-                Inspected::Collection(expiry) => collections.push((key, expiry)),
+                InspectOutcome::Record(record) => intake.submit(record).await?,
+                InspectOutcome::Collection(expiry) => collections.push((key, expiry)),
             }
         }
         for (key, expiry) in collections {
-            let record = match redis.answer(&[b"DUMP", key]).await? {
+            let record = match redis.call(&[b"DUMP", key]).await? {
                 BytesFrame::Null => Record::Deleted,
-                BytesFrame::BulkString(dumped) => match rdb::dumped(&dumped) {
+                BytesFrame::BulkString(payload) => match rdb::parse_dump(&payload) {
                     Ok(value) => self.record(key, value, expiry),
                     Err(error) => invalid(key, "DUMP", &error),
                 },
-                BytesFrame::Error(why) => invalid(key, "DUMP", &why),
-                _ => return Err(redis.not_understood("DUMP")),
+                BytesFrame::Error(reason) => invalid(key, "DUMP", &reason),
+                _ => return Err(redis.invalid_reply("DUMP")),
             };
-            intake.take(record).await?;
+            intake.submit(record).await?;
         }
         Ok(())
     }
 
-    /// Interprets the replies to `TYPE`, `GET` and `PTTL`; none if Redis would not send them.
-    fn inspect(&self, key: &Bytes, [kind, value, ttl]: [BytesFrame; 3]) -> Option<Inspected> {
-        let record = |record| Some(Inspected::Record(record));
+    /// Interprets the replies to `TYPE`, `GET` and `PTTL`. Returns `None` if they are malformed.
+    fn inspect(&self, key: &Bytes, [kind, value, ttl]: [BytesFrame; 3]) -> Option<InspectOutcome> {
+        let record = |record| Some(InspectOutcome::Record(record));
         let expiry = match ttl {
             BytesFrame::Integer(-2) => return record(Record::Deleted),
-            BytesFrame::Integer(left @ 0..) => {
-                Expiry::At(SystemTime::now() + Duration::from_millis(left as u64))
+            BytesFrame::Integer(millis @ 0..) => {
+                Expiry::At(SystemTime::now() + Duration::from_millis(millis as u64))
             }
             BytesFrame::Integer(_) => Expiry::OfBucket,
-            BytesFrame::Error(why) => return record(invalid(key, "PTTL", &why)),
+            BytesFrame::Error(reason) => return record(invalid(key, "PTTL", &reason)),
             _ => return None,
         };
         let kind = match kind {
             BytesFrame::SimpleString(kind) => kind,
-            BytesFrame::Error(why) => return record(invalid(key, "TYPE", &why)),
+            BytesFrame::Error(reason) => return record(invalid(key, "TYPE", &reason)),
             _ => return None,
         };
         record(match (&kind[..], value) {
@@ -207,12 +211,12 @@ impl Redis {
             (b"string", BytesFrame::BulkString(value)) => {
                 self.record(key, Value::String(value.into()), expiry)
             }
-            (b"string", BytesFrame::Error(why)) => invalid(key, "GET", &why),
+            (b"string", BytesFrame::Error(reason)) => invalid(key, "GET", &reason),
             (b"string", _) => return None,
             (kind, _) if self.as_json || matches!(kind, b"hash" | b"set" | b"zset") => {
-                return Some(Inspected::Collection(expiry));
+                return Some(InspectOutcome::Collection(expiry));
             }
-            (kind, _) => Record::LeftOut { place: show(key), kind: name_of(kind) },
+            (kind, _) => Record::Unsupported { location: format_key(key), kind: type_name(kind) },
         })
     }
 
@@ -221,18 +225,18 @@ impl Redis {
     }
 }
 
-enum Inspected {
+enum InspectOutcome {
     Record(Record),
-    /// Its value has to be read with `DUMP`.
+    /// The value must be read with `DUMP`.
     Collection(Expiry),
 }
 
-fn invalid(key: &Bytes, command: &str, why: &dyn std::fmt::Display) -> Record {
-    Record::Invalid { place: show(key), why: format!("{command} fails: {why}") }
+fn invalid(key: &Bytes, command: &str, reason: &dyn std::fmt::Display) -> Record {
+    Record::Invalid { location: format_key(key), reason: format!("{command} fails: {reason}") }
 }
 
-/// What a type is called, as Redis names it.
-fn name_of(kind: &[u8]) -> &'static str {
+/// The display name of a Redis type.
+fn type_name(kind: &[u8]) -> &'static str {
     match kind {
         b"list" => "list",
         b"stream" => "stream",

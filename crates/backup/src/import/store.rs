@@ -1,4 +1,4 @@
-//! Stores one object with all its values, unless it is there already.
+//! Stores one object with all its values, unless it is already up to date.
 
 use std::collections::{HashMap, HashSet};
 use std::time::SystemTime;
@@ -11,50 +11,50 @@ use stator_client::{
     StoredValue, human,
 };
 use stator_tool::failure::Failure;
-use stator_tool::keys::show;
+use stator_tool::keys::format_key;
 use tokio::sync::Mutex;
 
-use crate::collection::{PART_BYTES, in_parts, is_typed, members_of};
+use crate::collection::{PART_BYTES, into_members, is_typed, split_into_parts};
+use crate::compare::is_same;
 use crate::files;
-use crate::same::is_same;
 
-/// What became of an object.
-pub(super) enum Stored {
+/// The outcome of storing an object.
+pub(super) enum StoreOutcome {
     Put {
         bytes: u64,
-        /// Whether it had more values than its bucket keeps.
+        /// Whether older siblings were dropped because the bucket keeps only one value.
         newest_only: bool,
     },
     Skipped,
     Expired,
 }
 
-pub(super) enum NotStored {
+pub(super) enum StoreError {
     Failed {
-        why: String,
+        reason: String,
         outcome: Outcome,
     },
     /// The user lacks a permission, which may be limited to a prefix of keys.
     Denied(String),
-    /// It was not sent, since its bucket has been reported as full.
-    BucketIsFull,
+    /// The object was not sent, since its bucket is known to be full.
+    BucketFull,
     /// No other object can be stored either.
     Fatal(Failure),
 }
 
-/// Where the objects of an import go.
+/// Whether an import writes to one bucket or several.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Buckets {
     One,
-    /// A full one does not end the import.
+    /// A full bucket doesn't end the import.
     Several,
 }
 
-/// What an import must know of a bucket.
+/// The bucket properties that affect an import.
 #[derive(Clone, Copy)]
-struct Rules {
-    /// Whether its objects have one value each.
-    keeps_one: bool,
+struct BucketRules {
+    /// Whether the bucket keeps only one value per object.
+    is_single_valued: bool,
     /// Whether its values expire by default.
     has_ttl: bool,
 }
@@ -63,16 +63,22 @@ struct Rules {
 pub(super) struct Store {
     client: Client,
     buckets: Buckets,
-    /// What its work is called in errors.
-    pub(super) noun: &'static str,
-    rules: Mutex<HashMap<Bytes, Rules>>,
+    /// The operation's name in error messages.
+    pub(super) operation: &'static str,
+    rules: Mutex<HashMap<Bytes, BucketRules>>,
     /// The buckets that have reached their `max_bytes`.
-    full: Mutex<HashSet<Bytes>>,
+    full_buckets: Mutex<HashSet<Bytes>>,
 }
 
 impl Store {
     pub(super) fn new(client: Client, buckets: Buckets) -> Self {
-        Self { client, buckets, noun: "import", rules: Mutex::default(), full: Mutex::default() }
+        Self {
+            client,
+            buckets,
+            operation: "import",
+            rules: Mutex::default(),
+            full_buckets: Mutex::default(),
+        }
     }
 
     pub(super) async fn store(
@@ -80,82 +86,83 @@ impl Store {
         bucket: &Bytes,
         key: &[u8],
         values: Vec<StoredValue>,
-    ) -> Result<Stored, NotStored> {
+    ) -> Result<StoreOutcome, StoreError> {
         match self.try_store(bucket, key, values).await {
-            Ok(stored) => stored.ok_or(NotStored::BucketIsFull),
+            Ok(outcome) => outcome.ok_or(StoreError::BucketFull),
             Err(error) if is_full(&error) && self.buckets == Buckets::Several => {
-                if !self.full.lock().await.insert(bucket.clone()) {
-                    return Err(NotStored::BucketIsFull);
+                if !self.full_buckets.lock().await.insert(bucket.clone()) {
+                    return Err(StoreError::BucketFull);
                 }
-                let advice = make_room(bucket);
-                Err(NotStored::refused(format!(
+                let advice = bucket_full_advice(bucket);
+                Err(StoreError::refused(format!(
                     "{error}; its other objects are left out: {advice}"
                 )))
             }
-            Err(error) if is_denied(&error) => Err(NotStored::Denied(error.to_string())),
-            // The HTTP library refuses this itself, without a reason.
-            Err(ClientError::Problem(problem)) if problem.status == 431 => Err(NotStored::refused(
-                "its metadata has too many entries or more than 16 KiB: move it into the value"
-                    .to_owned(),
-            )),
-            Err(error) => Err(match stopped(self.noun, &error, bucket) {
-                Some(failure) => NotStored::Fatal(failure),
-                None => NotStored::Failed { why: error.to_string(), outcome: error.outcome() },
+            Err(error) if is_denied(&error) => Err(StoreError::Denied(error.to_string())),
+            // The HTTP library rejects oversized headers itself, without an explanation.
+            Err(ClientError::Problem(problem)) if problem.status == 431 => {
+                Err(StoreError::refused(
+                    "its metadata has too many entries or more than 16 KiB: move it into the value"
+                        .to_owned(),
+                ))
+            }
+            Err(error) => Err(match fatal_error(self.operation, &error, bucket) {
+                Some(failure) => StoreError::Fatal(failure),
+                None => StoreError::Failed { reason: error.to_string(), outcome: error.outcome() },
             }),
         }
     }
 
-    /// None if the object would have to be written to a bucket that is known to be full.
+    /// Returns `None` if the object needs writing but its bucket is known to be full.
     async fn try_store(
         &self,
         bucket: &Bytes,
         key: &[u8],
         mut values: Vec<StoredValue>,
-    ) -> Result<Option<Stored>, ClientError> {
+    ) -> Result<Option<StoreOutcome>, ClientError> {
         let now = SystemTime::now();
         values.retain(|value| !matches!(value.expiry, Expiry::At(at) if at <= now));
         if values.is_empty() {
-            return Ok(Some(Stored::Expired));
+            return Ok(Some(StoreOutcome::Expired));
         }
         for value in &mut values {
-            // As it will be stored, so that a second import finds it unchanged.
+            // Clamp the expiry as it will be stored, so that a second import finds it unchanged.
             if let Expiry::At(at) = &mut value.expiry {
                 *at = human::clamp_time(*at);
             }
         }
         let rules = self.rules(bucket).await?;
-        let newest_only = rules.keeps_one && values.len() > 1;
+        let newest_only = rules.is_single_valued && values.len() > 1;
         if newest_only {
-            // RFC 3339 in UTC sorts by time. Of equal times, the last counts.
-            let newest =
-                values.into_iter().max_by(|one, other| one.written_at.cmp(&other.written_at));
+            // RFC 3339 in UTC sorts chronologically. On a tie, the last value wins.
+            let newest = values.into_iter().max_by(|a, b| a.written_at.cmp(&b.written_at));
             values = newest.into_iter().collect();
         }
         let name = ObjectName { bucket, key };
-        let there = files::retried(|| self.client.get_stored(name)).await?;
-        let is_there = |value: &StoredValue| {
-            there.values.iter().any(|stored| is_same(stored, value, rules.has_ttl))
+        let existing = files::retry(|| self.client.get_stored(name)).await?;
+        let is_stored = |value: &StoredValue| {
+            existing.values.iter().any(|stored| is_same(stored, value, rules.has_ttl))
         };
-        if there.values.len() == values.len() && values.iter().all(is_there) {
-            return Ok(Some(Stored::Skipped));
+        if existing.values.len() == values.len() && values.iter().all(is_stored) {
+            return Ok(Some(StoreOutcome::Skipped));
         }
-        if self.full.lock().await.contains(bucket) {
+        if self.full_buckets.lock().await.contains(bucket) {
             return Ok(None);
         }
-        // A typed value replaces all that is there, so it comes first.
+        // A typed value replaces all existing values, so write it first.
         values.sort_by_key(|value| !is_typed(value));
         let bytes = values.iter().map(|value| value.value.len() as u64).sum();
         for value in values {
-            // All with the same context: each replaces what was there before, and none another one.
-            let context = there.context.as_ref();
-            match parts(bucket, &value) {
+            // Use the same context for all, so that they replace the old versions but not each other.
+            let context = existing.context.as_ref();
+            match split_collection(bucket, &value) {
                 Some(parts) => self.put_in_parts(name, value, parts, context).await?,
                 None => {
-                    _ = files::retried(|| self.client.store(name, value.clone(), context)).await?;
+                    _ = files::retry(|| self.client.store(name, value.clone(), context)).await?;
                 }
             }
         }
-        Ok(Some(Stored::Put { bytes, newest_only }))
+        Ok(Some(StoreOutcome::Put { bytes, newest_only }))
     }
 
     /// The first part replaces the object, and the others add their members to it.
@@ -171,69 +178,70 @@ impl Store {
             value: parts.next().map(|part| json::write(&part)).unwrap_or_default().into(),
             ..value
         };
-        files::retried(|| self.client.store(name, first.clone(), context)).await?;
-        let begun = files::retried(|| self.client.get_stored(name)).await?;
-        // Without a value, it has expired already.
+        files::retry(|| self.client.store(name, first.clone(), context)).await?;
+        let partial = files::retry(|| self.client.get_stored(name)).await?;
+        // No value means that the object has already expired.
         let Some(expiry) =
-            begun.values.iter().find(|value| is_typed(value)).map(|value| value.expiry)
+            partial.values.iter().find(|value| is_typed(value)).map(|value| value.expiry)
         else {
             return Ok(());
         };
         let typed = RingClient::new(RingOptions::new(self.client.endpoint().clone()))
             .typed(name.bucket, name.key);
         for update in parts.map(Update::with_members_of) {
-            files::retried(|| typed.update(&update)).await?;
+            files::retry(|| typed.update(&update)).await?;
         }
-        // If it has expired on the way, later parts have begun a collection that doesn't.
+        // If the object expired midway, later parts recreated it without an expiry.
         if let Expiry::At(at) = expiry {
-            files::retried(|| typed.expire(Some(at))).await?;
+            files::retry(|| typed.expire(Some(at))).await?;
         }
         Ok(())
     }
 
-    async fn rules(&self, bucket: &Bytes) -> Result<Rules, ClientError> {
-        let mut known = self.rules.lock().await;
-        if let Some(rules) = known.get(bucket) {
+    async fn rules(&self, bucket: &Bytes) -> Result<BucketRules, ClientError> {
+        let mut cache = self.rules.lock().await;
+        if let Some(rules) = cache.get(bucket) {
             return Ok(*rules);
         }
-        let found = files::retried(|| self.client.bucket(bucket)).await?;
-        let is_lww = found.get("conflicts").is_some_and(|conflicts| conflicts == "lww");
-        let rules = Rules {
-            keeps_one: is_lww || bucket.starts_with(b"strong."),
-            has_ttl: found.get("ttl").is_some_and(|ttl| *ttl != Value::Null),
+        let properties = files::retry(|| self.client.bucket(bucket)).await?;
+        let is_lww = properties.get("conflicts").is_some_and(|conflicts| conflicts == "lww");
+        let rules = BucketRules {
+            is_single_valued: is_lww || bucket.starts_with(b"strong."),
+            has_ttl: properties.get("ttl").is_some_and(|ttl| *ttl != Value::Null),
         };
-        known.insert(bucket.clone(), rules);
+        cache.insert(bucket.clone(), rules);
         Ok(rules)
     }
 }
 
-/// The parts of a large set or map. A strong bucket stores it as one value.
-fn parts(bucket: &[u8], value: &StoredValue) -> Option<Vec<Document>> {
+/// Splits a large set or map into parts, except in a strong bucket, which stores it as one value.
+fn split_collection(bucket: &[u8], value: &StoredValue) -> Option<Vec<Document>> {
     if value.value.len() <= PART_BYTES || !is_typed(value) || bucket.starts_with(b"strong.") {
         return None;
     }
-    let whole = json::read(&value.value).ok()?;
-    Some(in_parts(whole.kind().container()?, members_of(whole).iter()))
+    let document = json::read(&value.value).ok()?;
+    Some(split_into_parts(document.kind().container()?, into_members(document).iter()))
         .filter(|parts| parts.len() > 1)
 }
 
-/// The end of an import, if no other object of the bucket could be stored after this error.
-pub(super) fn fatal(error: &ClientError, bucket: &[u8]) -> Option<Failure> {
-    stopped("import", error, bucket)
+/// Returns the failure that aborts an import, if `error` would affect every other object in the bucket.
+pub(super) fn fatal_import_error(error: &ClientError, bucket: &[u8]) -> Option<Failure> {
+    fatal_error("import", error, bucket)
 }
 
-fn stopped(noun: &str, error: &ClientError, bucket: &[u8]) -> Option<Failure> {
-    let again = format!("run the same {noun} again: objects already stored are skipped");
+fn fatal_error(operation: &str, error: &ClientError, bucket: &[u8]) -> Option<Failure> {
+    let retry_advice =
+        format!("run the same {operation} again: objects already stored are skipped");
     let advice = match error {
         // A read has timed out on every attempt.
         ClientError::Unreachable { .. }
-        | ClientError::TimedOut { outcome: Outcome::Refused, .. } => again,
+        | ClientError::TimedOut { outcome: Outcome::Refused, .. } => retry_advice,
         ClientError::Problem(problem) if problem.status == 401 => error.advice()?,
-        ClientError::Problem(problem) if problem.slug == "foreign-host" => again,
-        _ if is_full(error) => format!("{}, and {again}", make_room(bucket)),
+        ClientError::Problem(problem) if problem.slug == "foreign-host" => retry_advice,
+        _ if is_full(error) => format!("{}, and {retry_advice}", bucket_full_advice(bucket)),
         _ => return None,
     };
-    Some(Failure::new(format!("the {noun} has stopped: {error}")).try_next(advice))
+    Some(Failure::new(format!("the {operation} has stopped: {error}")).with_advice(advice))
 }
 
 pub(super) fn is_denied(error: &ClientError) -> bool {
@@ -244,14 +252,14 @@ fn is_full(error: &ClientError) -> bool {
     matches!(error, ClientError::Problem(problem) if problem.slug == "bucket-full")
 }
 
-fn make_room(bucket: &[u8]) -> String {
-    let bucket = show(bucket);
+fn bucket_full_advice(bucket: &[u8]) -> String {
+    let bucket = format_key(bucket);
     format!("delete objects or raise the limit with `stator bucket set {bucket} max_bytes=SIZE`")
 }
 
-impl NotStored {
-    pub(super) const fn refused(why: String) -> Self {
-        Self::Failed { why, outcome: Outcome::Refused }
+impl StoreError {
+    pub(super) const fn refused(reason: String) -> Self {
+        Self::Failed { reason, outcome: Outcome::Refused }
     }
 
     pub(super) fn panicked() -> Self {

@@ -1,16 +1,16 @@
-//! Text files as people save them, imported into memory.
+//! Imports real-world variants of text files into memory.
 
 use std::io::{self, Cursor};
 use std::path::Path;
 
-use super::intake::tests::{Imported, import};
+use super::intake::tests::{ImportResult, import};
 use super::*;
 
 const MIA: &str = r#"{"id":"1","name":"Müller, Mia","zip":"01234"}"#;
 const NOAH: &str = r#"{"id":"2","name":"Noah","zip":""}"#;
 const TABLE: &str = "id,name,zip\n1,\"Müller, Mia\",01234\n2,Noah,\n";
 
-fn read(input: impl Read + Send + 'static, encoding: Option<&str>, layout: Layout) -> Imported {
+fn read(input: impl Read + Send + 'static, encoding: Option<&str>, layout: Layout) -> ImportResult {
     let encoding = encoding.map(|name| name.parse().expect("an encoding"));
     import(move |intake| read_text(Text::open(input, Path::new("file"), encoding)?, layout, intake))
 }
@@ -19,38 +19,38 @@ fn by_id() -> Layout {
     Layout::Records { bucket: "b".into(), key_field: "id".to_owned(), syntax: None }
 }
 
-fn records(file: impl Into<Vec<u8>>) -> Imported {
+fn records(file: impl Into<Vec<u8>>) -> ImportResult {
     read(Cursor::new(file.into()), None, by_id())
 }
 
-fn utf_16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
-    text.encode_utf16().flat_map(bytes).collect()
+fn utf_16(text: &str, encode_unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(encode_unit).collect()
 }
 
 fn windows_1252(text: &str) -> Vec<u8> {
     encoding_rs::WINDOWS_1252.encode(text).0.into_owned()
 }
 
-/// Asserts that both people have arrived, with no other message than this one.
+/// Asserts that both people were imported, and that `message` is the only message.
 #[track_caller]
 fn assert_people(file: impl Into<Vec<u8>>, message: &str) {
     let file = file.into();
-    let imported = records(file.clone());
-    let context = format!("{}: {imported:?}", file.escape_ascii());
-    let objects: Vec<_> = imported.objects.iter().map(|(key, value)| (&**key, &**value)).collect();
-    assert!(imported.is_success && objects == [("1", MIA), ("2", NOAH)], "{context}");
-    assert_eq!(imported.messages.lines().count(), usize::from(!message.is_empty()), "{context}");
-    assert!(imported.messages.contains(message), "{context}");
+    let result = records(file.clone());
+    let context = format!("{}: {result:?}", file.escape_ascii());
+    let objects: Vec<_> = result.objects.iter().map(|(key, value)| (&**key, &**value)).collect();
+    assert!(result.is_success && objects == [("1", MIA), ("2", NOAH)], "{context}");
+    assert_eq!(result.messages.lines().count(), usize::from(!message.is_empty()), "{context}");
+    assert!(result.messages.contains(message), "{context}");
 }
 
 #[track_caller]
-fn assert_outcome(imported: &Imported, is_success: bool, keys: &[&str], message: &str) {
-    assert!(imported.is_success == is_success && imported.objects.keys().eq(keys), "{imported:?}");
-    assert!(imported.messages.contains(message), "{imported:?}");
+fn assert_outcome(result: &ImportResult, is_success: bool, keys: &[&str], message: &str) {
+    assert!(result.is_success == is_success && result.objects.keys().eq(keys), "{result:?}");
+    assert!(result.messages.contains(message), "{result:?}");
 }
 
 #[test]
-fn a_table_is_the_same_with_any_separator_line_end_and_empty_rows() {
+fn csv_accepts_any_separator_line_ending_and_empty_rows() {
     for file in [
         TABLE,
         "id;name;zip\r\n1;Müller, Mia;01234\r\n2;Noah;\r\n;;\r\n;;\r\n",
@@ -68,34 +68,34 @@ fn a_table_is_the_same_with_any_separator_line_end_and_empty_rows() {
 }
 
 #[test]
-fn titles_above_the_header_are_skipped_and_counted() {
+fn title_rows_are_skipped_and_counted() {
     for titles in ["Customers\n\n", "ID,,\n,,\n", "Sorted by,id\n\n", "\"Q1\" report\n\n"] {
         assert_people(format!("{titles}{TABLE}"), "note: the header is on line 3: 1 row");
     }
     assert_people("sep=:\nid:name:zip\n1:Müller, Mia:01234\n2:Noah:\n", "line 2");
     assert_people(format!("0,Zoë,5\n{TABLE}"), "warning: line 2: this is taken for the header");
-    // Cells that read like the key field don't make their row the header.
+    // A data cell that equals the key field's name doesn't make its row the header.
     assert_outcome(&records(",id,tags\n0,1,id\n1,2,a|id|b|c|d\n"), true, &["1", "2"], "column 1");
 }
 
 #[test]
-fn a_wider_row_that_names_the_key_field_does_not_turn_records_into_titles() {
-    let imported = records("id,type\n1,a\n2,b\n3,id,extra\n4,c\n");
-    assert_outcome(&imported, false, &["1", "2", "4"], "line 4: it has 3 cells");
+fn wider_data_row_is_not_mistaken_for_header() {
+    let result = records("id,type\n1,a\n2,b\n3,id,extra\n4,c\n");
+    assert_outcome(&result, false, &["1", "2", "4"], "line 4: it has 3 cells");
     assert_outcome(&records("id,type\n3,id,extra\n4,c\n"), false, &["4"], "line 2: it has 3");
 }
 
 #[test]
-fn an_appended_table_keeps_its_own_columns() {
+fn appended_table_uses_own_header() {
     for (table, expected) in [
         ("id,city,name\n2,Oslo,Bob", r#"{"id":"2","city":"Oslo","name":"Bob"}"#),
         ("city,ID\nOslo,2", r#"{"city":"Oslo","ID":"2"}"#),
         ("id,name,city,zip\n2,Bob,Oslo,7", r#"{"id":"2","name":"Bob","city":"Oslo","zip":"7"}"#),
     ] {
-        let imported = records(format!("id,name,city\n1,Ann,Rome\n{table}\n"));
-        assert_outcome(&imported, true, &["1", "2"], "line 3: this is taken for a new header");
-        assert_eq!(imported.objects["1"], r#"{"id":"1","name":"Ann","city":"Rome"}"#);
-        assert_eq!(imported.objects["2"], expected);
+        let result = records(format!("id,name,city\n1,Ann,Rome\n{table}\n"));
+        assert_outcome(&result, true, &["1", "2"], "line 3: this is taken for a new header");
+        assert_eq!(result.objects["1"], r#"{"id":"1","name":"Ann","city":"Rome"}"#);
+        assert_eq!(result.objects["2"], expected);
     }
     let renamed = records("id,name\n1,Ann\nid,town\n2,Oslo\n");
     assert_outcome(&renamed, true, &["1", "2", "id"], "if it is a second header");
@@ -104,45 +104,45 @@ fn an_appended_table_keeps_its_own_columns() {
 #[test]
 fn text_is_decoded_from_unicode_and_code_pages() {
     for text in [TABLE.to_owned(), format!("[{MIA},{NOAH}]"), format!("{MIA}\r\n{NOAH}")] {
-        for mark in ["", "\u{feff}"] {
-            assert_people(format!("{mark}{text}"), "");
-            assert_people(utf_16(&format!("{mark}{text}"), u16::to_le_bytes), "");
-            assert_people(utf_16(&format!("{mark}{text}"), u16::to_be_bytes), "");
+        for bom in ["", "\u{feff}"] {
+            assert_people(format!("{bom}{text}"), "");
+            assert_people(utf_16(&format!("{bom}{text}"), u16::to_le_bytes), "");
+            assert_people(utf_16(&format!("{bom}{text}"), u16::to_be_bytes), "");
         }
         assert_people(windows_1252(&text), "Windows-1252 gives \"Müller,\"");
     }
     let russian = encoding_rs::WINDOWS_1251.encode("id;name\n1;Наталья\n2;Ян\n").0.into_owned();
     assert_outcome(&records(russian.clone()), false, &[], "--encoding");
-    let named = read(Cursor::new(russian), Some("cp1251"), by_id());
-    assert_eq!(named.objects["1"], r#"{"id":"1","name":"Наталья"}"#);
+    let explicit = read(Cursor::new(russian), Some("cp1251"), by_id());
+    assert_eq!(explicit.objects["1"], r#"{"id":"1","name":"Наталья"}"#);
 
     let damaged = ["id,name\n1,Zoë\n".as_bytes(), b"2,Zo\xC3\n"].concat();
     assert_outcome(&records(damaged), false, &["1"], "line 3: it is not UTF-8");
-    let cut = [utf_16("id,name\n1,a\n2,b", u16::to_le_bytes), vec![b'c']].concat();
-    assert_outcome(&records(cut), false, &["1"], "line 3: it is not valid UTF-16LE");
+    let truncated = [utf_16("id,name\n1,a\n2,b", u16::to_le_bytes), vec![b'c']].concat();
+    assert_outcome(&records(truncated), false, &["1"], "line 3: it is not valid UTF-16LE");
     assert_outcome(&records(*b"PK\x03\x04"), false, &[], "save the sheet as CSV");
 }
 
 #[test]
-fn cells_arrive_as_they_are_written() {
-    let imported = records("ID;a;a;\n a%20b ;\" x \"\"y\"\"\r\nz\";1.234,5;5\" nail\n");
+fn cells_are_stored_verbatim() {
+    let result = records("ID;a;a;\n a%20b ;\" x \"\"y\"\"\r\nz\";1.234,5;5\" nail\n");
     let expected =
         r#"{"ID":"a%20b","a":" x \"y\"\r\nz","a column 3":"1.234,5","column 4":"5\" nail"}"#;
-    assert_eq!(imported.objects["a%20b"], expected);
-    assert!(imported.messages.contains("give each column a name"), "{imported:?}");
+    assert_eq!(result.objects["a%20b"], expected);
+    assert!(result.messages.contains("give each column a name"), "{result:?}");
 }
 
 #[test]
-fn a_faulty_row_is_named_by_its_line_and_keeps_no_other_out() {
+fn invalid_row_is_reported_by_line_and_skipped() {
     for (row, message) in [
         ("2,Doe, Jo", "line 5: it has 3 cells, and the header 2"),
         (",Jo", "line 5: its key, \"id\", is empty"),
         ("1,Jo", "line 5: an earlier record has the key \"1\" too"),
         ("2,\"Jo\r\n4,\"Al\"", "line 5: text follows a closing quote on line 6"),
     ] {
-        let imported = records(format!("id,name\r\n1,\"a\r\nb\"\r\n\r\n{row}\r\n3,c\r\n"));
-        assert_outcome(&imported, false, &["1", "3"], message);
-        assert_eq!(imported.objects["1"], r#"{"id":"1","name":"a\r\nb"}"#);
+        let result = records(format!("id,name\r\n1,\"a\r\nb\"\r\n\r\n{row}\r\n3,c\r\n"));
+        assert_outcome(&result, false, &["1", "3"], message);
+        assert_eq!(result.objects["1"], r#"{"id":"1","name":"a\r\nb"}"#);
     }
     assert_outcome(
         &records("id,name\n1,a\n2,\"b\n3,c\n"),
@@ -159,7 +159,7 @@ fn a_faulty_row_is_named_by_its_line_and_keeps_no_other_out() {
 }
 
 #[test]
-fn a_doubtful_row_is_stored_with_a_warning() {
+fn suspicious_row_is_stored_with_warning() {
     for (row, key, message) in [
         ("2 rows", "2 rows", "it has 1 cell, and the header 2"),
         ("Total,5", "Total", "if it only has the totals"),
@@ -170,11 +170,11 @@ fn a_doubtful_row_is_stored_with_a_warning() {
 }
 
 #[test]
-fn json_records_are_the_same_in_any_layout() {
-    let indented = |record: &str| {
+fn json_accepts_any_layout() {
+    let indent = |record: &str| {
         record.replace('{', "{\r\n  ").replace("\",\"", "\",\r\n  \"").replace('}', "\r\n}")
     };
-    let (mia, noah) = (indented(MIA), indented(NOAH));
+    let (mia, noah) = (indent(MIA), indent(NOAH));
     for file in [
         format!("{MIA}\r\r  \r{NOAH}"),
         format!("{MIA},\n// a comment\n\u{feff}{NOAH},\n"),
@@ -185,14 +185,14 @@ fn json_records_are_the_same_in_any_layout() {
     ] {
         assert_people(file, "");
     }
-    let imported =
+    let result =
         records(r#"[{"z": 1e400, "id": 12345678901234567890123, "s": "} \" \\", "o": {"id": 1}}]"#);
     let expected = r#"{"z":1e400,"id":12345678901234567890123,"s":"} \" \\","o":{"id":1}}"#;
-    assert_eq!(imported.objects["12345678901234567890123"], expected);
+    assert_eq!(result.objects["12345678901234567890123"], expected);
 }
 
 #[test]
-fn broken_json_fails_and_no_fragment_of_it_is_stored() {
+fn malformed_json_stores_no_fragments() {
     for (file, keys, message) in [
         ("{\"id\":1}\n{\"id\":2,\"a\":\"b\n{\"id\":3}", &["1", "3"][..], "line 2: it ends within"),
         (
@@ -215,16 +215,16 @@ fn broken_json_fails_and_no_fragment_of_it_is_stored() {
 }
 
 #[test]
-fn a_record_that_no_node_could_store_is_refused_without_holding_it() {
+fn oversized_record_is_refused_in_bounded_memory() {
     let huge = io::repeat(b'x').take((1 << 30) + 1).chain(&b"\n{\"key\":\"a\",\"text\":\"b\"}"[..]);
-    let imported = read(huge, None, Layout::Lines { bucket: Some("b".into()) });
-    assert_outcome(&imported, false, &["a"], "line 1: it is longer than 1 GiB");
+    let result = read(huge, None, Layout::Lines { bucket: Some("b".into()) });
+    assert_outcome(&result, false, &["a"], "line 1: it is longer than 1 GiB");
     let endless = b"id,a\n1,2\n".chain(io::repeat(b','));
     assert_outcome(&read(endless, None, by_id()), false, &["1"], "the row on line 3 has more than");
 }
 
 #[test]
-fn no_short_file_makes_a_reader_panic() {
+fn short_inputs_never_panic() {
     const ALPHABET: [&str; 8] = ["\"", ",", " ", "\r", "\n", "a", "}", "\u{feff}"];
     let mut files = vec![String::new()];
     for _ in 0..4 {

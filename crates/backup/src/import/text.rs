@@ -1,6 +1,6 @@
-//! Decodes text files: UTF-8, UTF-16, or the code page in which a spreadsheet has saved them.
+//! Decodes text files in UTF-8, UTF-16, or a legacy code page as used by spreadsheets.
 //!
-//! UTF-8 passes through unchecked, and is validated record by record, so one bad record keeps no other out.
+//! UTF-8 passes through unchecked and is validated per record, so one bad record doesn't affect the others.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
@@ -21,7 +21,7 @@ impl FromStr for Encoding {
     type Err = &'static str;
 
     fn from_str(label: &str) -> Result<Self, Self::Err> {
-        // The names of Python and Windows, which the Encoding Standard lacks.
+        // Python and Windows aliases that the Encoding Standard doesn't define.
         let label = match label.to_ascii_lowercase().as_str() {
             "latin-1" => "latin1",
             "cp932" => "shift_jis",
@@ -30,14 +30,16 @@ impl FromStr for Encoding {
             "cp950" => "big5",
             _ => label,
         };
-        let found = encoding_rs::Encoding::for_label_no_replacement(label.as_bytes());
-        found.map(Self).ok_or("use a name such as utf-8, utf-16le, windows-1252, shift_jis or gbk")
+        let encoding = encoding_rs::Encoding::for_label_no_replacement(label.as_bytes());
+        encoding
+            .map(Self)
+            .ok_or("use a name such as utf-8, utf-16le, windows-1252, shift_jis or gbk")
     }
 }
 
 /// A text file, without its byte-order mark.
 pub(super) struct Text {
-    /// Its name in messages.
+    /// The file's name in messages.
     pub(super) name: String,
     pub(super) bytes: Box<dyn Read>,
     pub(super) decoder: Decoder,
@@ -50,13 +52,13 @@ impl Text {
         path: &Path,
         encoding: Option<Encoding>,
     ) -> Result<Self, Failure> {
-        let name = name_of(path);
+        let name = display_name(path);
         let mut text = Self { name, bytes: Box::new(input), decoder: Decoder::Undecided };
         let start = text.peek(4)?;
-        let refuse = |what: &str, advice: &str| {
-            Err(Failure::usage(format!("{} is {what}", text.name)).try_next(advice))
+        let refuse = |kind: &str, advice: &str| {
+            Err(Failure::usage(format!("{} is {kind}", text.name)).with_advice(advice))
         };
-        let (detected, mark) = match start[..] {
+        let (detected, bom_len) = match start[..] {
             [0xFF, 0xFE, 0, 0] | [0, 0, 0xFE, 0xFF] => return refuse("UTF-32", "save it as UTF-8"),
             [b'P', b'K', 3, 4] | [0xD0, 0xCF, 0x11, 0xE0] => {
                 return refuse(
@@ -67,11 +69,11 @@ impl Text {
             [1..0x80, 0, ..] => (Some(UTF_16LE), 0),
             [0, 1..0x80, ..] => (Some(UTF_16BE), 0),
             _ => encoding_rs::Encoding::for_bom(&start)
-                .map_or((None, 0), |(encoding, mark)| (Some(encoding), mark)),
+                .map_or((None, 0), |(encoding, bom_len)| (Some(encoding), bom_len)),
         };
         text.bytes
-            .read_exact(&mut [0; 3][..mark])
-            .map_err(|error| unreadable(&text.name, &error))?;
+            .read_exact(&mut [0; 3][..bom_len])
+            .map_err(|error| read_error(&text.name, &error))?;
         match detected.or(encoding.map(|Encoding(encoding)| encoding)) {
             None => {}
             Some(encoding) if encoding == UTF_8 => text.decoder = Decoder::Utf8,
@@ -84,44 +86,44 @@ impl Text {
         Ok(text)
     }
 
-    /// Up to `count` of the next bytes, which stay unread.
+    /// Returns up to `count` bytes without consuming them.
     pub(super) fn peek(&mut self, count: u64) -> Result<Vec<u8>, Failure> {
         let mut start = Vec::new();
-        let read = self.bytes.by_ref().take(count).read_to_end(&mut start);
-        read.map_err(|error| unreadable(&self.name, &error))?;
+        let result = self.bytes.by_ref().take(count).read_to_end(&mut start);
+        result.map_err(|error| read_error(&self.name, &error))?;
         let rest = std::mem::replace(&mut self.bytes, Box::new(io::empty()));
         self.bytes = Box::new(Cursor::new(start.clone()).chain(rest));
         Ok(start)
     }
 }
 
-/// What messages call a file.
-pub(super) fn name_of(path: &Path) -> String {
+/// A file's name for use in messages.
+pub(super) fn display_name(path: &Path) -> String {
     if path == "-" { "the input".to_owned() } else { path.display().to_string() }
 }
 
-pub(super) fn unreadable(name: &str, why: &dyn std::fmt::Display) -> Failure {
-    Failure::new(format!("can't read {name} to its end: {why}")).try_next(
+pub(super) fn read_error(name: &str, reason: &dyn std::fmt::Display) -> Failure {
+    Failure::new(format!("can't read {name} to its end: {reason}")).with_advice(
         "correct the file, and run the same import again: objects already stored are skipped",
     )
 }
 
-/// Validates the records of a file, and remembers what they have shown of its encoding.
+/// Validates a file's records, and tracks the encoding inferred from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decoder {
-    /// All has been ASCII so far.
+    /// All input so far was ASCII.
     Undecided,
     Utf8,
     /// Assumed, since the file is not UTF-8 and looks Western European.
     Windows1252,
-    /// Neither of these.
+    /// Neither UTF-8 nor Windows-1252.
     Unknown,
     /// Converted to UTF-8 from this encoding, with U+FFFD for invalid bytes.
     Transcoded(&'static str),
 }
 
 impl Decoder {
-    /// Decodes without a guess.
+    /// Decodes without guessing a code page.
     pub(super) fn strict(self, bytes: &[u8]) -> Result<&str, String> {
         let text = std::str::from_utf8(bytes).map_err(|_| {
             "it is not UTF-8: name the file's encoding, such as --encoding windows-1251, or save it as UTF-8"
@@ -134,7 +136,8 @@ impl Decoder {
         }
     }
 
-    /// Decodes, and falls back to Windows-1252 where that is plausible. Only then is the result owned.
+    /// Decodes with a fallback to Windows-1252 where plausible. The result is owned only if the fallback was
+    /// used.
     pub(super) fn lenient<'a>(&mut self, bytes: &'a [u8]) -> Result<Cow<'a, str>, String> {
         let strict = self.strict(bytes);
         match (*self, &strict) {
@@ -160,7 +163,7 @@ fn is_western(bytes: &[u8]) -> bool {
 /// Reads bytes one by one, and counts lines that end with LF, CRLF or CR.
 pub(super) struct Scanner<R> {
     input: BufReader<R>,
-    /// The line of the next byte, from 1.
+    /// The 1-based line number of the next byte.
     pub(super) line: u64,
     is_after_cr: bool,
 }
@@ -182,7 +185,7 @@ impl<R: Read> Scanner<R> {
         Ok(Some(byte))
     }
 
-    /// Passes the rest of the line to `sink`, in pieces and without its end.
+    /// Passes the rest of the line to `sink` in chunks, without the line ending.
     pub(super) fn rest_of_line(&mut self, mut sink: impl FnMut(&[u8])) -> io::Result<()> {
         loop {
             let buffered = self.buffered()?;

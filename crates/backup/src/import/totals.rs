@@ -1,4 +1,4 @@
-//! Counts what became of the objects of an import.
+//! Counts an import's objects by outcome.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_client::Outcome;
 
-use super::store::{NotStored, Stored};
+use super::store::{StoreError, StoreOutcome};
 
-/// How many keys are named that were left out because of their type.
-const NAMED: usize = 5;
+/// The maximum number of keys to list as examples of unsupported types.
+const MAX_EXAMPLE_KEYS: usize = 5;
 
-/// What became of the records of a stream. Each one is counted in exactly one of `objects`, `skipped`, `expired`,
+/// Counts of a stream's records by outcome. Each record is in exactly one of `objects`, `skipped`, `expired`,
 /// `deleted`, `failed` and `left_out`.
 #[derive(Default, Serialize)]
 pub struct Totals {
@@ -21,18 +21,19 @@ pub struct Totals {
     pub skipped: u64,
     /// Objects that have expired.
     pub expired: u64,
-    /// Keys that a running Redis listed, and no longer had when they were read. In a copy, the source's deletions.
+    /// Keys that were deleted from a running Redis between listing and reading. In a copy, the source's
+    /// deletions.
     pub deleted: u64,
-    /// Objects with several values, in buckets that keep one: the newest was stored.
+    /// Objects reduced to their newest value, because their bucket keeps only one.
     pub newest_only: u64,
     pub failed: u64,
     /// Failed objects for which the user lacks a permission.
     pub denied: u64,
     /// Failed puts that may appear later.
     pub indeterminate: u64,
-    /// Keys of types that Stator does not have, by type.
+    /// The number of skipped keys of each unsupported type.
     pub left_out: BTreeMap<&'static str, u64>,
-    /// The first of them.
+    /// The first few keys of unsupported types.
     #[serde(skip)]
     pub named: Vec<String>,
     pub warnings: u64,
@@ -40,41 +41,44 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub(super) fn add(&mut self, stored: &Stored) {
-        match stored {
-            Stored::Put { bytes, newest_only } => {
+    pub(super) fn add(&mut self, outcome: &StoreOutcome) {
+        match outcome {
+            StoreOutcome::Put { bytes, newest_only } => {
                 self.objects += 1;
                 self.bytes += bytes;
                 self.newest_only += u64::from(*newest_only);
             }
-            Stored::Skipped => self.skipped += 1,
-            Stored::Expired => self.expired += 1,
+            StoreOutcome::Skipped => self.skipped += 1,
+            StoreOutcome::Expired => self.expired += 1,
         }
     }
 
-    pub(super) fn fail(&mut self, failure: &NotStored) {
+    pub(super) fn add_failure(&mut self, failure: &StoreError) {
         self.failed += 1;
-        self.denied += u64::from(matches!(failure, NotStored::Denied(_)));
-        self.indeterminate +=
-            u64::from(matches!(failure, NotStored::Failed { outcome: Outcome::Indeterminate, .. }));
+        self.denied += u64::from(matches!(failure, StoreError::Denied(_)));
+        self.indeterminate += u64::from(matches!(
+            failure,
+            StoreError::Failed { outcome: Outcome::Indeterminate, .. }
+        ));
     }
 
-    pub(super) fn leave_out(&mut self, kind: &'static str, key: String) {
+    pub(super) fn add_unsupported(&mut self, kind: &'static str, key: String) {
         *self.left_out.entry(kind).or_default() += 1;
-        if self.named.len() < NAMED {
+        if self.named.len() < MAX_EXAMPLE_KEYS {
             self.named.push(key);
         }
     }
 
-    /// Closes the totals. Returns the number of records that were read but not counted, which now count as failed.
-    pub(super) fn end(&mut self, read: u64, after: Duration) -> u64 {
+    /// Finalises the totals. Records that were read but never counted become failures, and their number is
+    /// returned.
+    pub(super) fn finish(&mut self, read: u64, elapsed: Duration) -> u64 {
         let left_out = self.left_out.values().sum::<u64>();
         let counted =
             self.objects + self.skipped + self.expired + self.deleted + self.failed + left_out;
         let missing = read.abs_diff(counted);
         self.read = read;
         self.failed += missing;
-        self.seconds = after.as_secs_f64();
+        self.seconds = elapsed.as_secs_f64();
         missing
     }
 }

@@ -7,13 +7,13 @@ use serde_json::value::RawValue;
 
 /// Each entry takes far more memory than its text, so their number is bounded.
 const MAX_ENTRIES: usize = 1_000_000;
-/// How much of a text a message repeats, in characters.
-const MAX_QUOTED: usize = 60;
+/// The maximum number of characters quoted in a message.
+const MAX_QUOTED_CHARS: usize = 60;
 
-/// The names and values of an object, or the items of an array without names.
-struct Entries;
+/// Collects an object's names and values, or an array's items with empty names.
+struct EntriesVisitor;
 
-impl<'a> Visitor<'a> for Entries {
+impl<'a> Visitor<'a> for EntriesVisitor {
     type Value = Vec<(String, &'a RawValue)>;
 
     fn expecting(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -21,16 +21,18 @@ impl<'a> Visitor<'a> for Entries {
     }
 
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        bounded(std::iter::from_fn(|| map.next_entry().transpose()))
+        collect_bounded(std::iter::from_fn(|| map.next_entry().transpose()))
     }
 
     fn visit_seq<A: SeqAccess<'a>>(self, mut items: A) -> Result<Self::Value, A::Error> {
         let items = std::iter::from_fn(|| items.next_element().transpose());
-        bounded(items.map(|item| item.map(|item| (String::new(), item))))
+        collect_bounded(items.map(|item| item.map(|item| (String::new(), item))))
     }
 }
 
-fn bounded<T, E: de::Error>(entries: impl Iterator<Item = Result<T, E>>) -> Result<Vec<T>, E> {
+fn collect_bounded<T, E: de::Error>(
+    entries: impl Iterator<Item = Result<T, E>>,
+) -> Result<Vec<T>, E> {
     let entries = entries.take(MAX_ENTRIES + 1).collect::<Result<Vec<T>, E>>()?;
     if entries.len() > MAX_ENTRIES {
         return Err(E::custom(format!("more than {MAX_ENTRIES} members")));
@@ -40,11 +42,11 @@ fn bounded<T, E: de::Error>(entries: impl Iterator<Item = Result<T, E>>) -> Resu
 
 fn entries(text: &str) -> serde_json::Result<Vec<(String, &RawValue)>> {
     let mut json = serde_json::Deserializer::from_str(text);
-    let entries = json.deserialize_any(Entries)?;
+    let entries = json.deserialize_any(EntriesVisitor)?;
     json.end().map(|()| entries)
 }
 
-/// The members of an object in their order, or why the text is no object.
+/// Returns an object's members in order, or an error if `text` isn't a JSON object.
 pub(crate) fn members(text: &str) -> Result<Vec<(String, &RawValue)>, String> {
     let text = text.trim();
     if !text.starts_with('{') {
@@ -54,7 +56,7 @@ pub(crate) fn members(text: &str) -> Result<Vec<(String, &RawValue)>, String> {
         if error.is_eof() {
             "it ends within an object: write each object on one line, as `jq -c .` does".to_owned()
         } else {
-            format!("it is not valid JSON: {}", within_record(&error))
+            format!("it is not valid JSON: {}", format_error(&error))
         }
     })
 }
@@ -65,27 +67,28 @@ pub(super) fn items(array: &RawValue) -> Option<Vec<&RawValue>> {
     Some(entries.into_iter().map(|(_, item)| item).collect())
 }
 
-/// A string, or a number as it is written. Programs that have only floats write 12 as `12.0`.
+/// Returns a string's value or a number's text. A zero fraction is dropped, since float-only programs write
+/// 12 as `12.0`.
 pub(crate) fn scalar_text(value: &RawValue) -> Option<String> {
     let text = value.get();
     if !text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
         return serde_json::from_str(text).ok();
     }
-    let whole =
+    let parts =
         text.split_once('.').filter(|(_, fraction)| fraction.bytes().all(|digit| digit == b'0'));
-    Some(whole.map_or(text, |(whole, _)| whole).to_owned())
+    Some(parts.map_or(text, |(integer, _)| integer).to_owned())
 }
 
-/// The beginning of a text, in quotes and with escapes.
+/// Quotes and escapes `text`, truncating it if it is long.
 pub(crate) fn quoted(text: &str) -> String {
-    match text.char_indices().nth(MAX_QUOTED) {
+    match text.char_indices().nth(MAX_QUOTED_CHARS) {
         Some((end, _)) => format!("{:?}…", &text[..end]),
         None => format!("{text:?}"),
     }
 }
 
-/// An error whose position counts from the beginning of the record.
-pub(super) fn within_record(error: &serde_json::Error) -> String {
+/// Formats an error with its position relative to the record.
+pub(super) fn format_error(error: &serde_json::Error) -> String {
     error
         .to_string()
         .replace(" at line 1 column ", " at column ")

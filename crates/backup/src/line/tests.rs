@@ -1,6 +1,6 @@
 use super::*;
 
-const AT: &str = "2030-01-31T12:00:00.250Z";
+const TIMESTAMP: &str = "2030-01-31T12:00:00.250Z";
 
 fn value(bytes: &[u8], content_type: &str) -> StoredValue {
     let content_type = Some(content_type.to_owned());
@@ -16,65 +16,69 @@ fn line(bucket: &[u8], key: &[u8], values: &[StoredValue]) -> String {
 }
 
 #[test]
-fn an_object_comes_back_from_its_line_byte_by_byte() {
-    let described = StoredValue {
+fn object_round_trips_exactly() {
+    let with_metadata = StoredValue {
         meta: BTreeMap::from([("user".to_owned(), "mia".to_owned())]),
-        written_at: Some(AT.to_owned()),
-        expiry: Expiry::At(humantime::parse_rfc3339(AT).expect("a time")),
+        written_at: Some(TIMESTAMP.to_owned()),
+        expiry: Expiry::At(humantime::parse_rfc3339(TIMESTAMP).expect("a time")),
         ..value(b"{\"a\":1}", "text/x")
     };
     let values = [
         value(b"b", TEXT),
-        value(b"", UNTYPED),
+        value(b"", DEFAULT_CONTENT_TYPE),
         value(b"{\"b\": 1.0, \"a\": [1,  2]}", JSON),
-        value(b"{\"b\":1}", UNTYPED),
+        value(b"{\"b\":1}", DEFAULT_CONTENT_TYPE),
         value(b"{\n\"a\": 1}", JSON),
         value(b" 1 ", JSON),
         value(b"{no json", JSON),
         value(b"null", JSON),
-        value(b"\xFF\0", UNTYPED),
+        value(b"\xFF\0", DEFAULT_CONTENT_TYPE),
         value(b"\xFF\0", "image/png"),
-        described,
+        with_metadata,
     ];
     for key in [&b"a//b"[..], b"/", b"..", b"100%", b"\xFF\n", b" ", "größe".as_bytes()] {
         let text = line(b"b%\0", key, &values);
         assert!(!text.contains(['\n', '\r']), "{text}");
-        let read = Line { warnings: vec![], ..read(&text).expect(&text) };
+        let parsed = Line { warnings: vec![], ..read(&text).expect(&text) };
         let bucket = Some(Bytes::from_static(b"b%\0"));
         let key = Bytes::copy_from_slice(key);
-        assert_eq!(read, Line { bucket, key, values: values.to_vec(), warnings: vec![] }, "{text}");
+        assert_eq!(
+            parsed,
+            Line { bucket, key, values: values.to_vec(), warnings: vec![] },
+            "{text}"
+        );
     }
-    for one in &values {
-        let text = line(b"b", b"k", std::slice::from_ref(one));
-        assert_eq!(read(&text).expect(&text).values, std::slice::from_ref(one), "{text}");
+    for value in &values {
+        let text = line(b"b", b"k", std::slice::from_ref(value));
+        assert_eq!(read(&text).expect(&text).values, std::slice::from_ref(value), "{text}");
     }
 }
 
 #[test]
-fn a_line_says_no_more_than_needed() {
+fn line_omits_defaults() {
     assert_eq!(line(b"b", b"k", &[value(b"x", TEXT)]), r#"{"bucket":"b","key":"k","text":"x"}"#);
     assert_eq!(
         line(b"strong.b", b"k", &[value(b"[1]", JSON)]),
         r#"{"bucket":"strong.b","key":"k","version":17,"json":[1]}"#
     );
-    let never = StoredValue { expiry: Expiry::Never, ..value(b"x", TEXT) };
-    let object = StoredObject { values: vec![never], ..StoredObject::default() };
+    let permanent = StoredValue { expiry: Expiry::Never, ..value(b"x", TEXT) };
+    let object = StoredObject { values: vec![permanent], ..StoredObject::default() };
     let text = write(ObjectName { bucket: b"b", key: b"k" }, &object, true);
     assert!(String::from_utf8_lossy(&text).contains(r#""expires_at":"never""#));
 }
 
 #[test]
-fn people_need_to_write_only_a_key_and_a_value() {
-    let read = read(r#" {"key": "a", "text": "b"} "#).expect("a line");
+fn only_key_and_value_are_required() {
+    let parsed = read(r#" {"key": "a", "text": "b"} "#).expect("a line");
     assert_eq!(
-        read,
+        parsed,
         Line { bucket: None, key: "a".into(), values: vec![value(b"b", TEXT)], warnings: vec![] }
     );
 }
 
 #[test]
-fn what_is_wrong_with_a_line_is_said() {
-    for (line, why) in [
+fn invalid_lines_report_reason() {
+    for (line, reason) in [
         ("key,text", "it is no JSON object"),
         ("{\"key\":\"a\",", "write each object on one line"),
         ("[{\"key\":\"a\"}]", "it is no JSON object"),
@@ -99,12 +103,12 @@ fn what_is_wrong_with_a_line_is_said() {
         (r#"{"key":"a","text":"b","expires_at":"never","ttl":5}"#, "both ttl and expires_at"),
     ] {
         let error = read(line).expect_err(line);
-        assert!(error.contains(why), "{line}: {error}");
+        assert!(error.contains(reason), "{line}: {error}");
     }
 }
 
 #[test]
-fn numbers_are_read_as_other_programs_write_them() {
+fn numeric_keys_and_float_ttls_are_accepted() {
     for (key, expected) in [
         ("1", "1"),
         ("12.0", "12"),
@@ -118,7 +122,7 @@ fn numbers_are_read_as_other_programs_write_them() {
 }
 
 #[test]
-fn a_line_that_is_probably_meant_otherwise_gets_a_warning_with_the_right_member() {
+fn likely_mistakes_get_warnings() {
     for (line, advice) in [
         (r#"{"key":"sky","value":"blue"}"#, Some("write \"text\"")),
         (r#"{"key":"a","siblings":[{"value":"2024"}]}"#, Some("write \"text\"")),
@@ -136,7 +140,7 @@ fn a_line_that_is_probably_meant_otherwise_gets_a_warning_with_the_right_member(
 }
 
 #[test]
-fn a_line_with_countless_members_is_refused() {
+fn too_many_members_are_refused() {
     let meta: Vec<_> = (0..40_000).map(|number| format!(r#""m{number}":"""#)).collect();
     let line = format!(r#"{{"key":"a","text":"b","meta":{{{}}}}}"#, meta.join(","));
     assert!(read(&line).expect_err("too much").contains("16 KiB"));
@@ -145,8 +149,9 @@ fn a_line_with_countless_members_is_refused() {
 }
 
 #[test]
-fn an_expiry_after_the_year_9999_is_written_as_its_end() {
-    let far = std::time::UNIX_EPOCH + std::time::Duration::from_secs(999_999_999_999);
-    let text = line(b"b", b"k", &[StoredValue { expiry: Expiry::At(far), ..value(b"x", TEXT) }]);
+fn expiry_is_clamped_to_year_9999() {
+    let far_future = std::time::UNIX_EPOCH + std::time::Duration::from_secs(999_999_999_999);
+    let text =
+        line(b"b", b"k", &[StoredValue { expiry: Expiry::At(far_future), ..value(b"x", TEXT) }]);
     assert!(text.contains(r#""expires_at":"9999-12-31T23:59:59.000Z""#), "{text}");
 }

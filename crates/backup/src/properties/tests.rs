@@ -2,44 +2,45 @@ use serde_json::json;
 
 use super::*;
 
-/// A bucket as a node describes it, with these properties of its own.
-fn bucket(own: Value) -> BucketDocument {
+/// A bucket document with these overrides.
+fn bucket(overrides: Value) -> BucketDocument {
     let mut document = json!({
         "bucket": "b", "made": true, "n": 3, "r": 2, "w": 2, "dw": 2, "pr": 0, "pw": 0,
         "node_confirms": 2, "quorum": "sloppy", "conflicts": "siblings", "ttl": null,
         "max_siblings": 100
     });
-    let own = own.as_object().expect("an object").clone();
-    document.as_object_mut().expect("an object").extend(own);
+    let overrides = overrides.as_object().expect("an object").clone();
+    document.as_object_mut().expect("an object").extend(overrides);
     document.as_object().expect("an object").clone()
 }
 
 #[test]
-fn only_what_was_chosen_is_kept_and_read_again() {
+fn only_overrides_are_saved_and_read_back() {
     let defaults = bucket(json!({ "made": false }));
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    assert!(read(folder.path()).expect("none is fine").is_none());
-    assert_eq!(text(&defaults, &defaults), "");
-    let as_usual = text(&bucket(json!({ "bucket": "c" })), &defaults);
-    assert_eq!(as_usual, "{\n  \"bucket\": \"c\"\n}\n");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    assert!(read(dir.path()).expect("none is fine").is_none());
+    assert_eq!(encode(&defaults, &defaults), "");
+    let encoded = encode(&bucket(json!({ "bucket": "c" })), &defaults);
+    assert_eq!(encoded, "{\n  \"bucket\": \"c\"\n}\n");
 
     let sessions = bucket(json!({ "conflicts": "lww", "ttl": 1800 }));
-    std::fs::write(folder.path().join(PROPERTIES), text(&sessions, &defaults)).expect("writable");
-    let read = read(folder.path()).expect("valid").expect("there");
-    assert_eq!(Value::Object(read), json!({ "bucket": "b", "conflicts": "lww", "ttl": 1800 }));
+    std::fs::write(dir.path().join(PROPERTIES_FILE), encode(&sessions, &defaults))
+        .expect("writable");
+    let loaded = read(dir.path()).expect("valid").expect("there");
+    assert_eq!(Value::Object(loaded), json!({ "bucket": "b", "conflicts": "lww", "ttl": 1800 }));
 }
 
 /// Without `dw`, a bucket with `w=3` would get `dw=3`.
 #[test]
 fn quorums_are_kept_together() {
     let defaults = bucket(json!({ "made": false }));
-    let chosen = chosen(&bucket(json!({ "w": 3 })), &defaults);
-    assert_eq!(chosen.len(), QUORUMS.len());
-    assert_eq!((&chosen["w"], &chosen["dw"]), (&json!(3), &json!(2)));
+    let overrides = overrides(&bucket(json!({ "w": 3 })), &defaults);
+    assert_eq!(overrides.len(), QUORUM_FIELDS.len());
+    assert_eq!((&overrides["w"], &overrides["dw"]), (&json!(3), &json!(2)));
 }
 
 #[test]
-fn a_refusal_says_that_the_secret_is_missing() {
+fn unauthorized_error_mentions_secret() {
     let problem = stator_client::Problem {
         status: 401,
         slug: "unauthorized".to_owned(),
@@ -48,18 +49,20 @@ fn a_refusal_says_that_the_secret_is_missing() {
         outcome: stator_client::Outcome::Refused,
         retry_after: None,
     };
-    let refused = refused(ClientError::Problem(Box::new(problem)), Path::new("backup"));
-    let told = format!("{refused:?}");
-    assert!(told.contains("STATOR_SECRET_FILE") && told.contains("backup/.stator-bucket.json"));
+    let failure = restore_error(ClientError::Problem(Box::new(problem)), Path::new("backup"));
+    let message = format!("{failure:?}");
+    assert!(
+        message.contains("STATOR_SECRET_FILE") && message.contains("backup/.stator-bucket.json")
+    );
 }
 
 #[test]
-fn a_strong_bucket_is_restored_without_quorums_and_siblings() {
+fn strong_bucket_drops_quorum_and_sibling_settings() {
     let legacy = bucket(json!({ "n": 1, "quorum": "strict", "max_siblings": 5, "ttl": 60 }));
-    let mut chosen = chosen(&legacy, &bucket(json!({ "conflicts": "lww" })));
-    let all = chosen.clone();
-    drop_inapplicable(b"carts", &mut chosen);
-    assert_eq!(chosen, all);
-    drop_inapplicable(b"strong.carts", &mut chosen);
-    assert_eq!(Value::Object(chosen), json!({ "ttl": 60 }));
+    let mut overrides = overrides(&legacy, &bucket(json!({ "conflicts": "lww" })));
+    let original = overrides.clone();
+    drop_inapplicable(b"carts", &mut overrides);
+    assert_eq!(overrides, original);
+    drop_inapplicable(b"strong.carts", &mut overrides);
+    assert_eq!(Value::Object(overrides), json!({ "ttl": 60 }));
 }

@@ -1,52 +1,58 @@
-//! Why an RDB file can't be read any further.
+//! Errors from parsing an RDB file.
 
 use std::fmt::{Display, Formatter};
 use std::io;
 
-/// What is wrong, and where.
+/// A parse error and its position.
 #[derive(Debug)]
 pub(crate) struct RdbError {
-    /// The number of bytes before it.
-    pub(super) at: u64,
-    pub(super) why: Why,
+    /// The number of bytes read before the error.
+    pub(super) offset: u64,
+    pub(super) reason: RdbErrorKind,
 }
 
 #[derive(Debug)]
-pub(super) enum Why {
-    NoRdb,
-    EndsEarly,
-    Unreadable(io::Error),
-    /// What is not as it must be.
+pub(super) enum RdbErrorKind {
+    BadMagic,
+    Truncated,
+    Io(io::Error),
+    /// The data is malformed in the described way.
     Damaged(&'static str),
-    Unknown {
+    UnknownType {
         kind: u8,
     },
-    Sum,
+    BadChecksum,
 }
 
-impl From<io::Error> for Why {
+impl From<io::Error> for RdbErrorKind {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => Self::EndsEarly,
-            _ => Self::Unreadable(error),
+            io::ErrorKind::UnexpectedEof => Self::Truncated,
+            _ => Self::Io(error),
         }
     }
 }
 
 impl Display for RdbError {
     fn fmt(&self, f: &mut Formatter<'_>) -> std::fmt::Result {
-        let Self { at, why } = self;
-        match why {
-            Why::NoRdb => {
+        let Self { offset, reason } = self;
+        match reason {
+            RdbErrorKind::BadMagic => {
                 f.write_str("it does not begin as an RDB file does, with REDIS or VALKEY")
             }
-            Why::EndsEarly => write!(f, "it ends after {at} bytes, in the middle of a value"),
-            Why::Unreadable(error) => write!(f, "it can't be read after {at} bytes: {error}"),
-            Why::Damaged(what) => write!(f, "it is damaged: {what} before byte {at}"),
-            Why::Unknown { kind } => {
-                write!(f, "byte {at} begins a value of type {kind}, which is unknown here")
+            RdbErrorKind::Truncated => {
+                write!(f, "it ends after {offset} bytes, in the middle of a value")
             }
-            Why::Sum => f.write_str("it is damaged: its checksum is not that of its content"),
+            RdbErrorKind::Io(error) => write!(f, "it can't be read after {offset} bytes: {error}"),
+            RdbErrorKind::Damaged(detail) => {
+                write!(f, "it is damaged: {detail} before byte {offset}")
+            }
+            RdbErrorKind::UnknownType { kind } => {
+                write!(f, "byte {offset} begins a value of type {kind}, which is unknown here")
+            }
+            RdbErrorKind::BadChecksum => {
+                f.write_str("it is damaged: its checksum is not that of its content")
+            }
         }
     }
 }

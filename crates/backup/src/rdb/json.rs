@@ -14,7 +14,7 @@ impl Serialize for Value {
             Self::List(items) => serializer.collect_seq(items.iter().map(|item| Text(item))),
             Self::Stream(entries) => serializer.collect_seq(entries),
             Self::Array(items) => {
-                serializer.collect_seq(items.iter().map(|(place, item)| (place, Text(item))))
+                serializer.collect_seq(items.iter().map(|(index, item)| (index, Text(item))))
             }
             Self::ExpiringHash => {
                 Err(S::Error::custom("some of its fields expire, and fields in Stator can't"))

@@ -1,4 +1,4 @@
-//! The files beside this one were saved by real servers, all with the same keys.
+//! The fixtures were saved by real servers, and all have the same keys.
 
 use serde_json::json;
 
@@ -11,8 +11,8 @@ const FILES: [(&str, &[u8]); 4] = [
     ("Valkey 9.1", include_bytes!("tests/valkey-9.1.rdb")),
 ];
 
-fn read(file: &[u8], keeps_all: bool) -> Result<Vec<Entry>, RdbError> {
-    let mut file = Rdb::open(file, keeps_all)?;
+fn read(file: &[u8], keep_all: bool) -> Result<Vec<Entry>, RdbError> {
+    let mut file = Rdb::open(file, keep_all)?;
     std::iter::from_fn(|| file.next().transpose()).collect()
 }
 
@@ -21,7 +21,7 @@ fn value<'a>(entries: &'a [Entry], key: &[u8]) -> &'a Value {
 }
 
 #[test]
-fn strings_are_read_as_they_were_written() {
+fn reads_strings_with_expiry_and_database() {
     for (server, file) in FILES {
         let entries = read(file, false).expect(server);
         let long = "abc".repeat(100);
@@ -35,8 +35,8 @@ fn strings_are_read_as_they_were_written() {
             assert_eq!(value(&entries, key), &Value::String(text.to_vec()), "{server}: {key:?}");
         }
         for entry in &entries {
-            let at = (entry.key == b"session").then_some(4_102_444_800_000);
-            assert_eq!(entry.expires_at, at, "{server}: {entry:?}");
+            let expected = (entry.key == b"session").then_some(4_102_444_800_000);
+            assert_eq!(entry.expires_at, expected, "{server}: {entry:?}");
         }
         let other: Vec<_> = entries.iter().filter(|entry| entry.key == b"other").collect();
         assert!(matches!(&other[..], [entry] if entry.db == 3), "{server}: {other:?}");
@@ -44,7 +44,7 @@ fn strings_are_read_as_they_were_written() {
 }
 
 #[test]
-fn sets_and_hashes_are_read_with_their_members() {
+fn reads_sets_and_hashes() {
     let bytes = |text: &str| text.as_bytes().to_vec();
     for (server, file) in FILES {
         let mut entries = read(file, false).expect(server);
@@ -52,7 +52,7 @@ fn sets_and_hashes_are_read_with_their_members() {
             match &mut entry.value {
                 Value::Set(members) => members.sort(),
                 Value::Hash(fields) => fields.sort(),
-                Value::SortedSet(members) => members.sort_by(|one, other| one.0.cmp(&other.0)),
+                Value::SortedSet(members) => members.sort_by(|a, b| a.0.cmp(&b.0)),
                 _ => {}
             }
         }
@@ -68,9 +68,9 @@ fn sets_and_hashes_are_read_with_their_members() {
     }
 }
 
-/// The expected documents are what `redis-cli --json` prints for these keys.
+/// The expected documents are the output of `redis-cli --json` for these keys.
 #[test]
-fn lists_and_streams_become_the_json_that_redis_cli_prints() {
+fn lists_and_streams_match_redis_cli_json() {
     for (server, file) in FILES {
         let entries = read(file, true).expect(server);
         let json = |key: &str| {
@@ -87,7 +87,7 @@ fn lists_and_streams_become_the_json_that_redis_cli_prints() {
 }
 
 #[test]
-fn what_json_can_not_express_is_refused() {
+fn values_without_json_form_are_refused() {
     for (server, file) in &FILES[2..] {
         let entries = read(file, true).expect(server);
         assert_eq!(value(&entries, b"fields"), &Value::ExpiringHash, "{server}");
@@ -97,20 +97,25 @@ fn what_json_can_not_express_is_refused() {
 }
 
 #[test]
-fn a_damaged_file_is_always_noticed() {
+fn truncation_and_bit_flips_are_detected() {
     for (server, file) in FILES {
-        for keeps_all in [false, true] {
+        for keep_all in [false, true] {
             for length in 0..file.len() {
-                let error = read(&file[..length], keeps_all).expect_err(server);
-                let is_short = matches!(error.why, Why::EndsEarly | Why::NoRdb);
-                assert!(is_short, "{server}, {length} bytes: {error}");
+                let error = read(&file[..length], keep_all).expect_err(server);
+                let is_truncated =
+                    matches!(error.reason, RdbErrorKind::Truncated | RdbErrorKind::BadMagic);
+                assert!(is_truncated, "{server}, {length} bytes: {error}");
             }
-            // A header may be that of another version, and a checksum of zeros stands for none.
-            for at in 9..file.len() {
+            // Skip the header, where a flip may give another valid version. An all-zero checksum would
+            // disable the check.
+            for offset in 9..file.len() {
                 for bit in [1, 0x40, 0x80] {
                     let mut damaged = file.to_vec();
-                    damaged[at] ^= bit;
-                    assert!(read(&damaged, keeps_all).is_err(), "{server}: byte {at}, bit {bit}");
+                    damaged[offset] ^= bit;
+                    assert!(
+                        read(&damaged, keep_all).is_err(),
+                        "{server}: byte {offset}, bit {bit}"
+                    );
                 }
             }
         }
@@ -118,28 +123,31 @@ fn a_damaged_file_is_always_noticed() {
 }
 
 #[test]
-fn a_length_costs_no_memory_before_its_bytes_are_there() {
-    // Each claims to be one of 2^62 bytes: a string, a packed string, and a list.
+fn huge_declared_length_is_not_preallocated() {
+    // A string, a compressed string and a list, each with a declared length of 2^62.
     let huge = [&[0x81, 0x40][..], &[0; 7]].concat();
     for (kind, start) in [(0, &[][..]), (0, &[0xC3, 1][..]), (1, &[])] {
         let file = [&b"REDIS0011"[..], &[kind, 1, b'k'], start, &huge, &[0, b'a']].concat();
         let error = read(&file, true).expect_err("it is damaged");
-        assert!(matches!(error.why, Why::EndsEarly | Why::Damaged(_)), "{error}");
+        assert!(
+            matches!(error.reason, RdbErrorKind::Truncated | RdbErrorKind::Damaged(_)),
+            "{error}"
+        );
     }
 }
 
 #[test]
-fn the_answer_to_dump_is_a_value() {
+fn parses_dump_payload() {
     // From Redis 7.2: SET k hello, DUMP k.
     let payload = b"\x00\x05hello\x0b\x00\x0a\xadb\x05\x98\xab\xc9\x83";
-    assert_eq!(dumped(payload).expect("a value"), Value::String(b"hello".to_vec()));
+    assert_eq!(parse_dump(payload).expect("a value"), Value::String(b"hello".to_vec()));
     for length in 0..payload.len() {
-        assert!(dumped(&payload[..length]).is_err(), "{length} bytes");
+        assert!(parse_dump(&payload[..length]).is_err(), "{length} bytes");
     }
 }
 
 #[test]
-fn only_an_rdb_file_is_taken_for_one() {
+fn is_rdb_accepts_only_rdb_headers() {
     for (server, file) in FILES {
         assert!(is_rdb(&file[..9]), "{server}");
     }
@@ -149,28 +157,28 @@ fn only_an_rdb_file_is_taken_for_one() {
     }
 }
 
-/// A string as a file has it, with a length of four bytes.
+/// Encodes an RDB string with a four-byte length.
 fn string(bytes: &[u8]) -> Vec<u8> {
     [&[0x80][..], &(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
 /// A file without a checksum.
-fn file_of(content: &[&[u8]]) -> Vec<u8> {
+fn rdb_file(content: &[&[u8]]) -> Vec<u8> {
     [&b"REDIS0011"[..], &content.concat(), &[0xFF], &[0; 8]].concat()
 }
 
-/// A listpack of items that are encoded already.
-fn listpack_of(items: &[&[u8]]) -> Vec<u8> {
+/// Builds a listpack from already encoded items.
+fn encode_listpack(items: &[&[u8]]) -> Vec<u8> {
     string(&[&[0; 6][..], &items.concat(), &[0xFF]].concat())
 }
 
 #[test]
-fn the_size_behind_an_item_is_read_in_the_width_of_old_and_new_servers() {
+fn backlen_accepts_old_and_new_widths() {
     let hash = |length: usize, size: &[u8]| {
-        let long =
+        let long_item =
             [&[0xF0][..], &(length as u32).to_le_bytes(), &vec![b'x'; length], size].concat();
-        let items = listpack_of(&[b"\x81a\x02", &long, b"\x81b\x02", b"\x84tail\x05"]);
-        read(&file_of(&[b"\x10\x01h", &items]), false)
+        let items = encode_listpack(&[b"\x81a\x02", &long_item, b"\x81b\x02", b"\x84tail\x05"]);
+        read(&rdb_file(&[b"\x10\x01h", &items]), false)
     };
     for (length, size) in [
         (16_378, &b"\x00\xFF\xFF"[..]),
@@ -187,14 +195,14 @@ fn the_size_behind_an_item_is_read_in_the_width_of_old_and_new_servers() {
 }
 
 #[test]
-fn a_value_that_no_node_could_store_is_skipped_and_the_next_one_read() {
-    // One byte, and 1,100,000 times 264 more of it.
+fn oversized_values_are_skipped() {
+    // One literal byte, then 1,100,000 back-references of 264 bytes each.
     let lzf = [&b"\0a"[..], &b"\xE0\xFF\0".repeat(1_100_000)].concat();
     let sizes = [lzf.len() as u32, 1 + 264 * 1_100_000].map(u32::to_be_bytes);
     let packed = [&[0xC3, 0x80][..], &sizes[0], &[0x80], &sizes[1], &lzf].concat();
-    // Two bytes of the file are one member each.
-    let members = listpack_of(&[&vec![1; 10_000_000]]);
-    let file = file_of(&[
+    // Each member takes two bytes in the file.
+    let members = encode_listpack(&[&vec![1; 10_000_000]]);
+    let file = rdb_file(&[
         b"\0\x01a",
         &packed,
         b"\x10\x01b",
@@ -211,17 +219,17 @@ fn a_value_that_no_node_could_store_is_skipped_and_the_next_one_read() {
 }
 
 #[test]
-fn a_file_shows_whether_it_is_only_a_part() {
-    let signs = |file: &[u8]| {
+fn detects_shards_and_aof_parts() {
+    let inspect = |file: &[u8]| {
         let mut file = Rdb::open(file, false).expect("a header");
         while file.next().expect("a sound file").is_some() {}
         (file.origin(), file.has_tail().expect("it is in memory"))
     };
     for (server, file) in FILES {
-        assert_eq!(signs(file), (Origin::default(), false), "{server}");
-        assert!(!signs(&[file, &[b'c'; END_MARK_BYTES]].concat()).1, "{server}");
-        assert!(signs(&[file, b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"].concat()).1, "{server}");
-        assert!(signs(&[file, file].concat()).1, "{server}");
+        assert_eq!(inspect(file), (Origin::default(), false), "{server}");
+        assert!(!inspect(&[file, &[b'c'; END_MARK_BYTES]].concat()).1, "{server}");
+        assert!(inspect(&[file, b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"].concat()).1, "{server}");
+        assert!(inspect(&[file, file].concat()).1, "{server}");
     }
     let shard = Origin { aof: None, is_shard: true };
     let aof = |part| Origin { aof: Some(part), is_shard: false };
@@ -231,6 +239,6 @@ fn a_file_shows_whether_it_is_only_a_part() {
         (b"\xFA\x0Caof-preamble\xC0\x01", aof(AofPart::Preamble)),
         (b"\xFA\x08aof-base\xC0\x01", aof(AofPart::Base)),
     ] {
-        assert_eq!(signs(&file_of(&[content])).0, origin);
+        assert_eq!(inspect(&rdb_file(&[content])).0, origin);
     }
 }

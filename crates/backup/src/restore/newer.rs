@@ -7,15 +7,15 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use stator_client::{KeysQuery, ObjectName, RequestOptions};
 use stator_tool::failure::Failure;
 
-use super::{Action, Part, Restore, Totals, bucket_names, stopped};
+use super::{Action, Restore, Selector, Totals, bucket_names, stopped_error};
 use crate::files;
 use crate::format::Backup;
 
 /// The keys that have a value in a backup, as hashes.
 #[derive(Default)]
-pub struct Contained(HashSet<[u8; 16]>);
+pub struct BackupKeys(HashSet<[u8; 16]>);
 
-impl Contained {
+impl BackupKeys {
     pub(super) fn insert(&mut self, bucket: &[u8], key: &[u8]) {
         self.0.insert(hash(bucket, key));
     }
@@ -32,43 +32,47 @@ fn hash(bucket: &[u8], key: &[u8]) -> [u8; 16] {
     hash
 }
 
-/// Deletes the keys that the restore has not met, in these parts or else in all buckets of the backup.
+/// Deletes the keys that aren't in the backup, within `selectors`, or in all of the backup's buckets if there
+/// are none.
 pub async fn delete_newer(
     backup: &Backup,
-    parts: &[Part],
+    selectors: &[Selector],
     (restore, jobs): (&Restore, usize),
     totals: &mut Totals,
 ) -> Result<(), Failure> {
-    let Some(Contained(contained)) = totals.contained.take() else { return Ok(()) };
+    let Some(BackupKeys(backup_keys)) = totals.contained.take() else { return Ok(()) };
     for source in bucket_names(backup) {
-        let prefixes: Vec<&Bytes> =
-            parts.iter().filter(|part| part.bucket == source).map(|part| &part.prefix).collect();
-        if prefixes.is_empty() && !parts.is_empty() {
+        let prefixes: Vec<&Bytes> = selectors
+            .iter()
+            .filter(|selector| selector.bucket == source)
+            .map(|selector| &selector.prefix)
+            .collect();
+        if prefixes.is_empty() && !selectors.is_empty() {
             continue;
         }
-        let bucket = restore.target(&source);
+        let bucket = restore.target_bucket(&source);
         let is_newer = |key: &Bytes| {
-            (parts.is_empty() || prefixes.iter().any(|prefix| key.starts_with(prefix)))
-                && !contained.contains(&hash(bucket, key))
+            (selectors.is_empty() || prefixes.iter().any(|prefix| key.starts_with(prefix)))
+                && !backup_keys.contains(&hash(bucket, key))
         };
-        let listed = stream::try_unfold(
+        let listing = stream::try_unfold(
             restore.client.keys(bucket, KeysQuery::default()),
             async |mut keys| Ok(files::next_key(&mut keys).await?.map(|entry| (entry.key, keys))),
         );
         let delete = async |key: Bytes| {
             let (name, options) = (ObjectName { bucket, key: &key }, RequestOptions::default());
-            if restore.only_reports(Action::Delete, name) {
+            if restore.report_if_dry_run(Action::Delete, name) {
                 return Ok(());
             }
-            files::retried(|| restore.client.delete(name, None, &options)).await.map(drop)
+            files::retry(|| restore.client.delete(name, None, &options)).await.map(drop)
         };
-        let deleted = listed
+        let deletes = listing
             .try_filter(|key| std::future::ready(is_newer(key)))
             .map_ok(delete)
             .try_buffer_unordered(jobs);
-        let mut deleted = std::pin::pin!(deleted);
-        while let Some(result) = deleted.next().await {
-            result.map_err(|error| stopped(totals, &error))?;
+        let mut deletes = std::pin::pin!(deletes);
+        while let Some(result) = deletes.next().await {
+            result.map_err(|error| stopped_error(totals, &error))?;
             totals.deleted += 1;
         }
     }

@@ -1,4 +1,4 @@
-//! An object of a backup, in the form in which clients write it.
+//! A backed-up object, converted to the form that clients write.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,37 +10,38 @@ use stator_core::object::{Container, Content, ObjectKey, ObjectState, Value};
 use stator_core::time::WallTime;
 use stator_core::types::{Head, member_value};
 
-use crate::collection::{in_parts, is_typed, members_of};
+use crate::collection::{into_members, is_typed, split_into_parts};
 
 pub(super) struct Object {
-    /// The values that have not expired, the oldest first. A set or a map has all its members here.
+    /// The unexpired values, oldest first. A set or map includes all its members.
     pub(super) values: Vec<StoredValue>,
-    /// Whether it had no value when the backup was made.
+    /// Whether the object had no value at the time of the backup.
     pub(super) is_deleted: bool,
     container: Option<Container>,
     members: BTreeMap<Bytes, Document>,
 }
 
 impl Object {
-    /// Reads a state, and the rows of its members if it is a set or a map.
-    pub(super) fn read(state: &Bytes, rows: Vec<(ObjectKey, Bytes)>) -> Result<Self, String> {
+    /// Decodes a state, and its member rows if it is a set or map.
+    pub(super) fn decode(state: &Bytes, rows: Vec<(ObjectKey, Bytes)>) -> Result<Self, String> {
         let state = ObjectState::decode(state).map_err(|error| error.to_string())?;
         let head = Head::from_state(&state);
         let container = head.value.as_ref().and_then(|value| value.kind().container());
-        let (mut whole, mut members) = (head.value.clone(), BTreeMap::new());
+        let (mut document, mut members) = (head.value.clone(), BTreeMap::new());
         for (key, row) in rows {
             let row = ObjectState::decode(&row).map_err(|error| error.to_string())?;
-            let name = key.member().filter(|(of, _)| Some(*of) == container);
+            let name = key.member().filter(|(kind, _)| Some(*kind) == container);
             let Some(((_, name), value)) = name.zip(member_value(&row, head.floor)) else {
                 continue;
             };
-            if let Some(whole) = &mut whole {
-                whole.insert(name.clone(), value.clone());
+            if let Some(document) = &mut document {
+                document.insert(name.clone(), value.clone());
             }
             members.insert(name, value);
         }
-        let whole = whole.filter(|whole| !whole.is_empty());
-        let content = whole.map(|whole| Content::Value(json::to_value(&whole, head.expires_at)));
+        let document = document.filter(|document| !document.is_empty());
+        let content =
+            document.map(|document| Content::Value(json::to_value(&document, head.expires_at)));
         let state = head.to_plain_state(&state, content.unwrap_or(Content::Tombstone));
         let mut siblings = state.visible(WallTime::default()).siblings().to_vec();
         siblings.sort_by_key(|sibling| (sibling.stamp, sibling.dot));
@@ -53,50 +54,47 @@ impl Object {
         Ok(Self { values, is_deleted, container, members })
     }
 
-    /// How many members are to be stored.
-    pub(super) fn members(&self) -> usize {
+    /// The number of members to store.
+    pub(super) fn member_count(&self) -> usize {
         if self.values.iter().any(is_typed) { self.members.len() } else { 0 }
     }
 
     /// Whether the object is a set or a map, and the stored value is of the same kind.
-    pub(super) fn is_like(&self, stored: &Document) -> bool {
-        self.members() > 0 && stored.kind().container() == self.container
+    pub(super) fn is_same_kind(&self, stored: &Document) -> bool {
+        self.member_count() > 0 && stored.kind().container() == self.container
     }
 
     /// All members, in parts that each fit into a request.
     pub(super) fn parts(&self) -> Vec<Document> {
-        self.in_parts(self.members.iter().take(self.members()))
+        self.split(self.members.iter().take(self.member_count()))
     }
 
-    /// The updates that add the members which a stored value lacks.
+    /// The updates that add the members missing from `stored`.
     pub(super) fn additions(&self, stored: Document) -> Vec<Update> {
-        let stored = members_of(stored);
-        let parts =
-            self.in_parts(self.members.iter().filter(|(name, _)| !stored.contains_key(*name)));
+        let stored = into_members(stored);
+        let parts = self.split(self.members.iter().filter(|(name, _)| !stored.contains_key(*name)));
         parts.into_iter().map(Update::with_members_of).collect()
     }
 
-    /// The updates that turn a stored value into this one. Removals come last, so that it is never empty.
+    /// The updates that turn `stored` into this value. Removals come last, so that the collection is never
+    /// empty.
     pub(super) fn differences(&self, stored: Document) -> Vec<Update> {
-        let stored = members_of(stored);
-        let changed = self.members.iter().filter(|(name, it)| stored.get(*name) != Some(it));
-        let added = stored.iter().filter(|(name, _)| !self.members.contains_key(*name));
-        let writes = self.in_parts(changed).into_iter().map(Update::with_members_of);
-        writes.chain(self.in_parts(added).into_iter().map(removal)).collect()
+        let stored = into_members(stored);
+        let changed = self.members.iter().filter(|(name, value)| stored.get(*name) != Some(value));
+        let extra = stored.iter().filter(|(name, _)| !self.members.contains_key(*name));
+        let writes = self.split(changed).into_iter().map(Update::with_members_of);
+        writes.chain(self.split(extra).into_iter().map(removal)).collect()
     }
 
-    fn in_parts<'a>(
-        &self,
-        members: impl Iterator<Item = (&'a Bytes, &'a Document)>,
-    ) -> Vec<Document> {
-        self.container.map_or_else(Vec::new, |container| in_parts(container, members))
+    fn split<'a>(&self, members: impl Iterator<Item = (&'a Bytes, &'a Document)>) -> Vec<Document> {
+        self.container.map_or_else(Vec::new, |container| split_into_parts(container, members))
     }
 }
 
 /// The update that removes these members.
 fn removal(part: Document) -> Update {
     let kind = part.kind();
-    let names = members_of(part).into_keys();
+    let names = into_members(part).into_keys();
     match kind {
         Kind::Set => Update::Members(names.map(|name| (name, false)).collect()),
         Kind::Sorted => Update::Scores(names.map(|name| (name, None)).collect()),
@@ -104,7 +102,7 @@ fn removal(part: Document) -> Update {
     }
 }
 
-/// A value that is to be stored again; none if it has expired.
+/// Converts a value for writing. Returns `None` if it has expired.
 pub(super) fn stored_value(value: &Value) -> Result<Option<StoredValue>, String> {
     let expiry = value.metadata.expires_at;
     let expiry = expiry.map(|at| UNIX_EPOCH + Duration::from_millis(at.as_millis()));
@@ -122,7 +120,7 @@ pub(super) fn stored_value(value: &Value) -> Result<Option<StoredValue>, String>
         content_type: (!content_type.is_empty()).then(|| text(content_type)).transpose()?,
         meta: meta.collect::<Result<_, String>>()?,
         written_at: None,
-        // The bucket may have another default now.
+        // Be explicit, since the bucket's default TTL may have changed.
         expiry: expiry.map_or(Expiry::Never, Expiry::At),
     }))
 }

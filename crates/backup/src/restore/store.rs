@@ -1,7 +1,8 @@
-//! Stores one object of a backup again.
+//! Restores a single object from a backup.
 //!
-//! Members and siblings take several writes. Until the last one, the first value has a provisional expiry, by which the
-//! next restore tells an unfinished object from one that a client has written.
+//! An object with members or siblings takes several writes. Until the last one, its first value has a
+//! provisional expiry, so that a later restore can distinguish an unfinished object from one written by a
+//! client.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -16,70 +17,72 @@ use stator_core::object::{ObjectKey, StrongState};
 
 use super::object::{Object, stored_value};
 use crate::collection::is_typed;
+use crate::compare::is_same;
 use crate::files;
-use crate::format::Stored;
-use crate::same::is_same;
+use crate::format::PackedObject;
 
 /// The default provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
-const FAR_FUTURE: u64 = 249_499_969_321;
+const FAR_FUTURE_SECS: u64 = 249_499_969_321;
 
-/// The pauses after a bucket was created. A majority knows it at once, but the node that takes the write may be slower.
-const BUCKET_PAUSES: [Duration; 4] =
+/// Retry delays after creating a bucket. A majority knows the bucket immediately, but the node that handles
+/// the write may lag.
+const BUCKET_RETRY_DELAYS: [Duration; 4] =
     [Duration::ZERO, Duration::from_millis(200), Duration::from_secs(2), Duration::from_secs(10)];
 
-/// What became of an object.
-pub(super) enum Restored {
+/// The outcome of restoring an object.
+pub(super) enum RestoreOutcome {
     Stored {
         bytes: u64,
-        /// Whether it had more values than its bucket keeps.
+        /// Whether older siblings were dropped because the bucket keeps only one value.
         newest_only: bool,
     },
     Kept,
     Expired,
-    /// It was deleted when the backup was made.
+    /// The backup contains only a tombstone.
     Deleted,
 }
 
 /// Why an object could not be restored.
-pub(super) enum NotRestored {
+pub(super) enum RestoreError {
     Failed(String),
-    /// No other object can be restored either.
-    Stopped(ClientError),
+    /// The error affects all objects, so the restore must stop.
+    Fatal(ClientError),
 }
 
-impl From<String> for NotRestored {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
+impl From<String> for RestoreError {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
     }
 }
 
-impl From<ClientError> for NotRestored {
+impl From<ClientError> for RestoreError {
     fn from(error: ClientError) -> Self {
         match &error {
-            ClientError::Unreachable { .. } => Self::Stopped(error),
+            ClientError::Unreachable { .. } => Self::Fatal(error),
             ClientError::Problem(problem) if matches!(problem.status, 401 | 403) => {
-                Self::Stopped(error)
+                Self::Fatal(error)
             }
-            _ if may_lack_bucket(&error) => Self::Stopped(error),
+            _ if may_be_bucket_limit(&error) => Self::Fatal(error),
             _ => Self::Failed(error.to_string()),
         }
     }
 }
 
-/// Whether the cluster's limit of buckets may have refused a write. The native protocol reports that as a missing right.
-fn may_lack_bucket(error: &ClientError) -> bool {
+/// Whether a write may have been refused by the cluster's bucket limit, which the native protocol reports as
+/// a missing permission.
+fn may_be_bucket_limit(error: &ClientError) -> bool {
     let ClientError::Problem(problem) = error else { return false };
     matches!(problem.slug.as_str(), "too-many-buckets" | "no-right")
 }
 
-/// Where objects are restored to, and how.
+/// The destination and options of a restore.
 pub struct Restore {
     pub client: Client,
     pub ring: RingClient,
-    /// Whether what was written since the backup is replaced too.
-    pub replaces: bool,
-    /// The buckets of the backup whose objects go to another one.
-    pub renamed: BTreeMap<Bytes, Bytes>,
+    /// Whether to overwrite data written since the backup.
+    pub overwrite: bool,
+    /// Maps bucket names in the backup to different destination buckets.
+    pub bucket_renames: BTreeMap<Bytes, Bytes>,
     /// Set for a dry run: receives each planned action, and nothing is written.
     pub dry_run: Option<fn(Action, ObjectName<'_>)>,
 }
@@ -93,40 +96,40 @@ pub enum Action {
 }
 
 impl Action {
-    const fn of_put(found: &[StoredValue]) -> Self {
-        if found.is_empty() { Self::Create } else { Self::Replace }
+    const fn for_put(existing: &[StoredValue]) -> Self {
+        if existing.is_empty() { Self::Create } else { Self::Replace }
     }
 }
 
 impl Restore {
-    /// The bucket to which that of a backup is restored.
-    pub(super) fn target<'a>(&'a self, bucket: &'a Bytes) -> &'a Bytes {
-        self.renamed.get(bucket).unwrap_or(bucket)
+    /// The destination for a bucket in the backup.
+    pub(super) fn target_bucket<'a>(&'a self, bucket: &'a Bytes) -> &'a Bytes {
+        self.bucket_renames.get(bucket).unwrap_or(bucket)
     }
 
-    /// Whether this is a dry run, which then reports the action.
-    pub(super) fn only_reports(&self, action: Action, name: ObjectName<'_>) -> bool {
+    /// In a dry run, reports the action and returns `true`.
+    pub(super) fn report_if_dry_run(&self, action: Action, name: ObjectName<'_>) -> bool {
         self.dry_run.inspect(|report| report(action, name)).is_some()
     }
 
-    /// Stores an object, whose members have these rows if it is a set or a map. Beyond the cluster's limit of buckets,
-    /// a write doesn't create its bucket, so that is done here.
+    /// Stores an object, with its member rows if it is a set or map. Creates the bucket explicitly if needed:
+    /// once the cluster reaches its bucket limit, writes no longer create buckets.
     pub(super) async fn store(
         &self,
-        stored: Stored,
+        stored: PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
-    ) -> Result<Restored, NotRestored> {
-        for pause in BUCKET_PAUSES {
+    ) -> Result<RestoreOutcome, RestoreError> {
+        for delay in BUCKET_RETRY_DELAYS {
             match self.try_store(&stored, members.clone()).await {
-                Err(NotRestored::Stopped(error)) if may_lack_bucket(&error) => {
+                Err(RestoreError::Fatal(error)) if may_be_bucket_limit(&error) => {
                     let defaults = BucketSettings::new();
                     let create = || self.client.set_bucket(&stored.bucket, &defaults);
-                    if files::retried(create).await.is_err() {
-                        return Err(NotRestored::Stopped(error));
+                    if files::retry(create).await.is_err() {
+                        return Err(RestoreError::Fatal(error));
                     }
-                    tokio::time::sleep(pause).await;
+                    tokio::time::sleep(delay).await;
                 }
-                restored => return restored,
+                result => return result,
             }
         }
         self.try_store(&stored, members).await
@@ -134,9 +137,9 @@ impl Restore {
 
     async fn try_store(
         &self,
-        stored: &Stored,
+        stored: &PackedObject,
         members: Vec<(ObjectKey, Bytes)>,
-    ) -> Result<Restored, NotRestored> {
+    ) -> Result<RestoreOutcome, RestoreError> {
         let name = ObjectName { bucket: &stored.bucket, key: &stored.key };
         if StrongState::is_encoded(&stored.state) {
             let state = StrongState::decode(&stored.state).map_err(|error| error.to_string())?;
@@ -144,56 +147,62 @@ impl Restore {
                 return self.store_strong(name, &state).await;
             }
         }
-        let mut object = Object::read(&stored.state, members)?;
+        let mut object = Object::decode(&stored.state, members)?;
         if object.is_deleted {
-            return Ok(Restored::Deleted);
+            return Ok(RestoreOutcome::Deleted);
         }
         if object.values.is_empty() {
             self.expire_unfinished(name).await?;
-            return Ok(Restored::Expired);
+            return Ok(RestoreOutcome::Expired);
         }
-        let newest_only = object.values.len() > 1 && self.keeps_one(name).await?;
+        let newest_only = object.values.len() > 1 && self.is_single_valued(name).await?;
         if newest_only {
             object.values.drain(..object.values.len() - 1);
         }
-        // A typed value replaces all that is there, so it comes first.
+        // A typed value overwrites all existing siblings, so it must be written first.
         object.values.sort_by_key(|value| !is_typed(value));
         let bytes = object.values.iter().map(|value| value.value.len() as u64).sum();
-        let is_stored = self.bring_back(name, object).await?;
-        Ok(if is_stored { Restored::Stored { bytes, newest_only } } else { Restored::Kept })
+        let is_stored = self.restore_object(name, object).await?;
+        Ok(if is_stored {
+            RestoreOutcome::Stored { bytes, newest_only }
+        } else {
+            RestoreOutcome::Kept
+        })
     }
 
-    /// Stores what is needed beside or in place of what is there. Returns false if that is nothing.
-    async fn bring_back(
+    /// Writes the object alongside or over the existing values. Returns `false` if no write is needed.
+    async fn restore_object(
         &self,
         name: ObjectName<'_>,
         mut object: Object,
     ) -> Result<bool, ClientError> {
         let StoredObject { mut values, context, .. } = self.get(name).await?;
-        let begun = values.iter().position(|value| is_provisional(value, &object.values));
-        if begun.is_none() && self.keeps(&values, &object.values) {
+        let provisional_index =
+            values.iter().position(|value| is_provisional(value, &object.values));
+        if provisional_index.is_none() && self.should_keep(&values, &object.values) {
             return Ok(false);
         }
-        if self.only_reports(Action::of_put(&values), name) {
+        if self.report_if_dry_run(Action::for_put(&values), name) {
             return Ok(true);
         }
         let typed = values.iter().find(|value| is_typed(value));
         let typed = typed.and_then(|value| json::read(&value.value).ok());
         let (first, siblings) = (&object.values[0], &object.values[1..]);
-        match typed.filter(|typed| object.is_like(typed)) {
-            Some(stored) if !self.replaces => {
-                let rest = (object.additions(stored), &without(siblings, &values)[..]);
+        match typed.filter(|typed| object.is_same_kind(typed)) {
+            Some(stored) if !self.overwrite => {
+                let rest = (object.additions(stored), &difference(siblings, &values)[..]);
                 self.finish(name, first, rest, None).await?;
             }
-            // A replacement would delete all members first, and may then be refused.
+            // Apply only the differences: a full replacement deletes all members first, and might then be
+            // refused.
             Some(stored) if values.len() == 1 => {
                 self.finish(name, first, (object.differences(stored), siblings), None).await?;
             }
             _ => {
-                if let Some(begun) = begun.filter(|_| !self.replaces) {
+                if let Some(index) = provisional_index.filter(|_| !self.overwrite) {
                     // Only a write that has seen all siblings can replace the provisional one.
-                    values.remove(begun);
-                    object.values.extend(without(&values, &object.values));
+                    values.remove(index);
+                    object.values.extend(difference(&values, &object.values));
                 }
                 self.write(name, &object, context.as_ref()).await?;
             }
@@ -201,7 +210,7 @@ impl Restore {
         Ok(true)
     }
 
-    /// Ends what an interrupted restore has left of a typed object that has expired since.
+    /// Expires the remains of a partially restored typed object whose real expiry has since passed.
     async fn expire_unfinished(&self, name: ObjectName<'_>) -> Result<(), ClientError> {
         if self.dry_run.is_none() && self.get(name).await?.values.iter().any(is_unfinished_typed) {
             self.ring.typed(name.bucket, name.key).expire(Some(SystemTime::now())).await?;
@@ -210,24 +219,25 @@ impl Restore {
     }
 
     async fn get(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
-        files::retried(|| self.client.get_stored(name)).await
+        files::retry(|| self.client.get_stored(name)).await
     }
 
-    async fn keeps_one(&self, name: ObjectName<'_>) -> Result<bool, ClientError> {
+    async fn is_single_valued(&self, name: ObjectName<'_>) -> Result<bool, ClientError> {
         if name.bucket.starts_with(b"strong.") {
             return Ok(true);
         }
-        let bucket = files::retried(|| self.client.bucket(name.bucket)).await?;
+        let bucket = files::retry(|| self.client.bucket(name.bucket)).await?;
         Ok(bucket.get("conflicts").is_some_and(|conflicts| conflicts == "lww"))
     }
 
-    /// Whether the values that were found stay as they are.
-    fn keeps(&self, found: &[StoredValue], values: &[StoredValue]) -> bool {
-        let are_same = || without(found, values).is_empty() && without(values, found).is_empty();
-        !found.is_empty() && (!self.replaces || are_same())
+    /// Whether the existing values should be left unchanged.
+    fn should_keep(&self, existing: &[StoredValue], values: &[StoredValue]) -> bool {
+        let are_same =
+            || difference(existing, values).is_empty() && difference(values, existing).is_empty();
+        !existing.is_empty() && (!self.overwrite || are_same())
     }
 
-    /// Replaces what the context covers by the object.
+    /// Writes the object, replacing the versions that `context` covers.
     async fn write(
         &self,
         name: ObjectName<'_>,
@@ -235,29 +245,31 @@ impl Restore {
         context: Option<&Context>,
     ) -> Result<(), ClientError> {
         let Some((first, siblings)) = object.values.split_first() else { return Ok(()) };
-        if siblings.is_empty() && object.members() <= 1 {
+        if siblings.is_empty() && object.member_count() <= 1 {
             return self.put(name, first, context).await.map(drop);
         }
         let mut parts = object.parts().into_iter();
         let value = parts.next().map_or(first.value.clone(), |part| json::write(&part).into());
-        let begun = StoredValue { value, expiry: provisional(first), ..first.clone() };
-        let written = self.put(name, &begun, context).await?;
+        let provisional_value =
+            StoredValue { value, expiry: provisional_expiry(first), ..first.clone() };
+        let new_context = self.put(name, &provisional_value, context).await?;
         self.finish(
             name,
             first,
             (parts.map(Update::with_members_of).collect(), siblings),
-            written.as_ref(),
+            new_context.as_ref(),
         )
         .await
     }
 
-    /// Writes members and siblings, and gives the first value its expiry. `begun` covers that value if it is a plain one.
+    /// Writes the members and siblings, then sets the first value's final expiry. If that value is untyped,
+    /// `context` covers its provisional version.
     async fn finish(
         &self,
         name: ObjectName<'_>,
         first: &StoredValue,
         (updates, siblings): (Vec<Update>, &[StoredValue]),
-        begun: Option<&Context>,
+        context: Option<&Context>,
     ) -> Result<(), ClientError> {
         let typed = self.ring.typed(name.bucket, name.key);
         for update in &updates {
@@ -267,10 +279,11 @@ impl Restore {
             self.put(name, sibling, None).await?;
         }
         if !is_typed(first) {
-            return self.put(name, first, begun).await.map(drop);
+            return self.put(name, first, context).await.map(drop);
         }
-        let at = if let Expiry::At(at) = first.expiry { Some(at) } else { None };
-        typed.expire(at).await.map(drop)
+        let expires_at =
+            if let Expiry::At(expires_at) = first.expiry { Some(expires_at) } else { None };
+        typed.expire(expires_at).await.map(drop)
     }
 
     /// Stores a value, unless it has expired meanwhile. Returns a context that covers it.
@@ -280,9 +293,9 @@ impl Restore {
         value: &StoredValue,
         context: Option<&Context>,
     ) -> Result<Option<Context>, ClientError> {
-        match files::retried(|| self.client.store(name, value.clone(), context)).await {
+        match files::retry(|| self.client.store(name, value.clone(), context)).await {
             Err(_) if matches!(value.expiry, Expiry::At(at) if at <= SystemTime::now()) => Ok(None),
-            written => Ok(written?.context),
+            result => Ok(result?.context),
         }
     }
 
@@ -290,7 +303,7 @@ impl Restore {
         &self,
         name: ObjectName<'_>,
         state: &StrongState,
-    ) -> Result<Restored, NotRestored> {
+    ) -> Result<RestoreOutcome, RestoreError> {
         let bucket = self.ring.strong(Bytes::copy_from_slice(name.bucket));
         let fence = Some(state.fence).filter(|fence| *fence > 0);
         let value = state.value().map(stored_value).transpose()?;
@@ -300,57 +313,62 @@ impl Restore {
                 let conditions = Conditions { version: Some(0), fence };
                 bucket.delete_if(name.key, conditions).await?;
             }
-            return Ok(if value.is_some() { Restored::Expired } else { Restored::Deleted });
+            return Ok(if value.is_some() {
+                RestoreOutcome::Expired
+            } else {
+                RestoreOutcome::Deleted
+            });
         };
-        // A read doesn't show the fence, so a key with one is always written.
+        // Reads don't return the fence, so a fenced key is always written.
         let bytes = value.value.len() as u64;
-        if self.replaces && fence.is_none() || self.dry_run.is_some() {
-            let found = self.get(name).await?.values;
-            if self.keeps(&found, std::slice::from_ref(&value)) {
-                return Ok(Restored::Kept);
+        if self.overwrite && fence.is_none() || self.dry_run.is_some() {
+            let existing = self.get(name).await?.values;
+            if self.should_keep(&existing, std::slice::from_ref(&value)) {
+                return Ok(RestoreOutcome::Kept);
             }
-            if self.only_reports(Action::of_put(&found), name) {
-                return Ok(Restored::Stored { bytes, newest_only: false });
+            if self.report_if_dry_run(Action::for_put(&existing), name) {
+                return Ok(RestoreOutcome::Stored { bytes, newest_only: false });
             }
         }
-        let version = (!self.replaces).then_some(0);
+        let version = (!self.overwrite).then_some(0);
         let store = |fence| bucket.store_if(name.key, value.clone(), Conditions { version, fence });
-        let decided = match store(fence).await? {
-            // The key has a higher fence by now, which a write without one leaves in place.
-            Decided::Refused { version, .. } if self.replaces || version == 0 => {
+        let outcome = match store(fence).await? {
+            // The key already has a higher fence. Retry without a fence, which preserves it.
+            Decided::Refused { version, .. } if self.overwrite || version == 0 => {
                 store(None).await?
             }
-            decided => decided,
+            outcome => outcome,
         };
-        Ok(match decided {
-            Decided::Done { .. } => Restored::Stored { bytes, newest_only: false },
-            Decided::Refused { .. } => Restored::Kept,
+        Ok(match outcome {
+            Decided::Done { .. } => RestoreOutcome::Stored { bytes, newest_only: false },
+            Decided::Refused { .. } => RestoreOutcome::Kept,
         })
     }
 }
 
-/// The expiry of the first value while its object is unfinished. That of a typed one doesn't depend on the backup, since
-/// the next restore may use a later one.
-fn provisional(first: &StoredValue) -> Expiry {
+/// The expiry that marks the first value of an unfinished object. For typed values it is a constant, because
+/// the next restore may use a newer backup.
+fn provisional_expiry(first: &StoredValue) -> Expiry {
     match first.expiry {
         Expiry::At(at) if !is_typed(first) => Expiry::At(at + Duration::from_millis(1)),
-        _ => Expiry::At(UNIX_EPOCH + Duration::from_secs(FAR_FUTURE)),
+        _ => Expiry::At(UNIX_EPOCH + Duration::from_secs(FAR_FUTURE_SECS)),
     }
 }
 
-fn is_unfinished_typed(found: &StoredValue) -> bool {
-    is_typed(found) && found.expiry == provisional(found)
+fn is_unfinished_typed(value: &StoredValue) -> bool {
+    is_typed(value) && value.expiry == provisional_expiry(value)
 }
 
-/// Whether a restore has begun with the value that was found.
-fn is_provisional(found: &StoredValue, values: &[StoredValue]) -> bool {
-    let has_begun =
-        |value: &StoredValue| found.value == value.value && found.expiry == provisional(value);
-    is_unfinished_typed(found) || values.iter().any(has_begun)
+/// Whether `existing` is a provisional value left by an interrupted restore.
+fn is_provisional(existing: &StoredValue, values: &[StoredValue]) -> bool {
+    let is_provisional_of = |value: &StoredValue| {
+        existing.value == value.value && existing.expiry == provisional_expiry(value)
+    };
+    is_unfinished_typed(existing) || values.iter().any(is_provisional_of)
 }
 
-/// Those of the values that are not among the others.
-fn without(values: &[StoredValue], others: &[StoredValue]) -> Vec<StoredValue> {
+/// Returns the `values` that are not in `others`.
+fn difference(values: &[StoredValue], others: &[StoredValue]) -> Vec<StoredValue> {
     let is_new = |value: &&StoredValue| {
         !others.iter().any(|other| other.expiry == value.expiry && is_same(other, value, false))
     };

@@ -1,5 +1,5 @@
-//! Two additions to the library's HTTP client: it would drop the signature at a redirect, and it hides the details of
-//! an error response.
+//! Wraps the library's HTTP client, which on its own drops the signature on redirects and hides the details
+//! of error responses.
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
@@ -19,11 +19,11 @@ use super::error::ErrorResponse;
 const MAX_REDIRECTS: usize = 5;
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
-/// Makes clients. Without a signer, they follow no redirect.
+/// Creates HTTP clients. They follow redirects only if there is a signer.
 #[derive(Debug)]
 pub(super) struct Connector(pub(super) Option<Signer>);
 
-/// Signs a redirected request again, since a signature covers the address.
+/// Re-signs a redirected request, since the signature covers the URL.
 #[derive(Clone, Debug)]
 pub(super) struct Signer {
     pub(super) credentials: AwsCredentialProvider,
@@ -49,26 +49,27 @@ impl HttpConnector for Connector {
 #[async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (mut request, mut redirects) = (streamed(request), 0);
+        let (mut request, mut redirects) = (with_streaming_body(request), 0);
         loop {
             let response = self.client.execute(request.clone()).await?;
             if response.status().is_success() {
                 return Ok(response);
             }
-            let next = redirect(request.uri(), &response).filter(|_| redirects < MAX_REDIRECTS);
+            let next =
+                redirect_target(request.uri(), &response).filter(|_| redirects < MAX_REDIRECTS);
             let Some((next, signer)) = next.zip(self.signer.as_ref()) else {
                 return Err(HttpError::new(HttpErrorKind::Unknown, read_error(response).await));
             };
             *request.uri_mut() = next;
-            let signed = signer.sign(&mut request).await;
-            signed.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            let result = signer.sign(&mut request).await;
+            result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
             redirects += 1;
         }
     }
 }
 
-/// The request with its body as a stream. The library's client follows redirects only for other bodies.
-fn streamed(mut request: HttpRequest) -> HttpRequest {
+/// Converts the body to a stream, which stops the library's client from following redirects itself.
+fn with_streaming_body(mut request: HttpRequest) -> HttpRequest {
     let Some(bytes) = request.body().as_bytes().cloned() else { return request };
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         request.headers_mut().insert(CONTENT_LENGTH, bytes.len().into());
@@ -76,8 +77,8 @@ fn streamed(mut request: HttpRequest) -> HttpRequest {
     request.map(|_| PutPayload::from(bytes).into())
 }
 
-/// Where a response redirects to, unless that is a step from TLS to plain HTTP.
-fn redirect(from: &Uri, response: &HttpResponse) -> Option<Uri> {
+/// The redirect target of a response, unless it downgrades from TLS to plain HTTP.
+fn redirect_target(from: &Uri, response: &HttpResponse) -> Option<Uri> {
     let location = response.headers().get(LOCATION)?.to_str().ok()?;
     let from = Url::parse(&from.to_string()).ok()?;
     let to = parse_url(from.join(location).ok()?.as_str())?;
@@ -101,7 +102,8 @@ async fn read_error(response: HttpResponse) -> ErrorResponse {
 impl Signer {
     async fn sign(&self, request: &mut HttpRequest) -> object_store::Result<()> {
         let credential = self.credentials.get_credential().await?;
-        // The SHA-256 of the body, unless that is unsigned. `Hash` serves only to decode 32 bytes.
+        // The SHA-256 of the body, if the body is signed. `blake3::Hash` is only used as a 32-byte hex
+        // decoder.
         let digest = request.headers().get("x-amz-content-sha256");
         let digest = digest.and_then(|hex| blake3::Hash::from_hex(hex.as_bytes()).ok());
         AwsAuthorizer::new(&credential, "s3", &self.region)

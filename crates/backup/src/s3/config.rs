@@ -1,4 +1,4 @@
-//! The address of a store and the options of its client, checked before the library gets them.
+//! The store's location and client options, validated before they are passed to the library.
 
 use std::fmt;
 use std::path::Path;
@@ -17,10 +17,10 @@ use super::source::Source;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_REGION: &str = "us-east-1";
-/// The limit of S3 for a whole key.
+/// S3's limit on the length of a key.
 const MAX_LOCATION_BYTES: usize = 1024;
-/// The HTTP client reads all but the first by itself.
-const PROXIES: [&str; 7] = [
+/// Proxy variables. The HTTP client reads all except `AWS_PROXY_URL` on its own.
+const PROXY_VARIABLES: [&str; 7] = [
     "AWS_PROXY_URL",
     "HTTPS_PROXY",
     "https_proxy",
@@ -30,19 +30,19 @@ const PROXIES: [&str; 7] = [
     "all_proxy",
 ];
 
-/// `BUCKET/FOLDER`.
+/// An S3 location, written as `BUCKET/PREFIX`.
 pub(crate) struct Location {
     bucket: String,
-    pub(super) folder: Key,
+    pub(super) prefix: Key,
 }
 
 impl FromStr for Location {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (bucket, folder) = text.split_once('/').unwrap_or((text, ""));
-        // Ceph has a colon behind a tenant.
-        let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || ".-_:".contains(letter);
+        let (bucket, prefix) = text.split_once('/').unwrap_or((text, ""));
+        // Ceph uses names of the form `tenant:bucket`.
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
         if bucket.is_empty() {
             return Err("the name of the bucket is missing".to_owned());
         }
@@ -54,24 +54,24 @@ impl FromStr for Location {
         if text.len() > MAX_LOCATION_BYTES {
             return Err(format!("it has more than {MAX_LOCATION_BYTES} bytes"));
         }
-        let folder = Key::parse(folder).map_err(|error| error.to_string())?;
-        Ok(Self { bucket: bucket.to_owned(), folder })
+        let prefix = Key::parse(prefix).map_err(|error| error.to_string())?;
+        Ok(Self { bucket: bucket.to_owned(), prefix })
     }
 }
 
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(format!("s3://{}/{}", self.bucket, self.folder).trim_end_matches('/'))
+        f.write_str(format!("s3://{}/{}", self.bucket, self.prefix).trim_end_matches('/'))
     }
 }
 
 pub(super) struct Config {
-    /// Without credentials and client options.
+    /// Credentials and client options are not set yet.
     pub(super) builder: AmazonS3Builder,
     pub(super) options: ClientOptions,
     pub(super) source: Source,
     pub(super) region: String,
-    /// How long the store may be silent.
+    /// How long to wait for data from the store.
     pub(super) timeout: Duration,
     pub(super) has_proxy: bool,
 }
@@ -106,14 +106,14 @@ impl Config {
             let host = format!("{}.s3.{region}.amazonaws.com", location.bucket);
             if parse_url(&format!("https://{host}")).is_none() {
                 return Err(Failure::usage(format!("Amazon S3 can't have the address {host}"))
-                    .try_next("check the bucket and AWS_REGION, or set AWS_ENDPOINT_URL"));
+                    .with_advice("check the bucket and AWS_REGION, or set AWS_ENDPOINT_URL"));
             }
         }
         let bundle = environment.get(&["AWS_CA_BUNDLE", "ca_bundle"]);
         let flag = ca_file
             .map(|file| Setting { name: "--cacert".to_owned(), value: file.display().to_string() });
         for file in bundle.into_iter().chain(flag) {
-            options = certificates(&file)?
+            options = load_certificates(&file)?
                 .into_iter()
                 .fold(options, ClientOptions::with_root_certificate);
         }
@@ -126,17 +126,18 @@ impl Config {
         }
         Ok(Self {
             builder,
-            // The library's timeouts are for a whole request, which a large pack on a slow link never meets.
+            // The library's timeouts cover a whole request, so a large pack on a slow link would always time
+            // out.
             options: options.with_timeout_disabled().with_read_timeout_disabled(),
             source: Source::choose(environment, &region)?,
             region,
             timeout: duration(&["AWS_TIMEOUT", "AWS_READ_TIMEOUT"])?.unwrap_or(DEFAULT_TIMEOUT),
-            has_proxy: environment.get(&PROXIES).is_some(),
+            has_proxy: environment.get(&PROXY_VARIABLES).is_some(),
         })
     }
 }
 
-/// The variables that the library knows, such as `AWS_VIRTUAL_HOSTED_STYLE_REQUEST`.
+/// Applies the variables that the library supports, such as `AWS_VIRTUAL_HOSTED_STYLE_REQUEST`.
 fn library_options(environment: &Environment) -> Result<(AmazonS3Builder, ClientOptions), Failure> {
     // Files are deleted one by one, and not every store has bulk deletes.
     let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
@@ -161,11 +162,11 @@ fn library_options(environment: &Environment) -> Result<(AmazonS3Builder, Client
 pub(super) fn invalid_option(error: &object_store::Error) -> Failure {
     let cause = causes(error).last().map(ToString::to_string).unwrap_or_default();
     Failure::usage(format!("an option of the S3 client is invalid: {cause}"))
-        .try_next("check the variables that begin with AWS_, such as AWS_PROXY_URL")
+        .with_advice("check the variables that begin with AWS_, such as AWS_PROXY_URL")
 }
 
 fn parse_region(region: Setting) -> Result<String, Failure> {
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || ".-_:".contains(letter);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
     if region.value.chars().all(is_allowed) {
         return Ok(region.value);
     }
@@ -179,10 +180,10 @@ fn parse_duration(setting: Setting) -> Result<Duration, Failure> {
     }
 }
 
-fn certificates(file: &Setting) -> Result<Vec<Certificate>, Failure> {
-    let invalid = |why: &dyn fmt::Display| {
-        Failure::usage(format!("{} ({}) can't be used: {why}", file.value, file.name))
-            .try_next("name a file with the certificate of the store's CA, in PEM format")
+fn load_certificates(file: &Setting) -> Result<Vec<Certificate>, Failure> {
+    let invalid = |reason: &dyn fmt::Display| {
+        Failure::usage(format!("{} ({}) can't be used: {reason}", file.value, file.name))
+            .with_advice("name a file with the certificate of the store's CA, in PEM format")
     };
     let pem = credential_file::read_pem(&file.value).map_err(|error| invalid(&error))?;
     // The library would accept a file without any certificate.

@@ -1,6 +1,7 @@
 //! Fetches temporary credentials, and renews them before they expire.
 //!
-//! The library's own providers fall through to the instance metadata service, and panic at a token with a line end.
+//! The library's own providers fall back to the instance metadata service, and panic if a token contains a
+//! newline.
 
 use std::fmt;
 use std::path::Path;
@@ -20,12 +21,12 @@ use url::{Url, form_urlencoded};
 use super::client::Connector;
 use super::config::invalid_option;
 use super::environment::is_printable;
-use super::error::{RequestError, element};
+use super::error::{RequestError, xml_element};
 use super::source::{ContainerToken, Source};
 
 /// Credentials are renewed this long before they expire.
 const RENEWAL_MARGIN: Duration = Duration::from_mins(5);
-/// How long credentials are used whose expiry can't be read.
+/// The assumed lifetime of credentials with a missing or invalid expiry.
 const DEFAULT_LIFETIME: Duration = Duration::from_mins(1);
 
 pub(super) struct Credentials {
@@ -43,7 +44,8 @@ impl Credentials {
     pub(super) fn new(source: Source, options: &ClientOptions) -> Result<Self, Failure> {
         let mut options = options.clone().with_allow_http(true);
         if !matches!(&source, Source::WebIdentity { sts, .. } if sts.scheme() == "https") {
-            // No proxy may see local credentials. The library turns off those of the environment only for another one.
+            // Local credentials must not pass through a proxy. The library ignores the environment's proxies
+            // only if one is set explicitly, so set a dummy that excludes every host.
             options =
                 options.with_proxy_url("http://localhost").with_proxy_excludes("*,0.0.0.0/0,::/0");
         }
@@ -62,11 +64,13 @@ impl Credentials {
                 ("the web identity", sts, self.assume_role(sts, [role, session], token_file).await)
             }
             Source::Container { url, token } => {
-                ("the container's agent", url, self.ask_agent(url, token.as_ref()).await)
+                ("the container's agent", url, self.fetch_from_agent(url, token.as_ref()).await)
             }
-            Source::Instance { endpoint, allows_v1 } => {
-                ("the instance metadata", endpoint, self.ask_instance(endpoint, *allows_v1).await)
-            }
+            Source::Instance { endpoint, allows_v1 } => (
+                "the instance metadata",
+                endpoint,
+                self.fetch_from_instance(endpoint, *allows_v1).await,
+            ),
         };
         let source = format!("{name} at {}", url.origin().ascii_serialization());
         lease.map_err(|error| RequestError::Credentials(source, Box::new(error)))
@@ -87,10 +91,10 @@ impl Credentials {
             .finish();
         let header = Some(("content-type", "application/x-www-form-urlencoded"));
         let xml = self.send(Method::POST, sts, header, form).await?;
-        Lease::parse("SessionToken", |name| element(&xml, name))
+        Lease::parse("SessionToken", |name| xml_element(&xml, name))
     }
 
-    async fn ask_agent(
+    async fn fetch_from_agent(
         &self,
         url: &Url,
         token: Option<&ContainerToken>,
@@ -101,10 +105,14 @@ impl Credentials {
             None => None,
         };
         let header = token.as_deref().map(|token| ("authorization", token));
-        Lease::of_json(&self.send(Method::GET, url, header, String::new()).await?)
+        Lease::from_json(&self.send(Method::GET, url, header, String::new()).await?)
     }
 
-    async fn ask_instance(&self, endpoint: &Url, allows_v1: bool) -> Result<Lease, RequestError> {
+    async fn fetch_from_instance(
+        &self,
+        endpoint: &Url,
+        allows_v1: bool,
+    ) -> Result<Lease, RequestError> {
         let url = |path: &str| {
             let mut url = endpoint.clone();
             url.set_path(&format!("{}/latest/{path}", endpoint.path().trim_end_matches('/')));
@@ -120,7 +128,7 @@ impl Credentials {
         let role =
             self.send(Method::GET, &url(&format!("{roles}/")), header, String::new()).await?;
         let url = url(&format!("{roles}/{}", role.trim()));
-        Lease::of_json(&self.send(Method::GET, &url, header, String::new()).await?)
+        Lease::from_json(&self.send(Method::GET, &url, header, String::new()).await?)
     }
 
     async fn send(
@@ -138,12 +146,12 @@ impl Credentials {
             RequestError::Other(format!("its token or role is invalid: {error}"))
         })?;
         let body = async { self.client.execute(request).await?.into_body().bytes().await };
-        let body = body.await.map_err(|error| RequestError::of(&error))?;
+        let body = body.await.map_err(|error| RequestError::classify(&error))?;
         Ok(String::from_utf8_lossy(&body).into_owned())
     }
 }
 
-/// Read for each renewal, since Kubernetes replaces the file.
+/// Reads a token file. Called on every renewal, since Kubernetes rotates the file.
 fn read_token(file: &Path) -> Result<String, RequestError> {
     let token = credential_file::read(file)
         .and_then(|text| Ok(credential_file::first_line(&text)?.trim().to_owned()));
@@ -151,20 +159,23 @@ fn read_token(file: &Path) -> Result<String, RequestError> {
 }
 
 impl Lease {
-    fn of_json(text: &str) -> Result<Self, RequestError> {
+    fn from_json(text: &str) -> Result<Self, RequestError> {
         let json: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
         Self::parse("Token", |name| Some(json.get(name)?.as_str()?.to_owned()))
     }
 
-    /// `token` is the name of the session token among the fields.
-    fn parse(token: &str, field: impl Fn(&str) -> Option<String>) -> Result<Self, RequestError> {
+    /// Parses a credentials response, whose session token is in the field `token_field`.
+    fn parse(
+        token_field: &str,
+        field: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, RequestError> {
         let field = |name| field(name).filter(|value| !value.is_empty() && is_printable(value));
         let Some((key_id, secret_key)) = field("AccessKeyId").zip(field("SecretAccessKey")) else {
             return Err(RequestError::Other("its response has no keys".to_owned()));
         };
         let expiry = field("Expiration").and_then(|text| humantime::parse_rfc3339_weak(&text).ok());
         Ok(Self {
-            credential: Arc::new(AwsCredential { key_id, secret_key, token: field(token) }),
+            credential: Arc::new(AwsCredential { key_id, secret_key, token: field(token_field) }),
             renew_at: expiry.map_or(SystemTime::now() + DEFAULT_LIFETIME, |at| at - RENEWAL_MARGIN),
         })
     }
@@ -179,13 +190,14 @@ impl CredentialProvider for Credentials {
         if let Some(lease) = cached.as_ref().filter(|lease| SystemTime::now() < lease.renew_at) {
             return Ok(Arc::clone(&lease.credential));
         }
-        let failed = |error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
-        let lease = self.fetch().await.map_err(failed)?;
+        let wrap_error =
+            |error| object_store::Error::Generic { store: "S3", source: Box::new(error) };
+        let lease = self.fetch().await.map_err(wrap_error)?;
         Ok(Arc::clone(&cached.insert(lease).credential))
     }
 }
 
-/// Shows no secret.
+/// Omits the secrets.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Credentials")

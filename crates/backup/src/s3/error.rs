@@ -1,4 +1,4 @@
-//! Why a request has failed, whether another attempt may succeed, and what the user can do.
+//! S3 request errors: their cause, whether they are retryable, and advice for the user.
 
 use std::error::Error;
 use std::fmt;
@@ -6,29 +6,31 @@ use std::time::Duration;
 
 use object_store::client::{HttpError, HttpErrorKind};
 
-/// More of a server's text would bury the rest of the message.
+/// Text from the server is truncated to this length, so that it doesn't bury the rest of the message.
 const MAX_TEXT_CHARS: usize = 300;
 
-/// A response that is no success.
+/// A response with a non-success status.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ErrorResponse {
     pub(super) status: u16,
-    /// Such as `SlowDown`. Empty if the response is not that of an S3 store, or has no body.
+    /// The S3 error code, such as `SlowDown`. Empty if the response has no body or didn't come from an S3
+    /// store.
     pub(super) code: String,
     message: String,
-    /// The region of the bucket, if the store names it.
+    /// The bucket's region, if the store reports it.
     region: Option<String>,
 }
 
 impl ErrorResponse {
     pub(super) fn new(status: u16, region: Option<&str>, body: &str) -> Self {
-        let [code, message, named] = ["Code", "Message", "Region"].map(|tag| element(body, tag));
+        let [code, message, body_region] =
+            ["Code", "Message", "Region"].map(|tag| xml_element(body, tag));
         let text = message.or_else(|| (!body.contains('<')).then(|| body.to_owned()));
         Self {
             status,
             code: one_line(&code.unwrap_or_default()),
             message: one_line(&text.unwrap_or_default()),
-            region: named.as_deref().or(region).map(one_line),
+            region: body_region.as_deref().or(region).map(one_line),
         }
     }
 
@@ -88,10 +90,10 @@ impl Error for ErrorResponse {}
 pub(super) enum RequestError {
     Response(ErrorResponse),
     Timeout(Duration),
-    /// No connection, or a broken one.
+    /// The connection failed or was lost.
     Connection(String),
     Tls(String),
-    /// The named source of credentials has failed.
+    /// Fetching credentials from the named source failed.
     Credentials(String, Box<Self>),
     /// `AWS_CONDITIONAL_PUT` is `disabled`.
     Disabled,
@@ -99,10 +101,10 @@ pub(super) enum RequestError {
 }
 
 impl RequestError {
-    /// Finds the cause in an error of the library.
-    pub(super) fn of(error: &(dyn Error + 'static)) -> Self {
-        if let Some(ours) = causes(error).find_map(|cause| cause.downcast_ref::<Self>()) {
-            return ours.clone();
+    /// Classifies a library error by its chain of causes.
+    pub(super) fn classify(error: &(dyn Error + 'static)) -> Self {
+        if let Some(request_error) = causes(error).find_map(|cause| cause.downcast_ref::<Self>()) {
+            return request_error.clone();
         }
         if let Some(response) =
             causes(error).find_map(|cause| cause.downcast_ref::<ErrorResponse>())
@@ -113,7 +115,7 @@ impl RequestError {
         let kind = causes(error).find_map(|cause| cause.downcast_ref()).map(HttpError::kind);
         let is_tls = ["certificate", "corrupt message", "fatal alert", "peer is incompatible"]
             .iter()
-            .any(|words| cause.contains(words));
+            .any(|phrase| cause.contains(phrase));
         match kind {
             Some(HttpErrorKind::Connect) if is_tls => Self::Tls(cause),
             Some(_) => Self::Connection(cause),
@@ -130,7 +132,7 @@ impl RequestError {
         matches!(self.response(), Some((404, code)) if code != "NoSuchBucket")
     }
 
-    pub(super) fn is_failed_condition(&self) -> bool {
+    pub(super) fn is_precondition_failure(&self) -> bool {
         matches!(self.response(), Some((304 | 409 | 412, _))) && !self.is_transient()
     }
 
@@ -139,7 +141,7 @@ impl RequestError {
             || matches!(self.response(), Some((501, _) | (_, "NotImplemented")))
     }
 
-    /// Whether an S3 store has sent this, so that its address is right.
+    /// Whether the error came from an S3 store, which shows that the address is correct.
     pub(super) fn is_from_store(&self) -> bool {
         self.response().is_some_and(|(_, code)| !code.is_empty())
     }
@@ -200,7 +202,7 @@ impl From<object_store::Error> for RequestError {
     fn from(error: object_store::Error) -> Self {
         match error {
             object_store::Error::NotImplemented { .. } => Self::Disabled,
-            error => Self::of(&error),
+            error => Self::classify(&error),
         }
     }
 }
@@ -231,7 +233,7 @@ pub(super) fn causes<'a>(
 }
 
 /// The text of the first element of this name, in the flat XML of S3 and STS.
-pub(super) fn element(xml: &str, name: &str) -> Option<String> {
+pub(super) fn xml_element(xml: &str, name: &str) -> Option<String> {
     const ENTITIES: [(&str, &str); 7] = [
         ("&lt;", "<"),
         ("&gt;", ">"),
@@ -243,11 +245,13 @@ pub(super) fn element(xml: &str, name: &str) -> Option<String> {
     ];
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
     let text = rest.split_once('<')?.0.trim().to_owned();
-    Some(ENTITIES.iter().fold(text, |text, (entity, letter)| text.replace(entity, letter)))
+    Some(
+        ENTITIES.iter().fold(text, |text, (entity, replacement)| text.replace(entity, replacement)),
+    )
 }
 
 fn one_line(text: &str) -> String {
-    let words = text.split(|letter: char| letter.is_whitespace() || letter.is_control());
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     words.join(" ").chars().take(MAX_TEXT_CHARS).collect()
 }

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-/// Settings by name, in lower case. One that is indented below `s3 =` is named `s3.NAME`.
+/// Settings by lowercase name. A setting nested under `s3 =` is named `s3.NAME`.
 pub(super) type Section = BTreeMap<String, String>;
 
-/// The sections of a file, by names such as `default` or `profile work`. Errors quote no line, since it may be secret.
+/// Parses a file into sections, keyed by names such as `default` or `profile work`. Errors never quote a
+/// line, since it may contain a secret.
 pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Section>, String> {
     let mut sections = BTreeMap::<String, Section>::new();
     let (mut section, mut parent) = (None, None::<(String, usize)>);
     for (line, number) in text.lines().zip(1..) {
         let indent = line.len() - line.trim_start().len();
-        let line = without_comment(line).trim();
+        let line = strip_comment(line).trim();
         if line.is_empty() {
             continue;
         }
@@ -23,7 +24,8 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Section>, String> {
             continue;
         }
         let Some((name, value)) = line.split_once(['=', ':']) else {
-            // An indented line continues a value. No setting that is used here has several lines.
+            // An indented line continues the previous value. Skip it: no supported setting spans several
+            // lines.
             if indent > 0 && section.is_some() {
                 continue;
             }
@@ -32,8 +34,8 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Section>, String> {
         let Some(section) = &mut section else {
             return Err(format!("line {number} is in no profile: write [default] above it"));
         };
-        let (name, value) = (name.trim().to_lowercase(), unquoted(value.trim()));
-        match parent.as_ref().filter(|(_, outer)| indent > *outer) {
+        let (name, value) = (name.trim().to_lowercase(), unquote(value.trim()));
+        match parent.as_ref().filter(|(_, parent_indent)| indent > *parent_indent) {
             Some((parent, _)) => drop(section.insert(format!("{parent}.{name}"), value.to_owned())),
             None if value.is_empty() => parent = Some((name, indent)),
             None => {
@@ -45,14 +47,15 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Section>, String> {
     Ok(sections)
 }
 
-/// A comment begins a line or follows a space.
-fn without_comment(line: &str) -> &str {
-    let is_start = |at: &usize| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
-    let start = line.match_indices(['#', ';']).map(|(at, _)| at).find(is_start);
+/// Strips a comment, which starts at the beginning of the line or after whitespace.
+fn strip_comment(line: &str) -> &str {
+    let is_start =
+        |offset: &usize| line[..*offset].chars().next_back().is_none_or(char::is_whitespace);
+    let start = line.match_indices(['#', ';']).map(|(offset, _)| offset).find(is_start);
     &line[..start.unwrap_or(line.len())]
 }
 
-fn unquoted(value: &str) -> &str {
+fn unquote(value: &str) -> &str {
     let inner = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }

@@ -1,4 +1,4 @@
-//! How long a request may take, and for how long failed ones are repeated.
+//! Timeouts and retries for S3 requests.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep};
 use super::error::RequestError;
 use crate::seal::random;
 
-/// How long requests are repeated while none succeeds.
+/// How long to keep retrying while no request succeeds.
 const RETRY_PERIOD: Duration = Duration::from_mins(5);
-/// The same before the store has ever responded, when its address is probably wrong.
-const FIRST_RETRY_PERIOD: Duration = Duration::from_secs(3);
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// The speeds that uploads are assumed to have, in bytes per second. The client shows no progress, so each upload that
-/// times out moves on to the next.
+/// The retry period until the store first responds. It is short because the address is probably wrong.
+const INITIAL_RETRY_PERIOD: Duration = Duration::from_secs(3);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// Assumed upload speeds, in bytes per second. The client doesn't report progress, so each upload timeout
+/// selects the next slower speed.
 const UPLOAD_SPEEDS: [usize; 4] = [1 << 20, 256 << 10, 64 << 10, 8 << 10];
 
 pub(super) struct Retries {
@@ -28,12 +28,13 @@ pub(super) struct Retries {
 #[derive(Default)]
 struct State {
     has_responded: bool,
-    /// A request has used up its period, and none has succeeded since. Others then fail at once.
+    /// Set when a request exhausts its retry period, until another succeeds. Meanwhile failed requests are
+    /// not retried.
     is_down: bool,
-    /// An index of `UPLOAD_SPEEDS`.
-    speed: usize,
-    /// The causes that were reported since the last retry that succeeded.
-    reported: BTreeSet<String>,
+    /// An index into `UPLOAD_SPEEDS`.
+    speed_index: usize,
+    /// The errors reported since the last successful retry.
+    reported_errors: BTreeSet<String>,
 }
 
 impl Retries {
@@ -45,7 +46,7 @@ impl Retries {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Repeats a request that uploads so many bytes. Each attempt gets its timeout.
+    /// Runs a request with retries. `attempt` receives a timeout that grows with `upload_bytes`.
     pub(super) async fn run<T, Attempt>(
         &self,
         upload_bytes: usize,
@@ -54,44 +55,44 @@ impl Retries {
     where
         Attempt: Future<Output = Result<T, RequestError>>,
     {
-        let (mut failing_since, mut pause) = (None, FIRST_PAUSE);
+        let (mut failing_since, mut backoff) = (None, INITIAL_BACKOFF);
         loop {
-            let speed = self.state().speed;
+            let speed_index = self.state().speed_index;
             let upload_time = |speed: usize| Duration::from_secs((upload_bytes / speed) as u64);
-            let timeout = self.timeout.saturating_add(upload_time(UPLOAD_SPEEDS[speed]));
+            let timeout = self.timeout.saturating_add(upload_time(UPLOAD_SPEEDS[speed_index]));
             let error = match attempt(timeout).await {
                 Err(error) if error.is_transient() => error,
                 result => {
-                    self.finished(result.as_ref().err(), failing_since);
+                    self.on_finished(result.as_ref().err(), failing_since);
                     return result;
                 }
             };
-            let slower = &UPLOAD_SPEEDS[speed + 1..];
+            let slower = &UPLOAD_SPEEDS[speed_index + 1..];
             if matches!(error, RequestError::Timeout(_))
                 && slower.last().is_some_and(|slowest| !upload_time(*slowest).is_zero())
             {
                 let mut state = self.state();
-                state.speed = state.speed.max(speed + 1);
-                // A slow link is no outage.
+                state.speed_index = state.speed_index.max(speed_index + 1);
+                // A slow link doesn't count as an outage.
                 failing_since = None;
             }
             if !self.may_retry(&error, *failing_since.get_or_insert_with(Instant::now)) {
                 return Err(error);
             }
-            // Clients that failed together must not come back together.
+            // Jitter keeps clients that failed together from retrying together.
             let [jitter] = random().unwrap_or([0]);
-            sleep(pause / 2 + pause * u32::from(jitter) / 512).await;
-            pause = (pause * 2).min(MAX_PAUSE);
+            sleep(backoff / 2 + backoff * u32::from(jitter) / 512).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
-    fn finished(&self, error: Option<&RequestError>, failing_since: Option<Instant>) {
+    fn on_finished(&self, error: Option<&RequestError>, failing_since: Option<Instant>) {
         if error.is_some_and(|error| !error.is_from_store()) {
             return;
         }
         let mut state = self.state();
         (state.has_responded, state.is_down) = (true, false);
-        if failing_since.is_some() && !std::mem::take(&mut state.reported).is_empty() {
+        if failing_since.is_some() && !std::mem::take(&mut state.reported_errors).is_empty() {
             (self.notify)("the store responds again");
         }
     }
@@ -99,9 +100,9 @@ impl Retries {
     fn may_retry(&self, error: &RequestError, failing_since: Instant) -> bool {
         let mut state = self.state();
         state.has_responded |= error.is_from_store();
-        let period = if state.has_responded { RETRY_PERIOD } else { FIRST_RETRY_PERIOD };
+        let period = if state.has_responded { RETRY_PERIOD } else { INITIAL_RETRY_PERIOD };
         state.is_down |= failing_since.elapsed() >= period;
-        if !state.is_down && state.reported.insert(error.to_string()) {
+        if !state.is_down && state.reported_errors.insert(error.to_string()) {
             let period = humantime::format_duration(period);
             (self.notify)(&format!("retrying a request to the store for up to {period}: {error}"));
         }

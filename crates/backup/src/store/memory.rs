@@ -1,4 +1,4 @@
-//! A store in memory, and processes that use it one operation at a time.
+//! An in-memory store, and simulated processes that step through its operations one at a time.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -12,28 +12,28 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use stator_tool::failure::Failure;
 
-use super::{Created, Entry, Store};
+use super::{CreateOutcome, Entry, Store};
 
-/// What a store does with conditional writes.
+/// How a store handles conditional writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Conditions {
+pub(crate) enum ConditionalWrites {
     #[default]
     Honoured,
     Ignored,
     Unsupported,
 }
 
-/// Clones share their files.
+/// An in-memory store. Clones share the same files.
 #[derive(Clone, Default)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryStore {
     files: Arc<Mutex<BTreeMap<String, Bytes>>>,
-    conditions: Conditions,
+    conditions: ConditionalWrites,
     /// Set when a process has paused. None if operations don't pause.
     paused: Option<Arc<AtomicBool>>,
 }
 
-impl Memory {
-    pub(crate) fn new(conditions: Conditions) -> Self {
+impl MemoryStore {
+    pub(crate) fn new(conditions: ConditionalWrites) -> Self {
         Self { conditions, ..Self::default() }
     }
 
@@ -56,7 +56,7 @@ impl Memory {
 }
 
 #[async_trait]
-impl Store for Memory {
+impl Store for MemoryStore {
     async fn read(&self, name: &str) -> Result<Option<Bytes>, Failure> {
         self.pause().await;
         Ok(self.files().get(name).cloned())
@@ -68,27 +68,28 @@ impl Store for Memory {
         Ok(())
     }
 
-    async fn create(&self, name: &str, bytes: Bytes) -> Result<Created, Failure> {
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<CreateOutcome, Failure> {
         self.pause().await;
         let mut files = self.files();
         Ok(match self.conditions {
-            Conditions::Unsupported => Created::Unsupported,
-            Conditions::Honoured if files.contains_key(name) => Created::Exists,
+            ConditionalWrites::Unsupported => CreateOutcome::Unsupported,
+            ConditionalWrites::Honoured if files.contains_key(name) => CreateOutcome::Exists,
             _ => {
                 files.insert(name.to_owned(), bytes);
-                Created::Written
+                CreateOutcome::Written
             }
         })
     }
 
-    /// The worst case: it lacks what was written or deleted meanwhile, and no file is spared for being young.
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, Failure> {
+    /// Models the worst case: omits files written or deleted during the listing, and reports all files as too
+    /// old for a grace period.
+    async fn list(&self, dir: &str) -> Result<Vec<Entry>, Failure> {
         self.pause().await;
         let before: Vec<String> = self.files().keys().cloned().collect();
         self.pause().await;
         let files = self.files();
         let entry = |path: &String| {
-            let name = path.strip_prefix(folder)?.strip_prefix('/')?.to_owned();
+            let name = path.strip_prefix(dir)?.strip_prefix('/')?.to_owned();
             Some(Entry { name, bytes: files.get(path)?.len() as u64, age: Duration::MAX })
         };
         Ok(before.iter().filter_map(entry).collect())
@@ -105,25 +106,25 @@ impl Store for Memory {
     }
 }
 
-/// Work that pauses before each operation on its store. Dropping it kills it.
+/// A simulated process that pauses before each store operation. Drop it to simulate a kill.
 pub(crate) struct Process<T> {
-    work: LocalBoxFuture<'static, T>,
+    future: LocalBoxFuture<'static, T>,
     paused: Arc<AtomicBool>,
 }
 
 impl<T> Process<T> {
-    pub(crate) fn new<F>(store: &Memory, work: impl FnOnce(Memory) -> F) -> Self
+    pub(crate) fn new<F>(store: &MemoryStore, run: impl FnOnce(MemoryStore) -> F) -> Self
     where
         F: Future<Output = T> + 'static,
     {
         let paused = Arc::new(AtomicBool::new(false));
-        let store = Memory { paused: Some(Arc::clone(&paused)), ..store.clone() };
-        Self { work: Box::pin(work(store)), paused }
+        let store = MemoryStore { paused: Some(Arc::clone(&paused)), ..store.clone() };
+        Self { future: Box::pin(run(store)), paused }
     }
 
-    /// Runs until the next operation. Returns the result if the work has ended.
+    /// Runs until the next store operation. Returns the result if the process has finished.
     pub(crate) async fn step(&mut self) -> Option<T> {
-        poll_fn(|context| match self.work.as_mut().poll(context) {
+        poll_fn(|cx| match self.future.as_mut().poll(cx) {
             Poll::Ready(result) => Poll::Ready(Some(result)),
             Poll::Pending if self.paused.swap(false, Ordering::Relaxed) => Poll::Ready(None),
             Poll::Pending => Poll::Pending,

@@ -1,7 +1,7 @@
-//! How backups and prunes tell each other what they are about to do (decision 28).
+//! Intent files, which coordinate concurrent backups and prunes (decision 28).
 //!
-//! Each writes its own intent, and then reads those of the other kind. So of a backup and a prune that name the same
-//! pack, at least one sees the other. An intent has the names of packs, one per line.
+//! Each side writes its own intent before reading the other side's. So if a backup and a prune refer to the
+//! same pack, at least one sees the other. An intent lists pack names, one per line.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +12,14 @@ use super::Target;
 use crate::format::Time;
 use crate::seal::random;
 
-/// The packs of backups that are about to be listed.
-const CLAIMS: &str = "claims";
-/// The packs that prunes may be about to delete.
-const DELETING: &str = "deleting";
-/// Empty files, named after backups whose claims no longer count. They are never listed.
-pub(super) const REVOKED: &str = "revoked";
+/// Holds the intents of backups that are about to be published.
+const CLAIMS_DIR: &str = "claims";
+/// Holds the intents of prunes: the packs that they may delete.
+const DELETING_DIR: &str = "deleting";
+/// Holds an empty file for each backup whose claim was revoked. Such backups are never listed.
+pub(super) const REVOKED_DIR: &str = "revoked";
 
-/// The file of an intent.
+/// The path of an intent file.
 pub(crate) struct Intent(String);
 
 /// A backup's intent.
@@ -29,18 +29,18 @@ pub(crate) struct Claim {
 }
 
 impl Target {
-    /// Announces that the backup of this time needs these packs.
+    /// Announces that the backup taken at `time` needs `packs`.
     pub(crate) async fn claim(
         &self,
         time: Time,
         packs: &BTreeSet<String>,
     ) -> Result<Intent, Failure> {
-        self.announce(format!("{CLAIMS}/{time}."), packs).await
+        self.announce(format!("{CLAIMS_DIR}/{time}."), packs).await
     }
 
     /// Announces that these packs may be deleted.
     pub(crate) async fn condemn(&self, packs: &BTreeSet<String>) -> Result<Intent, Failure> {
-        self.announce(format!("{DELETING}/"), packs).await
+        self.announce(format!("{DELETING_DIR}/"), packs).await
     }
 
     async fn announce(&self, prefix: String, packs: &BTreeSet<String>) -> Result<Intent, Failure> {
@@ -51,38 +51,40 @@ impl Target {
         Ok(Intent(name))
     }
 
-    /// Deletes an intent whose author has finished.
+    /// Deletes the intent of a finished backup or prune.
     pub(crate) async fn withdraw(&self, intent: Intent) -> Result<(), Failure> {
         self.store.delete(&intent.0).await
     }
 
-    /// Frees the packs of a backup that may be stalled or dead. If it goes on, it is not listed.
+    /// Releases the packs claimed by a backup that may be stalled or dead. If the backup resumes, it won't be
+    /// listed.
     pub(crate) async fn revoke(&self, claim: Claim) -> Result<(), Failure> {
-        self.store.write(&format!("{REVOKED}/{}", claim.time), Bytes::new()).await?;
+        self.store.write(&format!("{REVOKED_DIR}/{}", claim.time), Bytes::new()).await?;
         self.withdraw(claim.intent).await
     }
 
     pub(crate) async fn claims(&self) -> Result<Vec<Claim>, Failure> {
         let claim = |name: &str| {
-            let time = Time::of_file(name.split_once('.')?.0)?;
-            Some(Claim { time, intent: Intent(format!("{CLAIMS}/{name}")) })
+            let time = Time::from_file_name(name.split_once('.')?.0)?;
+            Some(Claim { time, intent: Intent(format!("{CLAIMS_DIR}/{name}")) })
         };
-        Ok(self.store.list(CLAIMS).await?.iter().filter_map(|file| claim(&file.name)).collect())
+        Ok(self.store.list(CLAIMS_DIR).await?.iter().filter_map(|file| claim(&file.name)).collect())
     }
 
     /// The packs that backups have claimed.
-    pub(crate) async fn claimed(&self) -> Result<BTreeSet<String>, Failure> {
-        self.packs_of(self.claims().await?.into_iter().map(|claim| claim.intent).collect()).await
+    pub(crate) async fn claimed_packs(&self) -> Result<BTreeSet<String>, Failure> {
+        self.read_intents(self.claims().await?.into_iter().map(|claim| claim.intent).collect())
+            .await
     }
 
-    /// The packs that no backup may begin to use.
-    pub(crate) async fn condemned(&self) -> Result<BTreeSet<String>, Failure> {
-        let files = self.store.list(DELETING).await?;
-        let intents = files.iter().map(|file| Intent(format!("{DELETING}/{}", file.name)));
-        self.packs_of(intents.collect()).await
+    /// The packs marked for deletion, which backups must not start using.
+    pub(crate) async fn condemned_packs(&self) -> Result<BTreeSet<String>, Failure> {
+        let files = self.store.list(DELETING_DIR).await?;
+        let intents = files.iter().map(|file| Intent(format!("{DELETING_DIR}/{}", file.name)));
+        self.read_intents(intents.collect()).await
     }
 
-    async fn packs_of(&self, intents: Vec<Intent>) -> Result<BTreeSet<String>, Failure> {
+    async fn read_intents(&self, intents: Vec<Intent>) -> Result<BTreeSet<String>, Failure> {
         let mut packs = BTreeSet::new();
         for Intent(name) in intents {
             let text = self.store.read(&name).await?.unwrap_or_default();

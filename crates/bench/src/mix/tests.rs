@@ -2,12 +2,12 @@ use super::*;
 
 fn shares(text: &str) -> [usize; 3] {
     let mix: Mix = text.parse().expect("a mix");
-    let count = |part| (0..100).filter(|number| mix.part(*number) == part).count();
-    [count(Part::Put), count(Part::Get), count(Part::Modify)]
+    let count = |kind| (0..100).filter(|roll| mix.pick(*roll) == kind).count();
+    [count(OperationKind::Put), count(OperationKind::Get), count(OperationKind::Modify)]
 }
 
 #[test]
-fn the_mixes_of_ycsb_have_its_shares() {
+fn ycsb_mixes_have_standard_ratios() {
     assert_eq!(shares("a"), [50, 50, 0]);
     assert_eq!(shares("b"), [5, 95, 0]);
     assert_eq!(shares("c"), [0, 100, 0]);
@@ -19,7 +19,7 @@ fn the_mixes_of_ycsb_have_its_shares() {
 }
 
 #[test]
-fn a_mix_is_printed_as_it_can_be_typed() {
+fn display_round_trips() {
     for text in ["a", "b", "c", "f", "put", "get", "load", "30/70"] {
         let mix: Mix = text.parse().expect("a mix");
         assert_eq!(mix.to_string().parse(), Ok(mix), "{text}");
@@ -27,8 +27,8 @@ fn a_mix_is_printed_as_it_can_be_typed() {
 }
 
 #[test]
-fn what_is_no_mix_is_told_what_one_is() {
-    for (text, told) in [
+fn parse_errors_explain_syntax() {
+    for (text, expected) in [
         ("60/60", "add up to 100"),
         ("x", "a, b, c, f"),
         ("e", "not supported"),
@@ -36,13 +36,13 @@ fn what_is_no_mix_is_told_what_one_is() {
         ("300/-200", "PUTS/GETS"),
     ] {
         let error = text.parse::<Mix>().expect_err(text);
-        assert!(error.contains(told), "{text}: {error}");
+        assert!(error.contains(expected), "{text}: {error}");
     }
 }
 
 #[test]
-fn only_what_reads_wants_keys_that_are_there() {
-    for (text, reads, unread, writes) in [
+fn mix_reports_reads_blind_puts_and_writes() {
+    for (text, reads, blind_puts, writes) in [
         ("put", false, true, true),
         ("load", false, false, true),
         ("get", true, false, false),
@@ -50,12 +50,15 @@ fn only_what_reads_wants_keys_that_are_there() {
         ("b", true, true, true),
     ] {
         let mix: Mix = text.parse().expect("a mix");
-        assert_eq!((mix.reads(), mix.puts_unread(), mix.writes()), (reads, unread, writes));
+        assert_eq!(
+            (mix.has_reads(), mix.has_blind_puts(), mix.has_writes()),
+            (reads, blind_puts, writes)
+        );
     }
 }
 
 #[test]
-fn sizes_are_one_number_or_two() {
+fn value_size_parses_number_or_range() {
     assert_eq!("100".parse(), Ok(ValueSize { min: 100, max: 100 }));
     assert_eq!("100-4000".parse(), Ok(ValueSize { min: 100, max: 4000 }));
     assert_eq!("1KB-4KiB".parse(), Ok(ValueSize { min: 1000, max: 4096 }));

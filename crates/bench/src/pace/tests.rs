@@ -2,22 +2,22 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn open(rate: u32) -> (Instant, Pace) {
+fn open_loop(rate: u32) -> (Instant, Pacer) {
     let start = Instant::now();
-    let window = Window { from: start + SECOND, to: start + 3 * SECOND };
+    let window = Window { start: start + SECOND, end: start + 3 * SECOND };
     let rate = NonZeroU32::new(rate).expect("not zero");
-    (start, Pace::Open(window, Arrivals::new(start, rate)))
+    (start, Pacer::Open(window, Arrivals::new(start, rate)))
 }
 
 #[test]
-fn moments_are_evenly_spread_and_do_not_wait_for_anybody() {
+fn open_loop_arrivals_are_evenly_spaced() {
     for rate in [1, 3, 7, 1000, 999_983] {
-        let (start, pace) = open(rate);
-        let due: Vec<Instant> = std::iter::from_fn(|| pace.next(start)).collect();
+        let (start, pacer) = open_loop(rate);
+        let due: Vec<Instant> = std::iter::from_fn(|| pacer.next(start)).collect();
         assert_eq!(due.len(), 3 * rate as usize, "{rate}");
-        let counted = due.iter().filter(|due| pace.window().has(**due)).count();
-        assert_eq!(pace.expected(), Some(counted as u64), "{rate}");
-        assert_eq!(counted, 2 * rate as usize, "{rate}");
+        let in_window = due.iter().filter(|due| pacer.window().contains(**due)).count();
+        assert_eq!(pacer.expected_requests(), Some(in_window as u64), "{rate}");
+        assert_eq!(in_window, 2 * rate as usize, "{rate}");
         let step = SECOND / rate;
         for pair in due.windows(2) {
             assert!((pair[1] - pair[0]).abs_diff(step) <= Duration::from_nanos(1), "{rate}");
@@ -26,30 +26,30 @@ fn moments_are_evenly_spread_and_do_not_wait_for_anybody() {
 }
 
 #[test]
-fn a_batch_takes_what_is_due_and_no_more() {
-    let (start, pace) = open(10);
+fn next_due_returns_only_due_requests() {
+    let (start, pacer) = open_loop(10);
     let now = start + Duration::from_millis(350);
-    let taken: Vec<Instant> = std::iter::from_fn(|| pace.next_due(now)).collect();
-    let moments: Vec<u128> = taken.iter().map(|due| (*due - start).as_millis()).collect();
-    assert_eq!(moments, [0, 100, 200, 300]);
-    assert_eq!(pace.next(now), Some(start + Duration::from_millis(400)));
+    let due_times: Vec<Instant> = std::iter::from_fn(|| pacer.next_due(now)).collect();
+    let offsets_ms: Vec<u128> = due_times.iter().map(|due| (*due - start).as_millis()).collect();
+    assert_eq!(offsets_ms, [0, 100, 200, 300]);
+    assert_eq!(pacer.next(now), Some(start + Duration::from_millis(400)));
 }
 
 #[test]
-fn nothing_is_sent_once_the_window_has_closed() {
-    let (_, pace) = open(10);
-    let to = pace.window().to;
-    assert_eq!(pace.next(to), None);
-    let closed = Pace::Closed(pace.window());
-    assert_eq!(closed.next(to), None);
-    let before = to.checked_sub(Duration::from_nanos(1)).expect("later than its start");
+fn no_requests_after_window_closes() {
+    let (_, pacer) = open_loop(10);
+    let end = pacer.window().end;
+    assert_eq!(pacer.next(end), None);
+    let closed = Pacer::Closed(pacer.window());
+    assert_eq!(closed.next(end), None);
+    let before = end.checked_sub(Duration::from_nanos(1)).expect("later than its start");
     assert_eq!(closed.next(before), Some(before));
 }
 
 #[test]
-fn once_is_as_often_as_there_are_keys() {
-    let (now, pace) = open(10);
-    let once = Pace::Once { window: pace.window(), left: AtomicU64::new(3) };
+fn once_yields_one_request_per_key() {
+    let (now, pacer) = open_loop(10);
+    let once = Pacer::Once { window: pacer.window(), remaining: AtomicU64::new(3) };
     assert_eq!((once.next(now), once.next_due(now)), (Some(now), Some(now)));
     assert_eq!((once.next(now), once.next(now)), (Some(now), None));
 }

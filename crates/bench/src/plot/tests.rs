@@ -1,9 +1,9 @@
 use std::time::Duration;
 
 use super::*;
-use crate::mix::Part;
+use crate::mix::OperationKind;
 
-fn drawn(tally: &Tally) -> String {
+fn render(tally: &Tally) -> String {
     svg(&Figure { title: "put < get & more", tally, slot_seconds: 1.0, seconds: 2.5 })
 }
 
@@ -20,45 +20,45 @@ fn curves(text: &str) -> Vec<Vec<(f64, f64)>> {
 }
 
 #[test]
-fn a_stall_is_a_hole_in_throughput_and_a_peak_in_latency() {
+fn stall_shows_as_throughput_dip_and_latency_spike() {
     let mut tally = Tally::default();
     for (slot, count, millis) in [(0, 1000, 1), (1, 10, 900), (2, 500, 1)] {
         for _ in 0..count {
             let latency = Duration::from_millis(millis);
-            tally.count(Part::Put, latency, Ok(()));
-            tally.count_in_slot(slot, latency, true);
+            tally.record(OperationKind::Put, latency, Ok(()));
+            tally.record_in_slot(slot, latency, true);
         }
     }
-    tally.count_in_slot(1, Duration::ZERO, false);
-    let text = drawn(&tally);
+    tally.record_in_slot(1, Duration::ZERO, false);
+    let text = render(&tally);
     assert!(text.contains("put &lt; get &amp; more"));
     let curves = curves(&text);
-    let [answered, errors, p50, ..] = &curves[..] else { panic!("{text}") };
-    // Higher points have a smaller y. The last slot is half as long as the first, and as busy.
-    assert!((answered[0].1 - answered[2].1).abs() < 1e-9, "{answered:?}");
-    assert!(answered[1].1 > answered[0].1 + 100.0, "{answered:?}");
+    let [successes, errors, p50, ..] = &curves[..] else { panic!("{text}") };
+    // Higher points have a smaller y. The last slot is half as long as the first, with the same rate.
+    assert!((successes[0].1 - successes[2].1).abs() < 1e-9, "{successes:?}");
+    assert!(successes[1].1 > successes[0].1 + 100.0, "{successes:?}");
     assert!(errors[1].1 < errors[0].1, "{errors:?}");
     assert!(p50[1].1 < p50[0].1 - 50.0 && p50[1].1 < p50[2].1 - 50.0, "{p50:?}");
-    let inside = |point: &(f64, f64)| point.0 >= LEFT && point.0 <= WIDTH - RIGHT;
+    let inside = |point: &(f64, f64)| point.0 >= MARGIN_LEFT && point.0 <= WIDTH - MARGIN_RIGHT;
     assert!(curves.iter().flatten().all(inside));
 }
 
 #[test]
-fn percentiles_rise_and_end_where_there_are_no_more_samples() {
+fn percentile_curve_rises_until_samples_run_out() {
     let mut tally = Tally::default();
     for millis in 1..=100 {
-        tally.count(Part::Get, Duration::from_millis(millis), Ok(()));
+        tally.record(OperationKind::Get, Duration::from_millis(millis), Ok(()));
     }
-    let curves = curves(&drawn(&tally));
+    let curves = curves(&render(&tally));
     let last = curves.last().expect("a curve");
     assert!(last.windows(2).all(|pair| pair[1].1 <= pair[0].1 && pair[1].0 > pair[0].0));
-    // A hundred samples suffice for two nines of five.
+    // 100 samples reach p99, which is two of the axis's five nines.
     let end = last.last().expect("a point").0;
-    assert!((end - x(0.4)).abs() < 0.1, "{end}");
+    assert!((end - x_position(0.4)).abs() < 0.1, "{end}");
 }
 
 #[test]
-fn nothing_measured_is_drawn_as_empty_axes() {
-    let text = drawn(&Tally::default());
+fn empty_tally_draws_empty_axes() {
+    let text = render(&Tally::default());
     assert!(text.ends_with("</svg>\n") && !text.contains("NaN") && !text.contains("inf"));
 }

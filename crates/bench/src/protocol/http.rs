@@ -12,7 +12,7 @@ use serde_json::Value;
 use stator_client::{Context, Endpoint, object_path};
 use stator_tool::wire;
 
-use super::{AGAIN, NOT_FOUND, Objects, TIMEOUT, WithContexts};
+use super::{CausalProtocol, Keyspace, NOT_FOUND, RECONNECT_DELAY, TIMEOUT};
 use crate::keys;
 use crate::ledger::Ledger;
 use crate::tally::ErrorKind;
@@ -21,7 +21,7 @@ const CONTEXT: HeaderName = HeaderName::from_static("stator-context");
 
 /// A connection to one node.
 pub(crate) struct HttpProtocol {
-    objects: Objects,
+    keyspace: Keyspace,
     endpoint: Endpoint,
     host: HeaderValue,
     authorization: Option<HeaderValue>,
@@ -31,15 +31,16 @@ pub(crate) struct HttpProtocol {
 
 impl HttpProtocol {
     /// A connection that is opened with its first request.
-    pub(crate) fn new(endpoint: Endpoint, objects: Objects) -> Self {
+    pub(crate) fn new(endpoint: Endpoint, keyspace: Keyspace) -> Self {
         let host = HeaderValue::from_str(endpoint.authority())
             .expect("an authority has only characters that a header may have");
-        // A token that can't go in a header goes without one, and the node's refusal is reported.
-        let authorization = endpoint.credentials().and_then(|own| own.header().ok());
-        Self { objects, endpoint, host, authorization, sender: None, name: String::new() }
+        // If the token isn't a valid header value, omit it. The node's refusal is then reported.
+        let authorization =
+            endpoint.credentials().and_then(|credentials| credentials.header().ok());
+        Self { keyspace, endpoint, host, authorization, sender: None, name: String::new() }
     }
 
-    /// Sends a request and waits for the whole answer. Only a refusal's body is kept.
+    /// Sends a request and reads the whole response. The body is kept only for errors.
     async fn send(
         &mut self,
         method: Method,
@@ -47,8 +48,8 @@ impl HttpProtocol {
         context: Option<&Context>,
         body: Bytes,
     ) -> Result<Response<Vec<u8>>, ErrorKind> {
-        keys::name(&self.objects.prefix, key, &mut self.name);
-        let path = object_path(self.objects.bucket.as_bytes(), self.name.as_bytes());
+        keys::write_name(&self.keyspace.prefix, key, &mut self.name);
+        let path = object_path(self.keyspace.bucket.as_bytes(), self.name.as_bytes());
         let mut request =
             Request::builder().method(method).uri(path).header(HOST, self.host.clone());
         if let Some(authorization) = &self.authorization {
@@ -58,12 +59,12 @@ impl HttpProtocol {
             request = request.header(CONTEXT, &context.0);
         }
         let request = request.body(Full::new(body)).map_err(|_| "bad request")?;
-        let answer = tokio::time::timeout(TIMEOUT, self.exchange(request)).await;
-        let answer = answer.unwrap_or(Err("no answer in time".into()));
-        if answer.is_err() {
+        let result = tokio::time::timeout(TIMEOUT, self.exchange(request)).await;
+        let result = result.unwrap_or(Err("no answer in time".into()));
+        if result.is_err() {
             self.sender = None;
         }
-        answer
+        result
     }
 
     async fn exchange(
@@ -73,31 +74,31 @@ impl HttpProtocol {
         let broken = |_| "connection broken";
         let sender = self.ready().await?;
         let (head, mut body) = sender.send_request(request).await.map_err(broken)?.into_parts();
-        let mut refusal = Vec::new();
+        let mut error_body = Vec::new();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(broken)?;
-            if let Some(data) = frame.data_ref().filter(|_| is_refusal(head.status)) {
-                refusal.extend_from_slice(data);
+            if let Some(data) = frame.data_ref().filter(|_| is_error(head.status)) {
+                error_body.extend_from_slice(data);
             }
         }
-        Ok(Response::from_parts(head, refusal))
+        Ok(Response::from_parts(head, error_body))
     }
 
     async fn ready(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, ErrorKind> {
-        let usable = match &mut self.sender {
+        let is_usable = match &mut self.sender {
             Some(sender) => sender.ready().await.is_ok(),
             None => false,
         };
-        if !usable {
+        if !is_usable {
             self.sender = Some(self.open().await?);
         }
         self.sender.as_mut().ok_or_else(|| "unreachable".into())
     }
 
     async fn open(&self) -> Result<SendRequest<Full<Bytes>>, ErrorKind> {
-        let opened = wire::connect(self.endpoint.authority(), self.endpoint.tls()).await;
-        let Ok(socket) = opened else {
-            tokio::time::sleep(AGAIN).await;
+        let result = wire::connect(self.endpoint.authority(), self.endpoint.tls()).await;
+        let Ok(socket) = result else {
+            tokio::time::sleep(RECONNECT_DELAY).await;
             return Err("unreachable".into());
         };
         let (sender, connection) =
@@ -107,22 +108,22 @@ impl HttpProtocol {
     }
 }
 
-impl WithContexts for HttpProtocol {
+impl CausalProtocol for HttpProtocol {
     fn ledger(&self) -> Option<Arc<Ledger>> {
-        self.objects.ledger.clone()
+        self.keyspace.ledger.clone()
     }
 
-    async fn read(&mut self, key: u32, head: bool) -> Result<Option<Context>, ErrorKind> {
-        let method = if head { Method::HEAD } else { Method::GET };
-        let mut answer = self.send(method, key, None, Bytes::new()).await?;
-        if head && is_refusal(answer.status()) {
-            // The answer to a HEAD can't give the reason.
-            answer = self.send(Method::GET, key, None, Bytes::new()).await?;
+    async fn read(&mut self, key: u32, head_only: bool) -> Result<Option<Context>, ErrorKind> {
+        let method = if head_only { Method::HEAD } else { Method::GET };
+        let mut response = self.send(method, key, None, Bytes::new()).await?;
+        if head_only && is_error(response.status()) {
+            // A HEAD response has no body, so use GET to find out the reason.
+            response = self.send(Method::GET, key, None, Bytes::new()).await?;
         }
-        match answer.status() {
-            StatusCode::OK | StatusCode::MULTIPLE_CHOICES => Ok(context(&answer)),
+        match response.status() {
+            StatusCode::OK | StatusCode::MULTIPLE_CHOICES => Ok(response_context(&response)),
             StatusCode::NOT_FOUND => Err(NOT_FOUND.into()),
-            _ => Err(refused("get", &answer)),
+            _ => Err(error_kind("get", &response)),
         }
     }
 
@@ -130,32 +131,32 @@ impl WithContexts for HttpProtocol {
         &mut self,
         key: u32,
         value: &Bytes,
-        seen: Option<&Context>,
+        context: Option<&Context>,
     ) -> Result<Option<Context>, ErrorKind> {
-        let answer = self.send(Method::PUT, key, seen, value.clone()).await?;
-        if !answer.status().is_success() {
-            return Err(refused("put", &answer));
+        let response = self.send(Method::PUT, key, context, value.clone()).await?;
+        if !response.status().is_success() {
+            return Err(error_kind("put", &response));
         }
-        Ok(context(&answer))
+        Ok(response_context(&response))
     }
 }
 
-fn is_refusal(status: StatusCode) -> bool {
+fn is_error(status: StatusCode) -> bool {
     (status.is_client_error() || status.is_server_error()) && status != StatusCode::NOT_FOUND
 }
 
-/// The status and the title of the problem. Its detail may differ for each key, and equal errors are
-/// counted together.
-fn refused(what: &str, answer: &Response<Vec<u8>>) -> ErrorKind {
-    let status = answer.status();
-    let problem: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
+/// Describes an error by its status and problem title. Omits the detail, which may differ per key, so that
+/// equal errors are counted together.
+fn error_kind(operation: &str, response: &Response<Vec<u8>>) -> ErrorKind {
+    let status = response.status();
+    let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     match problem["title"].as_str() {
-        Some(title) => format!("{what} {status}: {title}").into(),
-        None => format!("{what} {status}").into(),
+        Some(title) => format!("{operation} {status}: {title}").into(),
+        None => format!("{operation} {status}").into(),
     }
 }
 
-fn context<T>(answer: &Response<T>) -> Option<Context> {
-    let text = answer.headers().get(CONTEXT)?.to_str().ok()?;
+fn response_context<T>(response: &Response<T>) -> Option<Context> {
+    let text = response.headers().get(CONTEXT)?.to_str().ok()?;
     Some(Context(text.to_owned()))
 }

@@ -1,5 +1,5 @@
-//! Native connections: all workers of a thread share one client, which knows the ring, and its links to
-//! nodes. Each worker has one request in progress at a time.
+//! The native protocol. All workers of a thread share one ring-aware client and its connections. Each worker
+//! has one request in flight at a time.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use stator_client::{
     ClientError, Context, Fetched, NewObject, ObjectName, RequestOptions, RingClient,
 };
 
-use super::{AGAIN, NOT_FOUND, Objects, WithContexts};
+use super::{CausalProtocol, Keyspace, NOT_FOUND, RECONNECT_DELAY};
 use crate::keys;
 use crate::ledger::Ledger;
 use crate::tally::ErrorKind;
@@ -16,33 +16,33 @@ use crate::tally::ErrorKind;
 /// Sends one request at a time through a client.
 pub(crate) struct NativeProtocol {
     client: RingClient,
-    objects: Objects,
+    keyspace: Keyspace,
     name: String,
 }
 
 impl NativeProtocol {
     /// A worker's connection, through the client of its thread.
-    pub(crate) fn new(client: RingClient, objects: Objects) -> Self {
-        Self { client, objects, name: String::new() }
+    pub(crate) fn new(client: RingClient, keyspace: Keyspace) -> Self {
+        Self { client, keyspace, name: String::new() }
     }
 
     fn object(&self) -> ObjectName<'_> {
-        ObjectName { bucket: self.objects.bucket.as_bytes(), key: self.name.as_bytes() }
+        ObjectName { bucket: self.keyspace.bucket.as_bytes(), key: self.name.as_bytes() }
     }
 }
 
-impl WithContexts for NativeProtocol {
+impl CausalProtocol for NativeProtocol {
     fn ledger(&self) -> Option<Arc<Ledger>> {
-        self.objects.ledger.clone()
+        self.keyspace.ledger.clone()
     }
 
     async fn read(&mut self, key: u32, _: bool) -> Result<Option<Context>, ErrorKind> {
-        keys::name(&self.objects.prefix, key, &mut self.name);
+        keys::write_name(&self.keyspace.prefix, key, &mut self.name);
         match self.client.get(self.object(), &RequestOptions::default()).await {
             Ok(Fetched::Object(object)) => Ok(object.head.context),
             Ok(Fetched::Siblings(siblings)) => Ok(siblings.context),
             Ok(Fetched::NotFound { .. }) => Err(NOT_FOUND.into()),
-            Err(error) => Err(failed("get", &error).await),
+            Err(error) => Err(back_off("get", &error).await),
         }
     }
 
@@ -50,19 +50,19 @@ impl WithContexts for NativeProtocol {
         &mut self,
         key: u32,
         value: &Bytes,
-        seen: Option<&Context>,
+        context: Option<&Context>,
     ) -> Result<Option<Context>, ErrorKind> {
-        keys::name(&self.objects.prefix, key, &mut self.name);
+        keys::write_name(&self.keyspace.prefix, key, &mut self.name);
         let object = NewObject { value: value.clone(), ..NewObject::default() };
-        match self.client.put(self.object(), object, seen, &RequestOptions::default()).await {
+        match self.client.put(self.object(), object, context, &RequestOptions::default()).await {
             Ok(written) => Ok(written.context),
-            Err(error) => Err(failed("put", &error).await),
+            Err(error) => Err(back_off("put", &error).await),
         }
     }
 }
 
-/// Names the error, after a pause that keeps unreachable nodes from being asked without end.
-async fn failed(what: &str, error: &ClientError) -> ErrorKind {
-    tokio::time::sleep(AGAIN).await;
-    format!("{what}: {error}").into()
+/// Describes the error after a delay, which avoids retrying unreachable nodes in a tight loop.
+async fn back_off(operation: &str, error: &ClientError) -> ErrorKind {
+    tokio::time::sleep(RECONNECT_DELAY).await;
+    format!("{operation}: {error}").into()
 }

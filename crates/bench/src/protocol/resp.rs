@@ -12,16 +12,16 @@ use bytes::{Buf, BytesMut};
 use redis_protocol::resp2::decode::decode_range;
 use redis_protocol::resp2::types::RangeFrame;
 use stator_client::{Credentials, Tls};
-use stator_tool::wire::{self, Wire};
+use stator_tool::wire::{self, BoxedStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{AGAIN, NOT_FOUND, NOT_RESP, Objects, Operation, Protocol, TIMEOUT, Task};
+use super::{Keyspace, NOT_FOUND, NOT_RESP, Operation, Protocol, RECONNECT_DELAY, TIMEOUT, Task};
 use crate::keys;
 use crate::plan::RespTargets;
 use crate::tally::ErrorKind;
 
-/// The initial room for replies.
-const ROOM: usize = 16 * 1024;
+/// The initial capacity of the read buffer.
+const INFALLIBLE: usize = 16 * 1024;
 
 /// How long Redis may wait for its replicas: as long as a Stator node does by default.
 const WAIT_MILLIS: &[u8] = b"2000";
@@ -31,121 +31,127 @@ pub(crate) struct RespProtocol {
     address: String,
     dbnum: u8,
     wait: Option<NonZeroU32>,
-    waits_for_disks: bool,
-    objects: Objects,
+    wait_aof: bool,
+    keyspace: Keyspace,
     tls: Option<Tls>,
     credentials: Option<Credentials>,
-    stream: Option<Wire>,
+    stream: Option<BoxedStream>,
     name: String,
-    sent: Vec<u8>,
+    write_buf: Vec<u8>,
     /// The replies still to come, in order.
-    expected: Vec<Expected>,
-    received: BytesMut,
+    expected: Vec<ExpectedReply>,
+    read_buf: BytesMut,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Expected {
+struct ExpectedReply {
     /// The index of the operation within the batch.
-    of: usize,
-    reply: Reply,
+    index: usize,
+    reply: ReplyKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reply {
+enum ReplyKind {
     /// `+OK`
     Ok,
-    /// `+OK`, with the number of replicas still to come
+    /// `+OK`, to be followed by a replica count.
     Stored,
-    /// The number of replicas that have the value. All writes of a batch share one such reply, which the last one takes.
+    /// The number of replicas that have the value. All writes in a batch share this reply, and the last one
+    /// consumes it.
     Replicas {
         needed: NonZeroU32,
         is_last: bool,
     },
     Value,
-    /// 1
-    There,
+    /// `:1`, in reply to `EXISTS`.
+    Exists,
 }
 
 impl RespProtocol {
     /// A connection that is opened with its first batch.
-    pub(crate) fn new(address: String, targets: &RespTargets, objects: Objects) -> Self {
+    pub(crate) fn new(address: String, targets: &RespTargets, keyspace: Keyspace) -> Self {
         Self {
             address,
             dbnum: targets.dbnum,
             wait: targets.wait,
-            waits_for_disks: targets.waits_for_disks,
+            wait_aof: targets.wait_aof,
             tls: targets.tls.clone(),
             credentials: targets.credentials.clone(),
-            objects,
+            keyspace,
             stream: None,
             name: String::new(),
-            sent: Vec::new(),
+            write_buf: Vec::new(),
             expected: Vec::new(),
-            received: BytesMut::with_capacity(ROOM),
+            read_buf: BytesMut::with_capacity(INFALLIBLE),
         }
     }
 
-    /// Encodes the first commands of a batch: everything except the writes of operations that read
-    /// first.
-    fn write_first(&mut self, batch: &[Operation]) {
-        for (of, operation) in batch.iter().enumerate() {
-            keys::name(&self.objects.prefix, operation.key, &mut self.name);
+    /// Encodes the first phase of a batch: everything except the writes of read-modify-write operations.
+    fn encode_first_phase(&mut self, batch: &[Operation]) {
+        for (index, operation) in batch.iter().enumerate() {
+            keys::write_name(&self.keyspace.prefix, operation.key, &mut self.name);
             match &operation.task {
-                Task::Put(value) => self.write_set(of, value),
-                Task::Get | Task::Modify(_) => self.ask(of, b"GET", Reply::Value),
-                Task::Look => self.ask(of, b"EXISTS", Reply::There),
+                Task::Put(value) => self.encode_set(index, value),
+                Task::Get | Task::Modify(_) => self.encode_read(index, b"GET", ReplyKind::Value),
+                Task::Probe => self.encode_read(index, b"EXISTS", ReplyKind::Exists),
             }
         }
-        self.write_wait();
+        self.encode_wait();
     }
 
-    /// Encodes the writes of operations that have read.
-    fn write_second(&mut self, batch: &[Operation]) {
-        for (of, operation) in batch.iter().enumerate() {
-            let has_read = matches!(&operation.answer, Some((_, Ok(()))));
+    /// Encodes the writes of read-modify-write operations whose read succeeded.
+    fn encode_second_phase(&mut self, batch: &[Operation]) {
+        for (index, operation) in batch.iter().enumerate() {
+            let has_read = matches!(&operation.completion, Some((_, Ok(()))));
             if let (Task::Modify(value), true) = (&operation.task, has_read) {
-                keys::name(&self.objects.prefix, operation.key, &mut self.name);
-                self.write_set(of, value);
+                keys::write_name(&self.keyspace.prefix, operation.key, &mut self.name);
+                self.encode_set(index, value);
             }
         }
-        self.write_wait();
+        self.encode_wait();
     }
 
-    fn ask(&mut self, of: usize, word: &[u8], reply: Reply) {
-        command(&mut self.sent, &[word, self.name.as_bytes()]);
-        self.expected.push(Expected { of, reply });
+    fn encode_read(&mut self, index: usize, verb: &[u8], reply: ReplyKind) {
+        encode_command(&mut self.write_buf, &[verb, self.name.as_bytes()]);
+        self.expected.push(ExpectedReply { index, reply });
     }
 
-    fn write_set(&mut self, of: usize, value: &[u8]) {
-        command(&mut self.sent, &[b"SET", self.name.as_bytes(), value]);
-        let reply = if self.wait.is_some() { Reply::Stored } else { Reply::Ok };
-        self.expected.push(Expected { of, reply });
+    fn encode_set(&mut self, index: usize, value: &[u8]) {
+        encode_command(&mut self.write_buf, &[b"SET", self.name.as_bytes(), value]);
+        let reply = if self.wait.is_some() { ReplyKind::Stored } else { ReplyKind::Ok };
+        self.expected.push(ExpectedReply { index, reply });
     }
 
-    /// Waits once for all writes that were encoded.
-    fn write_wait(&mut self) {
-        let stored = self.expected.iter().filter(|expected| expected.reply == Reply::Stored);
-        let writes: Vec<usize> = stored.map(|expected| expected.of).collect();
+    /// Encodes a single `WAIT` or `WAITAOF` for all pending writes.
+    fn encode_wait(&mut self) {
+        let sets = self.expected.iter().filter(|expected| expected.reply == ReplyKind::Stored);
+        let writes: Vec<usize> = sets.map(|expected| expected.index).collect();
         let (Some(needed), Some(&last)) = (self.wait, writes.last()) else { return };
         let replicas = needed.to_string();
-        if self.waits_for_disks {
-            command(&mut self.sent, &[b"WAITAOF", b"1", replicas.as_bytes(), WAIT_MILLIS]);
+        if self.wait_aof {
+            encode_command(
+                &mut self.write_buf,
+                &[b"WAITAOF", b"1", replicas.as_bytes(), WAIT_MILLIS],
+            );
         } else {
-            command(&mut self.sent, &[b"WAIT", replicas.as_bytes(), WAIT_MILLIS]);
+            encode_command(&mut self.write_buf, &[b"WAIT", replicas.as_bytes(), WAIT_MILLIS]);
         }
-        let expected = |of| Expected { of, reply: Reply::Replicas { needed, is_last: of == last } };
+        let expected = |index| ExpectedReply {
+            index,
+            reply: ReplyKind::Replicas { needed, is_last: index == last },
+        };
         self.expected.extend(writes.into_iter().map(expected));
     }
 
     /// Sends the encoded commands and reads the replies. Operations without a reply get the error.
     async fn exchange(&mut self, batch: &mut [Operation]) {
-        let exchanged = tokio::time::timeout(TIMEOUT, self.try_exchange(batch)).await;
-        let Err(error) = exchanged.unwrap_or(Err("no answer in time".into())) else { return };
+        let result = tokio::time::timeout(TIMEOUT, self.try_exchange(batch)).await;
+        let Err(error) = result.unwrap_or(Err("no answer in time".into())) else { return };
         self.stream = None;
-        self.received.clear();
-        self.sent.clear();
+        self.read_buf.clear();
+        self.write_buf.clear();
         for expected in self.expected.drain(..) {
-            batch[expected.of].ends(Err(error.clone()));
+            batch[expected.index].complete(Err(error.clone()));
         }
     }
 
@@ -154,52 +160,54 @@ impl RespProtocol {
             self.stream = Some(self.open().await?);
         }
         let Some(stream) = &mut self.stream else { return Err("unreachable".into()) };
-        let (mut reading, mut writing) = tokio::io::split(stream);
-        let (sent, expected, received) = (&self.sent, &mut self.expected, &mut self.received);
+        let (mut reader, mut writer) = tokio::io::split(stream);
+        let (write_buf, expected, read_buf) =
+            (&self.write_buf, &mut self.expected, &mut self.read_buf);
         let write = async {
-            writing.write_all(sent).await.map_err(|_| ErrorKind::from("connection broken"))?;
-            writing.flush().await.map_err(|_| "connection broken".into())
+            writer.write_all(write_buf).await.map_err(|_| ErrorKind::from("connection broken"))?;
+            writer.flush().await.map_err(|_| "connection broken".into())
         };
         let read = async {
-            let mut answered = 0;
+            let mut consumed = 0;
             let outcome = loop {
-                answered += take_replies(received, &expected[answered..], batch)?;
-                if answered == expected.len() {
+                consumed += take_replies(read_buf, &expected[consumed..], batch)?;
+                if consumed == expected.len() {
                     break Ok(());
                 }
-                received.reserve(ROOM);
-                match reading.read_buf(received).await {
+                read_buf.reserve(INFALLIBLE);
+                match reader.read_buf(read_buf).await {
                     Ok(1..) => {}
                     _ => break Err(ErrorKind::from("connection broken")),
                 }
             };
-            expected.drain(..answered);
+            expected.drain(..consumed);
             outcome
         };
-        let (written, read) = tokio::join!(write, read);
-        self.sent.clear();
-        written.and(read)
+        let (write_result, read_result) = tokio::join!(write, read);
+        self.write_buf.clear();
+        write_result.and(read_result)
     }
 
-    async fn open(&self) -> Result<Wire, ErrorKind> {
+    async fn open(&self) -> Result<BoxedStream, ErrorKind> {
         let Ok(mut stream) = wire::connect(&self.address, self.tls.as_ref()).await else {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
             return Err("unreachable".into());
         };
-        let signs_in = match &self.credentials {
+        let auth = match &self.credentials {
             None => None,
             Some(Credentials::Password { user, password }) => {
                 Some(vec![&b"AUTH"[..], user.as_bytes(), password.as_bytes()])
             }
             Some(Credentials::Token(token)) => Some(vec![&b"AUTH"[..], token.as_bytes()]),
         };
-        if let Some(words) = signs_in {
-            prepare(&mut stream, &words, "the server refuses the user or its password").await?;
+        if let Some(args) = auth {
+            send_setup_command(&mut stream, &args, "the server refuses the user or its password")
+                .await?;
         }
         if self.dbnum != 0 {
-            let (number, missing) =
+            let (number, error) =
                 (self.dbnum.to_string(), format!("there is no database {}", self.dbnum));
-            prepare(&mut stream, &[b"SELECT", number.as_bytes()], &missing).await?;
+            send_setup_command(&mut stream, &[b"SELECT", number.as_bytes()], &error).await?;
         }
         Ok(stream)
     }
@@ -207,9 +215,9 @@ impl RespProtocol {
 
 impl Protocol for RespProtocol {
     async fn execute(&mut self, batch: &mut [Operation]) {
-        self.write_first(batch);
+        self.encode_first_phase(batch);
         self.exchange(batch).await;
-        self.write_second(batch);
+        self.encode_second_phase(batch);
         if !self.expected.is_empty() {
             self.exchange(batch).await;
         }
@@ -218,78 +226,84 @@ impl Protocol for RespProtocol {
 
 /// Handles the replies received so far; returns their number.
 fn take_replies(
-    received: &mut BytesMut,
-    expected: &[Expected],
+    read_buf: &mut BytesMut,
+    expected: &[ExpectedReply],
     batch: &mut [Operation],
 ) -> Result<usize, ErrorKind> {
-    for (taken, next) in expected.iter().enumerate() {
-        let decoded = decode_range(received).map_err(|_| NOT_RESP)?;
-        let Some((frame, length)) = decoded else { return Ok(taken) };
-        let outcome = judge(&frame, next.reply, received);
-        if !matches!(next.reply, Reply::Replicas { is_last: false, .. }) {
-            received.advance(length);
+    for (consumed, next) in expected.iter().enumerate() {
+        let decoded = decode_range(read_buf).map_err(|_| NOT_RESP)?;
+        let Some((frame, length)) = decoded else { return Ok(consumed) };
+        let outcome = check_reply(&frame, next.reply, read_buf);
+        if !matches!(next.reply, ReplyKind::Replicas { is_last: false, .. }) {
+            read_buf.advance(length);
         }
-        let operation = &mut batch[next.of];
+        let operation = &mut batch[next.index];
         // If the SET failed, the operation has failed, whatever WAIT reports about earlier writes.
-        let has_failed = matches!(next.reply, Reply::Replicas { .. })
-            && matches!(&operation.answer, Some((_, Err(_))));
+        let has_failed = matches!(next.reply, ReplyKind::Replicas { .. })
+            && matches!(&operation.completion, Some((_, Err(_))));
         if !has_failed {
-            operation.ends(outcome);
+            operation.complete(outcome);
         }
     }
     Ok(expected.len())
 }
 
-/// Sends a command that a new connection begins with. Any answer except `+OK` is the error `refused`.
-async fn prepare(stream: &mut Wire, words: &[&[u8]], refused: &str) -> Result<(), ErrorKind> {
-    let mut sent = Vec::new();
-    command(&mut sent, words);
-    let mut answer = [0; 5];
-    let exchanged = async {
-        stream.write_all(&sent).await?;
+/// Sends a connection setup command. Fails with `error` unless the reply is `+OK`.
+async fn send_setup_command(
+    stream: &mut BoxedStream,
+    args: &[&[u8]],
+    error: &str,
+) -> Result<(), ErrorKind> {
+    let mut request = Vec::new();
+    encode_command(&mut request, args);
+    let mut reply = [0; 5];
+    let exchange = async {
+        stream.write_all(&request).await?;
         stream.flush().await?;
-        stream.read_exact(&mut answer).await
+        stream.read_exact(&mut reply).await
     };
-    match exchanged.await {
-        Ok(_) if &answer == b"+OK\r\n" => Ok(()),
-        Ok(_) => Err(refused.to_owned().into()),
+    match exchange.await {
+        Ok(_) if &reply == b"+OK\r\n" => Ok(()),
+        Ok(_) => Err(error.to_owned().into()),
         Err(_) => Err("connection broken".into()),
     }
 }
 
-fn command(into: &mut Vec<u8>, words: &[&[u8]]) {
-    const ROOM: &str = "a vector takes what is written";
-    write!(into, "*{}\r\n", words.len()).expect(ROOM);
-    for word in words {
-        write!(into, "${}\r\n", word.len()).expect(ROOM);
-        into.extend_from_slice(word);
-        into.extend_from_slice(b"\r\n");
+fn encode_command(out: &mut Vec<u8>, args: &[&[u8]]) {
+    const INFALLIBLE: &str = "a vector takes what is written";
+    write!(out, "*{}\r\n", args.len()).expect(INFALLIBLE);
+    for arg in args {
+        write!(out, "${}\r\n", arg.len()).expect(INFALLIBLE);
+        out.extend_from_slice(arg);
+        out.extend_from_slice(b"\r\n");
     }
 }
 
-fn judge(frame: &RangeFrame, expected: Reply, received: &[u8]) -> Result<(), ErrorKind> {
+fn check_reply(frame: &RangeFrame, expected: ReplyKind, read_buf: &[u8]) -> Result<(), ErrorKind> {
     match (frame, expected) {
-        (RangeFrame::SimpleString(_), Reply::Ok | Reply::Stored)
-        | (RangeFrame::BulkString(_), Reply::Value)
-        | (RangeFrame::Integer(1), Reply::There) => Ok(()),
-        (RangeFrame::Integer(have), Reply::Replicas { needed, .. }) => match u32::try_from(*have) {
-            Ok(have) if have >= needed.get() => Ok(()),
-            _ => Err(format!("only {have} replicas have it").into()),
-        },
+        (RangeFrame::SimpleString(_), ReplyKind::Ok | ReplyKind::Stored)
+        | (RangeFrame::BulkString(_), ReplyKind::Value)
+        | (RangeFrame::Integer(1), ReplyKind::Exists) => Ok(()),
+        (RangeFrame::Integer(count), ReplyKind::Replicas { needed, .. }) => {
+            match u32::try_from(*count) {
+                Ok(count) if count >= needed.get() => Ok(()),
+                _ => Err(format!("only {count} replicas have it").into()),
+            }
+        }
         // `WAITAOF` counts the primary's own disk first.
-        (RangeFrame::Array(counts), Reply::Replicas { .. })
-            if let [own, replicas] = &counts[..] =>
+        (RangeFrame::Array(counts), ReplyKind::Replicas { .. })
+            if let [primary, replicas] = &counts[..] =>
         {
-            match own {
-                RangeFrame::Integer(1) => judge(replicas, expected, received),
+            match primary {
+                RangeFrame::Integer(1) => check_reply(replicas, expected, read_buf),
                 _ => Err("the primary has not synced it".into()),
             }
         }
-        (RangeFrame::Null, Reply::Value) | (RangeFrame::Integer(_), Reply::There) => {
+        (RangeFrame::Null, ReplyKind::Value) | (RangeFrame::Integer(_), ReplyKind::Exists) => {
             Err(NOT_FOUND.into())
         }
-        (RangeFrame::Error((from, to)), _) => {
-            Err(String::from_utf8_lossy(&received[*from..*to]).into_owned().into())
+        (RangeFrame::Error((start, end)), _) => {
+            Err(String::from_utf8_lossy(&read_buf[*start..*end]).into_owned().into())
         }
         _ => Err("an unexpected answer".into()),
     }

@@ -1,4 +1,4 @@
-//! Reads from nodes' `/metrics` how often they have synced their stores.
+//! Reads the nodes' store sync counts from `/metrics`.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of syncs of all nodes; none if any node doesn't report it.
 pub(super) async fn syncs(nodes: &[Endpoint]) -> Option<u64> {
-    let asked = nodes.iter().map(|node| async {
-        let page = tokio::time::timeout(TIMEOUT, page(node)).await.ok()??;
-        syncs_on(&page)
+    let requests = nodes.iter().map(|node| async {
+        let page = tokio::time::timeout(TIMEOUT, fetch_metrics(node)).await.ok()??;
+        parse_syncs(&page)
     });
-    join_all(asked).await.into_iter().sum()
+    join_all(requests).await.into_iter().sum()
 }
 
-async fn page(node: &Endpoint) -> Option<String> {
+async fn fetch_metrics(node: &Endpoint) -> Option<String> {
     let socket = wire::connect(node.authority(), node.tls()).await.ok()?;
     let (mut sender, connection) = handshake(TokioIo::new(socket)).await.ok()?;
     tokio::spawn(connection);
@@ -32,15 +32,15 @@ async fn page(node: &Endpoint) -> Option<String> {
     if let Some(credentials) = node.credentials() {
         request = request.header(AUTHORIZATION, credentials.header().ok()?);
     }
-    let answer = sender.send_request(request.body(Full::<Bytes>::default()).ok()?).await.ok()?;
-    if answer.status() != StatusCode::OK {
+    let response = sender.send_request(request.body(Full::<Bytes>::default()).ok()?).await.ok()?;
+    if response.status() != StatusCode::OK {
         return None;
     }
-    let body = answer.into_body().collect().await.ok()?.to_bytes();
+    let body = response.into_body().collect().await.ok()?.to_bytes();
     String::from_utf8(body.to_vec()).ok()
 }
 
-fn syncs_on(page: &str) -> Option<u64> {
+fn parse_syncs(page: &str) -> Option<u64> {
     let line = page.lines().find_map(|line| line.strip_prefix("stator_store_syncs_total "))?;
     let syncs: f64 = line.trim().parse().ok()?;
     Some(syncs as u64)
@@ -51,11 +51,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_counter_is_found_among_others() {
+    fn parses_sync_counter() {
         let page = "# HELP stator_store_syncs_total Syncs since the store was opened.\n\
                     # TYPE stator_store_syncs_total counter\nstator_store_syncs_total 4711.0\n\
                     stator_store_batches_total 9.0\n";
-        assert_eq!(syncs_on(page), Some(4711));
-        assert_eq!(syncs_on("redis 1\n"), None);
+        assert_eq!(parse_syncs(page), Some(4711));
+        assert_eq!(parse_syncs("redis 1\n"), None);
     }
 }

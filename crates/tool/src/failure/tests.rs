@@ -5,20 +5,20 @@ fn broken(outcome: Outcome) -> ClientError {
 }
 
 #[test]
-fn a_write_in_doubt_is_never_called_a_failure() {
+fn indeterminate_write_has_own_exit_status() {
     let failure = Failure::from(broken(Outcome::Indeterminate));
     assert_eq!(failure.exit, Exit::Indeterminate);
     assert!(failure.cause.contains("may appear later"));
-    assert!(failure.next.is_some());
+    assert!(failure.advice.is_some());
 }
 
 #[test]
-fn a_read_that_broke_is_a_failure() {
+fn broken_read_is_failure() {
     assert_eq!(Failure::from(broken(Outcome::Refused)).exit, Exit::Failed);
 }
 
 #[test]
-fn a_nodes_reason_names_the_flag_and_not_the_header() {
+fn header_names_are_replaced_by_flags() {
     let problem = stator_client::Problem {
         status: 400,
         slug: "context-invalid".to_owned(),

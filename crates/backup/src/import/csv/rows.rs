@@ -1,7 +1,8 @@
 //! Splits CSV into rows and cells.
 //!
-//! The `csv` crate accepts any input: a stray quote swallows the following rows, a row may fill the memory, and a quote
-//! after a space is text. So a filter in front of it bounds each row, notes faults, and drops the spaces around cells.
+//! The `csv` crate accepts any input: a stray quote swallows the following rows, a row may exhaust memory,
+//! and a quote after a space counts as text. So a filter in front of it limits row sizes, records errors, and
+//! trims the spaces around cells.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -15,10 +16,10 @@ const MAX_COLUMNS: usize = 100_000;
 
 /// A row with at least one cell that is not empty.
 pub(in crate::import) struct Row {
-    /// The line on which it begins.
+    /// The line on which the row starts.
     pub(in crate::import) line: u64,
     pub(in crate::import) cells: ByteRecord,
-    /// Why its cells can't be trusted.
+    /// A syntax error that makes the cells unreliable.
     pub(in crate::import) fault: Option<String>,
 }
 
@@ -31,7 +32,7 @@ impl Row {
     }
 
     /// The number of cells that are not empty.
-    pub(in crate::import) fn filled(&self) -> usize {
+    pub(in crate::import) fn non_empty_cells(&self) -> usize {
         self.cells.iter().filter(|cell| !cell.is_empty()).count()
     }
 }
@@ -73,7 +74,7 @@ struct Filter<R> {
     scanner: Scanner<R>,
     separator: u8,
     unread: VecDeque<u8>,
-    /// The line and the fault of each row that was passed on.
+    /// The line number and error of each row passed to the `csv` reader.
     rows: VecDeque<(u64, Option<String>)>,
     has_trimmed: bool,
 }
@@ -124,13 +125,13 @@ impl<R: Read> Filter<R> {
                 (State::BeforeCell | State::Unquoted, _) => State::Unquoted,
                 (State::AfterQuote | State::AfterCell, _) => {
                     fault.get_or_insert_with(|| stray_quote(self.scanner.line));
-                    // Keeps the `csv` crate from taking two quotes for a doubled one.
+                    // Prevents the `csv` crate from parsing two quotes as an escaped one.
                     row.push(b'x');
                     State::Unquoted
                 }
             };
             row.push(byte);
-            // The mark of a file that was appended to another.
+            // Skip the byte-order mark of a concatenated file.
             if row == BYTE_ORDER_MARK {
                 (row, state) = (Vec::new(), State::BeforeCell);
             }

@@ -20,8 +20,8 @@ impl Messages {
 impl Progress for Messages {
     fn advance(&self, _: u64) {}
 
-    fn failed(&self, name: &str, why: &str) {
-        self.push(format!("failed: {name}: {why}"));
+    fn failed(&self, name: &str, reason: &str) {
+        self.push(format!("failed: {name}: {reason}"));
     }
 
     fn note(&self, text: &str) {
@@ -35,10 +35,10 @@ impl Progress for Messages {
 
 /// The result of an import into memory.
 #[derive(Debug)]
-pub(in crate::import) struct Imported {
+pub(in crate::import) struct ImportResult {
     /// The first value of each key.
     pub(in crate::import) objects: BTreeMap<String, String>,
-    /// Failures, warnings, notes and the final error with its advice, one a line.
+    /// Failures, warnings, notes and the final error with its advice, one per line.
     pub(in crate::import) messages: String,
     pub(in crate::import) is_success: bool,
 }
@@ -46,7 +46,7 @@ pub(in crate::import) struct Imported {
 /// Imports a source into memory.
 pub(in crate::import) fn import(
     read: impl FnOnce(&BlockingIntake) -> Result<(), Failure> + Send + 'static,
-) -> Imported {
+) -> ImportResult {
     let (messages, objects) = (Messages::default(), Arc::new(Mutex::new(BTreeMap::new())));
     let stored = Arc::clone(&objects);
     let store = move |object: Object| {
@@ -62,20 +62,20 @@ pub(in crate::import) fn import(
         messages.push(format!("error: {failure}; {}", failure.advice().unwrap_or_default()));
     }
     let objects = objects.lock().expect("nobody panics with it").clone();
-    Imported {
+    ImportResult {
         objects,
         messages: messages.text(),
         is_success: result.is_ok() && totals.failed == 0,
     }
 }
 
-const PUT: Stored = Stored::Put { bytes: 1, newest_only: false };
+const PUT: StoreOutcome = StoreOutcome::Put { bytes: 1, newest_only: false };
 
-/// Hands over the keys 0 to 999.
-async fn thousand(intake: Intake) -> Result<(), Failure> {
+/// Submits the keys 0 to 999.
+async fn submit_keys(intake: Intake) -> Result<(), Failure> {
     for number in 0..1000 {
         let object = Object { bucket: "b".into(), key: number.to_string().into(), values: vec![] };
-        intake.take(Record::Object { place: format!("key {number}"), object }).await?;
+        intake.submit(Record::Object { location: format!("key {number}"), object }).await?;
     }
     Ok(())
 }
@@ -85,39 +85,39 @@ fn cause(result: Result<(), Failure>) -> String {
 }
 
 #[tokio::test]
-async fn a_panic_over_one_object_fails_it_and_keeps_no_other_out() {
+async fn panic_fails_only_its_object() {
     let store = async |object: Object| {
         assert_ne!(object.key, "7");
         Ok(PUT)
     };
     let messages = Messages::default();
-    let (totals, _) = run(store, 4, messages.clone(), thousand).await;
+    let (totals, _) = run(store, 4, messages.clone(), submit_keys).await;
     assert_eq!((totals.read, totals.objects, totals.failed), (1000, 999, 1));
     assert!(messages.text().starts_with("failed: key 7: "), "{}", messages.text());
 }
 
 #[tokio::test]
-async fn a_worker_that_dies_fails_the_import() {
+async fn worker_panic_fails_import() {
     let store = |object: Object| {
         assert_ne!(object.key, "999");
         std::future::ready(Ok(PUT))
     };
-    let (totals, result) = run(store, 4, Messages::default(), thousand).await;
+    let (totals, result) = run(store, 4, Messages::default(), submit_keys).await;
     assert!(cause(result).contains("panicked"));
     assert!(totals.failed > 0 && totals.objects + totals.failed == totals.read);
 }
 
 #[test]
-fn a_reader_that_dies_fails_the_import() {
-    let imported = import(|_| panic!("a bug"));
-    assert!(!imported.is_success && imported.messages.contains("incomplete"), "{imported:?}");
+fn reader_panic_fails_import() {
+    let result = import(|_| panic!("a bug"));
+    assert!(!result.is_success && result.messages.contains("incomplete"), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_record_that_is_not_accounted_for_fails_the_import() {
+async fn unaccounted_record_fails_import() {
     let lose_one = async |intake: Intake| {
-        intake.read.fetch_add(1, Ordering::SeqCst);
-        thousand(intake).await
+        intake.records_read.fetch_add(1, Ordering::SeqCst);
+        submit_keys(intake).await
     };
     let (totals, result) = run(async |_| Ok(PUT), 4, Messages::default(), lose_one).await;
     assert!(cause(result).contains("1 of 1001 records"));
@@ -125,13 +125,13 @@ async fn a_record_that_is_not_accounted_for_fails_the_import() {
 }
 
 #[tokio::test]
-async fn a_fatal_error_ends_the_import_although_the_source_waits() {
-    let wait = async |intake: Intake| {
+async fn fatal_error_ends_import_with_blocked_source() {
+    let blocked_source = async |intake: Intake| {
         let object = Object { bucket: "b".into(), key: "k".into(), values: vec![] };
-        intake.take(Record::Object { place: String::new(), object }).await?;
+        intake.submit(Record::Object { location: String::new(), object }).await?;
         std::future::pending().await
     };
-    let store = async |_| Err(NotStored::Fatal(Failure::new("the bucket is full")));
-    let (totals, result) = run(store, 4, Messages::default(), wait).await;
+    let store = async |_| Err(StoreError::Fatal(Failure::new("the bucket is full")));
+    let (totals, result) = run(store, 4, Messages::default(), blocked_source).await;
     assert_eq!((cause(result).as_str(), totals.failed), ("the bucket is full", 1));
 }

@@ -15,7 +15,7 @@ const PROBES_IN_FLIGHT: usize = 1024;
 /// Which master serves which slots.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct SlotMap {
-    /// By `host:port`.
+    /// Each master's slots, keyed by `host:port`.
     pub(super) masters: BTreeMap<String, Vec<u32>>,
     pub(super) unserved: Vec<u32>,
 }
@@ -24,10 +24,10 @@ pub(super) struct SlotMap {
 type Owners = Vec<Option<String>>;
 
 impl SlotMap {
-    /// None if the server is not in cluster mode.
+    /// Fetches the slot map. Returns `None` if the server is not in cluster mode.
     pub(super) async fn read(redis: &mut Connection) -> Result<Option<Self>, Failure> {
         // Every user may send HELLO, but servers before Redis 6 don't know it.
-        let is_cluster = match redis.answer(&[b"HELLO", b"2"]).await? {
+        let is_cluster = match redis.call(&[b"HELLO", b"2"]).await? {
             BytesFrame::Array(fields) => Some(
                 fields
                     .chunks(2)
@@ -38,11 +38,11 @@ impl SlotMap {
         if is_cluster == Some(false) {
             return Ok(None);
         }
-        let owners = match redis.answer(&[b"CLUSTER", b"SLOTS"]).await? {
+        let owners = match redis.call(&[b"CLUSTER", b"SLOTS"]).await? {
             BytesFrame::Array(ranges) => {
-                let own_id = redis.answer(&[b"CLUSTER", b"MYID"]).await?;
-                let owners = owners(&ranges, &own_id, redis.server());
-                owners.ok_or_else(|| redis.not_understood("CLUSTER SLOTS"))?
+                let own_id = redis.call(&[b"CLUSTER", b"MYID"]).await?;
+                let owners = parse_slots(&ranges, &own_id, redis.server());
+                owners.ok_or_else(|| redis.invalid_reply("CLUSTER SLOTS"))?
             }
             _ if is_cluster.is_none() => return Ok(None),
             _ => probe(redis).await?,
@@ -58,14 +58,14 @@ impl SlotMap {
     }
 }
 
-/// Whether a master is giving keys to another one. False if the user may not ask.
+/// Whether a master is migrating keys to another. `false` if the user may not run `CLUSTER NODES`.
 pub(super) async fn is_migrating(redis: &mut Connection) -> Result<bool, Failure> {
-    let nodes = redis.answer(&[b"CLUSTER", b"NODES"]).await?;
+    let nodes = redis.call(&[b"CLUSTER", b"NODES"]).await?;
     Ok(text(&nodes).is_some_and(|nodes| nodes.contains("->-")))
 }
 
-/// Reads the reply to `CLUSTER SLOTS`.
-fn owners(ranges: &[BytesFrame], own_id: &BytesFrame, server: &str) -> Option<Owners> {
+/// Parses the reply to `CLUSTER SLOTS`.
+fn parse_slots(ranges: &[BytesFrame], own_id: &BytesFrame, server: &str) -> Option<Owners> {
     use BytesFrame::{Array, Integer};
 
     let mut owners = vec![None; SLOTS];
@@ -73,7 +73,7 @@ fn owners(ranges: &[BytesFrame], own_id: &BytesFrame, server: &str) -> Option<Ow
         let Array(range) = range else { return None };
         let [Integer(first), Integer(last), Array(master), ..] = &range[..] else { return None };
         let [host, Integer(port), rest @ ..] = &master[..] else { return None };
-        // The address that was given works, which behind a tunnel or NAT the announced one does not.
+        // Prefer the given address, since the announced one doesn't work behind a tunnel or NAT.
         let master = if rest.first() == Some(own_id) {
             server.to_owned()
         } else {
@@ -85,12 +85,12 @@ fn owners(ranges: &[BytesFrame], own_id: &BytesFrame, server: &str) -> Option<Ow
     Some(owners)
 }
 
-/// Finds the masters for a user who may only read: asks for a key in each slot, and follows the redirections.
+/// Finds the masters for a read-only user, by requesting a key in each slot and recording the redirections.
 async fn probe(redis: &mut Connection) -> Result<Owners, Failure> {
     let mut owners = Vec::with_capacity(SLOTS);
-    for keys in key_of_each_slot().chunks(PROBES_IN_FLIGHT) {
+    for keys in key_per_slot().chunks(PROBES_IN_FLIGHT) {
         for key in keys {
-            redis.prepare(&[b"TYPE", key.as_bytes()]);
+            redis.enqueue(&[b"TYPE", key.as_bytes()]);
         }
         redis.send().await?;
         for _ in keys {
@@ -107,26 +107,26 @@ async fn probe(redis: &mut Connection) -> Result<Owners, Failure> {
                 ["CLUSTERDOWN", ..] => None,
                 // A slot that is migrating still belongs to this master.
                 ["ASK", ..] => Some(redis.server().to_owned()),
-                _ => return Err(no_slot_map(redis.server(), &error)),
+                _ => return Err(slot_map_error(redis.server(), &error)),
             });
         }
     }
     Ok(owners)
 }
 
-fn no_slot_map(server: &str, error: &str) -> Failure {
+fn slot_map_error(server: &str, error: &str) -> Failure {
     Failure::new(format!("can't find the other masters of the Redis Cluster at {server}: {error}"))
-        .try_next("grant the command in Redis: ACL SETUSER NAME +cluster|slots")
+        .with_advice("grant the command in Redis: ACL SETUSER NAME +cluster|slots")
 }
 
-fn key_of_each_slot() -> Vec<String> {
+fn key_per_slot() -> Vec<String> {
     let (mut keys, mut missing) = (vec![String::new(); SLOTS], SLOTS);
     let mut number = 0_u32;
     while missing > 0 {
         let key = number.to_string();
-        let known = &mut keys[usize::from(redis_keyslot(key.as_bytes()))];
-        if known.is_empty() {
-            *known = key;
+        let slot_key = &mut keys[usize::from(redis_keyslot(key.as_bytes()))];
+        if slot_key.is_empty() {
+            *slot_key = key;
             missing -= 1;
         }
         number += 1;
@@ -134,7 +134,7 @@ fn key_of_each_slot() -> Vec<String> {
     keys
 }
 
-/// `host:port`. A node that does not know its host is on that of the server which was asked.
+/// Formats `host:port`. A node with an unknown host is assumed to be on the queried server's.
 fn address(host: &str, port: &str, server: &str) -> String {
     match host {
         "" | "?" => format!("{}:{port}", server.rsplit_once(':').map_or(server, |(host, _)| host)),

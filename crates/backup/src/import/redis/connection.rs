@@ -10,34 +10,35 @@ use stator_client::Tls;
 use stator_tool::failure::Failure;
 use stator_tool::text::size;
 use stator_tool::wire::rustls::{self, CertificateError};
-use stator_tool::wire::{self, Wire};
+use stator_tool::wire::{self, BoxedStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::Address;
 use crate::rdb::MAX_VALUE_BYTES;
 
-/// How long a connection may take, and how long Redis may be silent when it is to answer.
+/// The timeout for connecting, and for each read or write.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// The least room for what is received next.
-const ROOM: usize = 64 << 10;
+/// The minimum buffer space for each read.
+const READ_BYTES: usize = 64 << 10;
 
-const AGAIN: &str = "run the same import again: keys already stored are skipped";
-const NO_ANSWER: &str = "check the port; a server with TLS needs rediss://";
-const CLIENT_CERTIFICATE: &str = "Redis requires a client certificate unless `tls-auth-clients` is off: name one \
+const RETRY_ADVICE: &str = "run the same import again: keys already stored are skipped";
+const PORT_ADVICE: &str = "check the port; a server with TLS needs rediss://";
+const CLIENT_CERT_ADVICE: &str = "Redis requires a client certificate unless `tls-auth-clients` is off: name one \
                                   that it accepts with --cert and --cert-key";
 
 pub(super) struct Connection {
     server: String,
-    wire: Wire,
+    stream: BoxedStream,
     /// Commands that have not been sent yet.
-    prepared: Vec<u8>,
-    received: BytesMut,
+    write_buffer: Vec<u8>,
+    read_buffer: BytesMut,
     is_encrypted: bool,
-    has_answered: bool,
+    has_replied: bool,
 }
 
 impl Connection {
-    /// Connects to a server, which may be another one than that of the address, signs in and chooses the database.
+    /// Connects to `server`, which may differ from the one in `address`, then authenticates and selects the
+    /// database.
     pub(super) async fn open(
         server: &str,
         address: &Address,
@@ -45,29 +46,29 @@ impl Connection {
     ) -> Result<Self, Failure> {
         let Address { is_encrypted, db, .. } = *address;
         let tls = is_encrypted.then(|| tls.cloned().unwrap_or_else(Tls::system));
-        let opened = tokio::time::timeout(TIMEOUT, wire::connect(server, tls.as_ref())).await;
-        let opened = opened.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
-        let wire = opened.map_err(|error| {
+        let result = tokio::time::timeout(TIMEOUT, wire::connect(server, tls.as_ref())).await;
+        let result = result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
+        let stream = result.map_err(|error| {
             Failure::new(format!("can't connect to Redis at {server}: {error}"))
-                .try_next(if is_encrypted { tls_advice(&error) } else { "check the address" })
+                .with_advice(if is_encrypted { tls_advice(&error) } else { "check the address" })
         })?;
         let mut redis = Self {
             server: server.to_owned(),
-            wire,
-            prepared: Vec::new(),
-            received: BytesMut::with_capacity(ROOM),
+            stream,
+            write_buffer: Vec::new(),
+            read_buffer: BytesMut::with_capacity(READ_BYTES),
             is_encrypted,
-            has_answered: false,
+            has_replied: false,
         };
         let password = std::env::var("REDISCLI_AUTH").ok().map(|password| (None, password.into()));
         if let Some((user, password)) = address.credentials.clone().or(password) {
             let user = user.as_deref();
-            let words = [Some(&b"AUTH"[..]), user, Some(&password)];
-            redis.ask(&words.into_iter().flatten().collect::<Vec<_>>()).await?;
+            let args = [Some(&b"AUTH"[..]), user, Some(&password)];
+            redis.call_ok(&args.into_iter().flatten().collect::<Vec<_>>()).await?;
         }
         // A connection begins in database 0, and a read-only user may not send SELECT.
         if db != 0 {
-            redis.ask(&[b"SELECT", db.to_string().as_bytes()]).await?;
+            redis.call_ok(&[b"SELECT", db.to_string().as_bytes()]).await?;
         }
         Ok(redis)
     }
@@ -77,95 +78,98 @@ impl Connection {
         &self.server
     }
 
-    /// Adds a command to those that are sent next.
-    pub(super) fn prepare(&mut self, words: &[&[u8]]) {
-        let sent = &mut self.prepared;
-        write!(sent, "*{}\r\n", words.len()).expect("memory can be written to");
-        for word in words {
-            write!(sent, "${}\r\n", word.len()).expect("memory can be written to");
-            sent.extend_from_slice(word);
-            sent.extend_from_slice(b"\r\n");
+    /// Buffers a command for the next [`Self::send`].
+    pub(super) fn enqueue(&mut self, args: &[&[u8]]) {
+        let buffer = &mut self.write_buffer;
+        write!(buffer, "*{}\r\n", args.len()).expect("memory can be written to");
+        for arg in args {
+            write!(buffer, "${}\r\n", arg.len()).expect("memory can be written to");
+            buffer.extend_from_slice(arg);
+            buffer.extend_from_slice(b"\r\n");
         }
     }
 
     pub(super) async fn send(&mut self) -> Result<(), Failure> {
-        let written = async {
-            self.wire.write_all(&self.prepared).await?;
-            self.wire.flush().await
+        let write = async {
+            self.stream.write_all(&self.write_buffer).await?;
+            self.stream.flush().await
         };
-        let written = tokio::time::timeout(TIMEOUT, written).await;
-        written
+        let result = tokio::time::timeout(TIMEOUT, write).await;
+        result
             .unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
-            .map_err(|error| self.lost(&error))?;
-        self.prepared.clear();
+            .map_err(|error| self.connection_lost(&error))?;
+        self.write_buffer.clear();
         Ok(())
     }
 
-    /// The next reply. A string that no node could store is skipped, and becomes an error.
+    /// Reads the next reply. A string too large for any node is skipped and returned as an error reply.
     pub(super) async fn reply(&mut self) -> Result<BytesFrame, Failure> {
         loop {
-            if let Some((header, length)) = oversized_string(&self.received) {
+            if let Some((header, length)) = oversized_string(&self.read_buffer) {
                 self.skip(header.saturating_add(length).saturating_add(2)).await?;
-                let why = format!("its {} are more than any object may have", size(length));
-                return Ok(BytesFrame::Error(why.into()));
+                let reason = format!("its {} are more than any object may have", size(length));
+                return Ok(BytesFrame::Error(reason.into()));
             }
-            match decode_bytes_mut(&mut self.received) {
+            match decode_bytes_mut(&mut self.read_buffer) {
                 Ok(Some((reply, ..))) => {
-                    self.has_answered = true;
+                    self.has_replied = true;
                     return Ok(reply);
                 }
-                Ok(None) if self.received.len() as u64 <= MAX_VALUE_BYTES + ROOM as u64 => {}
-                Ok(None) | Err(_) => return Err(self.no_redis()),
+                Ok(None)
+                    if self.read_buffer.len() as u64 <= MAX_VALUE_BYTES + READ_BYTES as u64 => {}
+                Ok(None) | Err(_) => return Err(self.protocol_error()),
             }
             self.receive().await?;
         }
     }
 
     async fn skip(&mut self, mut count: u64) -> Result<(), Failure> {
-        while count > self.received.len() as u64 {
-            count -= self.received.len() as u64;
-            self.received.clear();
+        while count > self.read_buffer.len() as u64 {
+            count -= self.read_buffer.len() as u64;
+            self.read_buffer.clear();
             self.receive().await?;
         }
-        self.received.advance(count as usize);
+        self.read_buffer.advance(count as usize);
         Ok(())
     }
 
     async fn receive(&mut self) -> Result<(), Failure> {
-        self.received.reserve(ROOM);
-        match tokio::time::timeout(TIMEOUT, self.wire.read_buf(&mut self.received)).await {
-            Ok(Ok(0)) => Err(self.lost(&"it was closed")),
+        self.read_buffer.reserve(READ_BYTES);
+        match tokio::time::timeout(TIMEOUT, self.stream.read_buf(&mut self.read_buffer)).await {
+            Ok(Ok(0)) => Err(self.connection_lost(&"it was closed")),
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(self.lost(&error)),
-            Err(_) => Err(self.lost(&format!("no answer came for {} s", TIMEOUT.as_secs()))),
+            Ok(Err(error)) => Err(self.connection_lost(&error)),
+            Err(_) => {
+                Err(self.connection_lost(&format!("no answer came for {} s", TIMEOUT.as_secs())))
+            }
         }
     }
 
-    /// The reply to one command.
-    pub(super) async fn answer(&mut self, words: &[&[u8]]) -> Result<BytesFrame, Failure> {
-        self.prepare(words);
+    /// Sends one command and returns its reply, which may be an error reply.
+    pub(super) async fn call(&mut self, args: &[&[u8]]) -> Result<BytesFrame, Failure> {
+        self.enqueue(args);
         self.send().await?;
         self.reply().await
     }
 
-    /// The same for a command without which the import can't go on.
-    pub(super) async fn ask(&mut self, words: &[&[u8]]) -> Result<BytesFrame, Failure> {
-        match self.answer(words).await? {
-            BytesFrame::Error(why) => Err(self.refused(words[0], &why)),
+    /// Like [`Self::call`], but fails on an error reply.
+    pub(super) async fn call_ok(&mut self, args: &[&[u8]]) -> Result<BytesFrame, Failure> {
+        match self.call(args).await? {
+            BytesFrame::Error(reason) => Err(self.command_error(args[0], &reason)),
             reply => Ok(reply),
         }
     }
 
-    fn refused(&self, command: &[u8], why: &str) -> Failure {
+    fn command_error(&self, command: &[u8], reason: &str) -> Failure {
         let (server, command) = (&self.server, String::from_utf8_lossy(command));
-        let failure = Failure::new(format!("Redis at {server} refuses {command}: {why}"));
-        match why.split(' ').next() {
-            Some("NOAUTH") => failure.try_next(
+        let failure = Failure::new(format!("Redis at {server} refuses {command}: {reason}"));
+        match reason.split(' ').next() {
+            Some("NOAUTH") => failure.with_advice(
                 "write the password in the address, redis://:PASSWORD@HOST, or set REDISCLI_AUTH",
             ),
-            Some("WRONGPASS") => failure.try_next("check the user and the password"),
-            Some("LOADING") => failure.try_next("wait until the server has loaded its data"),
-            Some("NOPERM") => failure.try_next(format!(
+            Some("WRONGPASS") => failure.with_advice("check the user and the password"),
+            Some("LOADING") => failure.with_advice("wait until the server has loaded its data"),
+            Some("NOPERM") => failure.with_advice(format!(
                 "grant the command in Redis: ACL SETUSER NAME +{}",
                 command.to_lowercase()
             )),
@@ -173,37 +177,38 @@ impl Connection {
         }
     }
 
-    /// The failure for a reply that is none to this command.
-    pub(super) fn not_understood(&self, command: &str) -> Failure {
+    /// The error for a reply that doesn't fit `command`.
+    pub(super) fn invalid_reply(&self, command: &str) -> Failure {
         Failure::new(format!("Redis at {} sent an invalid answer to {command}", self.server))
     }
 
-    fn no_redis(&self) -> Failure {
+    fn protocol_error(&self) -> Failure {
         Failure::new(format!("{} does not speak the Redis protocol", self.server))
-            .try_next(NO_ANSWER)
+            .with_advice(PORT_ADVICE)
     }
 
-    fn lost(&self, why: &dyn std::fmt::Display) -> Failure {
+    fn connection_lost(&self, reason: &dyn std::fmt::Display) -> Failure {
         let server = &self.server;
-        let failure = Failure::new(format!("the connection to Redis at {server} was lost: {why}"));
-        failure.try_next(match (self.has_answered, self.is_encrypted) {
-            (true, _) => AGAIN,
+        let failure =
+            Failure::new(format!("the connection to Redis at {server} was lost: {reason}"));
+        failure.with_advice(match (self.has_replied, self.is_encrypted) {
+            (true, _) => RETRY_ADVICE,
             // With TLS 1.3, a server refuses a client only after the handshake.
-            (false, true) => CLIENT_CERTIFICATE,
-            (false, false) => NO_ANSWER,
+            (false, true) => CLIENT_CERT_ADVICE,
+            (false, false) => PORT_ADVICE,
         })
     }
 }
 
-/// The sizes of the header and the content of a string that is too large, if the bytes begin with one.
-fn oversized_string(received: &[u8]) -> Option<(u64, u64)> {
-    let rest = received.strip_prefix(b"$")?;
+/// If `buffer` starts with an oversized bulk string, returns its header and content lengths.
+fn oversized_string(buffer: &[u8]) -> Option<(u64, u64)> {
+    let rest = buffer.strip_prefix(b"$")?;
     let digits = rest.iter().take(20).position(|byte| *byte == b'\r')?;
     let length: u64 = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()?;
     (length > MAX_VALUE_BYTES).then_some((digits as u64 + 3, length))
 }
 
-/// The way out of a failed TLS handshake.
+/// Suggests a fix for a failed TLS handshake.
 fn tls_advice(error: &io::Error) -> &'static str {
     use rustls::Error::{AlertReceived, InvalidCertificate};
 
@@ -211,7 +216,7 @@ fn tls_advice(error: &io::Error) -> &'static str {
         Some(InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         )) => "name the CA of its certificate with --cacert",
-        // As `openssl req -x509` creates them.
+        // `openssl req -x509` creates CA certificates by default.
         Some(InvalidCertificate(CertificateError::Other(other)))
             if other.to_string().contains("CaUsedAsEndEntity") =>
         {
@@ -222,7 +227,7 @@ fn tls_advice(error: &io::Error) -> &'static str {
             "give Redis a valid certificate with this host as a subjectAltName, or save its data with \
              `redis-cli --tls --cacert FILE --rdb dump.rdb` and import that file"
         }
-        Some(AlertReceived(_)) => CLIENT_CERTIFICATE,
+        Some(AlertReceived(_)) => CLIENT_CERT_ADVICE,
         _ => "check the address; a server without TLS needs redis://",
     }
 }
@@ -232,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_failed_handshake_has_its_own_advice() {
+    fn tls_advice_depends_on_error() {
         use rustls::Error::{AlertReceived, InvalidCertificate};
 
         for (error, advice) in [

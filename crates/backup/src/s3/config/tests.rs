@@ -1,4 +1,4 @@
-//! These tests make no client, so they can't send a request.
+//! These tests create no client, so they can't send requests.
 
 use std::io::ErrorKind;
 
@@ -7,7 +7,8 @@ use crate::s3::source::ContainerToken;
 
 const KEYS: &str = "AWS_ACCESS_KEY_ID=id,AWS_SECRET_ACCESS_KEY=secret";
 
-/// The configuration with variables as `NAME=VALUE,...`, and these texts in `~/.aws/config` and `~/.aws/credentials`.
+/// Builds a config from variables (`NAME=VALUE,...`) and the contents of `~/.aws/config` and
+/// `~/.aws/credentials`.
 fn config(variables: &str, [config, credentials]: [&str; 2]) -> Result<Config, Failure> {
     let variables = variables.split(',').filter_map(|pair| pair.split_once('='));
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -24,7 +25,7 @@ fn source(variables: &str) -> Source {
     config(variables, ["", ""]).map(|config| config.source).expect("valid")
 }
 
-fn refusal(variables: &str, files: [&str; 2]) -> String {
+fn config_error(variables: &str, files: [&str; 2]) -> String {
     config(variables, files).map(|config| config.source).expect_err(variables).to_string()
 }
 
@@ -33,7 +34,7 @@ fn keys(id: &str, secret: &str) -> Source {
 }
 
 #[test]
-fn instance_metadata_is_chosen_only_if_a_variable_says_so() {
+fn instance_metadata_requires_opt_in() {
     let others = [
         "AWS_ACCESS_KEY_ID=",
         "AWS_SECRET_ACCESS_KEY=secret",
@@ -46,9 +47,9 @@ fn instance_metadata_is_chosen_only_if_a_variable_says_so() {
         "AWS_EC2_METADATA_DISABLED=true",
         "AWS_PROFILE=default",
     ];
-    for set in 0..1 << others.len() {
-        let chosen = (0..others.len()).filter(|at| set >> at & 1 == 1).map(|at| others[at]);
-        let variables = chosen.collect::<Vec<_>>().join(",");
+    for mask in 0..1 << others.len() {
+        let subset = (0..others.len()).filter(|i| mask >> i & 1 == 1).map(|i| others[i]);
+        let variables = subset.collect::<Vec<_>>().join(",");
         let source = config(&variables, ["", ""]).map(|config| config.source);
         assert!(!matches!(source, Ok(Source::Instance { .. })), "{variables}");
     }
@@ -60,14 +61,14 @@ fn instance_metadata_is_chosen_only_if_a_variable_says_so() {
         let endpoint = address.parse().expect("valid");
         assert_eq!(source(variables), Source::Instance { endpoint, allows_v1: false });
         let incomplete = format!("{variables},AWS_WEB_IDENTITY_TOKEN_FILE=/token");
-        assert!(refusal(&incomplete, ["", ""]).contains("AWS_ROLE_ARN is not"));
+        assert!(config_error(&incomplete, ["", ""]).contains("AWS_ROLE_ARN is not"));
         let disabled = format!("{variables},AWS_EC2_METADATA_DISABLED=True");
-        assert!(refusal(&disabled, ["", ""]).contains("no credentials"));
+        assert!(config_error(&disabled, ["", ""]).contains("no credentials"));
     }
 }
 
 #[test]
-fn containers_use_the_addresses_of_their_agents() {
+fn container_source_uses_agent_address() {
     let url = |text: &str| text.parse().expect("valid");
     assert_eq!(
         source("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/v2/x"),
@@ -79,7 +80,7 @@ fn containers_use_the_addresses_of_their_agents() {
 }
 
 #[test]
-fn variables_come_before_the_profile_and_the_credentials_file_before_the_config_file() {
+fn precedence_is_variables_then_credentials_file_then_config_file() {
     let files = [
         "[default]\nregion = r1\nx = a\n  b\n\n[profile work] # ours\nREGION=r2 ; near\nservices = own\n\
          aws_access_key_id = old\nendpoint_url = http://all\n\
@@ -87,23 +88,23 @@ fn variables_come_before_the_profile_and_the_credentials_file_before_the_config_
         "; keys\n[default]\n  aws_access_key_id = a\n  aws_secret_access_key = b#=\n\
          [ work ]\naws_access_key_id: c\naws_secret_access_key = \"d\"\n",
     ];
-    let all =
+    let overrides =
         format!("AWS_PROFILE=work,{KEYS}\r\n,AWS_DEFAULT_REGION=r3,AWS_ENDPOINT_URL=http://any");
     let specific = "AWS_ENDPOINT_URL=http://any,AWS_ENDPOINT_URL_S3=https://s3,AWS_REGION=r4";
     for (variables, source, region, endpoint) in [
         ("", keys("a", "b#="), "r1", None),
         ("AWS_PROFILE=work", keys("c", "d"), "r2", Some("http://own:9000")),
-        (&all, keys("id", "secret"), "r3", Some("http://any")),
+        (&overrides, keys("id", "secret"), "r3", Some("http://any")),
         (specific, keys("a", "b#="), "r4", Some("https://s3")),
     ] {
         let config = config(variables, files).expect("valid");
-        let found = config.builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint);
-        assert_eq!((config.source, &*config.region, found.as_deref()), (source, region, endpoint));
+        let actual = config.builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint);
+        assert_eq!((config.source, &*config.region, actual.as_deref()), (source, region, endpoint));
     }
 }
 
 #[test]
-fn mistakes_are_named_without_showing_secrets() {
+fn errors_name_setting_without_leaking_secrets() {
     for variable in [
         "AWS_ENDPOINT_URL=127.0.0.1:9000",
         "AWS_ENDPOINT_URL=localhost:9000",
@@ -118,11 +119,11 @@ fn mistakes_are_named_without_showing_secrets() {
         "AWS_CONNECT_TIMEOUT=0",
         "AWS_DEFAULT_CONTENT_TYPE=a\nb",
     ] {
-        let said = refusal(&format!("{KEYS},{variable}"), ["", ""]);
+        let message = config_error(&format!("{KEYS},{variable}"), ["", ""]);
         let name = variable.split('=').next().expect("a name");
         assert!(
-            said.starts_with(&format!("{name} is invalid")) && !said.contains("hidd"),
-            "{said}"
+            message.starts_with(&format!("{name} is invalid")) && !message.contains("hidd"),
+            "{message}"
         );
     }
     for (variables, config, expected) in [
@@ -144,8 +145,8 @@ fn mistakes_are_named_without_showing_secrets() {
         ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=@host/", "", "begin it with /"),
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI=http://192.0.2.1/", "", "unencrypted"),
     ] {
-        let said = refusal(variables, [config, ""]);
-        assert!(said.contains(expected) && !said.contains("hidden"), "{said}");
+        let message = config_error(variables, [config, ""]);
+        assert!(message.contains(expected) && !message.contains("hidden"), "{message}");
     }
     for location in ["", "a b/c", "../c", "bucket/a//c", &format!("bucket/{}", "a".repeat(70_000))]
     {

@@ -14,17 +14,17 @@ fn response(status: u16, code: &str) -> RequestError {
     RequestError::Response(ErrorResponse::new(status, None, &format!("<Code>{code}</Code>")))
 }
 
-/// Runs a request that fails for so many seconds. Returns whether it has succeeded, and after how many seconds.
+/// Runs a request that fails for the first `seconds`. Returns whether it succeeded, and the elapsed seconds.
 async fn fail_for(retries: &Retries, seconds: u64, error: &RequestError) -> (bool, u64) {
-    let began = Instant::now();
+    let start = Instant::now();
     let attempt = |_| async move {
-        if began.elapsed().as_secs() < seconds { Err(error.clone()) } else { Ok(()) }
+        if start.elapsed().as_secs() < seconds { Err(error.clone()) } else { Ok(()) }
     };
-    (retries.run(0, attempt).await.is_ok(), began.elapsed().as_secs())
+    (retries.run(0, attempt).await.is_ok(), start.elapsed().as_secs())
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_of_minutes_is_reported_once_and_outlasted() {
+async fn short_outage_is_retried_and_reported_once() {
     for error in [response(503, "SlowDown"), response(400, "RequestTimeout")] {
         let (retries, notes) = retries();
         assert!(fail_for(&retries, 280, &error).await.0, "{error}");
@@ -34,7 +34,7 @@ async fn an_outage_of_minutes_is_reported_once_and_outlasted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_longer_outage_further_requests_do_not_wait_again() {
+async fn requests_fail_fast_after_long_outage() {
     let (error, (retries, _notes)) = (response(503, "SlowDown"), retries());
     assert!(matches!(fail_for(&retries, 1000, &error).await, (false, 300..=310)));
     assert_eq!(fail_for(&retries, 1000, &error).await, (false, 0));
@@ -43,9 +43,9 @@ async fn after_a_longer_outage_further_requests_do_not_wait_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_address_or_key_fails_soon_but_a_store_that_has_responded_may_restart() {
+async fn misconfiguration_fails_fast_but_store_restart_is_retried() {
     let refused = RequestError::Connection("refused".to_owned());
-    // The second is a proxy's.
+    // A 502 without an error code comes from a proxy.
     for error in [&refused, &response(502, "")] {
         assert!(matches!(fail_for(&retries().0, 100, error).await, (false, 3..=7)), "{error}");
     }
@@ -55,15 +55,15 @@ async fn a_wrong_address_or_key_fails_soon_but_a_store_that_has_responded_may_re
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_pack_gets_through_a_slow_link_and_a_hung_upload_ends() {
-    const PACK: usize = 64 << 20;
-    for (seconds, expected) in [(PACK as u64 / 10_000, true), (u64::MAX, false)] {
+async fn slow_upload_succeeds_and_hung_upload_times_out() {
+    const PACK_BYTES: usize = 64 << 20;
+    for (seconds, expected) in [(PACK_BYTES as u64 / 10_000, true), (u64::MAX, false)] {
         let (retries, _notes) = retries();
         retries.run(0, |_| async { Ok(()) }).await.expect("the store responds");
         let upload = |timeout: Duration| async move {
             sleep(timeout.min(Duration::from_secs(seconds))).await;
             if timeout.as_secs() > seconds { Ok(()) } else { Err(RequestError::Timeout(timeout)) }
         };
-        assert_eq!(retries.run(PACK, upload).await.is_ok(), expected);
+        assert_eq!(retries.run(PACK_BYTES, upload).await.is_ok(), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! A target on a file system.
+//! A backup target on a local file system.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -8,19 +8,19 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use stator_tool::failure::Failure;
 
-use crate::paced::{Pace, create_file, write_file};
-use crate::store::{Created, Entry, Store};
+use crate::paced::{WriteRate, create_file, write_file};
+use crate::store::{CreateOutcome, Entry, Store};
 
-pub(crate) struct Folder {
+pub(crate) struct LocalStore {
     root: PathBuf,
 }
 
-impl Folder {
+impl LocalStore {
     pub(crate) fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// Runs an operation on a blocking thread. It gets the root and the path of the file.
+    /// Runs `operation` on a blocking thread, passing it the root and the file's path.
     async fn execute<T: Send + 'static>(
         &self,
         verb: &str,
@@ -36,7 +36,7 @@ impl Folder {
 }
 
 #[async_trait]
-impl Store for Folder {
+impl Store for LocalStore {
     async fn read(&self, name: &str) -> Result<Option<Bytes>, Failure> {
         self.execute("read", name, |_, path| {
             // Reading a pipe or a device might never end.
@@ -49,21 +49,22 @@ impl Store for Folder {
     }
 
     async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
-        let write = move |root: &Path, path: &Path| write_file(root, path, &bytes, Pace::default());
+        let write =
+            move |root: &Path, path: &Path| write_file(root, path, &bytes, WriteRate::default());
         self.execute("write", name, write).await
     }
 
-    async fn create(&self, name: &str, bytes: Bytes) -> Result<Created, Failure> {
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<CreateOutcome, Failure> {
         self.execute("write", name, move |root, path| create_file(root, path, &bytes)).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Entry>, Failure> {
-        self.execute("list", folder, |_, path| {
+    async fn list(&self, dir: &str) -> Result<Vec<Entry>, Failure> {
+        self.execute("list", dir, |_, path| {
             let mut entries = Vec::new();
-            for found in if_found(fs::read_dir(path))?.into_iter().flatten() {
-                let found = found?;
-                let Ok(name) = found.file_name().into_string() else { continue };
-                let metadata = if_found(fs::metadata(found.path()))?;
+            for entry in if_found(fs::read_dir(path))?.into_iter().flatten() {
+                let entry = entry?;
+                let Ok(name) = entry.file_name().into_string() else { continue };
+                let metadata = if_found(fs::metadata(entry.path()))?;
                 let Some(metadata) = metadata.filter(fs::Metadata::is_file) else { continue };
                 let age = metadata.modified()?.elapsed().unwrap_or_default();
                 entries.push(Entry { name, bytes: metadata.len(), age });
@@ -76,9 +77,9 @@ impl Store for Folder {
     async fn delete(&self, name: &str) -> Result<(), Failure> {
         self.execute("delete", name, |root, path| {
             if_found(fs::remove_file(path))?;
-            // After a power failure, a backup must not come back without its packs.
-            let folder = if_found(File::open(path.parent().unwrap_or(root)))?;
-            folder.map_or(Ok(()), |folder| folder.sync_all())
+            // Sync the deletion, so that a power failure can't resurrect a backup whose packs are gone.
+            let dir = if_found(File::open(path.parent().unwrap_or(root)))?;
+            dir.map_or(Ok(()), |dir| dir.sync_all())
         })
         .await
     }
@@ -87,7 +88,7 @@ impl Store for Folder {
         self.root.canonicalize().as_ref().unwrap_or(&self.root).display().to_string()
     }
 
-    fn folder(&self) -> Option<&Path> {
+    fn local_dir(&self) -> Option<&Path> {
         Some(&self.root)
     }
 }
@@ -104,13 +105,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_conditional_write_leaves_an_existing_file_alone() {
+    async fn create_does_not_overwrite() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let folder = Folder::new(dir.path());
-        for (text, expected) in [("first", Created::Written), ("second", Created::Exists)] {
-            assert_eq!(folder.create("a/b", text.into()).await.expect("writable"), expected);
+        let store = LocalStore::new(dir.path());
+        for (text, expected) in
+            [("first", CreateOutcome::Written), ("second", CreateOutcome::Exists)]
+        {
+            assert_eq!(store.create("a/b", text.into()).await.expect("writable"), expected);
         }
-        assert_eq!(folder.read("a/b").await.expect("readable"), Some("first".into()));
-        assert_eq!(folder.list("packs").await.expect("readable").len(), 0, "no partial file");
+        assert_eq!(store.read("a/b").await.expect("readable"), Some("first".into()));
+        assert_eq!(store.list("packs").await.expect("readable").len(), 0, "no partial file");
     }
 }
