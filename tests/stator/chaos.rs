@@ -58,7 +58,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stator_sim::draw::Draw;
+use stator_sim::rng::Rng;
 use tokio::runtime::Runtime;
 
 use adversary::Adversary;
@@ -77,7 +77,7 @@ const MOST_TIMES: usize = 5;
 fn nothing_acknowledged_is_lost_while_processes_die_and_links_break() {
     let settings = Settings::read();
     say(&format!("chaos: {settings}"));
-    let draw = Draw::of_seed(settings.seed);
+    let draw = Rng::from_seed(settings.seed);
     let runtime = Runtime::new().expect("threads");
     let mut cluster = Five::new(&runtime);
     let mut tally = Tally::default();
@@ -104,7 +104,7 @@ fn round(
     cluster: &mut Five,
     number: usize,
     chaos: Duration,
-    draw: Draw,
+    draw: Rng,
     tally: &mut Tally,
 ) {
     let round = runtime.block_on(Round::new(cluster, number, &mut draw.child("layout")));

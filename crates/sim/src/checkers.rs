@@ -1,7 +1,7 @@
-//! The checkers: what must hold for every history, with one file for each rule.
+//! Checkers for the properties that every history must satisfy, one per file.
 //!
-//! Each compares what clients were told with what was read. It relies on the truth of the history
-//! ([`crate::history`]), never on the core's own version vectors.
+//! Each compares the outcomes of writes with the results of reads. It uses the ground truth in
+//! [`crate::history`], never the core's own version vectors.
 
 mod acknowledged;
 mod availability;
@@ -20,7 +20,7 @@ use std::fmt;
 use stator_core::time::{Instant, Stamp};
 use stator_core::version::Dot;
 
-use crate::event::Short;
+use crate::event::DisplayKey;
 use crate::history::{History, KeyHistory};
 use crate::redis::CommandHistory;
 use crate::types::ValueHistory;
@@ -31,25 +31,25 @@ pub struct Violation {
     pub checker: &'static str,
     /// The index of the key concerned.
     pub key: Option<usize>,
-    /// What is wrong.
-    pub sentence: String,
+    /// A description of the violation.
+    pub message: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.checker, self.sentence)
+        write!(f, "{}: {}", self.checker, self.message)
     }
 }
 
 /// Finds every violation in a history.
 pub fn check(history: &History) -> Vec<Violation> {
-    let mut found = Vec::new();
-    for (place, key) in history.keys.iter().enumerate() {
-        let mut report = |checker: &'static str, sentences: Vec<String>| {
-            found.extend(sentences.into_iter().map(|sentence| Violation {
+    let mut violations = Vec::new();
+    for (index, key) in history.keys.iter().enumerate() {
+        let mut report = |checker: &'static str, messages: Vec<String>| {
+            violations.extend(messages.into_iter().map(|message| Violation {
                 checker,
-                key: Some(place),
-                sentence: format!("{}: {sentence}", Short(&key.name)),
+                key: Some(index),
+                message: format!("{}: {message}", DisplayKey(&key.name)),
             }));
         };
         report("acknowledged", acknowledged::check(history, key));
@@ -62,9 +62,9 @@ pub fn check(history: &History) -> Vec<Violation> {
         report("strict", strict::check(history, key));
         report("bounds", bounds::check_key(key));
     }
-    let mut report = |checker: &'static str, sentences: Vec<String>| {
-        let whole = sentences.into_iter();
-        found.extend(whole.map(|sentence| Violation { checker, key: None, sentence }));
+    let mut report = |checker: &'static str, messages: Vec<String>| {
+        let messages = messages.into_iter();
+        violations.extend(messages.map(|message| Violation { checker, key: None, message }));
     };
     report("bounds", bounds::check_run(history));
     report("convergence", convergence::check(history));
@@ -74,24 +74,24 @@ pub fn check(history: &History) -> Vec<Violation> {
     report("strong", history.strong.check());
     report("types", history.typed.iter().flat_map(ValueHistory::check).collect());
     report("commands", history.commands.iter().filter_map(CommandHistory::check).collect());
-    found
+    violations
 }
 
 /// The stamps and dots of deletes whose tombstones were collected.
-fn stamps_of_collected(
+fn collected_stamps(
     key: &KeyHistory,
-    by: Option<Instant>,
+    until: Option<Instant>,
 ) -> impl Iterator<Item = (Stamp, Dot)> + '_ {
-    key.collected(by).filter_map(|place| {
-        let mint = key.writes[place].mints.first()?;
+    key.collected_deletes(until).filter_map(|index| {
+        let mint = key.writes[index].mints.first()?;
         Some((mint.stamp?, mint.dot))
     })
 }
 
-/// The names of writes in traces.
-fn writes_of(key: &KeyHistory, places: impl IntoIterator<Item = usize>) -> String {
+/// Formats writes as they appear in traces, such as `#3, #7`.
+fn format_writes(key: &KeyHistory, indices: impl IntoIterator<Item = usize>) -> String {
     let names: Vec<String> =
-        places.into_iter().map(|place| format!("#{}", key.writes[place].call.0)).collect();
+        indices.into_iter().map(|index| format!("#{}", key.writes[index].call.0)).collect();
     if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
 }
 

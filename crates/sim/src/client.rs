@@ -1,7 +1,7 @@
-//! Simulated clients: what they do next, and what they remember.
+//! Simulated clients, which generate the workload.
 //!
-//! Each client makes one call at a time and has a habit. For each key it keeps the sealed context and,
-//! separately, the truth about what it was shown ([`Seen`]).
+//! Each client makes one call at a time, following its [`Behavior`]. For each key it keeps the sealed context
+//! and, separately, the ground truth of which writes it has observed ([`Seen`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,40 +9,40 @@ use std::time::Duration;
 use stator_core::object::context::SealedContext;
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 
-use crate::draw::{Chance, Draw};
 use crate::history::Seen;
 use crate::layout::Layout;
+use crate::rng::{Chance, Rng};
 
 /// The quorum of the final reads, which ask all replicas.
-pub(crate) fn from_all() -> QuorumOptions {
+pub(crate) fn read_all_quorum() -> QuorumOptions {
     let (all, mode) = (Some(Level::All), Some(QuorumMode::Strict));
     QuorumOptions { r: all, pr: all, mode, ..QuorumOptions::default() }
 }
 
 /// How a client behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Habit {
+pub enum Behavior {
     /// Reads, then writes with the context of the read.
     ReadModifyWrite,
     /// Writes without a context.
     Blind,
     /// Reads rarely, and writes with old contexts.
     Stale,
-    /// Writes again and again with the context of its last write.
+    /// Writes repeatedly, each time with the context of its previous write.
     Chained,
     /// Reads, deletes with or without a context, and creates again.
     Deleter,
     /// Only reads.
     Reader,
-    /// Reads its own cart and writes it back changed; now and then another client's.
+    /// Reads and updates its own cart, and occasionally another client's.
     Shopper,
 }
 
-/// The number of shoppers of a service. Together they make one call a second.
+/// The number of shoppers in the `service` life. Together they make one call per second.
 pub const SHOPPERS: usize = 8;
-const SHOPPERS_PAUSE: Duration = Duration::from_secs(8);
+const SHOPPER_THINK_TIME: Duration = Duration::from_secs(8);
 
-impl Habit {
+impl Behavior {
     const ALL: [Self; 6] = [
         Self::ReadModifyWrite,
         Self::Blind,
@@ -53,16 +53,16 @@ impl Habit {
     ];
 }
 
-/// A context and the truth behind it.
+/// A context, with the writes that it really covers.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct SavedContext {
     /// The context that the client sends back.
     pub context: SealedContext,
-    /// What the client was shown.
+    /// The writes that the client has observed.
     pub seen: Seen,
 }
 
-/// What a client wants to do.
+/// The operation of a call.
 #[derive(Clone, Debug)]
 pub enum Action {
     Get,
@@ -71,203 +71,207 @@ pub enum Action {
         /// The length of the value in bytes.
         len: usize,
         /// The context of the write, if any.
-        held: Option<Held>,
+        saved: Option<SavedContext>,
     },
     /// Stores a tombstone with a context.
-    Delete(Held),
-    /// Deletes whatever the coordinator reads.
-    DeleteWhatIsRead,
+    Delete(SavedContext),
+    /// Deletes without a context, so the coordinator reads the key first.
+    BlindDelete,
 }
 
 /// A call that a client is about to make.
 #[derive(Clone, Debug)]
-pub struct Intent {
+pub struct PlannedCall {
     /// The index of the key.
     pub key: usize,
     /// The index of the node to call.
     pub node: usize,
     pub action: Action,
-    /// The quorum that the call asks for.
+    /// The requested quorum.
     pub quorum: QuorumOptions,
-    /// How long the cluster may take.
+    /// The request timeout.
     pub timeout: Duration,
 }
 
 #[derive(Debug)]
 pub struct Client {
-    habit: Habit,
+    behavior: Behavior,
     number: usize,
-    draw: Draw,
-    held: BTreeMap<usize, Held>,
+    rng: Rng,
+    contexts: BTreeMap<usize, SavedContext>,
     /// The key that the client has just read and will write next.
-    read: Option<usize>,
+    last_read: Option<usize>,
     /// The cart that did not exist when the shopper read it, and that it will create.
-    begins: Option<usize>,
+    new_cart: Option<usize>,
     /// The failed call that the client will repeat through another node.
-    again: Option<Intent>,
-    current: Option<Intent>,
-    think: Duration,
+    retry: Option<PlannedCall>,
+    current: Option<PlannedCall>,
+    think_time: Duration,
 }
 
 impl Client {
-    /// The `number`-th client of a run; `think` is its mean pause between calls.
-    pub fn new(number: usize, think: Duration, draw: Draw) -> Self {
+    /// Creates client `number` of a run. `think_time` is its mean delay between calls.
+    pub fn new(number: usize, think_time: Duration, rng: Rng) -> Self {
         Self {
-            habit: Habit::ALL[number % Habit::ALL.len()],
+            behavior: Behavior::ALL[number % Behavior::ALL.len()],
             number,
-            draw,
-            held: BTreeMap::new(),
-            read: None,
-            begins: None,
-            again: None,
+            rng,
+            contexts: BTreeMap::new(),
+            last_read: None,
+            new_cart: None,
+            retry: None,
             current: None,
-            think,
+            think_time,
         }
     }
 
-    /// The `number`-th client of a run with many deletes: every second client deletes.
-    pub fn deleting(number: usize, think: Duration, draw: Draw) -> Self {
-        let client = Self::new(number, think, draw);
-        let habit = if number % 2 == 1 { Habit::Deleter } else { client.habit };
-        Self { habit, ..client }
+    /// Like [`Self::new`], but every second client is a deleter.
+    pub fn delete_heavy(number: usize, think_time: Duration, rng: Rng) -> Self {
+        let client = Self::new(number, think_time, rng);
+        let behavior = if number % 2 == 1 { Behavior::Deleter } else { client.behavior };
+        Self { behavior, ..client }
     }
 
-    pub fn shopper(number: usize, draw: Draw) -> Self {
-        Self { habit: Habit::Shopper, number, ..Self::new(number, SHOPPERS_PAUSE, draw) }
+    pub fn shopper(number: usize, rng: Rng) -> Self {
+        Self { behavior: Behavior::Shopper, number, ..Self::new(number, SHOPPER_THINK_TIME, rng) }
     }
 
-    /// The pause before the client's next call.
-    pub fn pause(&mut self) -> Duration {
-        self.draw.wait(self.think)
+    /// Samples the delay before the client's next call.
+    pub fn next_delay(&mut self) -> Duration {
+        self.rng.exponential(self.think_time)
     }
 
     /// The client's next call.
-    pub fn next(&mut self, layout: &Layout) -> Intent {
-        let intent = match self.again.take() {
-            Some(intent) => {
+    pub fn next(&mut self, layout: &Layout) -> PlannedCall {
+        let call = match self.retry.take() {
+            Some(call) => {
                 // `replicas` may have been lowered since the first attempt.
-                let is_possible = layout.properties(intent.key).fixed.n >= 3;
-                let quorum = if is_possible { intent.quorum } else { QuorumOptions::default() };
-                Intent { node: self.draw.index(layout.nodes.len()), quorum, ..intent }
+                let is_possible = layout.properties(call.key).fixed.n >= 3;
+                let quorum = if is_possible { call.quorum } else { QuorumOptions::default() };
+                PlannedCall { node: self.rng.index(layout.nodes.len()), quorum, ..call }
             }
-            None => self.fresh(layout),
+            None => self.new_call(layout),
         };
-        self.current = Some(intent.clone());
-        intent
+        self.current = Some(call.clone());
+        call
     }
 
-    fn fresh(&mut self, layout: &Layout) -> Intent {
-        let key = self.read.take().unwrap_or_else(|| self.any_key(layout));
-        let action = self.action(key);
-        if matches!(action, Action::Get) && self.habit != Habit::Reader {
-            self.read = Some(key);
+    fn new_call(&mut self, layout: &Layout) -> PlannedCall {
+        let key = self.last_read.take().unwrap_or_else(|| self.pick_key(layout));
+        let action = self.pick_action(key);
+        if matches!(action, Action::Get) && self.behavior != Behavior::Reader {
+            self.last_read = Some(key);
         }
         let timeouts = [100, 500, 1_000, 2_000, 2_000, 10_000];
-        Intent {
+        PlannedCall {
             key,
-            node: self.draw.index(layout.nodes.len()),
+            node: self.rng.index(layout.nodes.len()),
             action,
-            quorum: self.quorum(layout.replicas(key)),
-            timeout: Duration::from_millis(*self.draw.pick(&timeouts)),
+            quorum: self.pick_quorum(layout.replicas(key)),
+            timeout: Duration::from_millis(*self.rng.pick(&timeouts)),
         }
     }
 
-    fn any_key(&mut self, layout: &Layout) -> usize {
-        if self.habit == Habit::Shopper {
-            let key = self.draw.index(layout.keys.len());
-            let own = key / SHOPPERS * SHOPPERS + self.number;
-            let is_own = own < layout.keys.len() && self.draw.happens(Chance::percent(99));
-            return if is_own { own } else { key };
+    fn pick_key(&mut self, layout: &Layout) -> usize {
+        if self.behavior == Behavior::Shopper {
+            let key = self.rng.index(layout.keys.len());
+            let own_key = key / SHOPPERS * SHOPPERS + self.number;
+            let is_own = own_key < layout.keys.len() && self.rng.roll(Chance::percent(99));
+            return if is_own { own_key } else { key };
         }
-        let hot = layout.hot_keys.min(layout.keys.len());
-        if self.draw.happens(Chance::percent(50)) {
-            return self.draw.index(hot);
+        let hot_keys = layout.hot_keys.min(layout.keys.len());
+        if self.rng.roll(Chance::percent(50)) {
+            return self.rng.index(hot_keys);
         }
-        self.draw.index(layout.keys.len())
+        self.rng.index(layout.keys.len())
     }
 
-    fn action(&mut self, key: usize) -> Action {
-        let held = self.held.get(&key).cloned();
-        let begins = self.begins.take() == Some(key);
-        let dice = self.draw.below(100);
-        match (self.habit, held) {
-            (Habit::ReadModifyWrite | Habit::Shopper, Some(_)) => {
-                Action::Put { len: self.len(), held: self.held.remove(&key) }
+    fn pick_action(&mut self, key: usize) -> Action {
+        let saved = self.contexts.get(&key).cloned();
+        let is_new_cart = self.new_cart.take() == Some(key);
+        let roll = self.rng.below(100);
+        match (self.behavior, saved) {
+            (Behavior::ReadModifyWrite | Behavior::Shopper, Some(_)) => {
+                Action::Put { len: self.pick_len(), saved: self.contexts.remove(&key) }
             }
-            (Habit::Shopper, None) if begins => Action::Put { len: self.len(), held: None },
-            (Habit::Stale, Some(held)) if dice < 85 => {
-                Action::Put { len: self.len(), held: Some(held) }
+            (Behavior::Shopper, None) if is_new_cart => {
+                Action::Put { len: self.pick_len(), saved: None }
             }
-            (Habit::Deleter, Some(held)) if dice < 50 => Action::Delete(held),
-            (Habit::Deleter, _) if dice < 65 => Action::DeleteWhatIsRead,
-            (Habit::Deleter, _) if dice < 80 => Action::Put { len: self.len(), held: None },
-            (Habit::Blind, _) if dice < 90 => Action::Put { len: self.len(), held: None },
-            (Habit::Chained, held) if dice < 95 => Action::Put { len: self.len(), held },
+            (Behavior::Stale, Some(saved)) if roll < 85 => {
+                Action::Put { len: self.pick_len(), saved: Some(saved) }
+            }
+            (Behavior::Deleter, Some(saved)) if roll < 50 => Action::Delete(saved),
+            (Behavior::Deleter, _) if roll < 65 => Action::BlindDelete,
+            (Behavior::Deleter, _) if roll < 80 => {
+                Action::Put { len: self.pick_len(), saved: None }
+            }
+            (Behavior::Blind, _) if roll < 90 => Action::Put { len: self.pick_len(), saved: None },
+            (Behavior::Chained, saved) if roll < 95 => Action::Put { len: self.pick_len(), saved },
             _ => Action::Get,
         }
     }
 
-    /// Mostly small; now and then 1 MB.
-    fn len(&mut self) -> usize {
-        match self.draw.below(2_000) {
+    /// Picks a value size: usually small, occasionally 1 MiB.
+    fn pick_len(&mut self) -> usize {
+        match self.rng.below(2_000) {
             0 => 1 << 20,
             1..=100 => 0,
-            101..=200 => self.draw.between(1_000, 20_000) as usize,
-            _ => self.draw.between(1, 200) as usize,
+            101..=200 => self.rng.between(1_000, 20_000) as usize,
+            _ => self.rng.between(1, 200) as usize,
         }
     }
 
     /// Draws a quorum that `n` replicas can meet.
-    fn quorum(&mut self, n: u8) -> QuorumOptions {
-        let none = QuorumOptions::default();
-        if self.habit == Habit::Shopper || n < 3 || self.draw.happens(Chance::percent(50)) {
-            return none;
+    fn pick_quorum(&mut self, n: u8) -> QuorumOptions {
+        let default = QuorumOptions::default();
+        if self.behavior == Behavior::Shopper || n < 3 || self.rng.roll(Chance::percent(50)) {
+            return default;
         }
         let count = |number| Some(Level::Count(number));
         let strict = Some(QuorumMode::Strict);
         let choices = [
-            QuorumOptions { r: count(1), w: count(3), mode: strict, ..none },
-            QuorumOptions { r: count(3), w: count(1), mode: strict, ..none },
-            QuorumOptions { r: count(2), w: count(2), mode: strict, ..none },
-            QuorumOptions { r: count(3), w: count(3), dw: count(1), mode: strict, ..none },
-            QuorumOptions { r: count(1), w: count(1), ..none },
-            QuorumOptions { w: count(3), dw: count(2), pw: count(2), ..none },
-            QuorumOptions { pr: count(2), w: count(2), dw: count(1), ..none },
+            QuorumOptions { r: count(1), w: count(3), mode: strict, ..default },
+            QuorumOptions { r: count(3), w: count(1), mode: strict, ..default },
+            QuorumOptions { r: count(2), w: count(2), mode: strict, ..default },
+            QuorumOptions { r: count(3), w: count(3), dw: count(1), mode: strict, ..default },
+            QuorumOptions { r: count(1), w: count(1), ..default },
+            QuorumOptions { w: count(3), dw: count(2), pw: count(2), ..default },
+            QuorumOptions { pr: count(2), w: count(2), dw: count(1), ..default },
         ];
-        *self.draw.pick(&choices)
+        *self.rng.pick(&choices)
     }
 
-    /// Records the answer to a get.
-    pub fn got(&mut self, key: usize, held: Option<Held>) {
-        self.begins = held.is_none().then_some(key);
-        let old = self.habit == Habit::Stale && self.draw.happens(Chance::percent(70));
-        if let Some(held) = held
-            && !(old && self.held.contains_key(&key))
+    /// Records the response to a get.
+    pub fn on_read(&mut self, key: usize, saved: Option<SavedContext>) {
+        self.new_cart = saved.is_none().then_some(key);
+        let keeps_old = self.behavior == Behavior::Stale && self.rng.roll(Chance::percent(70));
+        if let Some(saved) = saved
+            && !(keeps_old && self.contexts.contains_key(&key))
         {
-            self.held.insert(key, held);
+            self.contexts.insert(key, saved);
         }
         self.current = None;
     }
 
     /// Records an acknowledged write. Some clients keep the reply's context.
-    pub fn wrote(&mut self, key: usize, held: Held) {
-        let keeps = match self.habit {
-            Habit::Chained => true,
-            Habit::Stale => false,
-            _ => self.draw.happens(Chance::percent(20)),
+    pub fn on_write(&mut self, key: usize, saved: SavedContext) {
+        let keeps_context = match self.behavior {
+            Behavior::Chained => true,
+            Behavior::Stale => false,
+            _ => self.rng.roll(Chance::percent(20)),
         };
-        if keeps {
-            self.held.insert(key, held);
+        if keeps_context {
+            self.contexts.insert(key, saved);
         }
         self.current = None;
     }
 
     /// Records a call that failed or has an unknown outcome. The client may repeat it through another
     /// node.
-    pub fn failed(&mut self) {
+    pub fn on_failure(&mut self) {
         let current = self.current.take();
-        if self.draw.happens(Chance::percent(50)) {
-            self.again = current;
+        if self.rng.roll(Chance::percent(50)) {
+            self.retry = current;
         }
     }
 }

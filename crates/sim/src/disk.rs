@@ -28,21 +28,21 @@ use stator_core::replica::key_index_rows;
 
 type Entries = [BTreeMap<Bytes, Bytes>; 3];
 
-/// The content of a node's disk, and the writes on their way there.
+/// The contents of a node's disk and its pending writes.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     visible: Entries,
     damaged: BTreeSet<(Keyspace, Bytes)>,
-    waiting: VecDeque<Waiting>,
-    unsynced: Vec<Unsynced>,
-    writer: Writer,
+    pending: VecDeque<PendingBatch>,
+    unsynced: Vec<UnsyncedBatch>,
+    writer: WriterState,
     /// The mark of the last commit; none if the disk keeps no marks.
     mark: Option<Mark>,
 }
 
-/// What the store writer is doing.
+/// The state of the store writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Writer {
+pub enum WriterState {
     /// Idle: takes the next batches at once.
     #[default]
     Idle,
@@ -51,18 +51,18 @@ pub enum Writer {
 }
 
 #[derive(Clone, Debug)]
-struct Waiting {
+struct PendingBatch {
     shard: u8,
     ticket: Ticket,
     batch: Batch,
 }
 
-/// A committed but unsynced batch, and what it replaced.
+/// A committed but unsynced batch, with its undo log.
 #[derive(Clone, Debug)]
-struct Unsynced {
+struct UnsyncedBatch {
     shard: u8,
     ticket: Ticket,
-    before: Vec<(Keyspace, Bytes, Option<Bytes>)>,
+    undo: Vec<(Keyspace, Bytes, Option<Bytes>)>,
 }
 
 /// A copy of the durable data at one moment.
@@ -71,14 +71,14 @@ pub struct Backup(Entries);
 
 /// How many unsynced batches survive a crash, and whether the next one was half written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct CrashPoint {
     /// The number of committed batches that survive, oldest first.
     pub survivors: usize,
-    /// Whether the cut falls inside the next batch.
+    /// Whether the next batch is partly written.
     pub torn: bool,
 }
 
-const fn place(keyspace: Keyspace) -> usize {
+const fn keyspace_index(keyspace: Keyspace) -> usize {
     match keyspace {
         Keyspace::Objects => 0,
         Keyspace::Hints => 1,
@@ -88,7 +88,7 @@ const fn place(keyspace: Keyspace) -> usize {
 
 impl Disk {
     /// Records a start of the node, as production does when it claims its store.
-    pub fn begin_run(&mut self, boot: BootNumber) {
+    pub fn record_boot(&mut self, boot: BootNumber) {
         let mut batch = Batch::new();
         RunHistory::load(self).expect("only objects are damaged").start_run(boot, &mut batch);
         self.write_now(batch);
@@ -102,45 +102,48 @@ impl Disk {
 
     /// Queues a batch for the writer.
     pub fn enqueue(&mut self, shard: u8, ticket: Ticket, batch: Batch) {
-        self.waiting.push_back(Waiting { shard, ticket, batch });
+        self.pending.push_back(PendingBatch { shard, ticket, batch });
     }
 
-    pub const fn writer(&self) -> Writer {
+    pub const fn writer(&self) -> WriterState {
         self.writer
     }
 
-    /// Whether the writer is idle although batches wait.
+    /// Whether the writer is idle and has pending batches.
     pub fn has_work(&self) -> bool {
-        self.writer == Writer::Idle && !self.waiting.is_empty()
+        self.writer == WriterState::Idle && !self.pending.is_empty()
     }
 
-    /// Whether everything handed over is durable.
+    /// Whether all submitted batches are durable.
     pub fn is_idle(&self) -> bool {
-        self.writer == Writer::Idle && self.waiting.is_empty()
+        self.writer == WriterState::Idle && self.pending.is_empty()
     }
 
     /// Starts to commit the waiting batches.
-    pub fn begin_commit(&mut self) {
-        self.writer = Writer::Committing;
+    pub fn start_commit(&mut self) {
+        self.writer = WriterState::Committing;
     }
 
     /// Commits all waiting batches, which makes them visible but not durable, and begins the sync.
     pub fn commit(&mut self) {
-        let (waiters, mut batches): (Vec<_>, Vec<_>) =
-            self.waiting.drain(..).map(|it| ((it.shard, it.ticket), it.batch)).unzip();
+        let (waiters, mut batches): (Vec<_>, Vec<_>) = self
+            .pending
+            .drain(..)
+            .map(|pending| ((pending.shard, pending.ticket), pending.batch))
+            .unzip();
         if let Some(mark) = &mut self.mark {
             mark.advance(&mut batches);
         }
         for ((shard, ticket), batch) in waiters.into_iter().zip(batches) {
-            let before = batch.into_ops().into_iter().map(|op| self.apply(op)).collect();
-            self.unsynced.push(Unsynced { shard, ticket, before });
+            let undo = batch.into_ops().into_iter().map(|op| self.apply(op)).collect();
+            self.unsynced.push(UnsyncedBatch { shard, ticket, undo });
         }
-        self.writer = Writer::Syncing;
+        self.writer = WriterState::Syncing;
     }
 
     /// Ends the sync: everything committed is durable. Returns the newest ticket of each shard.
     pub fn sync(&mut self) -> BTreeMap<u8, Ticket> {
-        self.writer = Writer::Idle;
+        self.writer = WriterState::Idle;
         let mut newest = BTreeMap::new();
         for batch in self.unsynced.drain(..) {
             newest.insert(batch.shard, batch.ticket);
@@ -165,71 +168,73 @@ impl Disk {
     }
 
     /// Simulates the death of the process. Returns how many batches are lost, including waiting ones.
-    pub fn crash(&mut self, cut: Cut) -> usize {
-        let lost = self.waiting.len() + self.unsynced.len().saturating_sub(cut.survivors);
-        self.waiting.clear();
-        while self.unsynced.len() > cut.survivors {
+    pub fn crash(&mut self, point: CrashPoint) -> usize {
+        let lost = self.pending.len() + self.unsynced.len().saturating_sub(point.survivors);
+        self.pending.clear();
+        while self.unsynced.len() > point.survivors {
             let batch = self.unsynced.pop().expect("it is longer than the survivors");
-            for (keyspace, key, before) in batch.before.into_iter().rev() {
-                let entries = &mut self.visible[place(keyspace)];
-                match before {
+            for (keyspace, key, old_value) in batch.undo.into_iter().rev() {
+                let entries = &mut self.visible[keyspace_index(keyspace)];
+                match old_value {
                     Some(value) => entries.insert(key, value),
                     None => entries.remove(&key),
                 };
             }
         }
         self.unsynced.clear();
-        self.writer = Writer::Idle;
+        self.writer = WriterState::Idle;
         lost
     }
 
     /// The value that a key would have after a crash that loses all unsynced batches.
     pub fn durable(&self, keyspace: Keyspace, key: &[u8]) -> Option<Bytes> {
-        let changes = self.unsynced.iter().flat_map(|batch| &batch.before);
-        let mut of_key = changes.filter(|(space, at, _)| *space == keyspace && at == key);
-        match of_key.next() {
-            Some((_, _, before)) => before.clone(),
-            None => self.visible[place(keyspace)].get(key).cloned(),
+        let changes = self.unsynced.iter().flat_map(|batch| &batch.undo);
+        let mut matches =
+            changes.filter(|(space, entry_key, _)| *space == keyspace && entry_key == key);
+        match matches.next() {
+            Some((_, _, old_value)) => old_value.clone(),
+            None => self.visible[keyspace_index(keyspace)].get(key).cloned(),
         }
     }
 
-    /// The value of a key according to the newest batch handed over.
+    /// Returns a key's latest value, including pending writes.
     pub fn latest(&self, keyspace: Keyspace, key: &[u8]) -> Option<&Bytes> {
-        let waiting =
-            self.waiting.iter().rev().flat_map(|waiting| waiting.batch.ops().iter().rev());
-        let newest = waiting.map(|op| match op {
+        let pending =
+            self.pending.iter().rev().flat_map(|pending| pending.batch.ops().iter().rev());
+        let newest = pending.map(|op| match op {
             WriteOp::Put { keyspace: space, key, value } => (*space, key, Some(value)),
             WriteOp::Delete { keyspace: space, key } => (*space, key, None),
         });
-        let mut of_key = newest.filter(|(space, at, _)| *space == keyspace && at[..] == *key);
-        match of_key.next() {
+        let mut matches =
+            newest.filter(|(space, entry_key, _)| *space == keyspace && entry_key[..] == *key);
+        match matches.next() {
             Some((_, _, value)) => value,
-            None => self.visible[place(keyspace)].get(key),
+            None => self.visible[keyspace_index(keyspace)].get(key),
         }
     }
 
-    /// Whether a range has any entries, on disk or on their way there.
+    /// Whether a range has any entries, including pending writes.
     pub fn has_any(&self, keyspace: Keyspace, range: &KeyRange) -> bool {
-        let waiting = self.waiting.iter().flat_map(|waiting| waiting.batch.ops());
-        let mut put = waiting.filter_map(|op| match op {
+        let pending = self.pending.iter().flat_map(|pending| pending.batch.ops());
+        let mut puts = pending.filter_map(|op| match op {
             WriteOp::Put { keyspace: space, key, .. } => Some((*space, key)),
             WriteOp::Delete { .. } => None,
         });
-        let from: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Included(&range.from), Bound::Unbounded);
-        let first = self.visible[place(keyspace)].range::<[u8], _>(from).next();
+        let bounds: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Included(&range.from), Bound::Unbounded);
+        let first = self.visible[keyspace_index(keyspace)].range::<[u8], _>(bounds).next();
         first.is_some_and(|(key, _)| range.contains(key))
-            || put.any(|(space, key)| space == keyspace && range.contains(key))
+            || puts.any(|(space, key)| space == keyspace && range.contains(key))
     }
 
     /// The keys of all rows that reads see.
     pub fn keys(&self, keyspace: Keyspace) -> impl Iterator<Item = &Bytes> {
-        self.visible[place(keyspace)].keys()
+        self.visible[keyspace_index(keyspace)].keys()
     }
 
     /// A copy of what would survive a crash that loses all unsynced batches.
     pub fn backup(&self) -> Backup {
         let mut durable = self.clone();
-        durable.crash(Cut { survivors: 0, torn: false });
+        durable.crash(CrashPoint { survivors: 0, torn: false });
         Backup(durable.visible)
     }
 
@@ -246,8 +251,9 @@ impl Disk {
     /// Removes all objects in a range, including damaged ones; only while the node is down. Like a salvage, it also
     /// removes the indexes of keys.
     pub fn drop_objects(&mut self, range: &KeyRange) {
-        self.visible[place(Keyspace::Objects)].retain(|key, _| !range.contains(key));
-        self.visible[place(Keyspace::Meta)].retain(|key, _| !key_index_rows().contains(key));
+        self.visible[keyspace_index(Keyspace::Objects)].retain(|key, _| !range.contains(key));
+        self.visible[keyspace_index(Keyspace::Meta)]
+            .retain(|key, _| !key_index_rows().contains(key));
         self.damaged.retain(|(space, key)| *space != Keyspace::Objects || !range.contains(key));
     }
 
@@ -255,15 +261,15 @@ impl Disk {
     ///
     /// Returns the object's key in the store; none if there is no object, or if it is damaged already.
     pub fn corrupt(&mut self, nth: usize) -> Option<Bytes> {
-        let objects = &self.visible[place(Keyspace::Objects)];
+        let objects = &self.visible[keyspace_index(Keyspace::Objects)];
         let key = objects.keys().nth(nth.checked_rem(objects.len())?)?.clone();
         self.damaged.insert((Keyspace::Objects, key.clone())).then_some(key)
     }
 
     /// Damages the stored bytes of this object, if it exists undamaged.
-    pub fn corrupt_at(&mut self, at: &Bytes) -> bool {
-        let is_there = self.visible[place(Keyspace::Objects)].contains_key(at);
-        is_there && self.damaged.insert((Keyspace::Objects, at.clone()))
+    pub fn corrupt_key(&mut self, key: &Bytes) -> bool {
+        let exists = self.visible[keyspace_index(Keyspace::Objects)].contains_key(key);
+        exists && self.damaged.insert((Keyspace::Objects, key.clone()))
     }
 
     fn apply(&mut self, op: WriteOp) -> (Keyspace, Bytes, Option<Bytes>) {
@@ -274,12 +280,12 @@ impl Disk {
         if !self.damaged.is_empty() {
             self.damaged.remove(&(keyspace, key.clone()));
         }
-        let entries = &mut self.visible[place(keyspace)];
-        let before = match value {
+        let entries = &mut self.visible[keyspace_index(keyspace)];
+        let old_value = match value {
             Some(value) => entries.insert(key.clone(), value),
             None => entries.remove(&key),
         };
-        (keyspace, key, before)
+        (keyspace, key, old_value)
     }
 
     fn check(&self, keyspace: Keyspace, key: &Bytes) -> Result<(), StoreError> {
@@ -293,7 +299,7 @@ impl Disk {
 
 impl ReadStore for Disk {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let Some((key, value)) = self.visible[place(keyspace)].get_key_value(key) else {
+        let Some((key, value)) = self.visible[keyspace_index(keyspace)].get_key_value(key) else {
             return Ok(None);
         };
         self.check(keyspace, key)?;
@@ -306,16 +312,16 @@ impl ReadStore for Disk {
         range: &KeyRange,
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError> {
-        let from: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Included(&range.from), Bound::Unbounded);
-        let found = self.visible[place(keyspace)]
-            .range::<[u8], _>(from)
+        let bounds: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Included(&range.from), Bound::Unbounded);
+        let items = self.visible[keyspace_index(keyspace)]
+            .range::<[u8], _>(bounds)
             .take_while(|(key, _)| range.contains(key))
             .take(limit)
             .map(|(key, value)| {
                 let value = self.check(keyspace, key).map(|()| value.clone());
                 ScanItem { key: key.clone(), value }
             });
-        Ok(found.collect())
+        Ok(items.collect())
     }
 }
 

@@ -19,18 +19,18 @@ use crate::payload::CallId;
 use stator_core::identity::NodeId;
 use stator_core::ring::StagedChange;
 
-/// A node's process: the node, and which of its starts. Events for one process never reach a later one.
+/// One incarnation of a node. Events for a process never reach a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
     /// The index of the node.
     pub node: usize,
-    /// The number of the start.
+    /// The node's boot number.
     pub boot: u64,
 }
 
 /// An operator's action at some node.
 #[derive(Clone, Debug)]
-pub enum Act {
+pub enum OperatorAction {
     Stage {
         node: NodeId,
         change: StagedChange,
@@ -39,12 +39,12 @@ pub enum Act {
     Commit,
     /// Discards the staged changes.
     Discard,
-    /// Continues without a majority that is gone for ever.
+    /// Forces recovery after a majority is permanently lost.
     Recover,
     /// Stops a node that has left.
-    StopWhoLeft(usize),
-    /// Makes sure that the cluster waits for no node that will not return.
-    TidyUp,
+    StopDeparted(usize),
+    /// Ensures that the cluster isn't waiting for a node that will never return.
+    CleanUp,
     /// Creates, changes or removes a user.
     ChangeUsers,
     /// Drops a bucket, or makes a database strong.
@@ -53,16 +53,16 @@ pub enum Act {
 
 #[derive(Debug)]
 pub enum Event {
-    /// A shard takes a turn.
-    Turn {
-        at: Process,
+    /// A shard processes an input.
+    Step {
+        process: Process,
         shard: u8,
         input: Box<Input>,
         /// The process that sent the input, if it is a frame.
         from: Option<Process>,
     },
     /// A client's next call is due.
-    Think(usize),
+    NextCall(usize),
     /// A call reaches its node.
     Arrive {
         call: CallId,
@@ -70,49 +70,49 @@ pub enum Event {
         node: usize,
         request: Box<ClientRequest>,
     },
-    /// An answer reaches its client.
-    Answer(CallId, Box<ClientResult>),
+    /// A response reaches its client.
+    Response(CallId, Box<ClientResult>),
     /// The client's connection breaks.
     ConnectionLost(CallId),
     /// The client stops waiting.
-    Patience(CallId),
+    ClientTimeout(CallId),
     /// The store writer has committed.
     Committed(Process),
     /// The store writer has synced.
     Synced(Process),
     /// A client's next call for a strong key is due.
-    StrongThink(usize),
-    /// An answer about a strong key reaches its client.
-    StrongAnswer(u64, Box<ClientResult>),
-    /// A client stops waiting for an answer about a strong key.
-    StrongPatience(u64),
+    NextStrongCall(usize),
+    /// A response for a strong key reaches its client.
+    StrongResponse(u64, Box<ClientResult>),
+    /// A client's request for a strong key times out.
+    StrongTimeout(u64),
     /// A client of typed objects makes its next call.
-    TypedThink(usize),
+    NextTypedCall(usize),
     /// A client sends its next Redis command.
-    CommandThink(usize),
-    /// A client of buckets that are dropped makes its next call.
-    LifecycleThink(usize),
+    NextCommand(usize),
+    /// A client of the bucket lifecycle workload makes its next call.
+    NextLifecycleCall(usize),
     /// A client creates a session that will expire.
-    BeginSession,
-    /// The sleep of a task is over.
-    TaskWakes(u64),
-    /// A task's client waits no longer for this request.
+    StartSession,
+    /// A sleeping task wakes up.
+    WakeTask(u64),
+    /// A task's request times out.
     TaskTimeout(u64),
     /// The next step of a backup is due.
-    BackUp,
-    /// The next step of a consumer of the change feed is due.
+    BackupStep,
+    /// A change feed consumer takes its next step.
     Consume(usize),
     /// A node checks its connection to a peer.
     CheckLink(Direction),
-    /// A node's failure detector judges a peer.
+    /// A node's failure detector evaluates a peer.
     Detect(Direction),
-    /// A fault strikes, and will strike again.
-    Strike(FaultKind),
+    /// A recurring fault is injected.
+    InjectFault(FaultKind),
     /// A direction of the network is cut.
     Cut(Direction, Instant),
     /// A suspended process continues, or a slow one recovers its speed.
     Recover(usize),
-    /// A process dies, and its store is put back to the snapshot that was taken while it ran.
+    /// A process dies, and its store is rolled back to a snapshot taken while it ran.
     RollBack(Process),
     /// A node stops cleanly, once it has nothing unsynced.
     Stop(Process),
@@ -124,90 +124,106 @@ pub enum Event {
         to: Process,
         message: Box<MembershipMessage>,
     },
-    /// What a membership machine has saved is on disk.
+    /// A membership save becomes durable.
     Saved(Process, SaveId),
     /// A membership machine's timer fires.
     Tick(Process, Instant),
-    Operate(Act),
+    Operate(OperatorAction),
 }
 
 impl Event {
-    /// A turn that no peer's frame causes.
-    pub fn turn(at: Process, shard: u8, input: Input) -> Self {
-        Self::Turn { at, shard, input: Box::new(input), from: None }
+    /// Creates a step event for a local input, as opposed to a peer's frame.
+    pub fn step(process: Process, shard: u8, input: Input) -> Self {
+        Self::Step { process, shard, input: Box::new(input), from: None }
     }
 }
 
 /// Displays an event in one short line, without the bytes of values.
 #[derive(Debug)]
-pub struct Line<'a>(pub &'a Event);
+pub struct DisplayEvent<'a>(pub &'a Event);
 
-impl fmt::Display for Line<'_> {
+impl fmt::Display for DisplayEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Event::Turn { at, shard, input, from } => {
-                write!(f, "n{}.{}/{shard} ", at.node + 1, at.boot)?;
+            Event::Step { process, shard, input, from } => {
+                write!(f, "n{}.{}/{shard} ", process.node + 1, process.boot)?;
                 if let Some(from) = from {
                     write!(f, "from n{}.{} ", from.node + 1, from.boot)?;
                 }
-                show_input(input, f)
+                fmt_input(input, f)
             }
             Event::Arrive { call, node, request } => {
                 write!(f, "call #{} reaches n{}: ", call.0, node + 1)?;
-                show_operation(&request.operation, f)
+                fmt_operation(&request.operation, f)
             }
-            Event::Answer(call, reply) => {
+            Event::Response(call, response) => {
                 write!(f, "call #{} is answered: ", call.0)?;
-                show_reply(reply, f)
+                fmt_result(response, f)
             }
-            Event::Think(client) => write!(f, "client {client} goes on"),
-            Event::StrongThink(client) => write!(f, "client {client} of strong keys goes on"),
-            Event::StrongAnswer(number, reply) => {
+            Event::NextCall(client) => write!(f, "client {client} goes on"),
+            Event::NextStrongCall(client) => write!(f, "client {client} of strong keys goes on"),
+            Event::StrongResponse(number, response) => {
                 write!(f, "request {number} is answered: ")?;
-                show_reply(reply, f)
+                fmt_result(response, f)
             }
-            Event::StrongPatience(number) => write!(f, "request {number} is waited for no longer"),
+            Event::StrongTimeout(number) => write!(f, "request {number} is waited for no longer"),
             Event::ConnectionLost(call) => write!(f, "call #{} loses its connection", call.0),
-            Event::Patience(call) => write!(f, "call #{} is waited for no longer", call.0),
-            Event::Committed(at) => write!(f, "n{}.{} has committed", at.node + 1, at.boot),
-            Event::Synced(at) => write!(f, "n{}.{} has synced", at.node + 1, at.boot),
-            Event::CheckLink(way) => write!(f, "n{} looks at n{}", way.from + 1, way.to + 1),
-            Event::Detect(way) => write!(f, "n{} judges n{}", way.from + 1, way.to + 1),
-            Event::Strike(kind) => write!(f, "fault {}", name_of(kind)),
-            Event::Cut(way, until) => {
-                write!(f, "n{} to n{} is cut until {}", way.from + 1, way.to + 1, Clock(*until))
+            Event::ClientTimeout(call) => write!(f, "call #{} is waited for no longer", call.0),
+            Event::Committed(process) => {
+                write!(f, "n{}.{} has committed", process.node + 1, process.boot)
+            }
+            Event::Synced(process) => {
+                write!(f, "n{}.{} has synced", process.node + 1, process.boot)
+            }
+            Event::CheckLink(direction) => {
+                write!(f, "n{} looks at n{}", direction.from + 1, direction.to + 1)
+            }
+            Event::Detect(direction) => {
+                write!(f, "n{} judges n{}", direction.from + 1, direction.to + 1)
+            }
+            Event::InjectFault(kind) => write!(f, "fault {}", name_of(kind)),
+            Event::Cut(direction, until) => {
+                write!(
+                    f,
+                    "n{} to n{} is cut until {}",
+                    direction.from + 1,
+                    direction.to + 1,
+                    DisplayTime(*until)
+                )
             }
             Event::Recover(node) => write!(f, "n{} recovers", node + 1),
-            Event::RollBack(at) => {
-                write!(f, "n{}.{} is put back to a snapshot", at.node + 1, at.boot)
+            Event::RollBack(process) => {
+                write!(f, "n{}.{} is put back to a snapshot", process.node + 1, process.boot)
             }
-            Event::Stop(at) => write!(f, "n{}.{} stops", at.node + 1, at.boot),
+            Event::Stop(process) => write!(f, "n{}.{} stops", process.node + 1, process.boot),
             Event::Start(node) => write!(f, "n{} is started", node + 1),
             Event::Gossip { from, to, message } => {
                 write!(f, "n{}.{} from n{}.{} ", to.node + 1, to.boot, from.node + 1, from.boot)?;
-                write!(f, "{}", Kind(message))
+                write!(f, "{}", DisplayGossip(message))
             }
-            Event::Saved(at, id) => write!(f, "n{}.{} has saved {}", at.node + 1, at.boot, id.0),
-            Event::Tick(at, _) => write!(f, "n{}.{} is woken", at.node + 1, at.boot),
-            Event::Operate(act) => write!(f, "an operator: {act:?}"),
-            Event::TypedThink(client) => write!(f, "client {client} of typed objects goes on"),
-            Event::BeginSession => write!(f, "a session begins"),
-            Event::LifecycleThink(client) => {
+            Event::Saved(process, id) => {
+                write!(f, "n{}.{} has saved {}", process.node + 1, process.boot, id.0)
+            }
+            Event::Tick(process, _) => write!(f, "n{}.{} is woken", process.node + 1, process.boot),
+            Event::Operate(action) => write!(f, "an operator: {action:?}"),
+            Event::NextTypedCall(client) => write!(f, "client {client} of typed objects goes on"),
+            Event::StartSession => write!(f, "a session begins"),
+            Event::NextLifecycleCall(client) => {
                 write!(f, "client {client} of dropped buckets goes on")
             }
-            Event::CommandThink(client) => write!(f, "client {client} of Redis goes on"),
-            Event::TaskWakes(wait) => write!(f, "the sleep {wait:x} ends"),
+            Event::NextCommand(client) => write!(f, "client {client} of Redis goes on"),
+            Event::WakeTask(wait) => write!(f, "the sleep {wait:x} ends"),
             Event::TaskTimeout(wait) => write!(f, "the wait for request {wait:x} ends"),
             Event::Consume(consumer) => write!(f, "consumer {consumer} goes on"),
-            Event::BackUp => write!(f, "a backup goes on"),
+            Event::BackupStep => write!(f, "a backup goes on"),
         }
     }
 }
 
-/// Displays the kind of a membership message, and what it says about rings.
-struct Kind<'a>(&'a MembershipMessage);
+/// Displays a membership message's kind and ring information.
+struct DisplayGossip<'a>(&'a MembershipMessage);
 
-impl fmt::Display for Kind<'_> {
+impl fmt::Display for DisplayGossip<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             MembershipMessage::Heartbeat { sequence, .. } => write!(f, "heartbeat {sequence}"),
@@ -215,9 +231,9 @@ impl fmt::Display for Kind<'_> {
             MembershipMessage::Digest(digest) => write!(f, "digest, ring {:?}", digest.ring),
             MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. } => {
                 let ring = facts.ring.as_ref().map(|ring| ring.version);
-                let said = facts.nodes.iter().map(|(node, fact)| (node, fact.version.sequence));
-                let said: Vec<_> = said.collect();
-                write!(f, "facts: ring {ring:?}, {:?}, of {said:?}", facts.change.settled)
+                let versions = facts.nodes.iter().map(|(node, fact)| (node, fact.version.sequence));
+                let versions: Vec<_> = versions.collect();
+                write!(f, "facts: ring {ring:?}, {:?}, of {versions:?}", facts.change.settled)
             }
             MembershipMessage::PushAck { number } => write!(f, "has what push {number} told"),
             MembershipMessage::Register { base, message } => {
@@ -231,49 +247,55 @@ impl fmt::Display for Kind<'_> {
 
 /// Displays simulated time in seconds.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock(pub Instant);
+pub struct DisplayTime(pub Instant);
 
-impl fmt::Display for Clock {
+impl fmt::Display for DisplayTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let micros = self.0.as_micros();
         write!(f, "{}.{:06}", micros / 1_000_000, micros % 1_000_000)
     }
 }
 
-fn show_input(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn fmt_input(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match input {
-        Input::Client(request) => show_operation(&request.operation, f),
-        Input::Peer { message, .. } => show_message(message, f),
+        Input::Client(request) => fmt_operation(&request.operation, f),
+        Input::Peer { message, .. } => fmt_message(message, f),
         Input::NotSent { to, message } => {
             write!(f, "not sent to {to}: ")?;
-            show_message(message, f)
+            fmt_message(message, f)
         }
         Input::View(view) => write!(f, "suspects {:?}", view.suspected),
         other => write!(f, "{other:?}"),
     }
 }
 
-fn show_operation(operation: &Operation, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn fmt_operation(operation: &Operation, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match operation {
-        Operation::Get { key, quorum, .. } => write!(f, "get {} {}", Short(key), Quorum(quorum)),
-        Operation::Delete { key, quorum } => write!(f, "delete {} {}", Short(key), Quorum(quorum)),
-        Operation::Keys(order) => write!(f, "keys of {} after {:?}", order.node, order.after),
-        Operation::Changes(order) => write!(f, "changes of {} after {:?}", order.node, order.after),
-        Operation::List(order) => write!(f, "list {:?}", order.partition),
-        Operation::Strong(order) => write!(f, "{} {:?}", Short(&order.key), order.work),
-        Operation::Put(order) => {
-            let context = if order.context.is_some() { "with" } else { "without" };
-            let quorum = Quorum(&order.quorum);
-            write!(f, "put {} {context} a context {quorum}", Short(&order.key))
+        Operation::Get { key, quorum, .. } => {
+            write!(f, "get {} {}", DisplayKey(key), DisplayQuorum(quorum))
+        }
+        Operation::Delete { key, quorum } => {
+            write!(f, "delete {} {}", DisplayKey(key), DisplayQuorum(quorum))
+        }
+        Operation::Keys(request) => write!(f, "keys of {} after {:?}", request.node, request.after),
+        Operation::Changes(request) => {
+            write!(f, "changes of {} after {:?}", request.node, request.after)
+        }
+        Operation::List(request) => write!(f, "list {:?}", request.partition),
+        Operation::Strong(request) => write!(f, "{} {:?}", DisplayKey(&request.key), request.work),
+        Operation::Put(request) => {
+            let context = if request.context.is_some() { "with" } else { "without" };
+            let quorum = DisplayQuorum(&request.quorum);
+            write!(f, "put {} {context} a context {quorum}", DisplayKey(&request.key))
         }
     }
 }
 
-/// Displays a key, cut if it is long.
+/// Displays a key, truncated if it is long.
 #[derive(Clone, Copy, Debug)]
-pub struct Short<'a>(pub &'a ObjectKey);
+pub struct DisplayKey<'a>(pub &'a ObjectKey);
 
-impl fmt::Display for Short<'_> {
+impl fmt::Display for DisplayKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.key().as_bytes().len() < 60 {
             return write!(f, "{}", self.0);
@@ -282,19 +304,24 @@ impl fmt::Display for Short<'_> {
     }
 }
 
-struct Quorum<'a>(&'a stator_core::quorum::QuorumOptions);
+struct DisplayQuorum<'a>(&'a stator_core::quorum::QuorumOptions);
 
-impl fmt::Display for Quorum<'_> {
+impl fmt::Display for DisplayQuorum<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let asked = self.0;
-        let levels =
-            [("r", asked.r), ("pr", asked.pr), ("w", asked.w), ("pw", asked.pw), ("dw", asked.dw)];
+        let quorum = self.0;
+        let levels = [
+            ("r", quorum.r),
+            ("pr", quorum.pr),
+            ("w", quorum.w),
+            ("pw", quorum.pw),
+            ("dw", quorum.dw),
+        ];
         for (name, level) in levels {
             if let Some(level) = level {
                 write!(f, "{name}={level} ")?;
             }
         }
-        match asked.mode {
+        match quorum.mode {
             Some(mode) => write!(f, "{mode:?}"),
             None => Ok(()),
         }
@@ -302,64 +329,72 @@ impl fmt::Display for Quorum<'_> {
 }
 
 /// Writes a short form of a frame.
-pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+pub(crate) fn fmt_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match message {
         ShardMessage::Replicate { request, key, state, .. } => {
-            let (key, state) = (Short(key), Print(state.as_bytes()));
+            let (key, state) = (DisplayKey(key), DisplayFingerprint(state.as_bytes()));
             write!(f, "Replicate {:x} {key} {state}", request.to_bits())
         }
         ShardMessage::Replicated { request, stage, .. } => match stage {
             Ok(AckStage::Durable) => write!(f, "Replicated {:x} durably", request.to_bits()),
             Ok(AckStage::Received) => write!(f, "Replicated {:x} in memory", request.to_bits()),
-            Err(why) => write!(f, "Replicated {:x} refused: {why:?}", request.to_bits()),
+            Err(reason) => write!(f, "Replicated {:x} refused: {reason:?}", request.to_bits()),
         },
         ShardMessage::Read { request, key, kind, .. } => {
-            write!(f, "Read {:x} {} {kind:?}", request.to_bits(), Short(key))
+            write!(f, "Read {:x} {} {kind:?}", request.to_bits(), DisplayKey(key))
         }
-        ShardMessage::ReadResponse { request, response: answer, .. } => {
+        ShardMessage::ReadResponse { request, response, .. } => {
             write!(f, "ReadAnswered {:x} ", request.to_bits())?;
-            match answer {
-                ReadResponse::State(Some(state)) => write!(f, "{}", Print(state.as_bytes())),
+            match response {
+                ReadResponse::State(Some(state)) => {
+                    write!(f, "{}", DisplayFingerprint(state.as_bytes()))
+                }
                 other => write!(f, "{other:?}"),
             }
         }
-        ShardMessage::ForwardPut { request, body: asked, remaining, .. } => {
-            let key = Short(&asked.key);
+        ShardMessage::ForwardPut { request, body, remaining, .. } => {
+            let key = DisplayKey(&body.key);
             write!(f, "ForwardPut {:x} {key} {remaining:?} left", request.to_bits())
         }
         ShardMessage::PutResponse { request, result } => {
             write!(f, "PutAnswered {:x} ", request.to_bits())?;
             match result {
-                Ok(reply) => write!(f, "{:?}", reply.replicas),
+                Ok(response) => write!(f, "{:?}", response.replicas),
                 Err(error) => write!(f, "{error}"),
             }
         }
-        ShardMessage::Paxos { request, number, key, body: question, .. } => {
-            write!(f, "AskStrong {:x}.{number} {} ", request.to_bits(), Short(key))?;
-            match &**question {
+        ShardMessage::Paxos { request, number, key, body, .. } => {
+            write!(f, "AskStrong {:x}.{number} {} ", request.to_bits(), DisplayKey(key))?;
+            match &**body {
                 PaxosRequest::Accept { state, next } => {
-                    write!(f, "Accept {}, {next:?}", Strong(&state.decode().unwrap_or_default()))
+                    write!(
+                        f,
+                        "Accept {}, {next:?}",
+                        DisplayStrong(&state.decode().unwrap_or_default())
+                    )
                 }
                 PaxosRequest::Copy(state) => {
-                    write!(f, "Copy {}", Strong(&state.decode().unwrap_or_default()))
+                    write!(f, "Copy {}", DisplayStrong(&state.decode().unwrap_or_default()))
                 }
                 other => write!(f, "{other:?}"),
             }
         }
-        ShardMessage::PaxosResponse { request, number, response: answer, .. } => {
+        ShardMessage::PaxosResponse { request, number, response, .. } => {
             write!(f, "StrongAnswered {:x}.{number} ", request.to_bits())?;
-            match &**answer {
+            match &**response {
                 Ok(PaxosResponse::State { state, is_durable: true }) => {
-                    write!(f, "{}", Strong(state))
+                    write!(f, "{}", DisplayStrong(state))
                 }
-                Ok(PaxosResponse::State { state, .. }) => write!(f, "{} in memory", Strong(state)),
+                Ok(PaxosResponse::State { state, .. }) => {
+                    write!(f, "{} in memory", DisplayStrong(state))
+                }
                 other => write!(f, "{other:?}"),
             }
         }
         ShardMessage::StrongResponse { request, result } => {
             write!(f, "StrongReplied {:x} ", request.to_bits())?;
             match &**result {
-                Ok(reply) => show_strong(reply, f),
+                Ok(response) => fmt_strong_response(response, f),
                 Err(error) => write!(f, "{error}"),
             }
         }
@@ -367,32 +402,32 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
     }
 }
 
-fn show_strong(reply: &StrongOutcome, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    match reply {
-        StrongOutcome::State(state) => write!(f, "{}", Strong(state)),
-        StrongOutcome::Refused(why, state) => write!(f, "{why:?}: {}", Strong(state)),
-        StrongOutcome::Duplicate { .. } => write!(f, "{reply:?}"),
+fn fmt_strong_response(response: &StrongOutcome, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match response {
+        StrongOutcome::State(state) => write!(f, "{}", DisplayStrong(state)),
+        StrongOutcome::Refused(reason, state) => write!(f, "{reason:?}: {}", DisplayStrong(state)),
+        StrongOutcome::Duplicate { .. } => write!(f, "{response:?}"),
     }
 }
 
-fn show_reply(reply: &ClientResult, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    match reply {
-        Ok(Response::Get(got)) => {
-            write!(f, "{} versions, digest {}", got.state.siblings().len(), got.digest)
+fn fmt_result(result: &ClientResult, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match result {
+        Ok(Response::Get(response)) => {
+            write!(f, "{} versions, digest {}", response.state.siblings().len(), response.digest)
         }
-        Ok(Response::Put(reply)) => write!(f, "{:?}", reply.replicas),
+        Ok(Response::Put(response)) => write!(f, "{:?}", response.replicas),
         Ok(Response::Keys(page)) => write!(f, "{} keys in order", page.entries.len()),
         Ok(Response::Changes(page)) => write!(f, "{} changes", page.entries.len()),
         Ok(Response::List(page)) => write!(f, "{} keys", page.entries.len()),
-        Ok(Response::Strong(done)) => show_strong(&done.outcome, f),
+        Ok(Response::Strong(response)) => fmt_strong_response(&response.outcome, f),
         Err(error) => write!(f, "{error}"),
     }
 }
 
-/// Displays a strong key's state without its value and all but the last of the writes that it remembers.
-struct Strong<'a>(&'a StrongState);
+/// Displays a strong key's state, omitting the value and all recent writes but the last.
+struct DisplayStrong<'a>(&'a StrongState);
 
-impl fmt::Display for Strong<'_> {
+impl fmt::Display for DisplayStrong<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let StrongState { ballot, version, fence, recent, .. } = self.0;
         let (writes, last) = (recent.len(), recent.last().map(|write| write.id));
@@ -402,14 +437,14 @@ impl fmt::Display for Strong<'_> {
 
 /// Displays the fingerprint of an encoded state: its length, and a hash of it, or of both ends if it is
 /// long.
-struct Print<'a>(&'a [u8]);
+struct DisplayFingerprint<'a>(&'a [u8]);
 
-impl fmt::Display for Print<'_> {
+impl fmt::Display for DisplayFingerprint<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes = self.0;
-        let ends = bytes.len().min(512);
+        let sample_len = bytes.len().min(512);
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&bytes[..ends]).update(&bytes[bytes.len() - ends..]);
+        hasher.update(&bytes[..sample_len]).update(&bytes[bytes.len() - sample_len..]);
         let hash = hasher.finalize();
         write!(f, "{}B:{}", bytes.len(), &hash.to_hex()[..12])
     }

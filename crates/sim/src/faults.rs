@@ -1,4 +1,4 @@
-//! The faults of a run: which ones there are, how strong they are, and how often each was injected.
+//! The faults of a run: which are enabled, at what rates, and how often each was injected.
 //!
 //! Swarm testing: every seed draws its own subset of the faults and the strength of each, so that some
 //! runs have a single fault and others many together. The adversary has a limit: between two times at
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::draw::{Chance, Draw};
-use crate::pace::Pressure;
+use crate::rng::{Chance, Rng};
+use crate::tuning::RoundFaults;
 
-/// The name of a value on the command line and in reports, such as that of a fault.
+/// Returns the name of an enum value, such as a fault, on the command line and in reports.
 pub fn name_of(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("no value is hidden").get_name().to_owned()
 }
@@ -36,7 +36,7 @@ pub enum FaultKind {
     PartialPartition,
     /// A node's frames to some others are lost, while theirs arrive.
     OneWayPartition,
-    /// The connection of two nodes breaks and recovers, again and again.
+    /// The connection between two nodes repeatedly breaks and recovers.
     Flapping,
     /// A node answers slowly for a while.
     SlowNode,
@@ -46,7 +46,7 @@ pub enum FaultKind {
     Crash,
     /// A node dies between the commit of a batch and its sync.
     CrashBeforeSync,
-    /// A node dies in the middle of a turn, when only some of its effects were carried out.
+    /// A node dies in the middle of a step, after executing only some of its effects.
     CrashInTurn,
     /// All nodes die at once.
     PowerFailure,
@@ -54,11 +54,11 @@ pub enum FaultKind {
     LostTail,
     /// A crash leaves half of a batch behind.
     TornTail,
-    /// A disk takes long for commits and syncs.
+    /// A disk is slow to commit and sync.
     SlowDisk,
     /// Wall clocks differ from node to node.
     ClockSkew,
-    /// A wall clock jumps, either way.
+    /// A wall clock jumps forward or backward.
     ClockJump,
     /// A node considers a healthy peer dead.
     FalseSuspicion,
@@ -80,9 +80,9 @@ pub enum FaultKind {
     LateDouble,
     /// A node dies in the middle of a collection round, and may lose its store as well.
     CrashInRound,
-    /// A node dies, and its store is put back to a snapshot of the same run.
+    /// A node dies, and its store is rolled back to a snapshot from the same run.
     Rollback,
-    /// A node's disk answers nothing for a while, and its shards wait for it. Its connections and heartbeats work.
+    /// A node's disk hangs for a while, blocking its shards. Its connections and heartbeats keep working.
     HungDisk,
     /// The wall clock of one member is a year ahead for a while.
     WrongClock,
@@ -93,29 +93,30 @@ impl FaultKind {
         Self::value_variants().iter().copied()
     }
 
-    /// Whether the fault exists only in the life with operators.
-    pub const fn comes_with_operators(self) -> bool {
+    /// Whether the fault occurs only in lives that have operators.
+    pub const fn needs_operators(self) -> bool {
         matches!(self, Self::RingChange | Self::WrongClock)
     }
 
-    /// Whether the fault was added later and is drawn separately, so that stored seeds still draw what
-    /// they drew.
-    const fn draws_apart(self) -> bool {
+    /// Whether the fault is drawn from a separate generator, so that it doesn't change the runs of stored
+    /// seeds.
+    const fn uses_separate_rng(self) -> bool {
         matches!(self, Self::DamagedBlock | Self::Rollback | Self::HungDisk | Self::WrongClock)
     }
 
     /// Whether the fault damages a part of the stored data. Only the life `all` has such faults while rings change.
-    pub const fn damages(self) -> bool {
+    pub const fn damages_data(self) -> bool {
         matches!(self, Self::OldBackup | Self::CorruptObject | Self::DamagedBlock | Self::Rollback)
     }
 
-    /// Whether the fault depends on the pace of collection and is not drawn by itself.
-    const fn comes_with_rounds(self) -> bool {
+    /// Whether the fault targets collection rounds. The run's tuning enables such faults, not an individual
+    /// draw.
+    const fn targets_rounds(self) -> bool {
         matches!(self, Self::LateDouble | Self::CrashInRound)
     }
 
-    /// The mean time between two strikes in a cluster with this fault; none if the fault happens to
-    /// frames or disks, or during crashes.
+    /// The mean time between injections in a cluster, or `None` for faults that apply per frame, disk or
+    /// crash.
     const fn mean_interval(self) -> Option<Duration> {
         let seconds = match self {
             Self::FalseSuspicion | Self::CorruptObject => 15,
@@ -137,13 +138,13 @@ impl FaultKind {
     }
 }
 
-/// What may happen to a frame by chance.
+/// The delays and fault probabilities of frames.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct NetworkFaults {
     /// The shortest delay of a frame.
-    pub delay_least: Duration,
-    /// The longest usual delay of a frame.
-    pub delay_most: Duration,
+    pub min_delay: Duration,
+    /// The maximum delay of a frame without faults.
+    pub max_delay: Duration,
     /// The chance that a frame is far slower.
     pub heavy_tail: Chance,
     /// The chance that a frame is lost.
@@ -153,116 +154,117 @@ pub struct Weather {
     /// The chance that later frames overtake a frame.
     pub reordering: Chance,
     /// The chance that a frame with a state arrives a second time long afterwards.
-    pub late_double: Chance,
+    pub late_duplicate: Chance,
 }
 
-impl Weather {
-    const CALM: Self = Self {
-        delay_least: Duration::from_micros(100),
-        delay_most: Duration::from_millis(1),
+impl NetworkFaults {
+    const NONE: Self = Self {
+        min_delay: Duration::from_micros(100),
+        max_delay: Duration::from_millis(1),
         heavy_tail: Chance::NEVER,
         loss: Chance::NEVER,
         duplication: Chance::NEVER,
         reordering: Chance::NEVER,
-        late_double: Chance::NEVER,
+        late_duplicate: Chance::NEVER,
     };
 }
 
 /// The faults of one run.
 #[derive(Clone, Debug)]
 pub struct Faults {
-    pub weather: Weather,
+    pub network: NetworkFaults,
     /// The largest difference between a wall clock and the true time.
     pub clock_skew: Duration,
     intervals: BTreeMap<FaultKind, Duration>,
-    on: BTreeMap<FaultKind, u64>,
-    longest_cut: Duration,
+    enabled: BTreeMap<FaultKind, u64>,
+    max_cut: Duration,
     outage: (Duration, Duration),
 }
 
 impl Faults {
     /// Draws the faults of a seed.
-    pub fn drawn(draw: &mut Draw) -> Self {
-        let mut later = draw.child("faults added later");
-        let share = Chance::percent(*draw.pick(&[0, 15, 35, 60, 100]));
-        let mut on = BTreeMap::new();
-        for kind in FaultKind::all().filter(|kind| !kind.comes_with_rounds()) {
-            let draw = if kind.draws_apart() { &mut later } else { &mut *draw };
-            let drawn = draw.happens(share);
-            if drawn && !kind.comes_with_operators() {
-                on.insert(kind, 0);
+    pub fn random(rng: &mut Rng) -> Self {
+        let mut separate_rng = rng.child("faults added later");
+        let share = Chance::percent(*rng.pick(&[0, 15, 35, 60, 100]));
+        let mut enabled = BTreeMap::new();
+        for kind in FaultKind::all().filter(|kind| !kind.targets_rounds()) {
+            let rng = if kind.uses_separate_rng() { &mut separate_rng } else { &mut *rng };
+            let is_selected = rng.roll(share);
+            if is_selected && !kind.needs_operators() {
+                enabled.insert(kind, 0);
             }
         }
         let mut intervals = BTreeMap::new();
-        for (&kind, mean) in on.keys().filter_map(|kind| Some((kind, kind.mean_interval()?))) {
-            let draw = if kind.draws_apart() { &mut later } else { &mut *draw };
-            intervals.insert(kind, mean.mul_f64(*draw.pick(&[0.3, 1.0, 1.0, 3.0])));
+        for (&kind, mean) in enabled.keys().filter_map(|kind| Some((kind, kind.mean_interval()?))) {
+            let rng = if kind.uses_separate_rng() { &mut separate_rng } else { &mut *rng };
+            intervals.insert(kind, mean.mul_f64(*rng.pick(&[0.3, 1.0, 1.0, 3.0])));
         }
         let mut chance = |kind, choices: &[u32]| {
-            let drawn = Chance(*draw.pick(choices));
-            if on.contains_key(&kind) { drawn } else { Chance::NEVER }
+            let chance = Chance(*rng.pick(choices));
+            if enabled.contains_key(&kind) { chance } else { Chance::NEVER }
         };
-        let weather = Weather {
+        let network = NetworkFaults {
             heavy_tail: chance(FaultKind::HeavyTail, &[1_000, 10_000, 50_000]),
             loss: chance(FaultKind::Loss, &[1_000, 10_000, 100_000]),
             duplication: chance(FaultKind::Duplication, &[1_000, 20_000, 100_000]),
             reordering: chance(FaultKind::Reordering, &[5_000, 50_000, 200_000]),
-            delay_most: Duration::from_micros(*draw.pick(&[300, 1_000, 5_000, 50_000])),
-            ..Weather::CALM
+            max_delay: Duration::from_micros(*rng.pick(&[300, 1_000, 5_000, 50_000])),
+            ..NetworkFaults::NONE
         };
-        let skew = Duration::from_millis(*draw.pick(&[5, 500, 60_000]));
-        let clock_skew = if on.contains_key(&FaultKind::ClockSkew) { skew } else { Duration::ZERO };
+        let skew = Duration::from_millis(*rng.pick(&[5, 500, 60_000]));
+        let clock_skew =
+            if enabled.contains_key(&FaultKind::ClockSkew) { skew } else { Duration::ZERO };
         Self {
-            weather,
+            network,
             clock_skew,
             intervals,
-            on,
-            longest_cut: Duration::from_secs(30),
+            enabled,
+            max_cut: Duration::from_secs(30),
             outage: (Duration::from_millis(200), Duration::from_secs(30)),
         }
     }
 
-    /// Adds the faults that are meant to hit collection rounds.
+    /// Adds the faults that target collection rounds.
     #[must_use]
-    pub fn and_in_rounds(mut self, pressure: &Pressure) -> Self {
-        self.on.extend([(FaultKind::LateDouble, 0), (FaultKind::CrashInRound, 0)]);
-        self.weather.late_double = pressure.late_double;
-        self.intervals.insert(FaultKind::CrashInRound, pressure.crash_every);
+    pub fn with_round_faults(mut self, round_faults: &RoundFaults) -> Self {
+        self.enabled.extend([(FaultKind::LateDouble, 0), (FaultKind::CrashInRound, 0)]);
+        self.network.late_duplicate = round_faults.late_duplicate;
+        self.intervals.insert(FaultKind::CrashInRound, round_faults.crash_interval);
         self
     }
 
     /// Removes the faults that damage parts of the stored data.
     #[must_use]
     pub fn without_damage(mut self) -> Self {
-        self.on.retain(|kind, _| !kind.damages());
-        self.intervals.retain(|kind, _| !kind.damages());
+        self.enabled.retain(|kind, _| !kind.damages_data());
+        self.intervals.retain(|kind, _| !kind.damages_data());
         self
     }
 
-    /// Adds the faults that need membership: operators who change the ring, and a clock that the others outvote.
+    /// Adds the faults that need membership: ring changes, and a wrong clock that the other nodes outvote.
     #[must_use]
-    pub fn and_changes(mut self) -> Self {
-        self.on.insert(FaultKind::RingChange, 0);
+    pub fn with_ring_changes(mut self) -> Self {
+        self.enabled.insert(FaultKind::RingChange, 0);
         self.intervals.insert(FaultKind::RingChange, Duration::from_secs(15));
-        self.on.insert(FaultKind::WrongClock, 0);
+        self.enabled.insert(FaultKind::WrongClock, 0);
         self.intervals.insert(FaultKind::WrongClock, Duration::from_mins(1));
         self
     }
 
     /// Adds frequent faults that destroy copies.
     #[must_use]
-    pub fn and_losses(mut self) -> Self {
+    pub fn with_data_loss(mut self) -> Self {
         for kind in [FaultKind::DiskWipe, FaultKind::DamagedBlock, FaultKind::CorruptObject] {
-            self.on.entry(kind).or_default();
+            self.enabled.entry(kind).or_default();
             self.intervals.insert(kind, Duration::from_secs(10));
         }
         self
     }
 
-    /// The faults that five machines and their network cause for a service (the paper, 2 and 6: disks,
-    /// machines, routes and whole sites fail all the time), more often than most services will see them.
-    /// The times are means for the whole cluster.
-    pub fn of_a_service() -> Self {
+    /// The faults of a five-node production service, at higher rates than most services see (sections 2 and 6
+    /// of the paper: disks, machines, routes and whole sites fail all the time). The intervals are means for
+    /// the whole cluster.
+    pub fn for_service() -> Self {
         let minutes = |kind| {
             Some(match kind {
                 FaultKind::SlowNode | FaultKind::SlowDisk | FaultKind::Pause => 60,
@@ -276,13 +278,13 @@ impl Faults {
         };
         let interval = |kind| Some((kind, Duration::from_secs(60 * minutes(kind)?)));
         let intervals: BTreeMap<_, _> = FaultKind::all().filter_map(interval).collect();
-        let weather = Weather {
+        let network = NetworkFaults {
             heavy_tail: Chance(1_000),
             loss: Chance(100),
             reordering: Chance(1_000),
-            ..Weather::CALM
+            ..NetworkFaults::NONE
         };
-        let by_chance = [
+        let probabilistic = [
             FaultKind::HeavyTail,
             FaultKind::Loss,
             FaultKind::Reordering,
@@ -291,30 +293,30 @@ impl Faults {
             FaultKind::ClockSkew,
         ];
         Self {
-            on: intervals.keys().copied().chain(by_chance).map(|kind| (kind, 0)).collect(),
-            weather,
+            enabled: intervals.keys().copied().chain(probabilistic).map(|kind| (kind, 0)).collect(),
+            network,
             clock_skew: Duration::from_millis(5),
             intervals,
-            longest_cut: Duration::from_mins(5),
+            max_cut: Duration::from_mins(5),
             outage: (Duration::from_secs(20), Duration::from_hours(2)),
         }
     }
 
     pub fn none() -> Self {
         Self {
-            weather: Weather::CALM,
+            network: NetworkFaults::NONE,
             clock_skew: Duration::ZERO,
             intervals: BTreeMap::new(),
-            on: BTreeMap::new(),
-            longest_cut: Duration::ZERO,
+            enabled: BTreeMap::new(),
+            max_cut: Duration::ZERO,
             outage: (Duration::ZERO, Duration::ZERO),
         }
     }
 
-    /// The longest time for which a direction of the network is cut. A frame held back by a cut arrives
-    /// at most this much later, plus its own delay. The healing at the end waits for that.
-    pub const fn longest_cut(&self) -> Duration {
-        self.longest_cut
+    /// The maximum duration of a network cut. A frame held back by a cut is late by at most this plus its own
+    /// delay, and the final healing phase waits that long.
+    pub const fn max_cut(&self) -> Duration {
+        self.max_cut
     }
 
     /// The shortest and the longest time until a dead node is restarted.
@@ -323,27 +325,27 @@ impl Faults {
     }
 
     /// Whether this run has the fault.
-    pub fn is_on(&self, kind: FaultKind) -> bool {
-        self.on.contains_key(&kind)
+    pub fn is_enabled(&self, kind: FaultKind) -> bool {
+        self.enabled.contains_key(&kind)
     }
 
-    /// The faults that strike by themselves, with the mean time between two strikes.
-    pub fn strikes(&self) -> &BTreeMap<FaultKind, Duration> {
+    /// The recurring faults, each with its mean interval.
+    pub fn intervals(&self) -> &BTreeMap<FaultKind, Duration> {
         &self.intervals
     }
 
-    pub fn count(&mut self, kind: FaultKind) {
-        *self.on.entry(kind).or_default() += 1;
+    pub fn record(&mut self, kind: FaultKind) {
+        *self.enabled.entry(kind).or_default() += 1;
     }
 
     /// How often each fault of this run occurred.
     pub const fn counts(&self) -> &BTreeMap<FaultKind, u64> {
-        &self.on
+        &self.enabled
     }
 
     /// Ends all faults, so that everything can heal.
-    pub fn calm_down(&mut self) {
-        self.weather = Weather::CALM;
+    pub fn disable(&mut self) {
+        self.network = NetworkFaults::NONE;
         self.intervals.clear();
     }
 }

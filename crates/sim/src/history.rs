@@ -1,21 +1,20 @@
-//! Everything that clients asked and were told, and which writes the replicas minted. The checkers judge
-//! this history. It does not depend on the world, so that tests can write histories by hand.
+//! A record of all client calls, their outcomes, and the writes that replicas minted. This is the checkers'
+//! input. It is independent of the world, so tests can build histories by hand.
 //!
 //! # Which write superseded which
 //!
-//! The truth is kept separately from the core's version vectors. Each write has two sets of earlier
-//! writes of its key:
+//! The ground truth is tracked separately from the core's version vectors. Each write has two sets of earlier
+//! writes to its key:
 //!
-//! - `must`: the writes that its client had truly been shown by the get whose context it sent, and
-//!   everything that those writes had seen in turn. The write supersedes all of them. A context from a
-//!   put's reply stands for that put as well. But if the put left siblings beside it, the context has it
-//!   only as a single dot, which a replica that never had the put can't cover. Then the put is in `may`
-//!   alone.
-//! - `may`: the writes that it is allowed to supersede. These are the same, and for a delete without a
-//!   context, which deletes what its coordinator reads, also everything minted before it.
+//! - `must_supersede`: the writes returned by the get that supplied its context, and transitively all that
+//!   they had seen. A context from a put's response also covers that put. But if the put left siblings, the
+//!   context holds it only as a single dot, which a replica that never had the put can't cover. In that case
+//!   the put is only in `may_supersede`.
+//! - `may_supersede`: all of the above and, for a delete without a context (whose coordinator reads first),
+//!   every write minted before it.
 
 mod bits;
-mod reading;
+mod read;
 
 use crate::payload::CallId;
 use crate::redis::CommandHistory;
@@ -24,8 +23,8 @@ use crate::types::ValueHistory;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub use bits::Bits;
-pub use reading::{Author, Reading, Version, read_versions};
+pub use bits::BitSet;
+pub use read::{Origin, ReadResult, Version, read_versions};
 use stator_core::identity::NodeId;
 use stator_core::object::{ConflictRule, ObjectKey};
 use stator_core::protocol::request::{Outcome, RequestError};
@@ -35,10 +34,10 @@ use stator_core::version::Dot;
 
 /// How a call ended, as far as the client knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// No answer yet.
-    Open,
-    /// Carried out: a put was acknowledged, or a get answered.
+pub enum CallOutcome {
+    /// No response yet.
+    Pending,
+    /// The call succeeded.
     Done,
     /// Refused: nothing was written.
     Refused(String),
@@ -46,9 +45,9 @@ pub enum Fate {
     Indeterminate(String),
 }
 
-impl Fate {
-    /// The fate of a call that was answered with an error.
-    pub(crate) fn of(error: &RequestError) -> Self {
+impl CallOutcome {
+    /// Classifies an error response.
+    pub(crate) fn from_error(error: &RequestError) -> Self {
         match error.outcome() {
             Outcome::Refused => Self::Refused(error.to_string()),
             Outcome::Indeterminate => Self::Indeterminate(error.to_string()),
@@ -58,7 +57,7 @@ impl Fate {
     /// The name in summaries.
     pub const fn name(&self) -> &'static str {
         match self {
-            Self::Open => "open",
+            Self::Pending => "open",
             Self::Done => "done",
             Self::Refused(_) => "refused",
             Self::Indeterminate(_) => "indeterminate",
@@ -66,12 +65,12 @@ impl Fate {
     }
 }
 
-/// What a call asked for.
+/// Whether a call is a get or a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
-    /// A get that needs `r` answers.
+pub enum CallKind {
+    /// A get that needs `r` responses.
     Get {
-        /// The number of answers needed.
+        /// The number of responses needed.
         r: u8,
         /// How many of those must come from primaries.
         pr: u8,
@@ -88,15 +87,15 @@ pub struct Call {
     pub client: usize,
     /// The index of the node that was called.
     pub node: usize,
-    pub began: Instant,
+    pub started_at: Instant,
     /// When the client learned the outcome.
-    pub ended: Option<Instant>,
-    pub asked: Asked,
-    /// The number of replicas by the smallest ring that was in use during the call.
-    pub existing: u8,
-    /// The same by the largest.
-    pub widest: u8,
-    pub fate: Fate,
+    pub ended_at: Option<Instant>,
+    pub kind: CallKind,
+    /// The lowest replica count of any ring in use during the call.
+    pub min_replicas: u8,
+    /// The highest replica count of any ring in use during the call.
+    pub max_replicas: u8,
+    pub outcome: CallOutcome,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,13 +104,13 @@ pub enum WriteKind {
     Value(usize),
     /// A delete with a context.
     Tombstone,
-    /// A delete of whatever the coordinator reads first.
-    DeleteWhatIsRead,
+    /// A delete without a context, whose coordinator reads first.
+    BlindDelete,
 }
 
 /// The quorum that a write needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WriteNeeds {
+pub struct RequiredAcks {
     /// The number of acknowledgements.
     pub w: u8,
     /// How many of those must be durable.
@@ -129,7 +128,7 @@ pub struct Mint {
     /// The node that minted it.
     pub node: NodeId,
     pub at: Instant,
-    /// The write's stamp, if the world could see it.
+    /// The write's stamp, if the simulator observed it.
     pub stamp: Option<Stamp>,
 }
 
@@ -137,30 +136,29 @@ pub struct Mint {
 pub struct Write {
     pub call: CallId,
     pub kind: WriteKind,
-    pub needs: WriteNeeds,
+    pub quorum: RequiredAcks,
     /// Writes that this one certainly supersedes.
-    pub must: Bits,
+    pub must_supersede: BitSet,
     /// Writes that this one may supersede.
-    pub may: Bits,
-    /// When replicas minted the write; more than once breaks a rule.
+    pub may_supersede: BitSet,
+    /// Each time that a replica minted the write. More than one is a violation.
     pub mints: Vec<Mint>,
     /// The siblings in the state in which the write was minted, including itself.
-    pub beside: Bits,
+    pub siblings: BitSet,
     /// How many disks held the write, or a later one that superseded it, when the coordinator
     /// acknowledged it.
     pub durable_at_ack: Option<u8>,
-    /// How many nodes had answered when the coordinator acknowledged the write, according to the
-    /// coordinator.
-    pub answers_at_ack: Option<u8>,
+    /// The number of responses that the coordinator reported when it acknowledged the write.
+    pub responses_at_ack: Option<u8>,
     /// How many of those were primaries.
     pub primaries_at_ack: Option<u8>,
-    /// The number of replicas by the smallest ring that was in use until then.
-    pub existing_at_ack: u8,
-    /// Whether a fault has destroyed the only durable copy, so that nothing is promised any more.
+    /// The lowest replica count of any ring in use before the acknowledgement.
+    pub replicas_at_ack: u8,
+    /// Whether a fault has destroyed the only durable copy, which voids all guarantees for the write.
     pub destroyed: bool,
     /// When a replica first dropped the write's tombstone, if it was a delete. From then on the
     /// tombstone may exist or not, but what it superseded must not.
-    pub collected: Option<Instant>,
+    pub collected_at: Option<Instant>,
 }
 
 /// A key and everything that happened to it.
@@ -174,30 +172,30 @@ pub struct KeyHistory {
     /// The key's writes, in the order of their calls.
     pub writes: Vec<Write>,
     /// The results of gets, in the order in which they ended.
-    pub readings: Vec<Reading>,
-    /// The write behind each minted dot.
+    pub reads: Vec<ReadResult>,
+    /// Maps each minted dot to the index of its write.
     pub dots: BTreeMap<Dot, Option<usize>>,
-    /// What each backup has of the key.
-    pub backups: Vec<BackupOf>,
+    /// The key's contents in each backup.
+    pub backups: Vec<KeyBackup>,
 }
 
-/// What a backup has of a key.
+/// A key's contents in one backup.
 #[derive(Clone, Debug)]
-pub struct BackupOf {
-    pub began: Instant,
-    pub ended: Instant,
-    /// How many nodes were missing that may have had copies.
-    pub missing: usize,
+pub struct KeyBackup {
+    pub started_at: Instant,
+    pub ended_at: Instant,
+    /// The number of unavailable nodes that may have had copies.
+    pub missing_nodes: usize,
     pub versions: Vec<Version>,
 }
 
-/// What a client has been shown of a key.
+/// The writes to a key that a client has observed.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// What the client's next write certainly supersedes.
-    pub must: Bits,
-    /// What the client's next write may supersede.
-    pub may: Bits,
+    /// Writes that the client's next write must supersede.
+    pub must_supersede: BitSet,
+    /// Writes that the client's next write may supersede.
+    pub may_supersede: BitSet,
 }
 
 /// All calls and their outcomes.
@@ -207,38 +205,38 @@ pub struct History {
     pub calls: Vec<Call>,
     /// Minted writes without a known call.
     pub unattributed_mints: u64,
-    /// Frames between nodes that were still on their way after the end, when everything should be quiet.
-    pub restless_frames: u64,
+    /// Frames still in flight after the run, when the cluster should be idle.
+    pub stray_frames: u64,
     /// Calls to healthy nodes that had no answer long after their deadline.
     pub unanswered: Vec<CallId>,
     /// The final gets, from all replicas, after everything had healed.
-    pub last_reads: Vec<CallId>,
-    pub answered_twice: Vec<CallId>,
-    /// Puts that were refused for lack of replicas although enough had been reachable for long.
+    pub final_reads: Vec<CallId>,
+    pub duplicate_responses: Vec<CallId>,
+    /// Puts that were refused for lack of replicas although enough had long been reachable.
     pub unavailable: Vec<CallId>,
-    /// The collection rounds that replicas carried out.
-    pub collections: Collections,
-    /// What clients of strong keys were told.
+    /// Statistics of the collection rounds.
+    pub collections: CollectionStats,
+    /// The calls on strong keys.
     pub strong: StrongHistory,
-    /// The calls of each value of the typed objects.
+    /// The calls on each value of the typed objects.
     pub typed: Vec<ValueHistory>,
     /// The Redis commands on each key.
     pub commands: Vec<CommandHistory>,
-    /// Forbidden things that nodes were seen to do.
-    pub amiss: Vec<String>,
-    /// How the copies that consumers of the change feed have built differ from their buckets.
+    /// Invariant violations detected during the run.
+    pub violations: Vec<String>,
+    /// Differences between the buckets and the copies built by change feed consumers.
     pub feed: Vec<String>,
     /// Sessions that were lost, or never freed.
     pub expiry: Vec<String>,
-    /// What prevented convergence at the end.
+    /// The reasons why the replicas did not converge.
     pub unconverged: Vec<String>,
-    /// How long after everything had healed all replicas agreed; none if they never did.
+    /// The time from healing to convergence, or `None` if the replicas never converged.
     pub converged_after: Option<Duration>,
 }
 
 /// The results of collection over all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Collections {
+pub struct CollectionStats {
     pub rounds: u64,
     pub dropped: u64,
     /// Version vectors pruned.
@@ -247,7 +245,7 @@ pub struct Collections {
 
 /// The client, node, key and time of a new call.
 #[derive(Clone, Copy, Debug)]
-pub struct Begun {
+pub struct CallStart {
     /// The index of the key.
     pub key: usize,
     pub client: usize,
@@ -264,105 +262,104 @@ impl KeyHistory {
             rule,
             replicas,
             writes: Vec::new(),
-            readings: Vec::new(),
+            reads: Vec::new(),
             dots: BTreeMap::new(),
             backups: Vec::new(),
         }
     }
 
-    /// Everything that these writes of the key have superseded, in both senses, and the writes
-    /// themselves.
+    /// Returns `writes` plus all writes that they must or may supersede.
     pub fn seen_in(&self, writes: impl IntoIterator<Item = usize>) -> Seen {
         let mut seen = Seen::default();
-        for place in writes {
-            let write = &self.writes[place];
-            seen.must.join(&write.must);
-            seen.may.join(&write.may);
-            seen.must.insert(place);
-            seen.may.insert(place);
+        for index in writes {
+            let write = &self.writes[index];
+            seen.must_supersede.union_with(&write.must_supersede);
+            seen.may_supersede.union_with(&write.may_supersede);
+            seen.must_supersede.insert(index);
+            seen.may_supersede.insert(index);
         }
         seen
     }
 
-    /// Deletes whose tombstones were dropped by this time, or by now if there is none.
-    pub fn collected(&self, by: Option<Instant>) -> impl Iterator<Item = usize> + '_ {
-        let until = by.unwrap_or(Instant::from_micros(u64::MAX));
+    /// Returns the deletes whose tombstones were collected by `cutoff`, or so far if it is `None`.
+    pub fn collected_deletes(&self, cutoff: Option<Instant>) -> impl Iterator<Item = usize> + '_ {
+        let until = cutoff.unwrap_or(Instant::from_micros(u64::MAX));
         let writes = self.writes.iter().enumerate();
         let dropped =
-            writes.filter(move |(_, write)| write.collected.is_some_and(|at| at <= until));
-        dropped.map(|(place, _)| place)
+            writes.filter(move |(_, write)| write.collected_at.is_some_and(|at| at <= until));
+        dropped.map(|(index, _)| index)
     }
 
     /// The result of the final read, if there was one.
-    pub fn last_reading(&self) -> Option<&Reading> {
-        self.readings.iter().rev().find(|reading| reading.last)
+    pub fn final_read(&self) -> Option<&ReadResult> {
+        self.reads.iter().rev().find(|read| read.is_final)
     }
 }
 
 impl History {
-    /// Records a get that needs `r` answers, `pr` of them from primaries.
-    pub fn begin_get(&mut self, begun: Begun, (r, pr): (u8, u8), mode: QuorumMode) -> CallId {
-        self.begin(begun, Asked::Get { r, pr, mode })
+    /// Records a get that needs `r` responses, `pr` of them from primaries.
+    pub fn start_get(&mut self, start: CallStart, (r, pr): (u8, u8), mode: QuorumMode) -> CallId {
+        self.start_call(start, CallKind::Get { r, pr, mode })
     }
 
-    /// Records a write by a client that has been shown `seen`.
-    pub fn begin_write(
+    /// Records a write by a client that has observed `seen`.
+    pub fn start_write(
         &mut self,
-        begun: Begun,
+        start: CallStart,
         kind: WriteKind,
-        needs: WriteNeeds,
+        quorum: RequiredAcks,
         seen: &Seen,
     ) -> CallId {
-        let place = self.keys[begun.key].writes.len();
-        let call = self.begin(begun, Asked::Write(place));
-        self.keys[begun.key].writes.push(Write {
+        let index = self.keys[start.key].writes.len();
+        let call = self.start_call(start, CallKind::Write(index));
+        self.keys[start.key].writes.push(Write {
             call,
             kind,
-            needs,
-            must: seen.must.clone(),
-            may: seen.may.clone(),
+            quorum,
+            must_supersede: seen.must_supersede.clone(),
+            may_supersede: seen.may_supersede.clone(),
             mints: Vec::new(),
-            beside: Bits::default(),
+            siblings: BitSet::default(),
             durable_at_ack: None,
-            answers_at_ack: None,
+            responses_at_ack: None,
             primaries_at_ack: None,
-            existing_at_ack: u8::MAX,
+            replicas_at_ack: u8::MAX,
             destroyed: false,
-            collected: None,
+            collected_at: None,
         });
         call
     }
 
-    /// Records how many replicas a call's object has by a ring that is in use. The call can't require
-    /// more.
-    pub fn exist(&mut self, call: CallId, existing: u8) {
+    /// Records the replica count of a call's key in a ring that is in use. This caps the call's quorum.
+    pub fn record_replicas(&mut self, call: CallId, replicas: u8) {
         let call = &mut self.calls[call.0 as usize];
-        (call.existing, call.widest) = (call.existing.min(existing), call.widest.max(existing));
+        (call.min_replicas, call.max_replicas) =
+            (call.min_replicas.min(replicas), call.max_replicas.max(replicas));
     }
 
     /// Lowers a call's quorum to a majority of the smallest ring that was in use during it.
     pub fn require_majority(&mut self, call: CallId) {
-        let majority = self.call(call).existing / 2 + 1;
-        if let Some((key, place)) = self.write_of(call) {
-            let needs = &mut self.keys[key].writes[place].needs;
-            (needs.w, needs.dw) = (needs.w.min(majority), needs.dw.min(majority));
-        } else if let Asked::Get { r, .. } = &mut self.calls[call.0 as usize].asked {
+        let majority = self.call(call).min_replicas / 2 + 1;
+        if let Some((key, index)) = self.write_of(call) {
+            let quorum = &mut self.keys[key].writes[index].quorum;
+            (quorum.w, quorum.dw) = (quorum.w.min(majority), quorum.dw.min(majority));
+        } else if let CallKind::Get { r, .. } = &mut self.calls[call.0 as usize].kind {
             *r = majority.min(*r);
         }
     }
 
-    fn begin(&mut self, begun: Begun, asked: Asked) -> CallId {
-        let Begun { key, client, node, at } = begun;
+    fn start_call(&mut self, start: CallStart, kind: CallKind) -> CallId {
+        let CallStart { key, client, node, at } = start;
         self.calls.push(Call {
             key,
             client,
             node,
-            began: at,
-            ended: None,
-            asked,
-            existing: u8::MAX,
-            widest: 0,
-            fate: Fate::Open,
+            started_at: at,
+            ended_at: None,
+            kind,
+            min_replicas: u8::MAX,
+            max_replicas: 0,
+            outcome: CallOutcome::Pending,
         });
         CallId(self.calls.len() as u64 - 1)
     }
@@ -374,78 +371,84 @@ impl History {
     /// The key and index of a call's write; none if the call is a get.
     pub fn write_of(&self, call: CallId) -> Option<(usize, usize)> {
         let call = self.calls.get(usize::try_from(call.0).ok()?)?;
-        match call.asked {
-            Asked::Write(place) => Some((call.key, place)),
-            Asked::Get { .. } => None,
+        match call.kind {
+            CallKind::Write(index) => Some((call.key, index)),
+            CallKind::Get { .. } => None,
         }
     }
 
-    /// Records that a fault has destroyed the only durable copy of a write, which may appear or not from
-    /// now on.
-    pub fn destroyed(&mut self, key: usize, place: usize) {
-        let write = &mut self.keys[key].writes[place];
+    /// Records that a fault has destroyed a write's only durable copy, which makes the write indeterminate.
+    pub fn record_destroyed(&mut self, key: usize, index: usize) {
+        let write = &mut self.keys[key].writes[index];
         write.destroyed = true;
         let call = &mut self.calls[write.call.0 as usize];
-        if call.fate == Fate::Done {
-            call.fate = Fate::Indeterminate("a fault destroyed its only durable copy".to_owned());
+        if call.outcome == CallOutcome::Done {
+            call.outcome =
+                CallOutcome::Indeterminate("a fault destroyed its only durable copy".to_owned());
         }
     }
 
     /// Records that a replica has dropped the tombstones with these dots.
-    pub fn collected(&mut self, key: usize, at: Instant, dots: &[Dot]) {
+    pub fn record_collected(&mut self, key: usize, at: Instant, dots: &[Dot]) {
         let history = &mut self.keys[key];
-        for place in dots.iter().filter_map(|dot| history.dots.get(dot).copied().flatten()) {
-            let write = &mut history.writes[place];
+        for index in dots.iter().filter_map(|dot| history.dots.get(dot).copied().flatten()) {
+            let write = &mut history.writes[index];
             if !matches!(write.kind, WriteKind::Value(_)) {
-                write.collected.get_or_insert(at);
+                write.collected_at.get_or_insert(at);
             }
         }
     }
 
-    /// Records how a call ended. Only the first answer counts.
-    pub fn end(&mut self, call: CallId, at: Instant, fate: Fate) {
+    /// Records how a call ended. Only the first outcome counts.
+    pub fn finish_call(&mut self, call: CallId, at: Instant, outcome: CallOutcome) {
         let destroyed =
-            self.write_of(call).is_some_and(|(key, place)| self.keys[key].writes[place].destroyed);
+            self.write_of(call).is_some_and(|(key, index)| self.keys[key].writes[index].destroyed);
         let call = &mut self.calls[call.0 as usize];
-        if call.fate == Fate::Open {
-            call.ended = Some(at);
-            call.fate = match fate {
-                Fate::Done if destroyed => {
-                    Fate::Indeterminate("a fault destroyed its only durable copy".to_owned())
+        if call.outcome == CallOutcome::Pending {
+            call.ended_at = Some(at);
+            call.outcome = match outcome {
+                CallOutcome::Done if destroyed => {
+                    CallOutcome::Indeterminate("a fault destroyed its only durable copy".to_owned())
                 }
-                fate => fate,
+                outcome => outcome,
             };
         }
     }
 
     /// Records that a replica minted a write, in a state with these `siblings`.
-    pub fn minted(&mut self, key: usize, call: Option<CallId>, mint: Mint, siblings: &[Dot]) {
-        let place = call.and_then(|call| self.write_of(call)).map(|(_, place)| place);
+    pub fn record_mint(&mut self, key: usize, call: Option<CallId>, mint: Mint, siblings: &[Dot]) {
+        let index = call.and_then(|call| self.write_of(call)).map(|(_, index)| index);
         let history = &mut self.keys[key];
-        history.dots.insert(mint.dot, place);
-        let Some(place) = place else {
+        history.dots.insert(mint.dot, index);
+        let Some(index) = index else {
             self.unattributed_mints += 1;
             return;
         };
-        let beside: Bits =
+        let sibling_writes: BitSet =
             siblings.iter().filter_map(|dot| history.dots.get(dot).copied().flatten()).collect();
-        let earlier: Vec<usize> = match history.writes[place].kind {
-            WriteKind::DeleteWhatIsRead => history.dots.values().copied().flatten().collect(),
+        let earlier: Vec<usize> = match history.writes[index].kind {
+            WriteKind::BlindDelete => history.dots.values().copied().flatten().collect(),
             WriteKind::Value(_) | WriteKind::Tombstone => Vec::new(),
         };
-        let write = &mut history.writes[place];
+        let write = &mut history.writes[index];
         write.mints.push(mint);
-        write.beside = beside;
-        earlier.into_iter().filter(|&other| other != place).for_each(|e| write.may.insert(e));
+        write.siblings = sibling_writes;
+        earlier
+            .into_iter()
+            .filter(|&other| other != index)
+            .for_each(|e| write.may_supersede.insert(e));
     }
 
-    /// What the client of an acknowledged write has seen, according to the context of the reply.
-    pub fn seen_by_writer(&self, key: usize, place: usize) -> Seen {
-        let write = &self.keys[key].writes[place];
-        let mut seen = Seen { must: write.must.clone(), may: write.may.clone() };
-        seen.may.insert(place);
-        if write.beside.contains(place) && write.beside.iter().count() == 1 {
-            seen.must.insert(place);
+    /// Returns the writes covered by the context in an acknowledged write's response.
+    pub fn seen_by_writer(&self, key: usize, index: usize) -> Seen {
+        let write = &self.keys[key].writes[index];
+        let mut seen = Seen {
+            must_supersede: write.must_supersede.clone(),
+            may_supersede: write.may_supersede.clone(),
+        };
+        seen.may_supersede.insert(index);
+        if write.siblings.contains(index) && write.siblings.iter().count() == 1 {
+            seen.must_supersede.insert(index);
         }
         seen
     }

@@ -15,11 +15,11 @@ use stator_core::ring::{Member, Ring, RingVersion, Walks, Weight};
 use stator_core::time::Stamp;
 use stator_core::token::{Partition, PartitionCount};
 
-use crate::draw::Draw;
 use crate::history::KeyHistory;
 use crate::network::ZONES;
+use crate::rng::Rng;
 
-/// What stays the same during a run.
+/// The fixed configuration of a run.
 #[derive(Clone, Debug)]
 pub struct Layout {
     /// The nodes' ids by index.
@@ -32,66 +32,65 @@ pub struct Layout {
     pub buckets: Arc<BTreeMap<BucketName, BucketFact>>,
     /// Seals contexts, with the same key on all nodes.
     pub sealer: Sealer,
-    /// How many keys, from the first on, are hot.
+    /// The number of hot keys, which come first in `keys`.
     pub hot_keys: usize,
     pub keys: Vec<ObjectKey>,
 }
 
 impl Layout {
-    /// A cluster of `nodes` nodes; everything else is drawn.
-    pub fn drawn(nodes: usize, draw: &mut Draw) -> Self {
-        Self::with_replicas(nodes, DEFAULT_REPLICAS, draw)
+    /// Generates a random cluster of `nodes` nodes.
+    pub fn random(nodes: usize, rng: &mut Rng) -> Self {
+        Self::with_replicas(nodes, DEFAULT_REPLICAS, rng)
     }
 
-    /// Like [`Self::drawn`], with this many replicas if there are enough nodes.
-    pub fn with_replicas(nodes: usize, replicas: u8, draw: &mut Draw) -> Self {
-        let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::new(draw.bits())).collect();
-        let shards = (0..nodes).map(|_| *draw.pick(&[1, 1, 2, 4])).collect();
-        let ring = Arc::new(ring(&ids, replicas, draw));
+    /// Like [`Self::random`], with this many replicas if there are enough nodes.
+    pub fn with_replicas(nodes: usize, replicas: u8, rng: &mut Rng) -> Self {
+        let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::new(rng.bits())).collect();
+        let shards = (0..nodes).map(|_| *rng.pick(&[1, 1, 2, 4])).collect();
+        let ring = Arc::new(random_ring(&ids, replicas, rng));
         let sealer = Sealer::new(ContextKey::derive(b"simulated", ring.cluster), Vec::new());
         let buckets = Arc::new(buckets(ids[0], ring.replicas));
-        let count = draw.between(8, 120) as usize;
-        let keys = (0..count).map(|place| name(place, draw)).collect();
+        let count = rng.between(8, 120) as usize;
+        let keys = (0..count).map(|index| random_key(index, rng)).collect();
         Self {
             nodes: ids,
             shards,
             ring,
             buckets,
             sealer,
-            hot_keys: draw.between(1, 4) as usize,
+            hot_keys: rng.between(1, 4) as usize,
             keys,
         }
     }
 
     /// Adds nodes that are not members of the ring yet.
     #[must_use]
-    pub fn with_spares(mut self, spares: usize, draw: &mut Draw) -> Self {
+    pub fn with_spares(mut self, spares: usize, rng: &mut Rng) -> Self {
         for _ in 0..spares {
-            self.nodes.push(NodeId::new(draw.bits()));
-            self.shards.push(*draw.pick(&[1, 1, 2, 4]));
+            self.nodes.push(NodeId::new(rng.bits()));
+            self.shards.push(*rng.pick(&[1, 1, 2, 4]));
         }
         self
     }
 
     /// A cluster of `nodes` nodes that stores shopping carts, in a bucket with default properties.
-    pub fn of_a_service(nodes: usize, draw: &mut Draw) -> Self {
-        let drawn = Self::drawn(nodes, draw);
-        let cart = |place| {
-            let key = Key::new(Bytes::from(format!("cart {place}"))).expect("the key is short");
+    pub fn for_service(nodes: usize, rng: &mut Rng) -> Self {
+        let base = Self::random(nodes, rng);
+        let cart = |index| {
+            let key = Key::new(Bytes::from(format!("cart {index}"))).expect("the key is short");
             ObjectKey::new(bucket_name("default"), key)
         };
-        Self { shards: vec![1; nodes], keys: (0..CARTS).map(cart).collect(), ..drawn }
+        Self { shards: vec![1; nodes], keys: (0..CARTS).map(cart).collect(), ..base }
     }
 
-    /// A cluster of `nodes` nodes without anything random: one shard for each node, one partition that
-    /// all nodes replicate in the order of their indices, one key, and buckets with the defaults of
-    /// their first write.
-    pub fn plain(nodes: usize) -> Self {
+    /// A deterministic cluster of `nodes` nodes: one shard per node, one partition replicated on all nodes in
+    /// index order, one key, and no preconfigured buckets.
+    pub fn minimal(nodes: usize) -> Self {
         let ids: Vec<NodeId> = (1..=nodes as u64).map(NodeId::new).collect();
-        let whole = PartitionCount::new(1).expect("1 is a power of two");
-        let ring = Arc::new(ring_of(
+        let partitions = PartitionCount::new(1).expect("1 is a power of two");
+        let ring = Arc::new(build_ring(
             &ids,
-            (whole, DEFAULT_REPLICAS),
+            (partitions, DEFAULT_REPLICAS),
             ClusterId::new(1),
             vec![ids.clone()],
         ));
@@ -108,7 +107,7 @@ impl Layout {
         }
     }
 
-    pub fn place_of(&self, node: NodeId) -> usize {
+    pub fn index_of(&self, node: NodeId) -> usize {
         self.nodes.iter().position(|&id| id == node).expect("every node has its place")
     }
 
@@ -133,9 +132,9 @@ impl Layout {
 
     /// Empty histories of all keys.
     pub fn histories(&self) -> Vec<KeyHistory> {
-        let keys = self.keys.iter().enumerate().map(|(place, name)| {
-            let rule = self.properties(place).fixed.conflicts;
-            KeyHistory::new(name.clone(), rule, self.replicas(place))
+        let keys = self.keys.iter().enumerate().map(|(index, name)| {
+            let rule = self.properties(index).fixed.conflicts;
+            KeyHistory::new(name.clone(), rule, self.replicas(index))
         });
         keys.collect()
     }
@@ -153,34 +152,34 @@ impl Layout {
 /// The number of shopping carts of a service.
 const CARTS: usize = 200;
 
-/// N at the founding, if there are enough nodes.
+/// The initial N, if there are enough nodes.
 pub const DEFAULT_REPLICAS: u8 = 3;
 
-/// Each partition has its own order of the nodes, in which its replicas are placed.
-fn ring(ids: &[NodeId], replicas: u8, draw: &mut Draw) -> Ring {
-    let partitions = PartitionCount::new(*draw.pick(&[1, 8, 16, 64])).expect("a power of two");
+/// Builds a ring with a random preference list for each partition.
+fn random_ring(ids: &[NodeId], replicas: u8, rng: &mut Rng) -> Ring {
+    let partitions = PartitionCount::new(*rng.pick(&[1, 8, 16, 64])).expect("a power of two");
     let mut table = Vec::new();
     for _ in partitions.all() {
         let mut order = ids.to_vec();
-        for place in (1..order.len()).rev() {
-            order.swap(place, draw.index(place + 1));
+        for index in (1..order.len()).rev() {
+            order.swap(index, rng.index(index + 1));
         }
         order.truncate(replicas.into());
         table.push(order);
     }
-    let cluster = ClusterId::new(u128::from(draw.bits()));
-    ring_of(ids, (partitions, replicas), cluster, table)
+    let cluster = ClusterId::new(u128::from(rng.bits()));
+    build_ring(ids, (partitions, replicas), cluster, table)
 }
 
-fn ring_of(
+fn build_ring(
     ids: &[NodeId],
     (partitions, replicas): (PartitionCount, u8),
     cluster: ClusterId,
     table: Vec<Vec<NodeId>>,
 ) -> Ring {
-    let member = |place: usize| Member {
-        name: format!("n{}", place + 1),
-        zone: format!("z{}", place % ZONES),
+    let member = |index: usize| Member {
+        name: format!("n{}", index + 1),
+        zone: format!("z{}", index % ZONES),
         weight: Weight::DEFAULT,
     };
 
@@ -192,7 +191,7 @@ fn ring_of(
         replicas: replicas.min(ids.len() as u8),
         replica_history: None,
         partitions,
-        members: ids.iter().enumerate().map(|(place, &id)| (id, member(place))).collect(),
+        members: ids.iter().enumerate().map(|(index, &id)| (id, member(index))).collect(),
         removed: BTreeSet::new(),
         dead: BTreeSet::new(),
         forced: BTreeSet::new(),
@@ -205,14 +204,14 @@ fn bucket_name(name: &'static str) -> BucketName {
 }
 
 /// Quorums with which every read sees every acknowledged write, whatever `replicas` is.
-pub fn overlapping() -> QuorumOptions {
+pub fn overlapping_quorums() -> QuorumOptions {
     let (majority, mode) = (Some(Level::Quorum), Some(QuorumMode::Strict));
     QuorumOptions { r: majority, w: majority, mode, ..QuorumOptions::default() }
 }
 
-/// Without `default`, which its first write creates.
-fn buckets(maker: NodeId, replicas: u8) -> BTreeMap<BucketName, BucketFact> {
-    let strict = overlapping();
+/// Returns the preconfigured buckets. `default` is left out, so that its first write creates it.
+fn buckets(creator: NodeId, replicas: u8) -> BTreeMap<BucketName, BucketFact> {
+    let strict = overlapping_quorums();
     let quick = QuorumOptions {
         r: Some(Level::One),
         w: Some(Level::Quorum),
@@ -227,26 +226,26 @@ fn buckets(maker: NodeId, replicas: u8) -> BTreeMap<BucketName, BucketFact> {
         ("pairs", replicas.min(2), ConflictRule::Siblings, QuorumOptions::default(), 100),
         ("single", 1, ConflictRule::Siblings, QuorumOptions::default(), 100),
     ];
-    let made = (Stamp::default(), maker);
+    let created = (Stamp::default(), creator);
     let fact = |n, conflicts, quorum, max_siblings| BucketFact {
         fixed: FixedProperties { n, conflicts },
         cluster_replicas: None,
-        created_at: made,
+        created_at: created,
         mutable: MutableProperties { quorum, ttl: None, max_siblings },
-        last_changes: LastChanges::all(made),
+        last_changes: LastChanges::all(created),
     };
     rows.into_iter()
         .map(|(name, n, rule, quorum, max)| (bucket_name(name), fact(n, rule, quorum, max)))
         .collect()
 }
 
-fn name(place: usize, draw: &mut Draw) -> ObjectKey {
-    let bucket = *draw.pick(&[
+fn random_key(index: usize, rng: &mut Rng) -> ObjectKey {
+    let bucket = *rng.pick(&[
         "default", "default", "strict", "strict", "quick", "redis.0", "redis.1", "pairs", "single",
     ]);
-    let key = match draw.below(20) {
-        0 => format!("{place}-{}", "long".repeat(600)),
-        _ => format!("k{place}"),
+    let key = match rng.below(20) {
+        0 => format!("{index}-{}", "long".repeat(600)),
+        _ => format!("k{index}"),
     };
     ObjectKey::new(bucket_name(bucket), Key::new(Bytes::from(key)).expect("the key is short"))
 }

@@ -1,6 +1,6 @@
 //! Simulates whole clusters: a discrete-event world drives the production core
 //! ([`stator_core::shard::Shard`]) with virtual time, simulated networks, disks and clients, and seeded
-//! faults. Checkers judge what the clients were told.
+//! faults. Checkers then verify the history of client calls.
 //!
 //! One seed determines everything, including which faults exist (swarm testing). A world has no threads,
 //! reads no clock and keeps everything in ordered collections, so that one seed always gives the same
@@ -12,28 +12,28 @@ pub mod checkers;
 pub mod client;
 mod clock;
 pub mod disk;
-pub mod draw;
 pub mod event;
+pub mod explain;
 pub mod explore;
 pub mod faults;
-mod gone;
 pub mod history;
+mod inspect;
 pub mod layout;
 pub mod lifecycle;
 pub mod members;
 pub mod network;
 pub mod node;
-pub mod pace;
 pub mod payload;
 mod placement;
+mod purged;
 pub mod queue;
 pub mod redis;
 pub mod report;
+pub mod rng;
 pub mod seeds;
-pub mod story;
 pub mod strong;
 pub mod sweep;
 pub mod tracer;
+pub mod tuning;
 pub mod types;
-mod witness;
 pub mod world;

@@ -1,4 +1,4 @@
-//! A simulated node's membership: the state machine of production, and what it stores on disk.
+//! A simulated node's membership: the production state machine and its persistent state.
 //!
 //! Only clusters whose rings change have it ([`crate::world::Life::Elastic`]). In other clusters, every
 //! node knows the only ring from the start.
@@ -18,10 +18,10 @@ use stator_core::ring::{Ring, RingVersion, Weight};
 use stator_core::time::{Instant, Now};
 use stator_core::token::Partition;
 
-use crate::draw::Draw;
 use crate::layout::Layout;
+use crate::rng::Rng;
 
-/// The content of `identity/`, and the saves on their way there.
+/// The contents of `identity/` and its unsynced saves.
 #[derive(Clone, Debug)]
 struct Identity {
     cluster: ClusterId,
@@ -56,7 +56,8 @@ impl Member {
         Self { me, machine: None, identity, view, timer: None, is_copy: false }
     }
 
-    /// A node on a copy of an identity that has never voted. Its starts have other nonces than the original's.
+    /// Creates a node from a copy of an identity that has never voted. Its boot nonces differ from the
+    /// original's.
     pub fn copy(me: NodeId, layout: &Layout) -> Self {
         Self { is_copy: true, ..Self::new(me, layout) }
     }
@@ -65,35 +66,35 @@ impl Member {
     pub fn start(
         &mut self,
         (boot, now): (u64, Now),
-        (place, layout): (usize, &Layout),
-        draw: Draw,
+        (index, layout): (usize, &Layout),
+        rng: Rng,
     ) -> Vec<MembershipEffect> {
         let config = MembershipConfig {
             me: self.me,
             boot: BootNumber(boot),
-            nonce: self.nonce(place, boot),
-            name: format!("n{}", place + 1),
-            zone: format!("z{}", place % 3),
+            nonce: self.nonce(index, boot),
+            name: format!("n{}", index + 1),
+            zone: format!("z{}", index % 3),
             weight: Weight::DEFAULT,
-            addresses: Addresses { peer: format!("n{}", place + 1), ..Addresses::default() },
+            addresses: Addresses { peer: format!("n{}", index + 1), ..Addresses::default() },
             seeds: Vec::new(),
             bootstrap: None,
             heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
             phi_threshold: MembershipConfig::PHI_THRESHOLD,
-            shards: layout.shards[place],
+            shards: layout.shards[index],
         };
         let restored = RestoredState {
             cluster: Some(self.identity.cluster),
             facts: self.identity.facts.clone(),
             votes: self.identity.votes.clone(),
         };
-        let mut machine = Membership::new(config, restored, draw.into_random());
+        let mut machine = Membership::new(config, restored, rng.into_random());
         let mut out = Vec::new();
         machine.start(now, &mut out);
         self.view = Arc::new(View::alone(self.me));
         self.timer = None;
         self.machine = Some(machine);
-        self.note(&out);
+        self.record_effects(&out);
         out
     }
 
@@ -103,11 +104,11 @@ impl Member {
         if let Some(machine) = &mut self.machine {
             machine.step(now, input, &mut out);
         }
-        self.note(&out);
+        self.record_effects(&out);
         out
     }
 
-    fn note(&mut self, effects: &[MembershipEffect]) {
+    fn record_effects(&mut self, effects: &[MembershipEffect]) {
         for effect in effects {
             match effect {
                 MembershipEffect::Publish { view, .. } => self.view = Arc::clone(view),
@@ -120,7 +121,7 @@ impl Member {
     }
 
     /// Records that all saves up to this one are on disk.
-    pub fn synced(&mut self, id: SaveId) {
+    pub fn on_synced(&mut self, id: SaveId) {
         for (_, save) in self.identity.unsynced.extract_if(.., |(save, _)| *save <= id) {
             match save {
                 Save::Cluster { facts, .. } => self.identity.facts = *facts,
@@ -129,13 +130,14 @@ impl Member {
         }
     }
 
-    /// Simulates the death of the process. Of the unsynced saves, the first `kept` are on disk.
-    pub fn die(&mut self, kept: impl FnOnce(usize) -> usize) {
+    /// Simulates a crash. `survivors` chooses how many of the unsynced saves reach the disk.
+    pub fn crash(&mut self, survivors: impl FnOnce(usize) -> usize) {
         let unsynced = self.identity.unsynced.len();
-        let kept = kept(unsynced);
-        if let Some((id, _)) = kept.checked_sub(1).and_then(|last| self.identity.unsynced.get(last))
+        let survivors = survivors(unsynced);
+        if let Some((id, _)) =
+            survivors.checked_sub(1).and_then(|last| self.identity.unsynced.get(last))
         {
-            self.synced(*id);
+            self.on_synced(*id);
         }
         self.identity.unsynced.clear();
         self.machine = None;
@@ -150,7 +152,7 @@ impl Member {
     /// The newest ring on disk, and the previous ring if a change may still be in progress.
     pub fn rings(&self) -> (Option<&Arc<Ring>>, Option<&Arc<Ring>>) {
         let facts = &self.identity.facts;
-        (facts.ring.as_ref(), facts.active_change().map(|(_, left)| left))
+        (facts.ring.as_ref(), facts.active_change().map(|(_, previous)| previous))
     }
 
     /// The votes on disk.
@@ -158,20 +160,23 @@ impl Member {
         &self.identity.votes
     }
 
-    /// What the disk says about a peer; none during a save, when the node may know more.
-    pub fn remembers(&self, peer: NodeId) -> Option<&NodeFact> {
+    /// Returns the saved fact about a peer, or `None` during a save, when the node may know more.
+    pub fn saved_fact(&self, peer: NodeId) -> Option<&NodeFact> {
         self.identity.facts.nodes.get(&peer).filter(|_| self.identity.unsynced.is_empty())
     }
 
-    /// Whether, according to the disk, the node no longer reads a partition from its owners before this ring.
+    /// Whether the saved state shows that reads of `partition` have moved to its owners in `ring` or a later
+    /// one.
     pub fn reads_new(&self, ring: RingVersion, partition: Partition) -> bool {
         let facts = &self.identity.facts;
-        let own = facts.nodes.get(&self.me).map(|fact| &fact.progress);
-        facts.ring.as_ref().is_some_and(|known| known.version > ring)
-            || own.is_some_and(|own| own.ring == ring && own.reads_new.contains(&partition))
+        let progress = facts.nodes.get(&self.me).map(|fact| &fact.progress);
+        facts.ring.as_ref().is_some_and(|saved| saved.version > ring)
+            || progress.is_some_and(|progress| {
+                progress.ring == ring && progress.reads_new.contains(&partition)
+            })
     }
 
-    /// Each node's progress with the current change, according to the disk, as text.
+    /// Describes each node's saved progress in the current ring change.
     pub fn progress(&self) -> String {
         let nodes = self.identity.facts.nodes.iter().map(|(node, fact)| {
             let MoveReport { ring, confirmed, reads_new, handed_over, hints_in_place } =
@@ -193,16 +198,16 @@ impl Member {
     }
 
     /// The node's identity, as its handshakes would give it.
-    pub fn introduction(&self, place: usize, boot: u64) -> Introduction {
+    pub fn introduction(&self, index: usize, boot: u64) -> Introduction {
         Introduction {
             node: self.me,
             cluster: Some(self.identity.cluster),
             boot: BootNumber(boot),
-            nonce: self.nonce(place, boot),
+            nonce: self.nonce(index, boot),
         }
     }
 
-    fn nonce(&self, place: usize, boot: u64) -> BootNonce {
-        BootNonce((u64::from(self.is_copy) << 63) | ((place as u64) << 32) | boot)
+    fn nonce(&self, index: usize, boot: u64) -> BootNonce {
+        BootNonce((u64::from(self.is_copy) << 63) | ((index as u64) << 32) | boot)
     }
 }

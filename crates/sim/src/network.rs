@@ -1,4 +1,4 @@
-//! The simulated network, which decides the fate of each frame between nodes.
+//! The simulated network, which decides whether and when each frame arrives.
 //!
 //! # Fault model
 //!
@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use stator_core::time::Instant;
 
-use crate::draw::{Chance, Draw};
 use crate::faults::{FaultKind, Faults};
+use crate::rng::{Chance, Rng};
 
-/// Nodes stand in this many zones, in turn.
+/// The number of zones. Nodes are assigned to them round-robin.
 pub const ZONES: usize = 3;
-/// The latest that a duplicate arrives.
-const LATEST: Duration = Duration::from_secs(30);
+/// The maximum delay of a late duplicate.
+const MAX_DUPLICATE_DELAY: Duration = Duration::from_secs(30);
 
 /// A direction between two nodes, given by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,24 +34,24 @@ struct Cut {
 
 #[derive(Debug)]
 pub struct Network {
-    draw: Draw,
+    rng: Rng,
     cuts: Vec<Cut>,
     /// The additional delay of a frame between zones.
-    pub distance: Duration,
-    /// How many frames had that delay.
-    pub distant_frames: u64,
+    pub zone_delay: Duration,
+    /// The number of frames that were delayed by `zone_delay`.
+    pub cross_zone_frames: u64,
 }
 
 impl Network {
     /// A network without cuts.
-    pub const fn new(draw: Draw) -> Self {
-        Self { draw, cuts: Vec::new(), distance: Duration::ZERO, distant_frames: 0 }
+    pub const fn new(rng: Rng) -> Self {
+        Self { rng, cuts: Vec::new(), zone_delay: Duration::ZERO, cross_zone_frames: 0 }
     }
 
-    /// A network whose zones may be up to 100 ms of round trip apart.
-    pub fn with_distance(draw: Draw) -> Self {
-        let millis = *draw.child("distance").pick(&[0, 0, 5, 35, 35, 50]);
-        Self { distance: Duration::from_millis(millis), ..Self::new(draw) }
+    /// Creates a network with a random round-trip time of up to 100 ms between zones.
+    pub fn with_zone_delay(rng: Rng) -> Self {
+        let millis = *rng.child("distance").pick(&[0, 0, 5, 35, 35, 50]);
+        Self { zone_delay: Duration::from_millis(millis), ..Self::new(rng) }
     }
 
     /// Cuts a direction until the given time.
@@ -67,7 +67,7 @@ impl Network {
     }
 
     /// Whether frames pass in both directions between two nodes.
-    pub fn passes(&self, now: Instant, a: usize, b: usize) -> bool {
+    pub fn is_connected(&self, now: Instant, a: usize, b: usize) -> bool {
         self.cut_until(now, Direction { from: a, to: b }).is_none()
             && self.cut_until(now, Direction { from: b, to: a }).is_none()
     }
@@ -77,59 +77,64 @@ impl Network {
         self.cuts.clear();
     }
 
-    /// When a frame with a state arrives a second time, if it does. That is long after the first, as
-    /// after a resend on a new connection, or by a peer that was suspended.
-    pub fn late_double(&mut self, now: Instant, faults: &mut Faults) -> Option<Instant> {
-        let chance = faults.weather.late_double;
-        if chance == Chance::NEVER || !self.draw.happens(chance) {
+    /// Decides whether a frame with a state is duplicated, and returns the duplicate's arrival time. It is
+    /// long after the original, as after a resend on a new connection or by a peer that was suspended.
+    pub fn late_duplicate(&mut self, now: Instant, faults: &mut Faults) -> Option<Instant> {
+        let chance = faults.network.late_duplicate;
+        if chance == Chance::NEVER || !self.rng.roll(chance) {
             return None;
         }
-        faults.count(FaultKind::LateDouble);
-        Some(now.after(self.draw.duration(Duration::from_millis(500), LATEST)))
+        faults.record(FaultKind::LateDouble);
+        Some(now.after(self.rng.duration(Duration::from_millis(500), MAX_DUPLICATE_DELAY)))
     }
 
-    /// How much later than other frames a hint arrives, if collection rounds are frequent. Sometimes its
-    /// coordinator has long asked another fallback to store the same, while rounds continue.
-    pub fn slow_hint(&mut self, faults: &mut Faults) -> Duration {
-        let happens = faults.weather.late_double != Chance::NEVER;
-        if !happens || !self.draw.happens(Chance::percent(10)) {
+    /// Returns an extra delay for a hint in runs with frequent collection. The hint can then arrive several
+    /// rounds after its coordinator has switched to another fallback.
+    pub fn hint_delay(&mut self, faults: &mut Faults) -> Duration {
+        let is_enabled = faults.network.late_duplicate != Chance::NEVER;
+        if !is_enabled || !self.rng.roll(Chance::percent(10)) {
             return Duration::ZERO;
         }
-        faults.count(FaultKind::HeavyTail);
-        self.draw.duration(Duration::from_millis(200), Duration::from_secs(5))
+        faults.record(FaultKind::HeavyTail);
+        self.rng.duration(Duration::from_millis(200), Duration::from_secs(5))
     }
 
     /// The times at which a frame sent now arrives: none, one or two.
-    pub fn arrivals(&mut self, now: Instant, way: Direction, faults: &mut Faults) -> Vec<Instant> {
-        let weather = faults.weather;
+    pub fn arrivals(
+        &mut self,
+        now: Instant,
+        direction: Direction,
+        faults: &mut Faults,
+    ) -> Vec<Instant> {
+        let network = faults.network;
         let mut start = now;
-        if let Some(until) = self.cut_until(now, way) {
-            if !self.draw.happens(Chance::percent(30)) {
+        if let Some(until) = self.cut_until(now, direction) {
+            if !self.rng.roll(Chance::percent(30)) {
                 return Vec::new();
             }
             start = until;
         }
-        if self.draw.happens(weather.loss) {
-            faults.count(FaultKind::Loss);
+        if self.rng.roll(network.loss) {
+            faults.record(FaultKind::Loss);
             return Vec::new();
         }
-        let mut delay = self.draw.duration(weather.delay_least, weather.delay_most);
-        if self.draw.happens(weather.heavy_tail) {
-            faults.count(FaultKind::HeavyTail);
-            delay = self.draw.heavy(Duration::from_millis(50), Duration::from_secs(12));
-        } else if self.draw.happens(weather.reordering) {
-            faults.count(FaultKind::Reordering);
-            delay += self.draw.wait(weather.delay_most * 8);
+        let mut delay = self.rng.duration(network.min_delay, network.max_delay);
+        if self.rng.roll(network.heavy_tail) {
+            faults.record(FaultKind::HeavyTail);
+            delay = self.rng.pareto(Duration::from_millis(50), Duration::from_secs(12));
+        } else if self.rng.roll(network.reordering) {
+            faults.record(FaultKind::Reordering);
+            delay += self.rng.exponential(network.max_delay * 8);
         }
-        if way.from % ZONES != way.to % ZONES && !self.distance.is_zero() {
-            self.distant_frames += 1;
-            delay += self.distance;
+        if direction.from % ZONES != direction.to % ZONES && !self.zone_delay.is_zero() {
+            self.cross_zone_frames += 1;
+            delay += self.zone_delay;
         }
         let mut arrivals = vec![start.after(delay)];
-        if self.draw.happens(weather.duplication) {
-            faults.count(FaultKind::Duplication);
-            let later = self.draw.heavy(Duration::from_millis(1), Duration::from_secs(12));
-            arrivals.push(start.after(delay + later));
+        if self.rng.roll(network.duplication) {
+            faults.record(FaultKind::Duplication);
+            let extra_delay = self.rng.pareto(Duration::from_millis(1), Duration::from_secs(12));
+            arrivals.push(start.after(delay + extra_delay));
         }
         arrivals
     }

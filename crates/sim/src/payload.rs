@@ -1,13 +1,13 @@
-//! The values that simulated clients store. A value names its write in every eight bytes and in its
-//! metadata, so that invented, cut and mixed values are all recognized.
+//! The values that simulated clients store. Each repeats its call id every eight bytes and in its metadata,
+//! so invented, truncated and mixed values are all detected.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use stator_core::object::{Content, Metadata, Value};
 use stator_core::protocol::request::NewValue;
 
-const LENGTH: &[u8] = b"length";
+const LENGTH_KEY: &[u8] = b"length";
 
-/// A client's call, counted from 0 over the whole run. It names a write in its value.
+/// The sequence number of a client call within a run. A write embeds it in its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(pub u64);
 
@@ -22,15 +22,15 @@ pub fn payload(call: CallId, len: usize) -> NewValue {
         bytes: bytes.freeze(),
         metadata: Metadata {
             content_type: Bytes::from(format!("sim/{}", call.0)),
-            user: vec![(Bytes::from_static(LENGTH), Bytes::from(len.to_string()))],
+            user: vec![(Bytes::from_static(LENGTH_KEY), Bytes::from(len.to_string()))],
             expires_at: None,
         },
     })
     .into()
 }
 
-/// The write behind a value, or what is wrong with the value.
-pub fn author(value: &Value) -> Result<CallId, String> {
+/// Validates a value and returns the call that wrote it.
+pub fn verify_payload(value: &Value) -> Result<CallId, String> {
     let number = |bytes: &[u8]| std::str::from_utf8(bytes).ok()?.parse::<u64>().ok();
     let call = value
         .metadata
@@ -39,7 +39,7 @@ pub fn author(value: &Value) -> Result<CallId, String> {
         .and_then(number)
         .ok_or_else(|| format!("its type {:?} names no write", value.metadata.content_type))?;
     let len = match &value.metadata.user[..] {
-        [(name, len)] if name == LENGTH => number(len),
+        [(name, len)] if name == LENGTH_KEY => number(len),
         _ => None,
     };
     if len != Some(value.bytes.len() as u64) {

@@ -1,11 +1,11 @@
-//! What the table of a planned ring must look like (rule 14), judged without the planner's arithmetic.
+//! Checks a planned ring's owner table (rule 14), independently of the planner's arithmetic.
 
 use std::collections::BTreeSet;
 
 use stator_core::identity::NodeId;
 use stator_core::ring::Ring;
 
-/// What is wrong with a ring's table.
+/// Returns the violations in a ring's table.
 pub(crate) fn check(ring: &Ring) -> Vec<&'static str> {
     let copies = ring.members.len().min(usize::from(ring.replicas));
     let is_complete = |owners: &Vec<NodeId>| {
@@ -16,25 +16,26 @@ pub(crate) fn check(ring: &Ring) -> Vec<&'static str> {
     if !ring.table.iter().all(is_complete) {
         return vec!["does not give each replica of a partition a member of its own"];
     }
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     let zones = count_zones(ring, ring.members.keys());
     if ring.table.iter().any(|owners| count_zones(ring, owners) < zones.min(copies)) {
-        found.push("spreads a partition over fewer zones than it could");
+        violations.push("spreads a partition over fewer zones than it could");
     }
     if is_unbalanced(ring, zones >= copies) {
-        found.push("gives a member more than one partition above or below its share");
+        violations.push("gives a member more than one partition above or below its share");
     }
-    if ring.members.keys().any(|&member| has_uneven_places(ring, member, copies)) {
-        found.push("gives a member a place in the owner lists too often or too rarely");
+    if ring.members.keys().any(|&member| has_uneven_positions(ring, member, copies)) {
+        violations.push("gives a member a place in the owner lists too often or too rarely");
     }
-    found
+    violations
 }
 
-/// Whether a member has some place more than one time above or below the mean of its places.
-fn has_uneven_places(ring: &Ring, member: NodeId, places: usize) -> bool {
-    let count = |place: usize| ring.table.iter().filter(|owners| owners[place] == member).count();
-    let owned: usize = (0..places).map(count).sum();
-    (0..places).any(|place| (count(place) * places).abs_diff(owned) >= places)
+/// Whether the member's count at some position of the owner lists differs from its mean by one or more.
+fn has_uneven_positions(ring: &Ring, member: NodeId, positions: usize) -> bool {
+    let count =
+        |position: usize| ring.table.iter().filter(|owners| owners[position] == member).count();
+    let owned: usize = (0..positions).map(count).sum();
+    (0..positions).any(|position| (count(position) * positions).abs_diff(owned) >= positions)
 }
 
 fn count_zones<'a>(ring: &Ring, nodes: impl IntoIterator<Item = &'a NodeId>) -> usize {
@@ -48,7 +49,8 @@ struct Load<'a> {
     owned: usize,
 }
 
-/// Whether one member has more for its weight than another, beyond rounding, and could give it a partition.
+/// Whether one member owns more per unit of weight than another, beyond rounding, and could give it a
+/// partition.
 fn is_unbalanced(ring: &Ring, has_enough_zones: bool) -> bool {
     let partitions = ring.table.len();
     let loads = ring.members.iter().map(|(node, member)| Load {

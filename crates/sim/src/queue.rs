@@ -1,5 +1,4 @@
-//! The agenda of a world: events in the order of their time, and of their scheduling if times are equal.
-//! Nothing else decides what happens next.
+//! The event queue, ordered by time and then by insertion. It alone determines what happens next.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -9,7 +8,7 @@ use stator_core::time::Instant;
 #[derive(Debug)]
 pub struct Queue<E> {
     heap: BinaryHeap<Entry<E>>,
-    announced: u64,
+    last_sequence: u64,
 }
 
 #[derive(Debug)]
@@ -21,12 +20,12 @@ struct Entry<E> {
 
 impl<E> Queue<E> {
     pub const fn new() -> Self {
-        Self { heap: BinaryHeap::new(), announced: 0 }
+        Self { heap: BinaryHeap::new(), last_sequence: 0 }
     }
 
     pub fn push(&mut self, at: Instant, event: E) {
-        self.announced += 1;
-        self.heap.push(Entry { at, sequence: self.announced, event });
+        self.last_sequence += 1;
+        self.heap.push(Entry { at, sequence: self.last_sequence, event });
     }
 
     /// Takes the next event, unless it is later than `until`.

@@ -16,7 +16,7 @@ use stator_redis::{
 };
 
 pub use self::history::{CommandCall, CommandHistory, Completion};
-pub use self::model::{Model, is_same};
+pub use self::model::{Model, replies_match};
 
 /// A host without limits or users. `scripts` is its interpreter.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +39,7 @@ impl Host for PlainHost {
         0
     }
 
-    fn check(&self, _right: Permission, _key: &ObjectKey) -> Result<(), Denied> {
+    fn check(&self, _permission: Permission, _key: &ObjectKey) -> Result<(), Denied> {
         Ok(())
     }
 
@@ -56,8 +56,8 @@ impl Host for PlainHost {
     }
 }
 
-/// The arguments of a command whose words have no spaces.
-pub fn words(line: &str) -> Vec<Bytes> {
+/// Splits a command line into arguments at spaces.
+pub fn split_args(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
@@ -73,7 +73,7 @@ pub async fn transact(
 ) -> CommandResult {
     transaction.begin()?;
     for line in lines {
-        let arguments = words(line);
+        let arguments = split_args(line);
         transaction.enqueue(
             QueuedCommand { command: Command::lookup(&arguments)?, arguments },
             usize::MAX,

@@ -1,49 +1,49 @@
-//! What clients of strong keys were told, and what must hold of it.
+//! The history of calls on strong keys, and its consistency checks.
 //!
-//! Each write appends its own number to the value, so a value lists the writes before it. Some keys are only appended
-//! to, others are also deleted or expire. The checks know nothing but numbers, versions and times.
+//! Each write appends its own number to the value, so a value lists the writes before it. Some keys are
+//! append-only; others can also be deleted or expire. The checks use only these numbers, versions and times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stator_core::time::Instant;
 
-/// What a client wants of a key.
+/// An operation on a strong key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum StrongOp {
     Read,
     Append,
     /// Appends if the key has this version.
     AppendIf(u64),
     Delete,
-    /// Lets the value expire at this time.
+    /// Sets the value's expiry.
     Expire(Instant),
 }
 
-/// What a client was told.
+/// The outcome of a call, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
-    /// Nothing, or that nobody knows.
+pub enum ObservedOutcome {
+    /// No response, or an indeterminate one.
     Unknown,
     /// Nothing was written, and nothing will be.
     Refused,
-    /// The state of the key, after the write if it was one.
+    /// Success, with the key's resulting state.
     State(State),
-    /// The condition does not hold. This is the state that it was compared with.
-    Broken(State),
-    /// The write had been carried out before.
-    Before,
+    /// The condition failed against this state.
+    ConditionFailed(State),
+    /// An earlier attempt already applied the write.
+    AlreadyApplied,
 }
 
-impl Told {
+impl ObservedOutcome {
     /// A name for statistics.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
             Self::Refused => "refused",
             Self::State(_) => "done",
-            Self::Broken(_) => "condition_broken",
-            Self::Before => "done_before",
+            Self::ConditionFailed(_) => "condition_broken",
+            Self::AlreadyApplied => "done_before",
         }
     }
 }
@@ -55,174 +55,196 @@ pub struct State {
     pub value: Option<Vec<usize>>,
 }
 
-/// One call of a client, with all of its repetitions.
+/// One client call, including all its retries.
 #[derive(Clone, Debug)]
 pub struct StrongCall {
     pub key: usize,
-    pub wish: Wish,
-    pub began: Instant,
-    pub ended: Instant,
-    pub told: Told,
+    pub op: StrongOp,
+    pub started_at: Instant,
+    pub ended_at: Instant,
+    pub outcome: ObservedOutcome,
 }
 
-/// The calls for all strong keys. A call's place in the list is the number that it appends.
+/// The calls on all strong keys. A call's index is the number that it appends.
 #[derive(Clone, Debug, Default)]
 pub struct StrongHistory {
     pub calls: Vec<StrongCall>,
     /// Whether each key is only appended to.
-    pub only_grows: Vec<bool>,
-    /// Reads after everything had healed that were not answered.
+    pub append_only: Vec<bool>,
+    /// Final reads that got no response although everything had healed.
     pub unanswered: Vec<usize>,
-    /// How far any two wall clocks have differed at most.
-    pub skew: Duration,
+    /// The largest difference between any two wall clocks during the run.
+    pub max_skew: Duration,
 }
 
-/// A state that a client was shown, and the call.
-struct Shown<'a> {
+/// A state that a call returned.
+struct Observation<'a> {
     number: usize,
     call: &'a StrongCall,
     state: &'a State,
 }
 
-impl Shown<'_> {
+impl Observation<'_> {
     fn writes(&self) -> &[usize] {
         self.state.value.as_deref().unwrap_or_default()
     }
 }
 
 impl StrongHistory {
-    /// What must not be, in sentences.
+    /// Returns a description of each violation.
     pub fn check(&self) -> Vec<String> {
-        let late = self.unanswered.iter();
-        let late = late.map(|call| format!("#{call} had no answer although everything was well"));
-        let keys = 0..self.only_grows.len();
-        let broken = keys.flat_map(|key| {
-            let sentences = self.check_key(key).into_iter();
-            sentences.map(move |sentence| format!("strong key {key}: {sentence}"))
+        let unanswered = self.unanswered.iter();
+        let unanswered =
+            unanswered.map(|call| format!("#{call} had no answer although everything was well"));
+        let keys = 0..self.append_only.len();
+        let violations = keys.flat_map(|key| {
+            let messages = self.check_key(key).into_iter();
+            messages.map(move |message| format!("strong key {key}: {message}"))
         });
-        late.chain(broken).collect()
+        unanswered.chain(violations).collect()
     }
 
     fn check_key(&self, key: usize) -> Vec<String> {
-        let mut shown: Vec<Shown<'_>> = (self.calls.iter().enumerate())
+        let mut observations: Vec<Observation<'_>> = (self.calls.iter().enumerate())
             .filter(|(_, call)| call.key == key)
-            .filter_map(|(number, call)| match &call.told {
-                Told::State(state) | Told::Broken(state) => Some(Shown { number, call, state }),
-                Told::Unknown | Told::Refused | Told::Before => None,
+            .filter_map(|(number, call)| match &call.outcome {
+                ObservedOutcome::State(state) | ObservedOutcome::ConditionFailed(state) => {
+                    Some(Observation { number, call, state })
+                }
+                ObservedOutcome::Unknown
+                | ObservedOutcome::Refused
+                | ObservedOutcome::AlreadyApplied => None,
             })
             .collect();
-        shown.sort_by_key(|shown| shown.call.began);
-        let mut found = self.each_by_itself(&shown);
-        found.extend(if self.only_grows[key] {
-            let request = one_history(&shown);
-            request.into_iter().chain(self.acknowledged_is_there(key, &shown)).collect()
+        observations.sort_by_key(|seen| seen.call.started_at);
+        let mut violations = self.check_values(&observations);
+        violations.extend(if self.append_only[key] {
+            let order_violations = check_prefix_order(&observations);
+            order_violations
+                .into_iter()
+                .chain(self.check_already_applied(key, &observations))
+                .collect()
         } else {
-            let mut found = self.versions_only_grow(key, &shown);
-            found.extend(self.expired_is_gone(key, &shown));
-            found
+            let mut violations = self.check_versions(key, &observations);
+            violations.extend(self.check_expiry(key, &observations));
+            violations
         });
-        found.truncate(5);
-        found
+        violations.truncate(5);
+        violations
     }
 
-    /// No write is carried out twice, and none that was refused. A write sees itself.
-    fn each_by_itself(&self, shown: &[Shown<'_>]) -> Vec<String> {
-        let mut found = Vec::new();
-        for it in shown {
-            let writes: BTreeSet<usize> = it.writes().iter().copied().collect();
-            let number = it.number;
-            if writes.len() < it.writes().len() {
-                found.push(format!("#{number} was shown a write twice: {:?}", it.writes()));
+    /// Checks that no write is applied twice or after being refused, and that each write is in its own
+    /// result.
+    fn check_values(&self, observations: &[Observation<'_>]) -> Vec<String> {
+        let mut violations = Vec::new();
+        for seen in observations {
+            let writes: BTreeSet<usize> = seen.writes().iter().copied().collect();
+            let number = seen.number;
+            if writes.len() < seen.writes().len() {
+                violations.push(format!("#{number} was shown a write twice: {:?}", seen.writes()));
             }
             let was_refused = |write: &&usize| {
-                matches!(self.calls[**write].told, Told::Refused | Told::Broken(_))
+                matches!(
+                    self.calls[**write].outcome,
+                    ObservedOutcome::Refused | ObservedOutcome::ConditionFailed(_)
+                )
             };
             if let Some(write) = writes.iter().find(was_refused) {
-                found.push(format!("#{number} was shown #{write}, which had been refused"));
+                violations.push(format!("#{number} was shown #{write}, which had been refused"));
             }
-            let appends = matches!(it.call.wish, Wish::Append | Wish::AppendIf(_));
-            let is_done = matches!(it.call.told, Told::State(_));
-            if appends && is_done && !writes.contains(&number) {
-                found.push(format!("#{number} was acknowledged and is not in its own result"));
+            let is_append = matches!(seen.call.op, StrongOp::Append | StrongOp::AppendIf(_));
+            let is_done = matches!(seen.call.outcome, ObservedOutcome::State(_));
+            if is_append && is_done && !writes.contains(&number) {
+                violations.push(format!("#{number} was acknowledged and is not in its own result"));
             }
         }
-        found
+        violations
     }
 
-    /// A write that had been carried out before is in everything that is shown later.
-    fn acknowledged_is_there(&self, key: usize, shown: &[Shown<'_>]) -> Vec<String> {
-        let before = self.calls.iter().enumerate();
-        let before = before.filter(|(_, call)| call.key == key && call.told == Told::Before);
-        let lacks = before.filter_map(|(number, call)| {
-            let later = shown.iter().filter(|it| it.call.began > call.ended);
-            let without = later.filter(|it| !it.writes().contains(&number)).map(|it| it.number);
-            without.min().map(|it| format!("#{number} was acknowledged, and #{it} lacks it"))
+    /// Checks that a write reported as already applied appears in every later observation.
+    fn check_already_applied(&self, key: usize, observations: &[Observation<'_>]) -> Vec<String> {
+        let applied = self.calls.iter().enumerate();
+        let applied = applied
+            .filter(|(_, call)| call.key == key && call.outcome == ObservedOutcome::AlreadyApplied);
+        let violations = applied.filter_map(|(number, call)| {
+            let later = observations.iter().filter(|seen| seen.call.started_at > call.ended_at);
+            let stale_calls =
+                later.filter(|seen| !seen.writes().contains(&number)).map(|seen| seen.number);
+            stale_calls
+                .min()
+                .map(|stale| format!("#{number} was acknowledged, and #{stale} lacks it"))
         });
-        lacks.collect()
+        violations.collect()
     }
 
     /// Whether a delete may have taken effect after `from` and before `to`.
     fn may_be_deleted(&self, key: usize, from: Instant, to: Instant) -> bool {
         self.calls.iter().any(|call| {
             call.key == key
-                && call.wish == Wish::Delete
-                && call.told != Told::Refused
-                && call.began < to
-                && (call.ended > from || call.told == Told::Unknown)
+                && call.op == StrongOp::Delete
+                && call.outcome != ObservedOutcome::Refused
+                && call.started_at < to
+                && (call.ended_at > from || call.outcome == ObservedOutcome::Unknown)
         })
     }
 
     /// The calls that may have set the expiry of a key before `to`, each with that expiry.
     fn expiries(&self, key: usize, to: Instant) -> impl Iterator<Item = (&StrongCall, Instant)> {
         self.calls.iter().filter_map(move |call| {
-            let Wish::Expire(at) = call.wish else { return None };
-            let is_refused = matches!(call.told, Told::Refused | Told::Broken(_));
-            (call.key == key && call.began < to && !is_refused).then_some((call, at))
+            let StrongOp::Expire(at) = call.op else { return None };
+            let is_refused = matches!(
+                call.outcome,
+                ObservedOutcome::Refused | ObservedOutcome::ConditionFailed(_)
+            );
+            (call.key == key && call.started_at < to && !is_refused).then_some((call, at))
         })
     }
 
     /// Whether a value may have been deleted, or have expired by some clock, before a later call ended.
-    fn may_be_gone(&self, key: usize, value: &Shown<'_>, later: &Shown<'_>) -> bool {
-        let (from, to) = (value.call.began, later.call.ended);
-        let was_for_another = |call: &StrongCall| {
-            let Told::State(state) = &call.told else { return false };
-            call.ended < from && state.value.iter().flatten().next() != value.writes().first()
+    fn may_be_gone(&self, key: usize, value: &Observation<'_>, later: &Observation<'_>) -> bool {
+        let (from, to) = (value.call.started_at, later.call.ended_at);
+        let was_for_other_value = |call: &StrongCall| {
+            let ObservedOutcome::State(state) = &call.outcome else { return false };
+            call.ended_at < from && state.value.iter().flatten().next() != value.writes().first()
         };
         self.may_be_deleted(key, from, to)
             || (self.expiries(key, to))
-                .any(|(call, at)| at <= to.after(self.skew) && !was_for_another(call))
+                .any(|(call, at)| at <= to.after(self.max_skew) && !was_for_other_value(call))
     }
 
-    /// Nobody is shown a value whose time has passed by every clock, whatever was appended to it.
-    fn expired_is_gone(&self, key: usize, shown: &[Shown<'_>]) -> Vec<String> {
-        let sets_expiry = |it: &&Shown<'_>| {
-            matches!((it.call.wish, &it.call.told), (Wish::Expire(_), Told::State(_)))
+    /// Checks that no call returns a value that has expired by every clock, even after further appends.
+    fn check_expiry(&self, key: usize, observations: &[Observation<'_>]) -> Vec<String> {
+        let sets_expiry = |seen: &&Observation<'_>| {
+            matches!(
+                (seen.call.op, &seen.call.outcome),
+                (StrongOp::Expire(_), ObservedOutcome::State(_))
+            )
         };
-        let outlived = shown.iter().filter(sets_expiry).filter_map(|set| {
-            let is_late = |it: &&Shown<'_>| {
-                it.call.began > set.call.ended
-                    && it.writes().starts_with(set.writes())
-                    && (self.expiries(key, it.call.ended))
-                        .all(|(_, at)| at.after(self.skew) < it.call.began)
+        let violations = observations.iter().filter(sets_expiry).filter_map(|set| {
+            let is_late = |seen: &&Observation<'_>| {
+                seen.call.started_at > set.call.ended_at
+                    && seen.writes().starts_with(set.writes())
+                    && (self.expiries(key, seen.call.ended_at))
+                        .all(|(_, at)| at.after(self.max_skew) < seen.call.started_at)
             };
-            let (late, set) = (shown.iter().find(is_late)?.number, set.number);
+            let (late, set) = (observations.iter().find(is_late)?.number, set.number);
             Some(format!("#{late} was shown a value after the expiry that #{set} had set"))
         });
-        outlived.collect()
+        violations.collect()
     }
 
-    /// Versions grow, across deletions too, and each stands for one value. A value stays until it is deleted or
-    /// expires.
-    fn versions_only_grow(&self, key: usize, shown: &[Shown<'_>]) -> Vec<String> {
-        let mut found = Vec::new();
+    /// Checks that versions increase, even across deletes, that each identifies one value, and that a value
+    /// remains until it is deleted or expires.
+    fn check_versions(&self, key: usize, observations: &[Observation<'_>]) -> Vec<String> {
+        let mut violations = Vec::new();
         let mut values: BTreeMap<u64, &State> = BTreeMap::new();
-        for it in shown.iter().filter(|it| it.state.version > 0) {
-            let first = values.entry(it.state.version).or_insert(it.state);
-            if *first != it.state {
-                found.push(format!("version {} stands for two values", it.state.version));
+        for seen in observations.iter().filter(|seen| seen.state.version > 0) {
+            let first = values.entry(seen.state.version).or_insert(seen.state);
+            if *first != seen.state {
+                violations.push(format!("version {} stands for two values", seen.state.version));
             }
         }
-        for (earlier, later) in in_order(shown, |it| it.state.version) {
+        for (earlier, later) in real_time_pairs(observations, |seen| seen.state.version) {
             // Once the tombstone is collected, a key without a value has no version either.
             let was_absent = earlier.state.value.is_none();
             let may_be_gone = || was_absent || self.may_be_gone(key, earlier, later);
@@ -232,55 +254,58 @@ impl StrongHistory {
                 !later.writes().starts_with(earlier.writes()) && !may_be_gone()
             };
             if is_wrong {
-                found.push(differ(earlier, later));
+                violations.push(describe_conflict(earlier, later));
             }
         }
         let mut replaced = BTreeSet::new();
-        for it in shown {
-            if let (Wish::AppendIf(version @ 1..), Told::State(_)) = (it.call.wish, &it.call.told)
+        for seen in observations {
+            if let (StrongOp::AppendIf(version @ 1..), ObservedOutcome::State(_)) =
+                (seen.call.op, &seen.call.outcome)
                 && !replaced.insert(version)
             {
-                found.push(format!("two writes have replaced version {version}"));
+                violations.push(format!("two writes have replaced version {version}"));
             }
         }
-        found
+        violations
     }
 }
 
-fn differ(earlier: &Shown<'_>, later: &Shown<'_>) -> String {
-    let state = |it: &Shown<'_>| format!("#{} {:?}", it.number, it.state);
+fn describe_conflict(earlier: &Observation<'_>, later: &Observation<'_>) -> String {
+    let state = |seen: &Observation<'_>| format!("#{} {:?}", seen.number, seen.state);
     format!("{} was shown before {}", state(earlier), state(later))
 }
 
-/// Values are prefixes of one another, in the order of time.
-fn one_history(shown: &[Shown<'_>]) -> Vec<String> {
-    let mut by_length: Vec<&Shown<'_>> = shown.iter().collect();
-    by_length.sort_by_key(|it| it.writes().len());
+/// Checks that each value is a prefix of all later ones.
+fn check_prefix_order(observations: &[Observation<'_>]) -> Vec<String> {
+    let mut by_length: Vec<&Observation<'_>> = observations.iter().collect();
+    by_length.sort_by_key(|seen| seen.writes().len());
     let pairs = by_length.windows(2).filter(|pair| !pair[1].writes().starts_with(pair[0].writes()));
-    let mut found: Vec<String> =
-        pairs.map(|pair| format!("two histories: {}", differ(pair[0], pair[1]))).collect();
-    for (earlier, later) in in_order(shown, |it| it.writes().len()) {
+    let mut violations: Vec<String> = pairs
+        .map(|pair| format!("two histories: {}", describe_conflict(pair[0], pair[1])))
+        .collect();
+    for (earlier, later) in real_time_pairs(observations, |seen| seen.writes().len()) {
         if earlier.writes().len() > later.writes().len() {
-            found.push(differ(earlier, later));
+            violations.push(describe_conflict(earlier, later));
         }
     }
-    found
+    violations
 }
 
-/// For each state, the highest one of those that were shown before its call began. `shown` is sorted by the time at
-/// which calls began.
-fn in_order<'a, 'b, K: Ord>(
-    shown: &'a [Shown<'b>],
-    rank: impl Fn(&Shown<'b>) -> K,
-) -> Vec<(&'a Shown<'b>, &'a Shown<'b>)> {
-    let mut by_end: Vec<&Shown<'b>> = shown.iter().collect();
-    by_end.sort_by_key(|it| it.call.ended);
-    let (mut ended, mut highest) = (by_end.into_iter().peekable(), None::<&Shown<'b>>);
+/// Pairs each observation with the highest-ranked one that completed before its call started. `observations`
+/// must be sorted by start time.
+fn real_time_pairs<'a, 'b, K: Ord>(
+    observations: &'a [Observation<'b>],
+    rank: impl Fn(&Observation<'b>) -> K,
+) -> Vec<(&'a Observation<'b>, &'a Observation<'b>)> {
+    let mut by_end: Vec<&Observation<'b>> = observations.iter().collect();
+    by_end.sort_by_key(|seen| seen.call.ended_at);
+    let (mut completed, mut highest) = (by_end.into_iter().peekable(), None::<&Observation<'b>>);
     let mut pairs = Vec::new();
-    for later in shown {
-        while let Some(it) = ended.next_if(|it| it.call.ended < later.call.began) {
-            if highest.is_none_or(|highest| rank(it) > rank(highest)) {
-                highest = Some(it);
+    for later in observations {
+        while let Some(seen) = completed.next_if(|seen| seen.call.ended_at < later.call.started_at)
+        {
+            if highest.is_none_or(|highest| rank(seen) > rank(highest)) {
+                highest = Some(seen);
             }
         }
         pairs.extend(highest.map(|earlier| (earlier, later)));
@@ -296,18 +321,23 @@ mod tests {
         Instant::from_micros(micros)
     }
 
-    /// A history of one key: each call with its wish, its times and its answer.
-    fn history(only_grows: bool, calls: &[(Wish, u64, u64, Told)]) -> StrongHistory {
-        let call = |(wish, began, ended, told): &(Wish, u64, u64, Told)| StrongCall {
-            key: 0,
-            wish: *wish,
-            began: at(*began),
-            ended: at(*ended),
-            told: told.clone(),
+    /// Builds a single-key history from each call's operation, start, end and outcome.
+    fn history(
+        append_only: bool,
+        calls: &[(StrongOp, u64, u64, ObservedOutcome)],
+    ) -> StrongHistory {
+        let call = |(op, started_at, ended_at, outcome): &(StrongOp, u64, u64, ObservedOutcome)| {
+            StrongCall {
+                key: 0,
+                op: *op,
+                started_at: at(*started_at),
+                ended_at: at(*ended_at),
+                outcome: outcome.clone(),
+            }
         };
         StrongHistory {
             calls: calls.iter().map(call).collect(),
-            only_grows: vec![only_grows],
+            append_only: vec![append_only],
             ..StrongHistory::default()
         }
     }
@@ -317,51 +347,55 @@ mod tests {
     }
 
     #[test]
-    fn histories_in_order_are_accepted() {
+    fn accepts_consistent_histories() {
         let calls = [
-            (Wish::Append, 1, 4, Told::State(state(1, &[0]))),
-            (Wish::Append, 2, 5, Told::State(state(2, &[0, 1]))),
-            (Wish::Read, 3, 6, Told::State(state(1, &[0]))),
-            (Wish::AppendIf(1), 7, 8, Told::Broken(state(2, &[0, 1]))),
-            (Wish::Append, 7, 8, Told::Unknown),
-            (Wish::Read, 9, 10, Told::State(state(5, &[0, 1, 4]))),
+            (StrongOp::Append, 1, 4, ObservedOutcome::State(state(1, &[0]))),
+            (StrongOp::Append, 2, 5, ObservedOutcome::State(state(2, &[0, 1]))),
+            (StrongOp::Read, 3, 6, ObservedOutcome::State(state(1, &[0]))),
+            (StrongOp::AppendIf(1), 7, 8, ObservedOutcome::ConditionFailed(state(2, &[0, 1]))),
+            (StrongOp::Append, 7, 8, ObservedOutcome::Unknown),
+            (StrongOp::Read, 9, 10, ObservedOutcome::State(state(5, &[0, 1, 4]))),
         ];
         assert_eq!(history(true, &calls).check(), [""; 0]);
         assert_eq!(history(false, &calls).check(), [""; 0]);
         let collected = [
-            (Wish::Delete, 1, 2, Told::State(State { version: 7, value: None })),
-            (Wish::Read, 3, 4, Told::State(State { version: 7, value: None })),
-            (Wish::Read, 5, 6, Told::State(State::default())),
+            (StrongOp::Delete, 1, 2, ObservedOutcome::State(State { version: 7, value: None })),
+            (StrongOp::Read, 3, 4, ObservedOutcome::State(State { version: 7, value: None })),
+            (StrongOp::Read, 5, 6, ObservedOutcome::State(State::default())),
         ];
         assert_eq!(history(false, &collected).check(), [""; 0]);
     }
 
     #[test]
-    fn each_fault_is_found() {
+    fn detects_each_violation() {
         let lost = [
-            (Wish::Append, 1, 2, Told::State(state(1, &[0]))),
-            (Wish::Read, 3, 4, Told::State(State::default())),
+            (StrongOp::Append, 1, 2, ObservedOutcome::State(state(1, &[0]))),
+            (StrongOp::Read, 3, 4, ObservedOutcome::State(State::default())),
         ];
         let split = [
-            (Wish::Append, 1, 9, Told::State(state(1, &[0]))),
-            (Wish::Append, 1, 9, Told::State(state(2, &[1]))),
+            (StrongOp::Append, 1, 9, ObservedOutcome::State(state(1, &[0]))),
+            (StrongOp::Append, 1, 9, ObservedOutcome::State(state(2, &[1]))),
         ];
-        let refused =
-            [(Wish::Append, 1, 2, Told::Refused), (Wish::Read, 3, 4, Told::State(state(1, &[0])))];
-        let twice = [(Wish::Append, 1, 2, Told::State(state(1, &[0, 0])))];
-        let gone =
-            [(Wish::Append, 1, 2, Told::Before), (Wish::Read, 3, 4, Told::State(State::default()))];
-        for calls in [&lost[..], &split, &refused, &twice, &gone] {
+        let refused = [
+            (StrongOp::Append, 1, 2, ObservedOutcome::Refused),
+            (StrongOp::Read, 3, 4, ObservedOutcome::State(state(1, &[0]))),
+        ];
+        let duplicate = [(StrongOp::Append, 1, 2, ObservedOutcome::State(state(1, &[0, 0])))];
+        let lost_retry = [
+            (StrongOp::Append, 1, 2, ObservedOutcome::AlreadyApplied),
+            (StrongOp::Read, 3, 4, ObservedOutcome::State(State::default())),
+        ];
+        for calls in [&lost[..], &split, &refused, &duplicate, &lost_retry] {
             assert_ne!(history(true, calls).check(), [""; 0], "{calls:?}");
         }
         let reused = [
-            (Wish::Append, 1, 2, Told::State(state(7, &[0]))),
-            (Wish::Delete, 3, 4, Told::State(State { version: 8, value: None })),
-            (Wish::Append, 5, 6, Told::State(state(1, &[2]))),
+            (StrongOp::Append, 1, 2, ObservedOutcome::State(state(7, &[0]))),
+            (StrongOp::Delete, 3, 4, ObservedOutcome::State(State { version: 8, value: None })),
+            (StrongOp::Append, 5, 6, ObservedOutcome::State(state(1, &[2]))),
         ];
         let same_condition = [
-            (Wish::AppendIf(3), 1, 9, Told::State(state(4, &[0]))),
-            (Wish::AppendIf(3), 1, 9, Told::State(state(5, &[0, 1]))),
+            (StrongOp::AppendIf(3), 1, 9, ObservedOutcome::State(state(4, &[0]))),
+            (StrongOp::AppendIf(3), 1, 9, ObservedOutcome::State(state(5, &[0, 1]))),
         ];
         for calls in [&lost[..], &reused, &same_condition] {
             assert_ne!(history(false, calls).check(), [""; 0], "{calls:?}");

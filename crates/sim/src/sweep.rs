@@ -3,40 +3,40 @@
 use std::ops::Range;
 
 use crate::report::{Report, Totals};
-use crate::seeds::in_order;
-use crate::tracer::Keep;
-use crate::world::{Life, Scope, run};
+use crate::seeds::for_each_ordered;
+use crate::tracer::TraceMode;
+use crate::world::{Life, RunConfig, run};
 
 #[derive(Clone, Debug)]
 pub struct Sweep {
     pub seeds: Range<u64>,
     /// Simulated minutes for each run.
     pub minutes: u64,
-    /// The number of nodes; drawn for each seed if absent.
+    /// The number of nodes, or `None` to let each seed choose.
     pub nodes: Option<usize>,
-    /// The life that all runs lead.
+    /// The life shared by all runs.
     pub life: Life,
 }
 
 impl Sweep {
-    pub const fn scope(&self, seed: u64) -> Scope {
-        Scope {
+    pub const fn run_config(&self, seed: u64) -> RunConfig {
+        RunConfig {
             seed,
             minutes: self.minutes,
             nodes: self.nodes,
-            pace: None,
+            tuning: None,
             life: self.life,
-            keep: Keep::Hash,
+            trace_mode: TraceMode::Hash,
         }
     }
 
     /// Runs every seed and reports the results in the order of the seeds.
-    pub fn run(&self, mut tell: impl FnMut(&Report)) -> Totals {
-        let mut totals = Totals::of(self.life);
-        let report = |seed| Report::of(seed, &run(self.scope(seed)));
-        in_order(self.seeds.clone(), report, |report| {
+    pub fn run(&self, mut on_report: impl FnMut(&Report)) -> Totals {
+        let mut totals = Totals::new(self.life);
+        let report = |seed| Report::new(seed, &run(self.run_config(seed)));
+        for_each_ordered(self.seeds.clone(), report, |report| {
             totals.add(&report);
-            tell(&report);
+            on_report(&report);
         });
         totals
     }

@@ -1,15 +1,15 @@
-//! The trace of a run: always hashed, and kept if anyone wants to read it.
+//! The trace of a run. It is always hashed, and stored only on request.
 
 use std::fmt::{self, Write};
 
 use stator_core::time::Instant;
 
-use crate::event::Clock;
+use crate::event::DisplayTime;
 
 /// How much of the trace is kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Keep {
-    /// Its hash only.
+pub enum TraceMode {
+    /// Only the hash.
     #[default]
     Hash,
     /// Every line.
@@ -20,13 +20,13 @@ pub enum Keep {
 
 /// The subject of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Concern {
+pub enum Subject {
     /// A key, by index.
     Key(usize),
     /// A whole node, or the network.
     Node,
     /// Neither.
-    Nobody,
+    Other,
 }
 
 /// Records every event.
@@ -34,41 +34,42 @@ pub enum Concern {
 pub struct Tracer {
     hasher: blake3::Hasher,
     line: String,
-    keep: Keep,
-    kept: Vec<String>,
+    mode: TraceMode,
+    lines: Vec<String>,
     events: u64,
 }
 
 impl Tracer {
-    pub fn new(keep: Keep) -> Self {
-        let (line, kept) = (String::new(), Vec::new());
-        Self { hasher: blake3::Hasher::new(), line, keep, kept, events: 0 }
+    pub fn new(mode: TraceMode) -> Self {
+        let (line, lines) = (String::new(), Vec::new());
+        Self { hasher: blake3::Hasher::new(), line, mode, lines, events: 0 }
     }
 
     /// Records an event, which becomes part of the hash.
-    pub fn event(&mut self, at: Instant, concern: Concern, text: impl fmt::Display) {
+    pub fn event(&mut self, at: Instant, subject: Subject, text: impl fmt::Display) {
         self.events += 1;
         self.line.clear();
-        write!(self.line, "{:>14} {text}", Clock(at)).expect("a string takes all that is written");
+        write!(self.line, "{:>14} {text}", DisplayTime(at))
+            .expect("a string takes all that is written");
         self.hasher.update(self.line.as_bytes()).update(b"\n");
-        if self.wants(concern) {
-            self.kept.push(self.line.clone());
+        if self.is_enabled(subject) {
+            self.lines.push(self.line.clone());
         }
     }
 
-    /// Adds a remark for the reader, which is not part of the hash.
-    pub fn remark(&mut self, at: Instant, concern: Concern, text: impl FnOnce() -> String) {
-        if self.wants(concern) {
-            self.kept.push(format!("{:>14}     {}", Clock(at), text()));
+    /// Adds an annotation, which is not part of the hash.
+    pub fn annotate(&mut self, at: Instant, subject: Subject, text: impl FnOnce() -> String) {
+        if self.is_enabled(subject) {
+            self.lines.push(format!("{:>14}     {}", DisplayTime(at), text()));
         }
     }
 
     /// Whether lines with this subject are kept.
-    pub fn wants(&self, concern: Concern) -> bool {
-        match self.keep {
-            Keep::Hash => false,
-            Keep::All => true,
-            Keep::Key(wanted) => concern == Concern::Key(wanted) || concern == Concern::Node,
+    pub fn is_enabled(&self, subject: Subject) -> bool {
+        match self.mode {
+            TraceMode::Hash => false,
+            TraceMode::All => true,
+            TraceMode::Key(key) => subject == Subject::Key(key) || subject == Subject::Node,
         }
     }
 
@@ -82,6 +83,6 @@ impl Tracer {
     }
 
     pub fn into_lines(self) -> Vec<String> {
-        self.kept
+        self.lines
     }
 }

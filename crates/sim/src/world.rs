@@ -1,9 +1,9 @@
-//! The world: nodes, network, clients and faults on one agenda. Events happen one at a time, and
-//! everything is drawn from one seed: the same seed gives the same trace, byte for byte.
+//! The simulated world: nodes, network, clients and faults on one event queue. Events run one at a time, and
+//! all randomness comes from one seed, so the same seed gives a byte-identical trace.
 //!
-//! A run has three parts. In the first, clients call and faults strike. Then everything heals: the
-//! network is whole, every node runs and nobody calls. At the end every key is read from all of its
-//! replicas, and the checkers judge.
+//! A run has three phases. First, clients make calls while faults are injected. Then everything heals: the
+//! network is restored, all nodes run, and the clients stop. Finally, every key is read from all its
+//! replicas, and the checkers run.
 
 mod backups;
 mod budgets;
@@ -14,11 +14,13 @@ mod consumers;
 mod destroy;
 #[cfg(test)]
 mod drills;
+mod fallbacks;
+mod frame_rounds;
 mod gets;
-mod half_dead;
+mod gray_failures;
 mod identities;
-mod judge;
-mod labels;
+mod inject;
+mod invariants;
 mod lifecycle;
 mod links;
 mod logs;
@@ -33,11 +35,9 @@ mod rings;
 mod rollbacks;
 mod rounds;
 mod sessions;
-mod stand_ins;
-mod strike;
+mod step;
 mod strong;
 mod tasks;
-mod turn;
 mod types;
 mod users;
 
@@ -45,13 +45,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use operators::Deeds;
+pub use operators::RunStats;
 
 use backups::Backups;
 use clap::ValueEnum;
 use commands::CommandClients;
 use consumers::Consumers;
-use lifecycle::Lifecycle;
+use lifecycle::LifecycleWorkload;
 use losses::Loss;
 use rollbacks::Snapshot;
 use rounds::Rounds;
@@ -67,46 +67,47 @@ use types::TypedClients;
 use users::Users;
 
 use crate::client::{Client, SHOPPERS};
-use crate::draw::Draw;
-use crate::event::{Event, Line, Process};
+use crate::event::{DisplayEvent, Event, Process};
 use crate::faults::{FaultKind, Faults};
-use crate::history::{Fate, History};
+use crate::history::{CallOutcome, History};
 use crate::layout::{DEFAULT_REPLICAS, Layout};
 use crate::members::Member;
 use crate::network::Network;
 use crate::node::{Limits, Node};
-use crate::pace::Pace;
 use crate::payload::CallId;
 use crate::queue::Queue;
-use crate::tracer::{Concern, Keep, Tracer};
+use crate::rng::Rng;
+use crate::tracer::{Subject, TraceMode, Tracer};
+use crate::tuning::Tuning;
 
-/// The kind of load and faults that a cluster meets. The comments are the command line's help.
+/// A scenario: the workload and faults of a run. The variants' doc comments are the command-line help.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Life {
-    /// All faults every few seconds, clients of every habit: finds what is wrong.
+    /// All faults every few seconds, with every kind of client. Finds bugs.
     #[default]
     Swarm,
-    /// Carts at one call a second, and the failures of machines and networks: shows how available
-    /// the cluster is. A month is `--seeds 0..30 --minutes 1440 --nodes 5`.
+    /// Shopping carts at one call per second, with machine and network failures. Measures availability. A
+    /// month is `--seeds 0..30 --minutes 1440 --nodes 5`.
     Service,
-    /// Two nodes lose what they have at once, which is more than can be survived: nobody may be told
-    /// that there is nothing.
+    /// Two nodes lose their data at once, which exceeds the fault tolerance. Reads must not report lost keys
+    /// as absent.
     TwoLosses,
-    /// As swarm, without damaged objects, often with distant zones, and operators who change the ring all the while
+    /// Like swarm, with continuous ring changes, often distant zones, and no damaged objects
     Elastic,
-    /// Strong keys as well: as swarm with odd seeds, as elastic with even ones
+    /// Adds strong keys to swarm (odd seeds) or elastic (even seeds)
     Strong,
-    /// As elastic, and operators who create, change and remove users on all sides of a split
+    /// Like elastic, with users created, changed and removed on all sides of a network partition
     Users,
-    /// Backups as well: as swarm with odd seeds, as elastic with even ones
+    /// Adds backups to swarm (odd seeds) or elastic (even seeds)
     Backups,
-    /// Consumers of the change feed as well: as elastic, and as swarm with every fourth seed
+    /// Adds change feed consumers to elastic, or to swarm for every fourth seed
     Feed,
-    /// Counters, sets and maps as well: as swarm with odd seeds, as elastic with even ones
+    /// Adds counters, sets and maps to swarm (odd seeds) or elastic (even seeds)
     Types,
-    /// Real Redis commands as well: as swarm with odd seeds, as elastic with even ones
+    /// Adds real Redis commands to swarm (odd seeds) or elastic (even seeds)
     Commands,
-    /// Listings, and buckets that are dropped or made strong: as elastic, and as swarm with every fourth seed
+    /// Adds listings and buckets that are dropped or made strong to elastic, or to swarm for every fourth
+    /// seed
     Lifecycle,
     /// All clients, operators and faults together, with small internal limits. Every fourth seed has a fixed ring
     All,
@@ -130,11 +131,11 @@ impl Life {
         }
     }
 
-    /// Whether a cluster with this life may meet a fault.
-    pub const fn has(self, kind: FaultKind) -> bool {
+    /// Whether this life can include the fault.
+    pub const fn has_fault(self, kind: FaultKind) -> bool {
         match self {
-            Self::Elastic | Self::Users => !kind.damages(),
-            Self::Swarm | Self::Service | Self::TwoLosses => !kind.comes_with_operators(),
+            Self::Elastic | Self::Users => !kind.damages_data(),
+            Self::Swarm | Self::Service | Self::TwoLosses => !kind.needs_operators(),
             Self::Strong
             | Self::Backups
             | Self::Feed
@@ -148,34 +149,34 @@ impl Life {
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Scope {
-    /// Everything else is drawn from this.
+pub struct RunConfig {
+    /// The source of all randomness in the run.
     pub seed: u64,
-    /// How long clients call and faults strike, in simulated minutes.
+    /// The duration of the workload and faults, in simulated minutes.
     pub minutes: u64,
-    /// The number of nodes; drawn if absent.
+    /// The number of nodes, or `None` to let the seed choose.
     pub nodes: Option<usize>,
-    /// How often tombstones are collected; drawn if absent.
-    pub pace: Option<Pace>,
+    /// The background work settings, or `None` to let the seed choose.
+    pub tuning: Option<Tuning>,
     pub life: Life,
     /// How much of the trace is kept.
-    pub keep: Keep,
+    pub trace_mode: TraceMode,
 }
 
 /// Nodes that may join later.
-const SPARES: usize = 4;
-/// How long everything needs at least to come to rest, in addition to the longest network cut: longer
-/// than the slowest frame, its duplicate and the longest deadline together.
-const RESTING: Duration = Duration::from_secs(45);
-/// How many times the final check for quiet may still find frames of collection.
-const COLLECTIONS_AT_MOST: usize = 30;
-/// How long replicas may take to agree once everything has healed: a full round of exchanges, a refill
-/// with its waiting time, and the next look at every object.
-const HEALING: Duration = Duration::from_mins(5);
+const SPARE_NODES: usize = 4;
+/// The minimum time to quiesce, on top of the longest network cut. It exceeds the slowest frame, its
+/// duplicate and the longest deadline combined.
+const QUIESCE_TIME: Duration = Duration::from_secs(45);
+/// How often the final idle check is repeated while collection is still sending frames.
+const MAX_IDLE_CHECKS: usize = 30;
+/// How long replicas may take to converge after healing: a full round of exchanges, a refill with its delay,
+/// and the next scrub.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(5);
 /// How often the replicas are checked for agreement.
-const LOOK: Duration = Duration::from_secs(5);
+const CONVERGENCE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the final reads may take.
-const LAST_READS: Duration = Duration::from_secs(15);
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One simulated cluster.
 #[derive(Debug)]
@@ -190,30 +191,30 @@ pub struct World {
     life: Life,
     history: History,
     tracer: Tracer,
-    draw: Draw,
+    rng: Rng,
     healing: bool,
-    last: bool,
+    in_final_reads: bool,
     limits: Limits,
-    /// The call behind every request between nodes.
+    /// Maps each request between nodes to its client call.
     requests: BTreeMap<(Process, u64), CallId>,
     frames: u64,
-    /// The node whose durable copies faults have destroyed since all replicas last agreed.
-    struck: Option<usize>,
-    /// Nodes whose copies faults may destroy without regard for the limit; usually none.
+    /// The node that has lost durable copies to faults since the replicas last converged.
+    data_loss_node: Option<usize>,
+    /// Nodes that are exempt from the limit on destroying copies. Usually empty.
     victims: BTreeSet<usize>,
     /// Partitions of lost stores that have not been refilled.
-    unsettled: BTreeMap<(usize, Partition), Loss>,
+    lost_partitions: BTreeMap<(usize, Partition), Loss>,
     /// Damaged objects by node and key.
     damaged: BTreeMap<(usize, usize), Loss>,
-    /// Writes by key and index that a node acknowledged, lost from its disk, and lacks although it
-    /// answers reads again.
-    forgotten: BTreeMap<(usize, usize), usize>,
-    /// Open calls that need a majority, which depends on the ring.
+    /// Maps a write (key and index) to a node that acknowledged it, lost it from its disk, and serves reads
+    /// again without it.
+    forgotten_writes: BTreeMap<(usize, usize), usize>,
+    /// Pending calls that need a majority, whose size depends on the ring.
     majority_calls: BTreeSet<CallId>,
     /// Calls that their node has forwarded to another.
     forwarded: BTreeSet<CallId>,
-    /// For each open get, the writes that all primaries had when it began.
-    due_reads: BTreeMap<CallId, Vec<usize>>,
+    /// For each pending get, the writes that all primaries had when it started.
+    expected_reads: BTreeMap<CallId, Vec<usize>>,
     /// The deadline of each call, in the world's time.
     deadlines: BTreeMap<CallId, Instant>,
     /// The last stamp that each shard has minted.
@@ -222,31 +223,31 @@ pub struct World {
     key_stamps: BTreeMap<usize, Stamp>,
     /// The latest wall time at which each shard has minted, for keys of any workload.
     mint_times: BTreeMap<(Process, u8), WallTime>,
-    /// The snapshots of nodes that are about to be put back, or have been.
+    /// The snapshots for pending and past rollbacks, by node.
     snapshots: BTreeMap<usize, Snapshot>,
-    /// When a shard first sent a request to a node whose disk hangs, for each time that it hangs.
-    asked_in_vain: BTreeMap<(Process, u8, usize, Instant), Instant>,
+    /// When each shard first sent a request to a node with a hung disk, per hang.
+    hung_requests: BTreeMap<(Process, u8, usize, Instant), Instant>,
     /// When a fault last destroyed copies.
-    struck_at: Instant,
-    /// Until when each pair of nodes could not rely on each other.
-    troubled: BTreeMap<(usize, usize), Instant>,
-    /// Faults that wait for a node to reach the point at which they strike.
-    lurking: BTreeSet<FaultKind>,
-    pace: Pace,
+    data_loss_at: Instant,
+    /// For each pair of nodes, the end of the latest fault between them.
+    link_faults_until: BTreeMap<(usize, usize), Instant>,
+    /// Faults that fire when a node next reaches their trigger point.
+    armed_faults: BTreeSet<FaultKind>,
+    tuning: Tuning,
     rounds: Rounds,
     /// Every ring that was ever in use, if rings change; otherwise empty.
     rings: BTreeMap<RingVersion, Arc<Ring>>,
-    deeds: Deeds,
+    stats: RunStats,
     strong: StrongClients,
     typed: TypedClients,
     commands: CommandClients,
     tasks: Tasks,
     users: Option<Users>,
     sessions: Option<Sessions>,
-    lifecycle: Option<Lifecycle>,
+    lifecycle: Option<LifecycleWorkload>,
     backups: Option<Backups>,
     consumers: Consumers,
-    orders: rings::Orders,
+    admin_log: rings::AdminLog,
     moves: moves::Moves,
     promises: promises::Promises,
     budgets: budgets::Budgets,
@@ -255,7 +256,7 @@ pub struct World {
 
 /// The results of a run.
 #[derive(Debug)]
-pub struct Aftermath {
+pub struct RunOutput {
     /// All calls, for the checkers.
     pub history: History,
     /// The faults of the run, with counts.
@@ -265,126 +266,128 @@ pub struct Aftermath {
     /// The lines of the trace that were kept.
     pub trace: Vec<String>,
     pub events: u64,
-    pub simulated: Duration,
+    pub simulated_time: Duration,
     pub nodes: usize,
-    /// What operators did.
-    pub deeds: Deeds,
+    /// Counts of operator actions and workload events.
+    pub stats: RunStats,
 }
 
 /// Runs a world from beginning to end.
-pub fn run(scope: Scope) -> Aftermath {
-    let mut world = World::new(scope);
-    world.begin();
-    let end = Instant::from_micros(scope.minutes * 60_000_000);
+pub fn run(config: RunConfig) -> RunOutput {
+    let mut world = World::new(config);
+    world.start_run();
+    let end = Instant::from_micros(config.minutes * 60_000_000);
     world.run_until(end);
-    if scope.life == Life::TwoLosses {
-        return world.end();
+    if config.life == Life::TwoLosses {
+        return world.finish();
     }
     world.heal();
     world.converge(end);
-    world.judge_consumers();
-    world.note_unrest();
+    world.check_consumers();
+    world.count_stray_frames();
     world.read_all();
-    let last = world.read_all_strong();
-    world.run_until(world.now.after(LAST_READS));
-    world.note_strong(last);
+    let final_reads = world.read_all_strong();
+    world.run_until(world.now.after(FINAL_READ_TIMEOUT));
+    world.record_unanswered_reads(final_reads);
     world.read_all_typed();
-    world.judge_lifecycle();
-    world.judge_sessions();
-    world.end()
+    world.check_lifecycle();
+    world.check_sessions();
+    world.finish()
 }
 
-/// Some clusters accept few requests at once, and some few hints, so that runs reach these limits.
-fn limits(load: &mut Draw, draw: &mut Draw) -> Limits {
-    let requests = *load.pick(&[4, 1_000, 1_000]);
-    let few = HintLimits { objects: draw.between(0, 3), ..HintLimits::default() };
-    Limits { requests, hints: *draw.pick(&[few, HintLimits::default()]), ..Limits::default() }
+/// Gives some clusters low request or hint limits, so that runs reach them.
+fn random_limits(load_rng: &mut Rng, rng: &mut Rng) -> Limits {
+    let requests = *load_rng.pick(&[4, 1_000, 1_000]);
+    let low_limits = HintLimits { objects: rng.between(0, 3), ..HintLimits::default() };
+    Limits { requests, hints: *rng.pick(&[low_limits, HintLimits::default()]), ..Limits::default() }
 }
 
-fn two_of(nodes: usize, draw: &mut Draw) -> BTreeSet<usize> {
-    let first = draw.index(nodes);
-    let second = (first + draw.between(1, nodes.max(2) as u64 - 1) as usize) % nodes;
+fn pick_two(nodes: usize, rng: &mut Rng) -> BTreeSet<usize> {
+    let first = rng.index(nodes);
+    let second = (first + rng.between(1, nodes.max(2) as u64 - 1) as usize) % nodes;
     BTreeSet::from([first, second])
 }
 
 impl World {
-    fn new(scope: Scope) -> Self {
-        let draw = Draw::of_seed(scope.seed);
-        let clients = draw.child("strong clients");
-        let has_consumers = scope.life.includes(Life::Feed);
+    fn new(config: RunConfig) -> Self {
+        let rng = Rng::from_seed(config.seed);
+        let strong_rng = rng.child("strong clients");
+        let has_consumers = config.life.includes(Life::Feed);
         let has_strong_keys =
-            scope.life.includes(Life::Strong) || has_consumers && scope.seed.is_multiple_of(5);
+            config.life.includes(Life::Strong) || has_consumers && config.seed.is_multiple_of(5);
         let strong = if has_strong_keys {
-            StrongClients::drawn(clients, scope.life)
+            StrongClients::random(strong_rng, config.life)
         } else {
-            StrongClients::none(clients)
+            StrongClients::none(strong_rng)
         };
-        let (life, has_all) = (scope.life.base(scope.seed), scope.life == Life::All);
-        let users = (scope.life.includes(Life::Users) && life == Life::Elastic)
-            .then(|| Users::new(draw.child("users")));
+        let (life, has_all) = (config.life.base(config.seed), config.life == Life::All);
+        let users = (config.life.includes(Life::Users) && life == Life::Elastic)
+            .then(|| Users::new(rng.child("users")));
         let backups =
-            scope.life.includes(Life::Backups).then(|| Backups::new(draw.child("backups")));
-        let lifecycle =
-            scope.life.includes(Life::Lifecycle).then(|| Lifecycle::new(draw.child("lifecycle")));
+            config.life.includes(Life::Backups).then(|| Backups::new(rng.child("backups")));
+        let lifecycle = config
+            .life
+            .includes(Life::Lifecycle)
+            .then(|| LifecycleWorkload::new(rng.child("lifecycle")));
         let varies_limits = lifecycle.is_some();
         let typed =
-            TypedClients::new(scope.life.includes(Life::Types), draw.child("typed clients"));
+            TypedClients::new(config.life.includes(Life::Types), rng.child("typed clients"));
         let commands =
-            CommandClients::new(scope.life.includes(Life::Commands), draw.child("command clients"));
-        let scope = Scope { life, ..scope };
-        let mut size = draw.child("size");
-        let drawn = *size.pick(&[3, 4, 5, 5, 5, 7]);
-        let count = scope.nodes.unwrap_or(drawn).max(1);
-        let replicas = if has_all { *size.pick(&[2, 3, 3, 3, 4, 5]) } else { DEFAULT_REPLICAS };
-        let layout = match scope.life {
-            Life::Elastic => Layout::with_replicas(count, replicas, &mut draw.child("layout"))
-                .with_spares(SPARES, &mut draw.child("spares")),
-            Life::Service => Layout::of_a_service(count, &mut draw.child("layout")),
-            _ => Layout::with_replicas(count, replicas, &mut draw.child("layout")),
+            CommandClients::new(config.life.includes(Life::Commands), rng.child("command clients"));
+        let config = RunConfig { life, ..config };
+        let mut size_rng = rng.child("size");
+        let random_count = *size_rng.pick(&[3, 4, 5, 5, 5, 7]);
+        let count = config.nodes.unwrap_or(random_count).max(1);
+        let replicas = if has_all { *size_rng.pick(&[2, 3, 3, 3, 4, 5]) } else { DEFAULT_REPLICAS };
+        let layout = match config.life {
+            Life::Elastic => Layout::with_replicas(count, replicas, &mut rng.child("layout"))
+                .with_spares(SPARE_NODES, &mut rng.child("spares")),
+            Life::Service => Layout::for_service(count, &mut rng.child("layout")),
+            _ => Layout::with_replicas(count, replicas, &mut rng.child("layout")),
         };
-        let watched = layout.keys.iter().take(3).chain(strong.keys().first());
-        let watched: Vec<_> = watched.filter(|_| has_consumers).collect();
-        let consumers = Consumers::of(&watched, &draw);
-        let pace = scope.pace.unwrap_or_else(|| match scope.life {
-            Life::Service => Pace::USUAL,
-            _ => Pace::drawn(&mut draw.child("pace")),
+        let watched_keys = layout.keys.iter().take(3).chain(strong.keys().first());
+        let watched_keys: Vec<_> = watched_keys.filter(|_| has_consumers).collect();
+        let consumers = Consumers::for_keys(&watched_keys, &rng);
+        let tuning = config.tuning.unwrap_or_else(|| match config.life {
+            Life::Service => Tuning::DEFAULT,
+            _ => Tuning::random(&mut rng.child("pace")),
         });
-        let victims = match scope.life {
-            Life::TwoLosses => two_of(count, &mut draw.child("victims")),
+        let victims = match config.life {
+            Life::TwoLosses => pick_two(count, &mut rng.child("victims")),
             _ => BTreeSet::new(),
         };
-        let mut load = draw.child("load");
-        let (faults, clients) = if scope.life == Life::Service {
-            let client = |number| Client::shopper(number, draw.child(&format!("client {number}")));
-            (Faults::of_a_service(), (0..SHOPPERS).map(client).collect())
+        let mut load_rng = rng.child("load");
+        let (faults, clients) = if config.life == Life::Service {
+            let client = |number| Client::shopper(number, rng.child(&format!("client {number}")));
+            (Faults::for_service(), (0..SHOPPERS).map(client).collect())
         } else {
-            let count = load.between(4, 12) as usize;
-            let think = Duration::from_millis(load.between(100, 800));
-            let draw_of = |number| draw.child(&format!("client {number}"));
-            let drawn = Faults::drawn(&mut draw.child("faults"));
-            let drawn = match scope.life {
-                Life::Elastic if has_all => drawn.and_changes(),
-                Life::Elastic => drawn.without_damage().and_changes(),
-                _ => drawn,
+            let count = load_rng.between(4, 12) as usize;
+            let think_time = Duration::from_millis(load_rng.between(100, 800));
+            let client_rng = |number| rng.child(&format!("client {number}"));
+            let faults = Faults::random(&mut rng.child("faults"));
+            let faults = match config.life {
+                Life::Elastic if has_all => faults.with_ring_changes(),
+                Life::Elastic => faults.without_damage().with_ring_changes(),
+                _ => faults,
             };
-            let faults = if victims.is_empty() { drawn } else { drawn.and_losses() };
-            if let Some(pressure) = pace.pressure {
-                let client = |number| Client::deleting(number, think, draw_of(number));
-                (faults.and_in_rounds(&pressure), (0..count).map(client).collect())
+            let faults = if victims.is_empty() { faults } else { faults.with_data_loss() };
+            if let Some(round_faults) = tuning.round_faults {
+                let client = |number| Client::delete_heavy(number, think_time, client_rng(number));
+                (faults.with_round_faults(&round_faults), (0..count).map(client).collect())
             } else {
-                let client = |number| Client::new(number, think, draw_of(number));
+                let client = |number| Client::new(number, think_time, client_rng(number));
                 (faults, (0..count).map(client).collect())
             }
         };
-        let rings = match scope.life {
+        let rings = match config.life {
             Life::Elastic => BTreeMap::from([(layout.ring.version, Arc::clone(&layout.ring))]),
             _ => BTreeMap::new(),
         };
-        let node = |place: usize| {
-            let mut node = Node::new(place, draw.child(&format!("node {place}")));
-            if scope.life == Life::Elastic {
-                node.member = Some(Member::new(layout.nodes[place], &layout));
-                node.is_away = place >= count;
+        let node = |index: usize| {
+            let mut node = Node::new(index, rng.child(&format!("node {index}")));
+            if config.life == Life::Elastic {
+                node.member = Some(Member::new(layout.nodes[index], &layout));
+                node.is_absent = index >= count;
             }
             node
         };
@@ -393,15 +396,15 @@ impl World {
             queue: Queue::new(),
             nodes: (0..layout.nodes.len()).map(node).collect(),
             rings,
-            deeds: Deeds::default(),
-            network: match scope.life {
-                Life::Elastic => Network::with_distance(draw.child("network")),
-                _ => Network::new(draw.child("network")),
+            stats: RunStats::default(),
+            network: match config.life {
+                Life::Elastic => Network::with_zone_delay(rng.child("network")),
+                _ => Network::new(rng.child("network")),
             },
             faults,
             clients,
-            rounds: Rounds::of(&layout),
-            pace,
+            rounds: Rounds::new(&layout),
+            tuning,
             history: History {
                 keys: layout.histories(),
                 strong: strong.history(),
@@ -411,240 +414,247 @@ impl World {
             typed,
             commands,
             tasks: Tasks::default(),
-            sessions: has_all.then(|| Sessions::new(draw.child("sessions"))),
+            sessions: has_all.then(|| Sessions::new(rng.child("sessions"))),
             users,
             lifecycle,
             backups,
             consumers,
-            orders: rings::Orders::default(),
+            admin_log: rings::AdminLog::default(),
             moves: moves::Moves::default(),
             promises: promises::Promises::default(),
             budgets: BTreeMap::new(),
             logs: BTreeMap::new(),
             layout,
-            life: scope.life,
-            tracer: Tracer::new(scope.keep),
+            life: config.life,
+            tracer: Tracer::new(config.trace_mode),
             healing: false,
-            last: false,
-            limits: match scope.life {
+            in_final_reads: false,
+            limits: match config.life {
                 Life::Service => Limits { requests: 1_000, ..Limits::default() },
-                _ if varies_limits => limits(&mut load, &mut draw.child("limits"))
-                    .varied(&mut draw.child("varied limits")),
-                _ => limits(&mut load, &mut draw.child("limits")),
+                _ if varies_limits => random_limits(&mut load_rng, &mut rng.child("limits"))
+                    .randomized(&mut rng.child("varied limits")),
+                _ => random_limits(&mut load_rng, &mut rng.child("limits")),
             },
             requests: BTreeMap::new(),
             frames: 0,
-            lurking: BTreeSet::new(),
-            struck: None,
+            armed_faults: BTreeSet::new(),
+            data_loss_node: None,
             victims,
-            unsettled: BTreeMap::new(),
+            lost_partitions: BTreeMap::new(),
             damaged: BTreeMap::new(),
-            forgotten: BTreeMap::new(),
+            forgotten_writes: BTreeMap::new(),
             majority_calls: BTreeSet::new(),
             forwarded: BTreeSet::new(),
-            due_reads: BTreeMap::new(),
+            expected_reads: BTreeMap::new(),
             deadlines: BTreeMap::new(),
             stamps: BTreeMap::new(),
             key_stamps: BTreeMap::new(),
             mint_times: BTreeMap::new(),
             snapshots: BTreeMap::new(),
-            asked_in_vain: BTreeMap::new(),
-            struck_at: Instant::default(),
-            troubled: BTreeMap::new(),
-            draw: draw.child("world"),
+            hung_requests: BTreeMap::new(),
+            data_loss_at: Instant::default(),
+            link_faults_until: BTreeMap::new(),
+            rng: rng.child("world"),
         }
     }
 
-    fn begin(&mut self) {
+    fn start_run(&mut self) {
         for node in 0..self.nodes.len() {
-            if !self.nodes[node].is_away {
+            if !self.nodes[node].is_absent {
                 self.start(node);
             }
         }
         for client in 0..self.clients.len() {
-            let pause = self.clients[client].pause();
-            self.after(pause, Event::Think(client));
+            let delay = self.clients[client].next_delay();
+            self.schedule(delay, Event::NextCall(client));
         }
-        self.begin_strong();
-        self.begin_typed();
-        self.begin_commands();
-        self.begin_session();
-        self.begin_users();
-        self.begin_lifecycle();
-        self.begin_backups();
-        self.begin_consumers();
-        let strikes: Vec<_> = self.faults.strikes().keys().copied().collect();
-        for kind in strikes {
-            self.strike_later(kind);
+        self.start_strong();
+        self.start_typed();
+        self.start_commands();
+        self.start_session();
+        self.schedule_user_change();
+        self.start_lifecycle();
+        self.start_backups();
+        self.start_consumers();
+        let recurring_faults: Vec<_> = self.faults.intervals().keys().copied().collect();
+        for kind in recurring_faults {
+            self.schedule_fault(kind);
         }
         self.skew_clocks();
     }
 
     const fn has_typed_objects(&self) -> bool {
-        self.typed.are_there() || self.commands.are_there() || self.lifecycle.is_some()
+        self.typed.is_enabled() || self.commands.is_enabled() || self.lifecycle.is_some()
     }
 
     /// Schedules an event `delay` from now.
-    fn after(&mut self, delay: Duration, event: Event) {
+    fn schedule(&mut self, delay: Duration, event: Event) {
         self.queue.push(self.now.after(delay), event);
     }
 
     fn run_until(&mut self, end: Instant) {
         while let Some((at, event)) = self.queue.pop(end) {
             self.now = at;
-            if let Some(until) = self.held_back(&event) {
+            if let Some(until) = self.deferred_until(&event) {
                 self.queue.push(until, event);
                 continue;
             }
-            self.tracer.event(at, self.concern(&event), Line(&event));
-            self.happen(event);
+            self.tracer.event(at, self.subject(&event), DisplayEvent(&event));
+            self.handle_event(event);
         }
         self.now = end;
     }
 
-    /// Delays events for a paused process, or for shards whose disk hangs, until they continue.
-    fn held_back(&self, event: &Event) -> Option<Instant> {
+    /// Returns the time to which an event is deferred if its process is paused or its disk hangs.
+    fn deferred_until(&self, event: &Event) -> Option<Instant> {
         let node = match event {
-            Event::Turn { at, .. } | Event::Committed(at) | Event::Synced(at) => {
-                let node = &self.nodes[at.node];
+            Event::Step { process, .. } | Event::Committed(process) | Event::Synced(process) => {
+                let node = &self.nodes[process.node];
                 return node.paused_until.max(node.hung_until).filter(|&until| until > self.now);
             }
             Event::Arrive { node, .. } => *node,
             Event::Gossip { to, .. } | Event::Saved(to, _) | Event::Tick(to, _) => to.node,
-            Event::CheckLink(way) | Event::Detect(way) => way.from,
+            Event::CheckLink(direction) | Event::Detect(direction) => direction.from,
             _ => return None,
         };
         self.nodes[node].paused_until.filter(|&until| until > self.now)
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Turn { at, shard, input, from } => self.take_turn(at, shard, *input, from),
-            Event::Think(client) => self.think(client),
-            Event::StrongThink(client) => self.strong_think(client),
-            Event::StrongAnswer(number, reply) => self.strong_answer(number, *reply),
-            Event::StrongPatience(number) => self.strong_patience(number),
-            Event::TypedThink(client) => self.typed_think(client),
-            Event::CommandThink(client) => self.command_think(client),
-            Event::LifecycleThink(client) => self.lifecycle_think(client),
-            Event::BeginSession => self.begin_session(),
-            Event::TaskWakes(wait) => self.resume_task(wait, None),
-            Event::TaskTimeout(wait) => self.time_out_task(wait),
-            Event::Arrive { call, node, request } => self.arrive(call, node, *request),
-            Event::Answer(call, reply) => self.answer(call, *reply),
-            Event::ConnectionLost(call) => self.connection_lost(call),
-            Event::Patience(call) => self.patience(call),
-            Event::Committed(at) => self.committed(at),
-            Event::Synced(at) => self.synced(at),
-            Event::CheckLink(way) => self.check_link(way),
-            Event::Detect(way) => self.detect(way),
-            Event::Strike(kind) => self.strike(kind),
-            Event::Cut(way, until) => self.cut(way, until),
+            Event::Step { process, shard, input, from } => {
+                self.step_shard(process, shard, *input, from)
+            }
+            Event::NextCall(client) => self.next_call(client),
+            Event::NextStrongCall(client) => self.next_strong_call(client),
+            Event::StrongResponse(number, reply) => self.on_strong_response(number, *reply),
+            Event::StrongTimeout(number) => self.on_strong_timeout(number),
+            Event::NextTypedCall(client) => self.next_typed_call(client),
+            Event::NextCommand(client) => self.next_command(client),
+            Event::NextLifecycleCall(client) => self.next_lifecycle_call(client),
+            Event::StartSession => self.start_session(),
+            Event::WakeTask(wait_id) => self.resume_task(wait_id, None),
+            Event::TaskTimeout(wait_id) => self.time_out_task(wait_id),
+            Event::Arrive { call, node, request } => self.on_arrive(call, node, *request),
+            Event::Response(call, reply) => self.on_response(call, *reply),
+            Event::ConnectionLost(call) => self.on_connection_lost(call),
+            Event::ClientTimeout(call) => self.on_client_timeout(call),
+            Event::Committed(process) => self.on_committed(process),
+            Event::Synced(process) => self.on_synced(process),
+            Event::CheckLink(direction) => self.check_link(direction),
+            Event::Detect(direction) => self.detect(direction),
+            Event::InjectFault(kind) => self.on_fault_due(kind),
+            Event::Cut(direction, until) => self.cut(direction, until),
             Event::Recover(node) => self.recover(node),
-            Event::RollBack(at) => self.roll_back(at),
-            Event::Stop(at) => self.stop(at),
+            Event::RollBack(process) => self.roll_back(process),
+            Event::Stop(process) => self.stop(process),
             Event::Start(node) => self.start(node),
-            Event::Gossip { from, to, message } => self.hear_gossip(from, to, *message),
-            Event::Saved(at, id) => self.saved(at, id),
-            Event::Tick(at, due) => self.tick(at, due),
-            Event::Operate(act) => self.act(act),
+            Event::Gossip { from, to, message } => self.on_gossip(from, to, *message),
+            Event::Saved(process, id) => self.on_saved(process, id),
+            Event::Tick(process, due) => self.on_tick(process, due),
+            Event::Operate(action) => self.execute_action(action),
             Event::Consume(consumer) => self.consume(consumer),
-            Event::BackUp => self.back_up(),
+            Event::BackupStep => self.step_backup(),
         }
     }
 
-    fn concern(&self, event: &Event) -> Concern {
+    fn subject(&self, event: &Event) -> Subject {
         let call = match event {
-            Event::ConnectionLost(call) | Event::Patience(call) => {
-                Some(*call).filter(|&call| self.history.call(call).fate == Fate::Open)
+            Event::ConnectionLost(call) | Event::ClientTimeout(call) => {
+                Some(*call).filter(|&call| self.history.call(call).outcome == CallOutcome::Pending)
             }
-            Event::Arrive { call, .. } | Event::Answer(call, _) => Some(*call),
-            Event::Turn { at, input, from, .. } => self.call_behind(*at, input, *from),
+            Event::Arrive { call, .. } | Event::Response(call, _) => Some(*call),
+            Event::Step { process, input, from, .. } => self.call_for(*process, input, *from),
             Event::Cut(..)
             | Event::Recover(_)
             | Event::RollBack(_)
             | Event::Stop(_)
             | Event::Start(_)
             | Event::Operate(_) => {
-                return Concern::Node;
+                return Subject::Node;
             }
             _ => None,
         };
-        call.map_or(Concern::Nobody, |call| Concern::Key(self.history.call(call).key))
+        call.map_or(Subject::Other, |call| Subject::Key(self.history.call(call).key))
     }
 
-    /// Heals everything: every node runs, and nobody calls any more.
+    /// Ends all faults, restarts all nodes and stops the clients.
     fn heal(&mut self) {
         self.healing = true;
-        self.lurking.clear();
-        self.faults.calm_down();
+        self.armed_faults.clear();
+        self.faults.disable();
         self.network.heal();
-        self.troubled.clear();
+        self.link_faults_until.clear();
         self.synchronize_clocks();
-        let dies = self.draw.happens(crate::draw::Chance::percent(50));
+        let crash_all = self.rng.roll(crate::rng::Chance::percent(50));
         for node in 0..self.nodes.len() {
             self.recover(node);
-            self.nodes[node].doomed = None;
-            if self.nodes[node].is_away {
+            self.nodes[node].crash_after_effects = None;
+            if self.nodes[node].is_absent {
                 continue;
             }
-            if self.nodes[node].is_up() && dies && self.faults.is_on(FaultKind::Crash) {
+            if self.nodes[node].is_up() && crash_all && self.faults.is_enabled(FaultKind::Crash) {
                 self.crash(node);
-                self.faults.count(FaultKind::Crash);
+                self.faults.record(FaultKind::Crash);
             } else if !self.nodes[node].is_up() {
                 self.start(node);
             }
         }
         self.check_all_links();
         if self.is_elastic() {
-            self.tidy_up();
+            self.clean_up();
         }
     }
 
-    /// Waits until the replicas agree, and records how long that took or what prevents it. A late frame
-    /// may make them differ again, and so may collection while it drops a tombstone. So they must agree
-    /// once no earlier frame can still be on its way.
+    /// Waits for the replicas to converge, and records the time taken or the reasons for failure. A late
+    /// frame, or collection dropping a tombstone, can make them diverge again, so they must agree once no
+    /// earlier frame can still be in flight.
     fn converge(&mut self, end: Instant) {
-        // Typed rows are tidied once nobody can repeat their updates.
-        let tidying =
-            if self.has_typed_objects() { DEDUP_RETENTION + HEALING } else { Duration::ZERO };
-        let rest = end.after(self.faults.longest_cut() + RESTING + tidying);
-        let (mut looked, mut agree_since) = (end, None);
-        while looked < rest || (agree_since.is_none() && looked < rest.after(HEALING)) {
-            looked = looked.after(LOOK);
-            self.run_until(looked);
-            if self.unrest().is_empty() && self.unlike().is_empty() {
-                agree_since.get_or_insert(looked);
+        // Typed rows are compacted once their updates can no longer be retried.
+        let compaction_delay = if self.has_typed_objects() {
+            DEDUP_RETENTION + CONVERGENCE_TIMEOUT
+        } else {
+            Duration::ZERO
+        };
+        let quiescent_at = end.after(self.faults.max_cut() + QUIESCE_TIME + compaction_delay);
+        let (mut polled_at, mut converged_at) = (end, None);
+        while polled_at < quiescent_at
+            || (converged_at.is_none() && polled_at < quiescent_at.after(CONVERGENCE_TIMEOUT))
+        {
+            polled_at = polled_at.after(CONVERGENCE_POLL_INTERVAL);
+            self.run_until(polled_at);
+            if self.pending_repairs().is_empty() && self.divergent_keys().is_empty() {
+                converged_at.get_or_insert(polled_at);
             } else {
-                agree_since = None;
+                converged_at = None;
             }
         }
-        self.history.converged_after = agree_since.map(|since| since.since(end));
-        if agree_since.is_none() {
-            self.history.unconverged = self.unrest();
-            self.history.unconverged.extend(self.unlike());
+        self.history.converged_after = converged_at.map(|at| at.since(end));
+        if converged_at.is_none() {
+            self.history.unconverged = self.pending_repairs();
+            self.history.unconverged.extend(self.divergent_keys());
         }
     }
 
-    fn note_unrest(&mut self) {
-        for _ in 0..COLLECTIONS_AT_MOST {
+    fn count_stray_frames(&mut self) {
+        for _ in 0..MAX_IDLE_CHECKS {
             let (frames, collections) = (self.frames, self.history.collections);
             self.run_until(self.now.after(Duration::from_secs(10)));
-            self.history.restless_frames = self.frames - frames;
+            self.history.stray_frames = self.frames - frames;
             // The sum that a round's leader has folded reaches the other owners with the next exchange.
-            let spreads_sums = self.has_typed_objects() && self.history.restless_frames > 0;
+            let spreads_sums = self.has_typed_objects() && self.history.stray_frames > 0;
             if collections == self.history.collections && !spreads_sums {
                 break;
             }
         }
     }
 
-    fn end(mut self) -> Aftermath {
-        self.deeds.distant_frames = self.network.distant_frames;
-        Aftermath {
-            simulated: Duration::from_micros(self.now.as_micros()),
+    fn finish(mut self) -> RunOutput {
+        self.stats.cross_zone_frames = self.network.cross_zone_frames;
+        RunOutput {
+            simulated_time: Duration::from_micros(self.now.as_micros()),
             nodes: self.nodes.len(),
-            deeds: self.deeds,
+            stats: self.stats,
             history: self.history,
             faults: self.faults,
             events: self.tracer.events(),

@@ -1,4 +1,5 @@
-//! Redis commands on one real shard: they reply as a model of Redis does, and take no more operations than they need.
+//! Runs Redis commands on one real shard, checking their replies against a model and counting their
+//! operations.
 
 #[path = "redis/budget.rs"]
 mod budget;
@@ -29,9 +30,9 @@ use stator_core::time::{Deadline, Instant, Now, WallTime};
 use stator_db::{Db, KeyLock, Node};
 use stator_redis::{Client, CommandResult, Failure, Reply, Transaction};
 use stator_sim::disk::Disk;
-use stator_sim::draw::{Chance, Draw};
 use stator_sim::layout::Layout;
-use stator_sim::redis::{Model, PlainHost, execute, is_same, transact, words};
+use stator_sim::redis::{Model, PlainHost, execute, replies_match, split_args, transact};
+use stator_sim::rng::{Chance, Rng};
 
 const STRONG: u8 = 16;
 const MAX_VALUE_BYTES: usize = 100;
@@ -39,8 +40,8 @@ const HOST: PlainHost = PlainHost {
     scripts: |script, commands| stator_script::execute(&script, commands, Duration::from_hours(1)),
 };
 
-/// A cluster of one node, which answers at once.
-struct Single {
+/// A one-node cluster that responds synchronously.
+struct SingleNode {
     view: Arc<View>,
     state: Mutex<State>,
 }
@@ -51,8 +52,8 @@ struct State {
     millis: u64,
     operations: usize,
     /// Makes some operations fail, as if too few replicas answered.
-    fails: fn(&Operation) -> bool,
-    /// After so many operations, another client sends this command to this database.
+    should_fail: fn(&Operation) -> bool,
+    /// A concurrent command to inject: after how many operations, in which database, and its text.
     interruption: Option<(usize, u8, &'static str)>,
     /// The time that passes before that command.
     interruption_millis: u64,
@@ -67,7 +68,7 @@ impl State {
     }
 
     fn step(&mut self, input: Input) -> Option<ClientResult> {
-        let (mut inputs, mut answer) = (VecDeque::from([input]), None);
+        let (mut inputs, mut result) = (VecDeque::from([input]), None);
         while let Some(input) = inputs.pop_front() {
             let mut effects = Effects::new();
             self.shard.step(self.now(), input, &self.disk, &mut effects);
@@ -77,32 +78,32 @@ impl State {
                         self.disk.write_now(batch);
                         inputs.push_back(Input::Synced(ticket, Mark::default()));
                     }
-                    Effect::Reply { reply, .. } => answer = Some(reply),
+                    Effect::Reply { reply, .. } => result = Some(reply),
                     _ => {}
                 }
             }
         }
-        answer
+        result
     }
 }
 
-impl Single {
+impl SingleNode {
     fn new() -> Self {
         Self::seeded(0)
     }
 
     /// Nodes with different seeds mint under different actors.
     fn seeded(seed: u64) -> Self {
-        let layout = Layout::plain(1);
+        let layout = Layout::minimal(1);
         let view = Arc::new(View { ring: Some(layout.ring), ..View::alone(layout.nodes[0]) });
         let config = ShardConfig::new(layout.nodes[0], layout.sealer);
-        let shard = Shard::new(config, Draw::of_seed(seed).into_random(), Arc::clone(&view));
+        let shard = Shard::new(config, Rng::from_seed(seed).into_random(), Arc::clone(&view));
         let mut state = State {
             shard,
             disk: Disk::default(),
             millis: 1 << 40,
             operations: 0,
-            fails: |_| false,
+            should_fail: |_| false,
             interruption: None,
             interruption_millis: 1,
         };
@@ -116,38 +117,38 @@ impl Single {
 
     fn run(&self, database: u8, call: impl AsyncFnOnce(Client<'_>) -> CommandResult) -> Reply {
         let db = Db::new(self, Duration::from_secs(2), MAX_VALUE_BYTES);
-        let answer = call(Client { db: &db, host: &HOST, database }).now_or_never();
-        answer.expect("nothing waits").unwrap_or_else(Failure::into_reply)
+        let result = call(Client { db: &db, host: &HOST, database }).now_or_never();
+        result.expect("nothing waits").unwrap_or_else(Failure::into_reply)
     }
 
-    fn ask(&self, database: u8, line: &str) -> Reply {
-        self.run(database, async |client| execute(client, &words(line)).await)
+    fn command(&self, database: u8, line: &str) -> Reply {
+        self.run(database, async |client| execute(client, &split_args(line)).await)
     }
 
     /// Runs a script that calls these commands on the key `a`, and returns their replies.
     fn script(&self, lines: &[String]) -> Reply {
         let calls = lines.iter().map(|line| format!("redis.pcall('{}')", line.replace(' ', "','")));
         let source = format!("return{{{}}}", calls.collect::<Vec<_>>().join(","));
-        self.ask(STRONG, &format!("EVAL {source} 1 a"))
+        self.command(STRONG, &format!("EVAL {source} 1 a"))
     }
 }
 
-impl Node for Single {
+impl Node for SingleNode {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         let operations = self.state().operations;
         let interruption = self.state().interruption.take_if(|(after, ..)| *after == operations);
         if let Some((_, database, line)) = interruption {
-            let pause = self.state().interruption_millis;
-            self.state().millis += pause;
-            self.ask(database, line);
+            let delay = self.state().interruption_millis;
+            self.state().millis += delay;
+            self.command(database, line);
         }
         let mut state = self.state();
         state.operations += 1;
-        if (state.fails)(&operation) {
+        if (state.should_fail)(&operation) {
             return ready(Err(RequestError::ReadTimeout { needed: 2, received: 1 })).boxed();
         }
         let deadline = Deadline::after(state.now().instant, timeout);
-        // The shard's memory is not the command's, so each side gets a copy of its own.
+        // Clone on both sides, so that the shard's allocations are not counted against the command.
         let mut reply = None;
         allocation_counter::opt_out(|| {
             let (id, operation) = (ClientRequestId(1), operation.clone());
@@ -246,60 +247,61 @@ const STRONG_ONLY: [&[&str]; 5] = [
     &["PEXPIRE K T ?"],
 ];
 
-fn draw_line(draw: &mut Draw, families: &[usize], database: u8, keys: &[&str]) -> String {
-    let family = *draw.pick(families);
+fn random_command(rng: &mut Rng, families: &[usize], database: u8, keys: &[&str]) -> String {
+    let family = *rng.pick(families);
     let patterns =
         [FAMILIES[family], if database == STRONG { STRONG_ONLY[family] } else { &[] }].concat();
-    let words = draw.pick(&patterns).split(' ').map(|word| match word {
-        "K" => *draw.pick(keys),
-        "M" => *draw.pick(&["x", "y", "$min"]),
-        "V" => *draw.pick(&["5", "-3", "text", "$1"]),
-        "N" => *draw.pick(&["0", "1", "2", "-4"]),
-        "T" => *draw.pick(&["3", "10", "5000"]),
-        "?" => *draw.pick(&["NX", "XX", "GT", "LT"]),
+    let words = rng.pick(&patterns).split(' ').map(|word| match word {
+        "K" => *rng.pick(keys),
+        "M" => *rng.pick(&["x", "y", "$min"]),
+        "V" => *rng.pick(&["5", "-3", "text", "$1"]),
+        "N" => *rng.pick(&["0", "1", "2", "-4"]),
+        "T" => *rng.pick(&["3", "10", "5000"]),
+        "?" => *rng.pick(&["NX", "XX", "GT", "LT"]),
         other => other,
     });
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// A reply as it comes back from a script, which has only the types of RESP2.
-fn through_lua(reply: Reply) -> Reply {
+/// Converts a reply as a script would return it, using only RESP2 types.
+fn to_resp2(reply: Reply) -> Reply {
     match reply {
         Reply::Simple(status) => Reply::Status(status.to_owned()),
         Reply::Score(score) => Reply::text(Reply::format_score(score)),
         Reply::Array(replies) | Reply::Set(replies) => {
-            Reply::Array(replies.into_iter().map(through_lua).collect())
+            Reply::Array(replies.into_iter().map(to_resp2).collect())
         }
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
-            Reply::Array(pairs.into_iter().flat_map(<[_; 2]>::from).map(through_lua).collect())
+            Reply::Array(pairs.into_iter().flat_map(<[_; 2]>::from).map(to_resp2).collect())
         }
         other => other,
     }
 }
 
 #[test]
-fn commands_transactions_and_scripts_reply_as_the_model_does() {
+fn commands_transactions_and_scripts_match_model() {
     for seed in 0..200 {
-        let (mut draw, node, mut model) = (Draw::of_seed(seed), Single::new(), Model::default());
+        let (mut rng, node, mut model) =
+            (Rng::from_seed(seed), SingleNode::new(), Model::default());
         let database = if seed % 2 == 0 { 0 } else { STRONG };
-        let (families, mut log) = ([draw.index(4), draw.index(4), 4], Vec::new());
+        let (families, mut log) = ([rng.index(4), rng.index(4), 4], Vec::new());
         for _ in 0..60 {
-            node.state().millis += draw.between(1, 3);
+            node.state().millis += rng.between(1, 3);
             let now = node.state().millis.cast_signed();
-            let is_script = database == STRONG && draw.happens(Chance::percent(15));
-            let count = if is_script || draw.happens(Chance::percent(20)) { 3 } else { 1 };
-            let keys: &[&str] = if is_script || count > 1 && draw.happens(Chance::percent(70)) {
+            let is_script = database == STRONG && rng.roll(Chance::percent(15));
+            let count = if is_script || rng.roll(Chance::percent(20)) { 3 } else { 1 };
+            let keys: &[&str] = if is_script || count > 1 && rng.roll(Chance::percent(70)) {
                 &["a"]
             } else {
                 &["a", "b"]
             };
             let lines: Vec<String> =
-                (0..count).map(|_| draw_line(&mut draw, &families, database, keys)).collect();
+                (0..count).map(|_| random_command(&mut rng, &families, database, keys)).collect();
             let expected =
                 Reply::Array(lines.iter().map(|line| model.execute(line, now)).collect());
             let (reply, expected) = match &lines[..] {
-                _ if is_script => (node.script(&lines), through_lua(expected)),
-                [line] => (Reply::Array(vec![node.ask(database, line)]), expected),
+                _ if is_script => (node.script(&lines), to_resp2(expected)),
+                [line] => (Reply::Array(vec![node.command(database, line)]), expected),
                 _ => (
                     node.run(database, async |client| {
                         transact(client, &mut Transaction::default(), &lines).await
@@ -309,7 +311,7 @@ fn commands_transactions_and_scripts_reply_as_the_model_does() {
             };
             log.push(format!("{now}: {}", lines.join("; ")));
             assert!(
-                is_same(&reply, &expected),
+                replies_match(&reply, &expected),
                 "seed {seed}, database {database}: {log:#?}\n{reply:?}\nnot {expected:?}"
             );
         }
@@ -317,8 +319,8 @@ fn commands_transactions_and_scripts_reply_as_the_model_does() {
 }
 
 #[test]
-fn commands_take_no_more_operations_than_they_need() {
-    for (line, in_default, in_strong) in [
+fn commands_use_minimal_operations() {
+    for (line, default_ops, strong_ops) in [
         ("GET k", 1, 1),
         ("SET k 1", 1, 1),
         ("INCR k", 2, 1),
@@ -328,84 +330,84 @@ fn commands_take_no_more_operations_than_they_need() {
         ("HGET hash field", 2, 1),
         ("HGETALL hash", 2, 1),
     ] {
-        for (database, expected) in [(0, in_default), (STRONG, in_strong)] {
-            let node = Single::new();
-            node.ask(database, "SET text 1");
-            node.ask(database, "HSET hash field 1");
+        for (database, expected) in [(0, default_ops), (STRONG, strong_ops)] {
+            let node = SingleNode::new();
+            node.command(database, "SET text 1");
+            node.command(database, "HSET hash field 1");
             node.state().operations = 0;
-            assert!(!matches!(node.ask(database, line), Reply::Error(_)), "{line}");
+            assert!(!matches!(node.command(database, line), Reply::Error(_)), "{line}");
             assert_eq!(node.state().operations, expected, "{line} in database {database}");
         }
     }
 }
 
 #[test]
-fn a_watch_notices_every_write_and_nothing_else() {
-    for (others, is_executed) in [
+fn watch_aborts_only_on_writes() {
+    for (concurrent, is_executed) in [
         (&["GET k", "SREM s absent"][..], true),
         (&["PEXPIRE k 5000"], false),
         (&["PEXPIRE k 5000", "PERSIST k"], false),
         (&["SET k 1"], false),
     ] {
-        for (key, others) in [("k", others), ("absent", &["SET absent 1", "DEL absent"])] {
-            let (node, mut transaction) = (Single::new(), Transaction::default());
-            node.ask(STRONG, "SET k 1");
-            let watch = transaction.watch(STRONG, &words(key)).expect("one strong key");
+        for (key, concurrent) in [("k", concurrent), ("absent", &["SET absent 1", "DEL absent"])] {
+            let (node, mut transaction) = (SingleNode::new(), Transaction::default());
+            node.command(STRONG, "SET k 1");
+            let watch = transaction.watch(STRONG, &split_args(key)).expect("one strong key");
             node.run(STRONG, async |client| watch.run(client).await);
-            for line in others {
-                node.ask(STRONG, line);
+            for line in concurrent {
+                node.command(STRONG, line);
             }
             let lines = [format!("SET {key} 2"), "PING".to_owned(), "UNWATCH".to_owned()];
             let reply =
                 node.run(STRONG, async |client| transact(client, &mut transaction, &lines).await);
-            let executed = Reply::Array(vec![Reply::OK, Reply::Simple("PONG"), Reply::OK]);
+            let exec_reply = Reply::Array(vec![Reply::OK, Reply::Simple("PONG"), Reply::OK]);
             assert_eq!(
                 reply,
-                if is_executed && key == "k" { executed } else { Reply::NullArray },
-                "{others:?}"
+                if is_executed && key == "k" { exec_reply } else { Reply::NullArray },
+                "{concurrent:?}"
             );
         }
     }
 }
 
 #[test]
-fn a_watch_notices_a_field_that_is_set_to_its_old_value() {
-    let (node, mut transaction) = (Single::new(), Transaction::default());
-    node.ask(STRONG, "HSET k field 1");
-    let watch = transaction.watch(STRONG, &words("k")).expect("one strong key");
+fn watch_aborts_when_field_is_set_to_same_value() {
+    let (node, mut transaction) = (SingleNode::new(), Transaction::default());
+    node.command(STRONG, "HSET k field 1");
+    let watch = transaction.watch(STRONG, &split_args("k")).expect("one strong key");
     node.run(STRONG, async |client| watch.run(client).await);
-    node.ask(STRONG, "HSET k field 1");
+    node.command(STRONG, "HSET k field 1");
     let lines = ["HLEN k".to_owned()];
     let reply = node.run(STRONG, async |client| transact(client, &mut transaction, &lines).await);
     assert_eq!(reply, Reply::NullArray);
 }
 
 #[test]
-fn a_set_between_the_steps_of_a_command_is_not_lost() {
-    for (database, first, line, after, expected) in [
+fn set_during_multi_step_command_is_not_lost() {
+    for (database, setup, line, after, expected) in [
         (0, "SET k old", "RENAME k d", 1, [Some("new"), Some("old")]),
         (0, "SET k old", "RENAME k d", 2, [Some("new"), Some("old")]),
         (STRONG, "SET k old", "RENAME k d", 2, [Some("new"), Some("old")]),
         (0, "HSET k field old", "RENAME k d", 2, [None, Some("new")]),
         (0, "SET k old", "GETDEL k", 1, [Some("new"), None]),
     ] {
-        let node = Single::new();
-        node.ask(database, first);
+        let node = SingleNode::new();
+        node.command(database, setup);
         node.state().operations = 0;
         node.state().interruption = Some((after, database, "SET k new"));
-        assert!(!matches!(node.ask(database, line), Reply::Error(_)), "{first}; {line}");
+        assert!(!matches!(node.command(database, line), Reply::Error(_)), "{setup}; {line}");
         let expected = expected.map(|value| value.map_or(Reply::Null, Reply::text));
         assert_eq!(
-            node.ask(database, "MGET k d"),
+            node.command(database, "MGET k d"),
             Reply::Array(expected.into()),
-            "{first}; {line}"
+            "{setup}; {line}"
         );
     }
 }
 
 #[test]
-fn increments_beyond_a_counter_say_why_they_fail() {
-    let node = Single::new();
+fn out_of_range_increments_report_reason() {
+    let node = SingleNode::new();
     for (database, line, expected) in [
         (
             0,
@@ -416,70 +418,79 @@ fn increments_beyond_a_counter_say_why_they_fail() {
         (STRONG, "INCRBYFLOAT k inf", "increment would produce NaN or Infinity"),
         (STRONG, "INCRBYFLOAT k nan", "value is not a valid float"),
     ] {
-        assert_eq!(node.ask(database, line), Reply::Error(format!("ERR {expected}")), "{line}");
+        assert_eq!(node.command(database, line), Reply::Error(format!("ERR {expected}")), "{line}");
     }
 }
 
 #[test]
-fn a_strong_hash_stays_within_the_size_limit() {
-    let (node, half) = (Single::new(), "x".repeat(MAX_VALUE_BYTES / 2));
-    assert_eq!(node.ask(STRONG, &format!("HSET k a {half}")), Reply::Integer(1));
-    let refused = node.ask(STRONG, &format!("HSET k b {half}"));
+fn strong_hash_respects_size_limit() {
+    let (node, half) = (SingleNode::new(), "x".repeat(MAX_VALUE_BYTES / 2));
+    assert_eq!(node.command(STRONG, &format!("HSET k a {half}")), Reply::Integer(1));
+    let reply = node.command(STRONG, &format!("HSET k b {half}"));
     assert_eq!(
-        refused,
+        reply,
         Reply::Error("ERR the value has 115 bytes: at most 100 are allowed".to_owned())
     );
-    assert_eq!(node.ask(STRONG, "HLEN k"), Reply::Integer(1));
+    assert_eq!(node.command(STRONG, "HLEN k"), Reply::Integer(1));
 }
 
 #[test]
-fn scores_keep_their_digits() {
+fn scores_keep_full_precision() {
     let texts = [0.0, 1e-6, -1e-300, 1e16, 1.5e17, f64::INFINITY].map(Reply::format_score);
     assert_eq!(texts, ["0", "0.000001", "-1e-300", "10000000000000000", "1.5e+17", "inf"]);
-    let node = Single::new();
-    assert_eq!(node.ask(STRONG, "ZINCRBY k 1e-20 a"), Reply::Score(1e-20));
+    let node = SingleNode::new();
+    assert_eq!(node.command(STRONG, "ZINCRBY k 1e-20 a"), Reply::Score(1e-20));
     for database in [0, STRONG] {
-        node.ask(database, "ZADD k 1.2345678901234567e-10 b");
-        assert_eq!(node.ask(database, "ZINCRBY k 0 b"), Reply::Score(1.234_567_890_123_456_7e-10));
+        node.command(database, "ZADD k 1.2345678901234567e-10 b");
+        assert_eq!(
+            node.command(database, "ZINCRBY k 0 b"),
+            Reply::Score(1.234_567_890_123_456_7e-10)
+        );
     }
 }
 
 #[test]
-fn without_a_read_quorum_only_additions_are_accepted() {
-    let node = Single::new();
-    node.state().fails = |operation| matches!(operation, Operation::Get { .. });
+fn only_additions_succeed_without_read_quorum() {
+    let node = SingleNode::new();
+    node.state().should_fail = |operation| matches!(operation, Operation::Get { .. });
     for line in
         ["INCR counter", "SADD set a", "HSET hash a 1", "HINCRBY hash b 1", "ZADD sorted 1 a"]
     {
-        assert_eq!(node.ask(0, line), Reply::Integer(1), "{line}");
+        assert_eq!(node.command(0, line), Reply::Integer(1), "{line}");
     }
     for line in ["SREM set a", "HDEL hash a", "DEL counter"] {
-        assert!(is_same(&node.ask(0, line), &Reply::Error("REFUSED".to_owned())), "{line}");
+        assert!(
+            replies_match(&node.command(0, line), &Reply::Error("REFUSED".to_owned())),
+            "{line}"
+        );
     }
-    node.state().fails = |_| false;
-    assert_eq!(node.ask(0, "EXISTS counter set hash sorted"), Reply::Integer(4));
+    node.state().should_fail = |_| false;
+    assert_eq!(node.command(0, "EXISTS counter set hash sorted"), Reply::Integer(4));
 }
 
 #[test]
-fn one_primary_is_enough_to_list_members_and_none_is_an_error() {
-    let node = Single::new();
-    node.ask(0, "SADD set a");
-    node.state().fails =
+fn listing_members_requires_one_primary() {
+    let node = SingleNode::new();
+    node.command(0, "SADD set a");
+    node.state().should_fail =
         |operation| matches!(operation, Operation::List(list) if list.quorum.r.is_none());
-    assert_eq!(node.ask(0, "SCARD set"), Reply::Integer(1));
-    node.state().fails = |operation| matches!(operation, Operation::List(_));
+    assert_eq!(node.command(0, "SCARD set"), Reply::Integer(1));
+    node.state().should_fail = |operation| matches!(operation, Operation::List(_));
     for line in ["SCARD set", "EXISTS set", "GET set"] {
-        assert!(is_same(&node.ask(0, line), &Reply::Error("REFUSED".to_owned())), "{line}");
+        assert!(
+            replies_match(&node.command(0, line), &Reply::Error("REFUSED".to_owned())),
+            "{line}"
+        );
     }
 }
 
 #[test]
-fn sintercard_counts_common_members_up_to_a_limit() {
+fn sintercard_counts_up_to_limit() {
     let error = |text| Reply::Error(format!("ERR {text}"));
     for database in [0, STRONG] {
-        let node = Single::new();
-        node.ask(database, "SADD one a b c");
-        node.ask(database, "SADD other b c d");
+        let node = SingleNode::new();
+        node.command(database, "SADD one a b c");
+        node.command(database, "SADD other b c d");
         for (arguments, expected) in [
             ("2 one other", Reply::Integer(2)),
             ("2 one other limit 1", Reply::Integer(1)),
@@ -490,32 +501,32 @@ fn sintercard_counts_common_members_up_to_a_limit() {
             ("1 one LIMIT -1", error("LIMIT can't be negative")),
             ("1 one other", error("syntax error")),
         ] {
-            let reply = node.ask(database, &format!("SINTERCARD {arguments}"));
+            let reply = node.command(database, &format!("SINTERCARD {arguments}"));
             assert_eq!(reply, expected, "{arguments} in database {database}");
         }
     }
 }
 
 #[test]
-fn dbsize_counts_a_small_database_beside_a_large_one() {
-    let node = Single::new();
+fn dbsize_is_unaffected_by_large_neighbor() {
+    let node = SingleNode::new();
     for (database, keys) in [(1, 10_000), (0, 30)] {
         for key in 0..keys {
-            node.ask(database, &format!("SET {key} v"));
+            node.command(database, &format!("SET {key} v"));
         }
     }
-    assert_eq!(node.ask(0, "DBSIZE"), Reply::Integer(30));
+    assert_eq!(node.command(0, "DBSIZE"), Reply::Integer(30));
 }
 
 #[test]
-fn a_slow_flush_spares_later_strings_but_no_older_data() {
+fn slow_flush_keeps_only_newer_strings() {
     for (line, remaining) in [("SET k new", 1), ("INCR k", 0), ("EXPIRE k 100", 0)] {
-        let node = Single::new();
-        node.ask(0, "SET k 7");
+        let node = SingleNode::new();
+        node.command(0, "SET k 7");
         let operations = node.state().operations;
         node.state().interruption = Some((operations, 0, line));
         node.state().interruption_millis = 2_000;
-        assert_eq!(node.ask(0, "FLUSHDB"), Reply::OK);
-        assert_eq!(node.ask(0, "EXISTS k"), Reply::Integer(remaining), "{line}");
+        assert_eq!(node.command(0, "FLUSHDB"), Reply::OK);
+        assert_eq!(node.command(0, "EXISTS k"), Reply::Integer(remaining), "{line}");
     }
 }

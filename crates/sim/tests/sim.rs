@@ -1,5 +1,4 @@
-//! The simulator as a whole: one seed is one trace, a small sweep is clean, faults happen, and
-//! seeds that once found something stay clean.
+//! End-to-end tests of the simulator: determinism, small sweeps, fault coverage and regression seeds.
 
 #[path = "sim/listings.rs"]
 mod listings;
@@ -7,13 +6,13 @@ mod listings;
 use std::process::Command;
 
 use stator_core::quorum::QuorumOptions;
-use stator_sim::explore::scenario::{Budget, Disks, Scenario, Step};
+use stator_sim::explore::scenario::{DiskModel, FaultBudget, Scenario, Step};
 use stator_sim::explore::search;
-use stator_sim::pace::Pace;
 use stator_sim::report::Report;
 use stator_sim::sweep::Sweep;
-use stator_sim::tracer::Keep;
-use stator_sim::world::{Life, Scope, run};
+use stator_sim::tracer::TraceMode;
+use stator_sim::tuning::Tuning;
+use stator_sim::world::{Life, RunConfig, run};
 
 fn simulate(arguments: &[&str]) -> (bool, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_stator-sim"))
@@ -24,37 +23,37 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
 }
 
 fn trace_hash(seed: &str) -> String {
-    let (clean, printed) = simulate(&["run", "--seed", seed, "--minutes", "1", "--json"]);
-    assert!(clean, "{printed}");
-    let hash = printed.split("\"trace_hash\":\"").nth(1).and_then(|rest| rest.split('"').next());
+    let (success, stdout) = simulate(&["run", "--seed", seed, "--minutes", "1", "--json"]);
+    assert!(success, "{stdout}");
+    let hash = stdout.split("\"trace_hash\":\"").nth(1).and_then(|rest| rest.split('"').next());
     let hash = hash.expect("a run prints its trace's hash").to_owned();
     assert!(hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()), "{hash}");
     hash
 }
 
 #[test]
-fn one_seed_gives_one_trace_in_two_processes() {
+fn trace_is_deterministic_across_processes() {
     assert_eq!(trace_hash("7"), trace_hash("7"));
     assert_ne!(trace_hash("7"), trace_hash("8"));
 }
 
 #[test]
-fn what_is_kept_of_a_trace_does_not_change_it() {
-    let scope = Scope {
+fn trace_mode_does_not_affect_hash() {
+    let config = RunConfig {
         seed: 3,
         minutes: 1,
         nodes: Some(5),
-        pace: None,
+        tuning: None,
         life: Life::Swarm,
-        keep: Keep::Hash,
+        trace_mode: TraceMode::Hash,
     };
-    let (hashed, kept) = (run(scope), run(Scope { keep: Keep::All, ..scope }));
-    assert_eq!(hashed.trace_hash, kept.trace_hash);
-    assert!(hashed.trace.is_empty() && kept.trace.len() as u64 >= kept.events);
+    let (hash_only, full) = (run(config), run(RunConfig { trace_mode: TraceMode::All, ..config }));
+    assert_eq!(hash_only.trace_hash, full.trace_hash);
+    assert!(hash_only.trace.is_empty() && full.trace.len() as u64 >= full.events);
 }
 
 #[test]
-fn a_small_sweep_is_clean_and_injects_every_fault_that_is_built() {
+fn small_sweep_passes_and_injects_every_fault() {
     let totals = Sweep { seeds: 0..40, minutes: 1, nodes: None, life: Life::Swarm }.run(|report| {
         assert_eq!(report.violations, [], "seed {}", report.seed);
     });
@@ -62,32 +61,33 @@ fn a_small_sweep_is_clean_and_injects_every_fault_that_is_built() {
     assert_eq!(totals.never_injected(), Vec::<&str>::new());
 }
 
-/// Rules 14 to 17: operators change the ring all the while, and nothing is lost or misread.
+/// Rules 14 to 17: no write is lost or misread while operators keep changing the ring.
 #[test]
-fn rings_that_change_lose_nothing_and_come_to_rest() {
+fn ring_changes_lose_nothing_and_settle() {
     let sweep = Sweep { seeds: 0..8, minutes: 2, nodes: None, life: Life::Elastic };
-    let (mut committed, mut left) = (0, 0);
+    let (mut commits, mut departures) = (0, 0);
     sweep.run(|report| {
         assert_eq!(report.violations, [], "seed {}", report.seed);
-        committed += report.ring_changes["committed"];
-        left += report.ring_changes["left"];
+        commits += report.ring_changes["committed"];
+        departures += report.ring_changes["left"];
     });
-    assert!(committed > 8 && left > 0, "{committed} rings were chosen, {left} nodes left");
+    assert!(commits > 8 && departures > 0, "{commits} rings were chosen, {departures} nodes left");
 }
 
-/// With seed 3, an owner whose clock is ahead drops rows alone. With 310, a late increment meets a later run.
+/// In seed 3, an owner with a fast clock drops rows on its own. In seed 310, a delayed increment races with a
+/// later run.
 #[test]
-fn typed_objects_keep_their_meaning() {
+fn typed_objects_match_model() {
     for seed in [3, 310] {
         let sweep = Sweep { seeds: seed..seed + 1, minutes: 2, nodes: None, life: Life::Types };
         sweep.run(|report| assert_eq!(report.violations, [], "seed {seed}"));
     }
 }
 
-/// If a condition compares only the version, seed 1 loses an `EXPIRE` beside an `HSET`. If `INCR` does not read
-/// first, seed 5 loses an increment and seed 7 revives an expired counter.
+/// If a condition compares only the version, seed 1 loses an `EXPIRE` that races with an `HSET`. If `INCR`
+/// does not read first, seed 5 loses an increment and seed 7 revives an expired counter.
 #[test]
-fn redis_commands_keep_their_promises_under_faults() {
+fn redis_commands_match_model_under_faults() {
     for seed in [1, 5, 7] {
         let sweep = Sweep { seeds: seed..seed + 1, minutes: 1, nodes: None, life: Life::Commands };
         sweep.run(|report| assert_eq!(report.violations, [], "seed {seed}"));
@@ -107,21 +107,21 @@ fn listings_are_complete_and_dropped_buckets_stay_empty() {
     assert!(listings > 50 && drops > 5 && conversions > 0, "{listings}, {drops}, {conversions}");
 }
 
-/// With seed 0, nodes let revoked tokens in again if merging forgets what was revoked.
+/// In seed 0, nodes accept revoked tokens again if merging loses revocations.
 #[test]
-fn nobody_who_was_locked_out_gets_in_again() {
+fn revoked_tokens_stay_revoked() {
     let sweep = Sweep { seeds: 0..4, minutes: 3, nodes: None, life: Life::Users };
-    let mut changed = 0;
+    let mut changes = 0;
     sweep.run(|report| {
         assert_eq!(report.violations, [], "seed {}", report.seed);
-        changed += report.ring_changes["users_changed"];
+        changes += report.ring_changes["users_changed"];
     });
-    assert!(changed > 40, "{changed} users were changed");
+    assert!(changes > 40, "{changes} users were changed");
 }
 
-/// Rule 23: consumers of the change feed are killed all the while.
+/// Rule 23, with change feed consumers that are killed repeatedly.
 #[test]
-fn copies_from_the_change_feed_equal_their_buckets() {
+fn change_feed_copies_match_buckets() {
     let sweep = Sweep { seeds: 0..4, minutes: 1, nodes: None, life: Life::Feed };
     let (mut changes, mut kills) = (0, 0);
     sweep.run(|report| {
@@ -133,11 +133,11 @@ fn copies_from_the_change_feed_equal_their_buckets() {
 }
 
 #[test]
-fn json_comes_as_one_line_per_run_and_the_totals_last() {
-    let (clean, printed) = simulate(&["sweep", "--seeds", "3..6", "--minutes", "1", "--json"]);
-    assert!(clean);
-    let lines: Vec<&str> = printed.lines().collect();
-    assert_eq!(lines.len(), 4, "{printed}");
+fn sweep_json_has_line_per_run_then_totals() {
+    let (success, stdout) = simulate(&["sweep", "--seeds", "3..6", "--minutes", "1", "--json"]);
+    assert!(success);
+    let lines: Vec<&str> = stdout.lines().collect();
+    assert_eq!(lines.len(), 4, "{stdout}");
     for (line, seed) in lines.iter().zip(3..6) {
         assert!(line.contains(&format!("\"seed\":{seed},")), "{line}");
         for part in ["trace_hash", "faults", "operations", "violations"] {
@@ -148,42 +148,47 @@ fn json_comes_as_one_line_per_run_and_the_totals_last() {
 }
 
 #[test]
-fn seeds_are_a_range_of_two_numbers() {
-    for wrong in ["5", "5..5", "9..2", "a..b", ".."] {
-        let (clean, _) = simulate(&["sweep", "--seeds", wrong, "--minutes", "1"]);
-        assert!(!clean, "{wrong}");
+fn invalid_seed_ranges_are_rejected() {
+    for bad_range in ["5", "5..5", "9..2", "a..b", ".."] {
+        let (success, _) = simulate(&["sweep", "--seeds", bad_range, "--minutes", "1"]);
+        assert!(!success, "{bad_range}");
     }
 }
 
-/// The pace of collection that seeds were found with before it was drawn; nothing was cached then.
-const USUAL: Option<Pace> = Some(Pace { cache_bytes: 0, ..Pace::USUAL });
+/// The tuning that some regression seeds need: the defaults, without a cache.
+const NO_CACHE: Option<Tuning> = Some(Tuning { cache_bytes: 0, ..Tuning::DEFAULT });
 
-/// Seeds that once found something, and what.
-const REGRESSIONS: [(u64, u64, Option<Pace>, &str); 10] = [
+/// Regression cases: seed, minutes, tuning, and the bug that the seed found.
+const REGRESSIONS: [(u64, u64, Option<Tuning>, &str); 10] = [
     (
         1023,
         5,
-        USUAL,
+        NO_CACHE,
         "a frame that a cut held came after the healing had ended (the simulator's fault)",
     ),
-    (4, 10, USUAL, "a damaged object with no name of its own was written over and never healed"),
+    (4, 10, NO_CACHE, "a damaged object with no name of its own was written over and never healed"),
     (
         413,
         10,
-        USUAL,
+        NO_CACHE,
         "an object was damaged after a look had passed it: its leaf kept what it had been",
     ),
-    (739, 10, USUAL, "an exchange merged states after the trees had been saved for the next start"),
+    (
+        739,
+        10,
+        NO_CACHE,
+        "an exchange merged states after the trees had been saved for the next start",
+    ),
     (
         760,
         2,
-        USUAL,
+        NO_CACHE,
         "a slow fallback that had been replaced was sent its hint again as if it were a replica",
     ),
     (
         946,
         8,
-        USUAL,
+        NO_CACHE,
         "a put that all others refused was refused by a fallback that could have minted it",
     ),
     (
@@ -208,44 +213,46 @@ const REGRESSIONS: [(u64, u64, Option<Pace>, &str); 10] = [
 ];
 
 #[test]
-fn seeds_that_once_found_something_stay_clean() {
-    for (seed, minutes, pace, what) in REGRESSIONS {
-        let (life, keep) = (Life::Swarm, Keep::Hash);
-        let aftermath = run(Scope { seed, minutes, nodes: None, pace, life, keep });
-        assert_eq!(Report::of(seed, &aftermath).violations, [], "{what}");
+fn regression_seeds_pass() {
+    for (seed, minutes, tuning, bug) in REGRESSIONS {
+        let (life, trace_mode) = (Life::Swarm, TraceMode::Hash);
+        let output = run(RunConfig { seed, minutes, nodes: None, tuning, life, trace_mode });
+        assert_eq!(Report::new(seed, &output).violations, [], "{bug}");
     }
 }
 
-/// Seed 44 found that a put was told to wait while its partition moved, although the new owner would
-/// have taken it.
+/// Seed 44: a put must not be asked to retry during a move if the new owner would accept it.
 #[test]
-fn a_put_finds_the_new_owners_of_a_partition_that_moves() {
-    let (life, keep) = (Life::Elastic, Keep::Hash);
-    let aftermath = run(Scope { seed: 44, minutes: 5, nodes: None, pace: None, life, keep });
-    assert_eq!(Report::of(44, &aftermath).violations, []);
+fn put_reaches_new_owners_during_move() {
+    let (life, trace_mode) = (Life::Elastic, TraceMode::Hash);
+    let output =
+        run(RunConfig { seed: 44, minutes: 5, nodes: None, tuning: None, life, trace_mode });
+    assert_eq!(Report::new(44, &output).violations, []);
 }
 
-/// Seed 58 found that an old owner dropped its copy while a new one had the same only in memory.
+/// Seed 58: an old owner must not drop its copy while a new owner has the data only in memory.
 #[test]
-fn a_partition_is_dropped_only_when_the_new_owners_have_it_on_disk() {
-    let (life, keep) = (Life::Elastic, Keep::Hash);
-    let aftermath = run(Scope { seed: 58, minutes: 1, nodes: None, pace: None, life, keep });
-    assert_eq!(Report::of(58, &aftermath).violations, []);
+fn handover_waits_for_durable_copies() {
+    let (life, trace_mode) = (Life::Elastic, TraceMode::Hash);
+    let output =
+        run(RunConfig { seed: 58, minutes: 1, nodes: None, tuning: None, life, trace_mode });
+    assert_eq!(Report::new(58, &output).violations, []);
 }
 
-/// Seed 310 found that a put which needs all three owners failed as soon as one got it late: it had been
-/// replaced and collected everywhere by then.
+/// Seed 310: a put that needs all three owners must succeed even if it reaches one of them after it has been
+/// superseded and collected everywhere.
 #[test]
-fn a_put_that_arrives_after_its_collection_is_acknowledged() {
-    let (life, keep) = (Life::Swarm, Keep::Hash);
-    let aftermath = run(Scope { seed: 310, minutes: 2, nodes: None, pace: None, life, keep });
-    assert_eq!(Report::of(310, &aftermath).violations, []);
+fn put_arriving_after_collection_is_acknowledged() {
+    let (life, trace_mode) = (Life::Swarm, TraceMode::Hash);
+    let output =
+        run(RunConfig { seed: 310, minutes: 2, nodes: None, tuning: None, life, trace_mode });
+    assert_eq!(Report::new(310, &output).violations, []);
 }
 
-/// These seeds fail if a get ends by a digest, a snapshot passes for a crash, a wrong clock counts, a put is minted late, or
-/// requests don't find their way around half-dead nodes.
+/// These seeds fail if a get completes on a digest alone, a rollback is mistaken for a crash, a wrong clock
+/// is trusted, a put is minted late, or requests don't avoid partially failed nodes.
 #[test]
-fn stalls_snapshots_and_wrong_clocks_cause_no_wrong_answer() {
+fn stalls_rollbacks_and_wrong_clocks_are_safe() {
     for (life, seed) in [
         (Life::Swarm, 0),
         (Life::Swarm, 3),
@@ -253,105 +260,116 @@ fn stalls_snapshots_and_wrong_clocks_cause_no_wrong_answer() {
         (Life::Elastic, 1),
         (Life::Strong, 3),
     ] {
-        let aftermath =
-            run(Scope { seed, minutes: 3, nodes: None, pace: None, life, keep: Keep::Hash });
-        assert_eq!(Report::of(seed, &aftermath).violations, [], "{life:?} {seed}");
+        let output = run(RunConfig {
+            seed,
+            minutes: 3,
+            nodes: None,
+            tuning: None,
+            life,
+            trace_mode: TraceMode::Hash,
+        });
+        assert_eq!(Report::new(seed, &output).violations, [], "{life:?} {seed}");
     }
 }
 
-/// An exchange read a state, waited for its budget, and sent the state after a collection round had pruned it.
+/// An exchange that reads a state and then waits for budget must not send it after a collection round has
+/// pruned it.
 #[test]
-fn an_exchange_does_not_undo_a_collection() {
-    let (life, keep) = (Life::Strong, Keep::Hash);
-    let aftermath = run(Scope { seed: 5, minutes: 2, nodes: None, pace: None, life, keep });
-    assert_eq!(Report::of(5, &aftermath).violations, []);
+fn exchange_does_not_undo_collection() {
+    let (life, trace_mode) = (Life::Strong, TraceMode::Hash);
+    let output =
+        run(RunConfig { seed: 5, minutes: 2, nodes: None, tuning: None, life, trace_mode });
+    assert_eq!(Report::new(5, &output).violations, []);
 }
 
-/// Seed 174 found that a node which may no longer keep a hint kept it for ever, since the only replica of its bucket was
-/// dead. So the change of the ring never ended, and the dead node could not be removed.
+/// Seed 174: a node has to pass a hint on, but the bucket's only replica is dead. If it kept the hint
+/// forever, the ring change would never end, and the dead node could not be removed.
 #[test]
-fn a_hint_whose_primaries_are_dead_holds_up_no_change_of_the_ring() {
-    let (life, keep) = (Life::Strong, Keep::Hash);
-    let aftermath = run(Scope { seed: 174, minutes: 10, nodes: None, pace: None, life, keep });
-    assert_eq!(Report::of(174, &aftermath).violations, []);
+fn hint_for_dead_primary_does_not_block_ring_change() {
+    let (life, trace_mode) = (Life::Strong, TraceMode::Hash);
+    let output =
+        run(RunConfig { seed: 174, minutes: 10, nodes: None, tuning: None, life, trace_mode });
+    assert_eq!(Report::new(174, &output).violations, []);
 }
 
-/// Seed 956 found that a node without its data waited for a majority which lacked its own vote, while the cluster shrank to
-/// two nodes.
+/// Seed 956: while the cluster shrinks to two nodes, a node that has lost its data must not wait for a
+/// majority that needs its own vote.
 #[test]
-fn a_node_that_is_refilled_waits_for_no_decision_that_needs_its_vote() {
-    let (life, keep) = (Life::Strong, Keep::Hash);
-    let aftermath = run(Scope { seed: 956, minutes: 10, nodes: None, pace: None, life, keep });
-    assert_eq!(Report::of(956, &aftermath).violations, []);
+fn refill_does_not_wait_for_own_vote() {
+    let (life, trace_mode) = (Life::Strong, TraceMode::Hash);
+    let output =
+        run(RunConfig { seed: 956, minutes: 10, nodes: None, tuning: None, life, trace_mode });
+    assert_eq!(Report::new(956, &output).violations, []);
 }
 
-/// Two nodes of three lose what they have at once. Seed 31 found that an owner which had set an object
-/// aside counted as one that had all; 23, and 256 since whole objects are cached, that a write took a
-/// damaged object for what a tree that had left it out still counted; the others find that who does
-/// not count settles or heals.
+/// Two of three nodes lose their data at once. Seed 31 fails if an owner with a quarantined object counts as
+/// complete. Seeds 23 and 256 (with cached objects) fail if a write assumes that the tree still includes a
+/// damaged object that it has omitted. The others fail if an unreadable replica settles a refill or heals an
+/// object.
 #[test]
-fn two_losses_at_once_are_not_taken_for_nothing() {
+fn double_loss_is_not_reported_as_absent() {
     for seed in [4, 5, 23, 31, 256] {
-        let (life, keep) = (Life::TwoLosses, Keep::Hash);
-        let aftermath = run(Scope { seed, minutes: 5, nodes: Some(3), pace: None, life, keep });
-        assert_eq!(Report::of(seed, &aftermath).violations, [], "seed {seed}");
+        let (life, trace_mode) = (Life::TwoLosses, TraceMode::Hash);
+        let output =
+            run(RunConfig { seed, minutes: 5, nodes: Some(3), tuning: None, life, trace_mode });
+        assert_eq!(Report::new(seed, &output).violations, [], "seed {seed}");
     }
 }
 
-/// A world of one put, in which nothing goes wrong.
-fn one_put() -> Scenario {
+/// A scenario with one put and no faults.
+fn single_put() -> Scenario {
     Scenario {
         name: "one put".to_owned(),
-        scripts: vec![vec![Step::PutBlindly(0)]],
+        scripts: vec![vec![Step::BlindPut(0)]],
         quorum: QuorumOptions::default(),
-        budget: Budget::default(),
-        disks: Disks::Honest,
+        budget: FaultBudget::default(),
+        disks: DiskModel::Honest,
     }
 }
 
 #[test]
-fn every_interleaving_of_a_tiny_world_is_explored_and_none_violates() {
-    let crash = Budget { crashes: 1, ..Budget::default() };
-    let loss = Budget { losses: 1, ..Budget::default() };
-    for (budget, ends) in [(Budget::default(), 1), (loss, 4), (crash, 45)] {
-        let findings = search::explore(&Scenario { budget, ..one_put() }, u64::MAX);
+fn tiny_world_is_fully_explored_without_violations() {
+    let crash = FaultBudget { crashes: 1, ..FaultBudget::default() };
+    let loss = FaultBudget { losses: 1, ..FaultBudget::default() };
+    for (budget, terminal_states) in [(FaultBudget::default(), 1), (loss, 4), (crash, 45)] {
+        let findings = search::explore(&Scenario { budget, ..single_put() }, u64::MAX);
         assert!(findings.exhausted && findings.counterexample.is_none(), "{findings:?}");
-        assert_eq!(findings.ends, ends, "{budget:?}");
+        assert_eq!(findings.terminal_states, terminal_states, "{budget:?}");
     }
 }
 
 #[test]
-fn a_bound_on_states_stops_an_exploration() {
-    let findings = search::explore(&one_put(), 10);
+fn state_limit_stops_exploration() {
+    let findings = search::explore(&single_put(), 10);
     assert!(!findings.exhausted && (10..20).contains(&findings.states), "{findings:?}");
 }
 
 #[test]
-fn an_exploration_finds_disks_that_lie_and_tells_how() {
-    let findings = search::explore(&Scenario { disks: Disks::SayTooEarly, ..one_put() }, u64::MAX);
-    let found = findings.counterexample.expect("an acknowledged write is on no disk");
-    assert_eq!(found.violation.checker, "durable");
-    // The call, two commits that lie, a replica's frame and its answer: nothing shorter is wrong.
-    assert_eq!(found.choices, 5, "{}", found.text(&findings.scenario));
-    let told = |part: &str| found.story.iter().any(|line| line.contains(part));
-    assert!(told("n1 mints #0") && told("n1 commits") && told("call #0 is done"));
+fn exploration_finds_counterexample_for_lying_disks() {
+    let findings = search::explore(&Scenario { disks: DiskModel::Lying, ..single_put() }, u64::MAX);
+    let counterexample = findings.counterexample.expect("an acknowledged write is on no disk");
+    assert_eq!(counterexample.violation.checker, "durable");
+    // The shortest path: the call, two lying commits, a frame to a replica, and its response.
+    assert_eq!(counterexample.choices, 5, "{}", counterexample.text(&findings.scenario));
+    let trace_has = |part: &str| counterexample.trace.iter().any(|line| line.contains(part));
+    assert!(trace_has("n1 mints #0") && trace_has("n1 commits") && trace_has("call #0 is done"));
 }
 
 #[test]
-fn explorations_come_as_one_line_per_world_and_the_sums_last() {
-    let (clean, printed) = simulate(&["explore", "--max-states", "200", "--json"]);
-    assert!(clean, "{printed}");
-    let lines: Vec<&str> = printed.lines().collect();
-    assert_eq!(lines.len(), 11, "{printed}");
+fn explore_json_has_line_per_world_then_totals() {
+    let (success, stdout) = simulate(&["explore", "--max-states", "200", "--json"]);
+    assert!(success, "{stdout}");
+    let lines: Vec<&str> = stdout.lines().collect();
+    assert_eq!(lines.len(), 11, "{stdout}");
     for part in ["\"states\":", "\"ends\":", "\"seconds\":", "\"violations\":", "\"exhausted\":"] {
-        assert!(lines.iter().all(|line| line.contains(part)), "{part}: {printed}");
+        assert!(lines.iter().all(|line| line.contains(part)), "{part}: {stdout}");
     }
     assert!(lines[10].starts_with("{\"explored\":") && lines[10].contains("\"scope\":\"small\""));
 }
 
-/// If an expiry takes all siblings, seed 1 loses the puts that follow expired maps and counters.
+/// If expiry removes all siblings, seed 1 loses the puts that follow expired maps and counters.
 #[test]
-fn all_features_meet_in_one_life() {
+fn all_life_exercises_every_workload() {
     Sweep { seeds: 1..2, minutes: 1, nodes: None, life: Life::All }.run(|report| {
         assert_eq!(report.violations, []);
         for count in ["sessions_checked", "listings", "typed_calls", "commands_replied"] {

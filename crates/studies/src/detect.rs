@@ -1,35 +1,33 @@
-//! The failure detector, measured: how soon a dead peer is noticed, and how often a live one is
-//! taken for dead, when delays have heavy tails.
+//! Measures the failure detector under heavy-tailed delays: how soon it detects a dead peer, and how often it
+//! suspects a live one.
 //!
-//! The paper, 4.8.3: failure is a local notion that drives routing alone (rule 18, failure detection),
-//! so a false alarm costs hints and detours, never data, and a late one costs waiting in vain. How often
-//! and how long is measured by the words of Chen, Toueg and Aguilera, "On the Quality of Service of
-//! Failure Detectors" (2002): *detection time*, from a crash to the suspicion that lasts;
-//! *mistake rate*, false alarms per hour in which one node watches one live peer (a peer-hour);
-//! *mistake duration*.
+//! In the paper (4.8.3), failure is a local notion that only affects routing (rule 18, failure detection). A
+//! false alarm costs hints and detours but never data, and late detection costs timeouts. The metrics follow
+//! Chen, Toueg and Aguilera, "On the Quality of Service of Failure Detectors" (2002): *detection time*, from
+//! a crash to permanent suspicion; *mistake rate*, false alarms per hour of one node watching one live peer
+//! (a peer-hour); and *mistake duration*.
 //!
-//! What runs is production's membership machine ([`stator_core::membership::Membership`]), whole:
-//! heartbeats, echoes, phi of both directions, gossip. What is simulated is the network
-//! ([`links`]) with delays of a named distribution ([`delays`]). The rule kept: silence is all
-//! that the machines have to go by. In production a broken connection, or a request that waits
-//! in vain, makes a peer doubted at once; here the machine has vanished without a word, nobody
-//! calls, and nobody is told that a connection broke. That is the worst case.
+//! The study runs the full production state machine ([`stator_core::membership::Membership`]): heartbeats,
+//! echoes, phi in both directions, and gossip. The network ([`links`]) is simulated, with delays from a named
+//! distribution ([`delays`]). Silence is the only failure signal, which is the worst case. In production, a
+//! broken connection or a request timeout raises suspicion immediately; here there are no requests and no
+//! connection errors.
 //!
-//! | module | holds |
+//! | module | contents |
 //! | --- | --- |
 //! | [`delays`] | the distributions |
 //! | [`links`] | the network: loss, order, cuts |
 //! | [`cluster`] | the machines under virtual time |
-//! | [`verdicts`] | who holds whom to be down, and since when |
+//! | [`verdicts`] | which peers each node considers down, and since when |
 //! | [`run`] | one seed: a quiet time, deaths, one-way cuts |
-//! | [`figures`] | what was measured, and its percentiles |
+//! | [`stats`] | the results and their percentiles |
 //! | [`study`] | all thresholds, distributions and rates of loss, over many seeds |
 
 pub mod cluster;
 pub mod delays;
-pub mod figures;
 pub mod links;
 pub mod run;
+pub mod stats;
 pub mod study;
 pub mod verdicts;
 

@@ -1,7 +1,6 @@
-//! Questions that the simulator's parts answer, beside those of safety: how soon the failure detector
-//! notices the dead ([`detect`]), how evenly the ring spreads the load ([`balance`]), what planning it
-//! costs ([`planning`]), what grows with the number of nodes ([`scale`]), and whether reads are as stale
-//! as nodes estimate ([`staleness`]).
+//! Quantitative studies built from the simulator's parts: failure detection time ([`detect`]), load balance
+//! ([`balance`]), planning cost ([`planning`]), scaling with the number of nodes ([`scale`]), and the
+//! accuracy of staleness estimates ([`staleness`]).
 
 pub mod balance;
 pub mod detect;

@@ -1,9 +1,9 @@
-//! Planning a large ring, step by step, for whoever holds a clock: how long does a plan take, and
-//! how many replicas does it move?
+//! Plans a series of changes to a large ring, so that the caller can time each plan and count the replicas
+//! that it moves.
 //!
-//! Rule 14 (planning); the paper, 6.2. The steps are those that an operator commits: all nodes at once,
-//! one more, one that leaves, a weight that changes, a zone that changes. Weights are mixed: one node in
-//! three has twice, one in seven five times the weight of the others.
+//! See rule 14 (planning) and section 6.2 of the paper. The steps are typical commits: all nodes join, one
+//! more joins, one leaves, a weight changes, a zone changes. Weights are mixed: every third node has twice
+//! the base weight, and every seventh five times.
 
 use std::collections::BTreeMap;
 
@@ -15,89 +15,92 @@ const REPLICAS: u8 = 3;
 
 /// A cluster to plan for.
 #[derive(Clone, Copy, Debug)]
-pub struct Scope {
+pub struct Config {
     pub nodes: u16,
-    /// In how many zones; at least 1.
+    /// The number of zones; at least 1.
     pub zones: u16,
-    /// Q.
+    /// The number of partitions (Q).
     pub partitions: PartitionCount,
 }
 
-/// One commit: the ring it starts from, and what is staged.
+/// One commit: the current ring and the staged changes.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// What the operator does.
+    /// A description of the step.
     pub name: &'static str,
-    before: Ring,
+    ring: Ring,
     changes: Vec<Change>,
 }
 
-/// A step that was planned.
+/// A plan and its deviation from the weights.
 #[derive(Clone, Debug)]
-pub struct Planned {
+pub struct PlanReport {
     pub plan: Plan,
-    /// How far the member that is furthest off holds more or fewer replicas than by its weight.
-    /// Where zones bind, a weight can't be followed and the ideal is another.
-    pub off_weight: f64,
+    /// The largest difference between a member's replica count and its weighted share. Zone constraints can
+    /// make that share unattainable.
+    pub max_deviation: f64,
 }
 
 impl Step {
-    /// Plans it: what takes the time.
+    /// Runs the planner, which is the part to time.
     pub fn plan(&self) -> Plan {
-        plan(&self.before, &self.changes).expect("the steps' changes are possible")
+        plan(&self.ring, &self.changes).expect("the steps' changes are possible")
     }
 }
 
-impl Planned {
-    /// Takes the figures of a plan.
-    pub fn of(plan: Plan) -> Self {
+impl PlanReport {
+    /// Computes the statistics of a plan.
+    pub fn new(plan: Plan) -> Self {
         let ring = &plan.ring;
-        let mut held: BTreeMap<NodeId, f64> = BTreeMap::new();
+        let mut replica_counts: BTreeMap<NodeId, f64> = BTreeMap::new();
         for node in ring.table.iter().flatten() {
-            *held.entry(*node).or_default() += 1.0;
+            *replica_counts.entry(*node).or_default() += 1.0;
         }
         let weight = |member: &Member| f64::from(member.weight.get());
-        let all: f64 = ring.members.values().map(weight).sum();
-        let replicas: f64 = held.values().sum();
-        let off = |(node, member): (&NodeId, &Member)| {
-            (held.get(node).unwrap_or(&0.0) - weight(member) / all * replicas).abs()
+        let total_weight: f64 = ring.members.values().map(weight).sum();
+        let replicas: f64 = replica_counts.values().sum();
+        let deviation = |(node, member): (&NodeId, &Member)| {
+            (replica_counts.get(node).unwrap_or(&0.0) - weight(member) / total_weight * replicas)
+                .abs()
         };
-        let off_weight = ring.members.iter().map(off).fold(0.0, f64::max);
-        Self { plan, off_weight }
+        let max_deviation = ring.members.iter().map(deviation).fold(0.0, f64::max);
+        Self { plan, max_deviation }
     }
 }
 
-impl Scope {
-    /// Goes through the steps; `planned` is told of each, and plans it.
-    pub fn run(self, mut planned: impl FnMut(&Step) -> Plan) {
+impl Config {
+    /// Calls `plan_step` for each step, which must return its plan.
+    pub fn run(self, mut plan_step: impl FnMut(&Step) -> Plan) {
         let member = self.member(1);
         let founder = NodeId::new(1);
         let cluster = ClusterId::new(1);
-        let alone = Ring::bootstrap(cluster, self.partitions, REPLICAS, founder, member);
+        let initial_ring = Ring::bootstrap(cluster, self.partitions, REPLICAS, founder, member);
         let joins = (2..=self.nodes).map(|number| self.join(number)).collect();
-        let whole = planned(&Step { name: "all nodes join", before: alone, changes: joins }).ring;
+        let full_ring =
+            plan_step(&Step { name: "all nodes join", ring: initial_ring, changes: joins }).ring;
         let last = self.nodes;
-        let one = |number: u16, change| vec![Change { node: NodeId::new(number.into()), change }];
+        let change_node =
+            |number: u16, change| vec![Change { node: NodeId::new(number.into()), change }];
         let heavier = StagedChange::Weight(weight(1000));
         let steps = [
             ("one more joins", vec![self.join(last + 1)]),
-            ("one leaves", one(last, StagedChange::Leave)),
-            ("one becomes ten times as heavy", one(1, heavier)),
-            ("one changes its zone", one(1, StagedChange::Zone(zone(1 % self.zones)))),
+            ("one leaves", change_node(last, StagedChange::Leave)),
+            ("one becomes ten times as heavy", change_node(1, heavier)),
+            ("one changes its zone", change_node(1, StagedChange::Zone(zone(1 % self.zones)))),
             ("nothing changes", Vec::new()),
         ];
         for (name, changes) in steps {
-            planned(&Step { name, before: whole.clone(), changes });
+            plan_step(&Step { name, ring: full_ring.clone(), changes });
         }
     }
 
     fn member(self, number: u16) -> Member {
-        let heavy = if number.is_multiple_of(7) { 5 } else { 1 };
-        let heavy = if number.is_multiple_of(3) { 2 } else { heavy };
+        let factor = if number.is_multiple_of(7) { 5 } else { 1 };
+        let factor = if number.is_multiple_of(3) { 2 } else { factor };
         Member {
             name: format!("n{number}"),
             zone: zone((number - 1) % self.zones),
-            weight: weight(100 * heavy),
+            weight: weight(100 * factor),
         }
     }
 
@@ -119,15 +122,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_steps_are_planned_and_only_those_that_change_something_move_something() {
+    fn only_steps_with_changes_move_replicas() {
         let partitions = PartitionCount::new(64).expect("a power of two");
-        let scope = Scope { nodes: 8, zones: 3, partitions };
+        let config = Config { nodes: 8, zones: 3, partitions };
         let mut moves = Vec::new();
-        scope.run(|step| {
-            let planned = Planned::of(step.plan());
-            assert!(planned.off_weight.is_finite());
-            moves.push((step.name, planned.plan.moves.len()));
-            planned.plan
+        config.run(|step| {
+            let report = PlanReport::new(step.plan());
+            assert!(report.max_deviation.is_finite());
+            moves.push((step.name, report.plan.moves.len()));
+            report.plan
         });
         assert_eq!(moves.len(), 6);
         assert!(moves[..5].iter().all(|(_, moves)| *moves > 0), "{moves:?}");

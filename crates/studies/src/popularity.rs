@@ -1,55 +1,56 @@
-//! Which part of all requests falls on which part of the ring: so many keys, each at a token of its
-//! own, the k-th most popular one asked for in proportion to 1 / k^s (Zipf's law; s = 0 is uniform).
+//! The distribution of requests over the ring. Each key has its own token, and the k-th most popular key gets
+//! requests in proportion to 1 / k^s (Zipf's law; s = 0 is uniform).
 //!
-//! The paper, 6.2, measures load balance under skew and holds that there are "enough keys in the
-//! popular end of the distribution". Nothing is drawn but the tokens: shares are exact, so that
-//! what is measured is the placement, and not the luck of a finite number of requests. Tokens are
-//! drawn rather than hashed from names, since MD5 spreads names as evenly as a generator does.
+//! The paper (6.2) measures load balance under skew and assumes "enough keys in the popular end of the
+//! distribution". Only the tokens are random. The shares are exact, so the results reflect the placement
+//! rather than sampling noise. Tokens are generated instead of hashed from names, since MD5 is just as
+//! uniform.
 
 use stator_core::token::{Partition, PartitionCount};
 
-use stator_sim::draw::Draw;
+use stator_sim::rng::Rng;
 
-/// The keys of a cluster by their tokens.
+/// The request share of each key, by token.
 #[derive(Clone, Debug)]
 pub struct Popularity {
-    /// In order.
+    /// Sorted in ascending order.
     tokens: Vec<u128>,
-    /// For each token, and the end, the share of all requests that is for tokens before it.
-    before: Vec<f64>,
+    /// The cumulative request share before each token, followed by 1.
+    cumulative: Vec<f64>,
     hottest: f64,
 }
 
 impl Popularity {
-    /// So many keys, at tokens that are drawn, by Zipf's law with this exponent.
-    pub fn zipf(keys: usize, exponent: f64, draw: &mut Draw) -> Self {
+    /// Generates `keys` keys at random tokens, with Zipf-distributed shares.
+    pub fn zipf(keys: usize, exponent: f64, rng: &mut Rng) -> Self {
         let weight = |rank: usize| (rank as f64).powf(-exponent);
         let total: f64 = (1..=keys).map(weight).sum();
-        let mut popular: Vec<(u128, f64)> =
-            (1..=keys).map(|rank| (token(draw), weight(rank) / total)).collect();
-        popular.sort_unstable_by_key(|(token, _)| *token);
-        let mut before = Vec::with_capacity(keys + 1);
+        let mut shares: Vec<(u128, f64)> =
+            (1..=keys).map(|rank| (random_token(rng), weight(rank) / total)).collect();
+        shares.sort_unstable_by_key(|(token, _)| *token);
+        let mut cumulative = Vec::with_capacity(keys + 1);
         let mut sum = 0.0;
-        for (_, share) in &popular {
-            before.push(sum);
+        for (_, share) in &shares {
+            cumulative.push(sum);
             sum += share;
         }
-        before.push(1.0);
-        let tokens = popular.into_iter().map(|(token, _)| token).collect();
-        Self { tokens, before, hottest: weight(1) / total }
+        cumulative.push(1.0);
+        let tokens = shares.into_iter().map(|(token, _)| token).collect();
+        Self { tokens, cumulative, hottest: weight(1) / total }
     }
 
-    /// The share of all requests that is for tokens below this one.
-    pub fn below(&self, token: u128) -> f64 {
-        self.before[self.tokens.partition_point(|known| *known < token)]
+    /// The share of requests for tokens below `token`.
+    pub fn share_below(&self, token: u128) -> f64 {
+        self.cumulative[self.tokens.partition_point(|other| *other < token)]
     }
 
     /// The share of each partition, in token order.
-    pub fn of_partitions(&self, partitions: PartitionCount) -> Vec<f64> {
-        let begins = |partition: Partition| self.below(partitions.range_of(partition).0.get());
-        let mut begins: Vec<f64> = partitions.all().map(begins).collect();
-        begins.push(1.0);
-        begins.windows(2).map(|pair| pair[1] - pair[0]).collect()
+    pub fn partition_shares(&self, partitions: PartitionCount) -> Vec<f64> {
+        let share_before =
+            |partition: Partition| self.share_below(partitions.range_of(partition).0.get());
+        let mut bounds: Vec<f64> = partitions.all().map(share_before).collect();
+        bounds.push(1.0);
+        bounds.windows(2).map(|pair| pair[1] - pair[0]).collect()
     }
 
     /// The share of the most popular key.
@@ -58,55 +59,55 @@ impl Popularity {
     }
 }
 
-/// A token at random.
-pub(crate) fn token(draw: &mut Draw) -> u128 {
-    u128::from(draw.bits()) << 64 | u128::from(draw.bits())
+/// Generates a random token.
+pub(crate) fn random_token(rng: &mut Rng) -> u128 {
+    u128::from(rng.bits()) << 64 | u128::from(rng.bits())
 }
 
-/// How evenly a load is spread: the mean over the most (the paper, 6.2: load-balance efficiency); 1
-/// if nobody has more than the mean, and if there is no load.
+/// The load-balance efficiency: mean load divided by maximum load (section 6.2 of the paper). It is 1 for a
+/// perfectly even load or no load.
 pub fn efficiency(loads: &[f64]) -> f64 {
-    let most = loads.iter().copied().fold(0.0, f64::max);
-    if most > 0.0 { loads.iter().sum::<f64>() / loads.len() as f64 / most } else { 1.0 }
+    let max = loads.iter().copied().fold(0.0, f64::max);
+    if max > 0.0 { loads.iter().sum::<f64>() / loads.len() as f64 / max } else { 1.0 }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn near(one: f64, other: f64) -> bool {
-        (one - other).abs() < 1e-9
+    fn is_close(a: f64, b: f64) -> bool {
+        (a - b).abs() < 1e-9
     }
 
     #[test]
-    fn shares_are_those_of_zipfs_law_and_add_up() {
-        let popularity = Popularity::zipf(3, 1.0, &mut Draw::of_seed(1));
+    fn shares_follow_zipf_and_sum_to_one() {
+        let popularity = Popularity::zipf(3, 1.0, &mut Rng::from_seed(1));
         // 1, 1/2 and 1/3 of 11/6.
-        assert!(near(popularity.hottest(), 6.0 / 11.0));
-        let each: Vec<f64> = popularity
+        assert!(is_close(popularity.hottest(), 6.0 / 11.0));
+        let shares: Vec<f64> = popularity
             .tokens
             .iter()
-            .map(|token| popularity.below(token + 1) - popularity.below(*token))
+            .map(|token| popularity.share_below(token + 1) - popularity.share_below(*token))
             .collect();
         for share in [6.0 / 11.0, 3.0 / 11.0, 2.0 / 11.0] {
-            assert!(each.iter().any(|known| near(*known, share)), "{share} in {each:?}");
+            assert!(shares.iter().any(|actual| is_close(*actual, share)), "{share} in {shares:?}");
         }
-        let parts = popularity.of_partitions(PartitionCount::new(8).expect("a power of two"));
+        let parts = popularity.partition_shares(PartitionCount::new(8).expect("a power of two"));
         assert_eq!(parts.len(), 8);
-        assert!(near(parts.iter().sum(), 1.0));
+        assert!(is_close(parts.iter().sum(), 1.0));
     }
 
     #[test]
-    fn uniform_keys_share_alike() {
-        let popularity = Popularity::zipf(4, 0.0, &mut Draw::of_seed(1));
-        assert!(near(popularity.hottest(), 0.25));
-        assert!(near(popularity.below(popularity.tokens[2]), 0.5));
+    fn uniform_keys_have_equal_shares() {
+        let popularity = Popularity::zipf(4, 0.0, &mut Rng::from_seed(1));
+        assert!(is_close(popularity.hottest(), 0.25));
+        assert!(is_close(popularity.share_below(popularity.tokens[2]), 0.5));
     }
 
     #[test]
-    fn efficiency_is_the_mean_over_the_most() {
-        assert!(near(efficiency(&[2.0, 2.0]), 1.0));
-        assert!(near(efficiency(&[3.0, 1.0]), 2.0 / 3.0));
-        assert!(near(efficiency(&[0.0, 0.0]), 1.0));
+    fn efficiency_is_mean_over_max() {
+        assert!(is_close(efficiency(&[2.0, 2.0]), 1.0));
+        assert!(is_close(efficiency(&[3.0, 1.0]), 2.0 / 3.0));
+        assert!(is_close(efficiency(&[0.0, 0.0]), 1.0));
     }
 }

@@ -1,16 +1,15 @@
-//! What grows with the number of nodes, and what does not.
+//! How traffic and capacity scale with the number of nodes.
 //!
-//! Two studies. [`gossip`]: how much nodes say to each other while nothing happens, by kind of
-//! message (the paper, 4.8; its section 6.6 owns up to a full membership that "does not scale to
-//! tens of thousands of nodes"). [`capacity`]: how much work each node gets for a request, and what
-//! a cluster of so many nodes can serve for it (4.3, 6.2).
+//! [`gossip`] measures an idle cluster's traffic by message kind (section 4.8 of the paper; 6.6 concedes that
+//! full membership "does not scale to tens of thousands of nodes"). [`capacity`] computes each node's work
+//! per request, and the resulting throughput of a cluster (4.3, 6.2).
 //!
-//! | module | holds |
+//! | module | contents |
 //! | --- | --- |
 //! | [`cluster`] | production's membership machines under virtual time, in steady state |
 //! | [`traffic`] | counting messages as they would be sent: encoded, framed, encrypted |
 //! | [`gossip`] | the study of steady state |
-//! | [`work`] | which node does what for a request |
+//! | [`work`] | each node's work per request |
 //! | [`capacity`] | the study of load |
 
 pub mod capacity;

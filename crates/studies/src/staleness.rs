@@ -1,17 +1,16 @@
-//! How stale reads are, beside how stale the nodes say that they are: probabilistically bounded
-//! staleness ([`stator_core::staleness`]) held to what is seen.
+//! Compares the nodes' estimates of probabilistically bounded staleness ([`stator_core::staleness`]) with
+//! observed staleness.
 //!
-//! Production's shards under virtual time, with delays that have heavy tails. Every write is of a key
-//! of its own and is acknowledged at a moment that is known exactly; a read through another node begins
-//! a given time later, and is stale if it finds nothing. At the end each node is asked for its estimate,
-//! which it has made of its own watched puts alone.
+//! Production shards run under virtual time with heavy-tailed delays. Each write uses a new key, and its
+//! acknowledgement time is known exactly. A read through another node starts a fixed time later, and is stale
+//! if it finds nothing. At the end, each node provides an estimate based only on the puts that it sampled.
 //!
-//! | module | holds |
+//! | module | contents |
 //! | --- | --- |
-//! | [`path`] | how long frames are under way |
-//! | [`cluster`] | shards, disks and frames on one agenda |
-//! | [`study`] | writes, reads, and both figures side by side |
-//! | [`command`] | what `stator-studies staleness` is asked, and what it prints |
+//! | [`path`] | delay distributions |
+//! | [`cluster`] | shards, disks and frames on one event queue |
+//! | [`study`] | writes, reads, and the comparison |
+//! | [`command`] | arguments and output of `stator-studies staleness` |
 
 pub mod cluster;
 pub mod command;

@@ -1,9 +1,9 @@
-//! The studies as commands.
+//! Command-line tests of the studies.
 
 use std::process::Command;
 
 #[test]
-fn the_failure_detector_is_measured_alike_in_two_processes() {
+fn detect_is_deterministic_across_processes() {
     let detect = |seeds: &str| {
         let output = Command::new(env!("CARGO_BIN_EXE_stator-studies"))
             .args(["detect", "--minutes", "2", "--deaths", "1", "--phi", "3,8", "--json"])
@@ -12,11 +12,11 @@ fn the_failure_detector_is_measured_alike_in_two_processes() {
             .expect("the binary was built for this test");
         (output.status.success(), String::from_utf8(output.stdout).expect("it prints text"))
     };
-    let (all_noticed, printed) = detect("0..1");
-    assert!(all_noticed, "{printed}");
+    let (success, stdout) = detect("0..1");
+    assert!(success, "{stdout}");
     // Two rates of loss, two thresholds.
-    assert_eq!(printed.lines().count(), 4, "{printed}");
-    assert!(printed.lines().all(|line| line.contains("\"mistakes_per_peer_hour\":")), "{printed}");
-    assert_eq!((true, printed.clone()), detect("0..1"));
-    assert_ne!(printed, detect("1..2").1);
+    assert_eq!(stdout.lines().count(), 4, "{stdout}");
+    assert!(stdout.lines().all(|line| line.contains("\"mistakes_per_peer_hour\":")), "{stdout}");
+    assert_eq!((true, stdout.clone()), detect("0..1"));
+    assert_ne!(stdout, detect("1..2").1);
 }

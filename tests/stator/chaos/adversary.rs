@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use stator_sim::draw::{Chance, Draw};
+use stator_sim::rng::{Chance, Rng};
 
 use super::cluster::{Five, NODES};
 use super::network::{Link, Route};
@@ -66,7 +66,7 @@ const CLOSING: Duration = Duration::from_millis(20);
 pub(super) struct Adversary<'a> {
     cluster: &'a mut Five,
     trouble: &'a Trouble,
-    draw: Draw,
+    draw: Rng,
     /// How long from one fault to the next, on average.
     pace: Duration,
     /// Kinds still to come before any kind comes again.
@@ -83,7 +83,7 @@ const AWAY_AT_MOST: usize = 2;
 
 impl<'a> Adversary<'a> {
     /// Over this cluster, with these draws.
-    pub(super) fn new(cluster: &'a mut Five, trouble: &'a Trouble, mut draw: Draw) -> Self {
+    pub(super) fn new(cluster: &'a mut Five, trouble: &'a Trouble, mut draw: Rng) -> Self {
         let pace = draw.duration(Duration::from_millis(500), Duration::from_millis(1200));
         let (round, undo, broken) = (Vec::new(), Vec::new(), Vec::new());
         let injected = BTreeMap::new();
@@ -99,7 +99,8 @@ impl<'a> Adversary<'a> {
             if Instant::now() >= next {
                 self.assert_all_run();
                 self.strike();
-                next = Instant::now() + self.draw.wait(self.pace).min(Duration::from_secs(3));
+                next =
+                    Instant::now() + self.draw.exponential(self.pace).min(Duration::from_secs(3));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -120,7 +121,7 @@ impl<'a> Adversary<'a> {
             self.round = Fault::ALL.to_vec();
         }
         let kind = self.round.swap_remove(self.draw.index(self.round.len()));
-        let lasts = self.draw.heavy(Duration::from_millis(300), Duration::from_secs(5));
+        let lasts = self.draw.pareto(Duration::from_millis(300), Duration::from_secs(5));
         let until = Instant::now() + lasts;
         let happened = match kind {
             Fault::Kill => self.kill(until),
@@ -131,7 +132,7 @@ impl<'a> Adversary<'a> {
             Fault::Mute => self.mute(until),
             Fault::Slow => {
                 let most = Duration::from_millis(1500);
-                let delay = self.draw.heavy(Duration::from_millis(20), most);
+                let delay = self.draw.pareto(Duration::from_millis(20), most);
                 self.break_links(Link::Slow(delay), until)
             }
         };
@@ -218,7 +219,7 @@ impl<'a> Adversary<'a> {
         let a = self.draw.index(NODES);
         let b = (a + 1 + self.draw.index(NODES - 1)) % NODES;
         let shape = self.draw.below(5);
-        let both_ways = self.draw.happens(Chance::percent(70));
+        let both_ways = self.draw.roll(Chance::percent(70));
         let chosen = move |from: usize, to: usize| match shape {
             0 => from == a && to == b,
             1 => (from == a && to == b) || (from == b && to == a),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
-use stator_sim::client::{Action, Intent};
+use stator_sim::client::{Action, PlannedCall};
 use tokio::time::{Instant, sleep};
 
 use super::NODES;
@@ -29,7 +29,7 @@ async fn read(round: &Round, key: usize, deadline: Instant) {
     let quorum = QuorumOptions { r: all, pr: all, mode: strict, ..QuorumOptions::default() };
     for attempt in 0.. {
         let (node, timeout) = ((key + attempt) % NODES, Duration::from_secs(10));
-        let intent = Intent { key, node, action: Action::Get, quorum, timeout };
+        let intent = PlannedCall { key, node, action: Action::Get, quorum, timeout };
         match get(round, NOBODY, &intent, End::Last).await {
             Ok(_) => return,
             Err(failed) if Instant::now() >= deadline => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use stator_core::object::ConflictRule;
 use stator_sim::checkers::Violation;
-use stator_sim::history::{Fate, History, KeyHistory};
+use stator_sim::history::{CallOutcome, History, KeyHistory};
 
 /// Stamps are in milliseconds and may run ahead of the clock by a few within one.
 const GRAIN: Duration = Duration::from_millis(50);
@@ -19,18 +19,18 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     let lww = keys.filter(|(_, key)| key.rule == ConflictRule::LastWriteWins);
     lww.filter_map(|(place, key)| {
         let sentence = lost(history, key)?;
-        Some(Violation { checker: "last write", key: Some(place), sentence })
+        Some(Violation { checker: "last write", key: Some(place), message: sentence })
     })
     .collect()
 }
 
 fn lost(history: &History, key: &KeyHistory) -> Option<String> {
-    let last = key.last_reading()?;
+    let last = key.final_read()?;
     let done = |place: usize| {
         let call = history.call(key.writes[place].call);
-        (call.fate == Fate::Done).then_some(call)
+        (call.outcome == CallOutcome::Done).then_some(call)
     };
-    let latest = (0..key.writes.len()).filter_map(done).max_by_key(|call| call.began)?;
+    let latest = (0..key.writes.len()).filter_map(done).max_by_key(|call| call.started_at)?;
     if last.versions.is_empty() {
         return Some(format!(
             "{:.80}: nothing is left of acknowledged writes",
@@ -38,13 +38,13 @@ fn lost(history: &History, key: &KeyHistory) -> Option<String> {
         ));
     }
     let older = last.writes().find(|&place| {
-        let ended = done(place).and_then(|call| call.ended);
-        ended.is_some_and(|ended| ended.after(GRAIN) < latest.began)
+        let ended = done(place).and_then(|call| call.ended_at);
+        ended.is_some_and(|ended| ended.after(GRAIN) < latest.started_at)
     })?;
     Some(format!(
         "{:.80}: #{} is left, although a write was acknowledged that began later, at {} us",
         key.name.to_string(),
         key.writes[older].call.0,
-        latest.began.as_micros()
+        latest.started_at.as_micros()
     ))
 }

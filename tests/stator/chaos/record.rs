@@ -11,12 +11,13 @@ use stator_core::object::context::SealedContext;
 use stator_core::object::{Metadata, Value};
 use stator_core::time::Stamp;
 use stator_core::version::Dot;
-use stator_sim::client::Held;
+use stator_sim::client::SavedContext;
 use stator_sim::history::{
-    Asked, Author, Begun, Fate, History, KeyHistory, Reading, Seen, Version, WriteKind, WriteNeeds,
+    CallKind, CallOutcome, CallStart, History, KeyHistory, Origin, ReadResult, RequiredAcks, Seen,
+    Version, WriteKind,
 };
 use stator_sim::payload::CallId;
-use stator_sim::payload::author;
+use stator_sim::payload::verify_payload;
 
 use super::tombstones::{cover_tombstones, may_be_collected};
 
@@ -52,50 +53,52 @@ impl Record {
     }
 
     /// Who calls, whom, about what: now.
-    pub(super) fn begun(&self, key: usize, client: usize, node: usize) -> Begun {
-        Begun { key, client, node, at: self.now() }
+    pub(super) fn begun(&self, key: usize, client: usize, node: usize) -> CallStart {
+        CallStart { key, client, node, at: self.now() }
     }
 
     /// Notes a get.
     pub(super) fn begin_get(
         &mut self,
-        begun: Begun,
+        begun: CallStart,
         quorum: stator_core::quorum::ReadQuorum,
     ) -> CallId {
-        self.history.begin_get(begun, (quorum.r(), quorum.pr()), quorum.mode())
+        self.history.start_get(begun, (quorum.r(), quorum.pr()), quorum.mode())
     }
 
     /// Notes a write by a client that has been shown `seen`.
     pub(super) fn begin_write(
         &mut self,
-        begun: Begun,
+        begun: CallStart,
         kind: WriteKind,
         quorum: stator_core::quorum::WriteQuorum,
         seen: &Seen,
     ) -> CallId {
         let needs =
-            WriteNeeds { w: quorum.w(), dw: quorum.dw(), pw: quorum.pw(), mode: quorum.mode() };
-        self.history.begin_write(begun, kind, needs, seen)
+            RequiredAcks { w: quorum.w(), dw: quorum.dw(), pw: quorum.pw(), mode: quorum.mode() };
+        self.history.start_write(begun, kind, needs, seen)
     }
 
     /// Notes how a call ended.
-    pub(super) fn end(&mut self, call: CallId, fate: Fate) {
+    pub(super) fn end(&mut self, call: CallId, fate: CallOutcome) {
         let at = self.now();
         if let Some((key, place)) = self.history.write_of(call) {
             let earlier = self.history.keys[key].writes.len();
             let write = &mut self.history.keys[key].writes[place];
-            if write.kind == WriteKind::DeleteWhatIsRead {
+            if write.kind == WriteKind::BlindDelete {
                 // It read at some moment of its own: any write that had begun may have been there.
-                (0..earlier).filter(|&other| other != place).for_each(|e| write.may.insert(e));
+                (0..earlier)
+                    .filter(|&other| other != place)
+                    .for_each(|e| write.may_supersede.insert(e));
             }
         }
-        self.history.end(call, at, fate);
+        self.history.finish_call(call, at, fate);
     }
 
     /// Notes an acknowledged write, with the durable copies that the reply claims, and what its
     /// client holds with the reply's context.
     pub(super) fn acknowledged(&mut self, call: CallId, durable: u32) -> Seen {
-        self.end(call, Fate::Done);
+        self.end(call, CallOutcome::Done);
         let (key, place) = self.history.write_of(call).expect("it began as a write");
         let write = &mut self.history.keys[key].writes[place];
         write.durable_at_ack = Some(u8::try_from(durable).unwrap_or(u8::MAX));
@@ -108,25 +111,39 @@ impl Record {
     }
 
     /// Notes what a get returned; what its client holds now, if there was anything.
-    pub(super) fn read(&mut self, call: CallId, fetched: Fetched, ended: End) -> Option<Held> {
-        let &stator_sim::history::Call { key, began, asked, .. } = self.history.call(call);
-        let Asked::Get { r, mode, .. } = asked else { return None };
+    pub(super) fn read(
+        &mut self,
+        call: CallId,
+        fetched: Fetched,
+        ended: End,
+    ) -> Option<SavedContext> {
+        let &stator_sim::history::Call { key, started_at: began, kind: asked, .. } =
+            self.history.call(call);
+        let CallKind::Get { r, mode, .. } = asked else { return None };
         let (context, versions) = self.versions(key, fetched);
         let last = ended == End::Last;
         if last {
-            self.history.last_reads.push(call);
+            self.history.final_reads.push(call);
         }
-        let reading = Reading { call, began, r, mode, last, versions, vector_len: 0 };
+        let reading = ReadResult {
+            call,
+            started_at: began,
+            r,
+            mode,
+            is_final: last,
+            versions,
+            vector_len: 0,
+        };
         let mut seen = self.history.keys[key].seen_in(reading.writes());
-        cover_tombstones(&self.history, key, &reading, &mut seen.may);
-        self.history.keys[key].readings.push(reading);
-        self.end(call, Fate::Done);
-        Some(Held { context: SealedContext::new(context?.0.into()), seen })
+        cover_tombstones(&self.history, key, &reading, &mut seen.may_supersede);
+        self.history.keys[key].reads.push(reading);
+        self.end(call, CallOutcome::Done);
+        Some(SavedContext { context: SealedContext::new(context?.0.into()), seen })
     }
 
     /// Notes that a key could not be read from all its replicas at the end.
     pub(super) fn unreadable(&mut self, call: CallId) {
-        self.history.last_reads.push(call);
+        self.history.final_reads.push(call);
     }
 
     /// Whether what is not there may be a delete whose tombstone was collected: nobody can tell from
@@ -139,13 +156,13 @@ impl Record {
         match fetched {
             Fetched::NotFound { context } => {
                 let deleted = context.is_some() || self.may_be_collected(key);
-                let deleted = deleted.then(|| version(Author::Untraced));
+                let deleted = deleted.then(|| version(Origin::Untraced));
                 (context, deleted.into_iter().collect())
             }
             Fetched::Object(object) => {
                 let value = value(object.value, object.head.content_type, object.head.meta);
                 let author = self.trace(key, &value);
-                let deletions = (0..object.head.deletions).map(|_| version(Author::Untraced));
+                let deletions = (0..object.head.deletions).map(|_| version(Origin::Untraced));
                 let versions = std::iter::once(version(author)).chain(deletions).collect();
                 (object.head.context, versions)
             }
@@ -160,38 +177,38 @@ impl Record {
     fn sibling(&mut self, key: usize, sibling: Sibling) -> Version {
         let dot = sibling.etag.as_deref().and_then(dot);
         let author = if sibling.deleted {
-            Author::Untraced
+            Origin::Untraced
         } else {
             self.trace(key, &value(sibling.value, sibling.content_type, sibling.meta))
         };
         let Some(dot) = dot else {
-            return version(Author::Nobody(format!("the tag {:?} is no dot", sibling.etag)));
+            return version(Origin::Invalid(format!("the tag {:?} is no dot", sibling.etag)));
         };
         let write = match author {
-            Author::Write(place) => Some(place),
-            Author::Untraced | Author::Nobody(_) => None,
+            Origin::Write(place) => Some(place),
+            Origin::Untraced | Origin::Invalid(_) => None,
         };
         let first = *self.history.keys[key].dots.entry(dot).or_insert(write);
         let author = match author {
-            Author::Nobody(wrong) => Author::Nobody(wrong),
-            _ if first != write => Author::Nobody(format!("{dot:?} stands for two writes")),
+            Origin::Invalid(wrong) => Origin::Invalid(wrong),
+            _ if first != write => Origin::Invalid(format!("{dot:?} stands for two writes")),
             author => author,
         };
         Version { dot, ..version(author) }
     }
 
-    fn trace(&self, key: usize, value: &Value) -> Author {
-        let call = match author(value) {
+    fn trace(&self, key: usize, value: &Value) -> Origin {
+        let call = match verify_payload(value) {
             Ok(call) => call,
-            Err(wrong) => return Author::Nobody(wrong),
+            Err(wrong) => return Origin::Invalid(wrong),
         };
         match self.history.write_of(call) {
-            Some((of, place)) if of == key => Author::Write(place),
+            Some((of, place)) if of == key => Origin::Write(place),
             Some((of, _)) => {
                 let of = &self.history.keys[of].name;
-                Author::Nobody(format!("#{} was written to {of}", call.0))
+                Origin::Invalid(format!("#{} was written to {of}", call.0))
             }
-            None => Author::Nobody(format!("#{} is no write", call.0)),
+            None => Origin::Invalid(format!("#{} is no write", call.0)),
         }
     }
 }
@@ -205,9 +222,9 @@ pub(super) enum End {
     Last,
 }
 
-fn version(author: Author) -> Version {
+fn version(author: Origin) -> Version {
     let dot = Dot { actor: ActorId::new(0), counter: 0 };
-    Version { dot, stamp: Stamp::default(), author }
+    Version { dot, stamp: Stamp::default(), origin: author }
 }
 
 fn value(

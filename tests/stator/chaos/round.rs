@@ -7,8 +7,8 @@ use bytes::Bytes;
 use stator_client::Client;
 use stator_core::object::{Key, ObjectKey};
 use stator_sim::client;
-use stator_sim::draw::Draw;
 use stator_sim::layout::Layout;
+use stator_sim::rng::Rng;
 use tokio::time::Instant;
 
 use super::cluster::Five;
@@ -30,8 +30,8 @@ pub(super) struct Round {
 
 impl Round {
     /// The `number`-th round over a cluster that is up, with its buckets made.
-    pub(super) async fn new(cluster: &Five, number: usize, draw: &mut Draw) -> Arc<Self> {
-        let mut layout = Layout::drawn(NODES, draw);
+    pub(super) async fn new(cluster: &Five, number: usize, draw: &mut Rng) -> Arc<Self> {
+        let mut layout = Layout::random(NODES, draw);
         for key in &mut layout.keys {
             let name = [format!("round {number}/").as_bytes(), key.key().as_bytes()].concat();
             let name = Key::new(Bytes::from(name)).expect("it is far from the limit");
@@ -49,7 +49,7 @@ impl Round {
     }
 
     /// Sends clients to work until `chaos` has passed and their last calls are answered.
-    pub(super) async fn work(self: Arc<Self>, chaos: Duration, mut draw: Draw) {
+    pub(super) async fn work(self: Arc<Self>, chaos: Duration, mut draw: Rng) {
         let end = Instant::now() + chaos;
         let think = draw.duration(Duration::from_millis(10), Duration::from_millis(80));
         let work = (0..CLIENTS).map(|number| {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use stator_sim::history::{Asked, Call, Fate, History, WriteKind};
+use stator_sim::history::{Call, CallKind, CallOutcome, History, WriteKind};
 
 use super::adversary::Fault;
 
@@ -28,9 +28,9 @@ impl Tally {
     pub(super) fn add(&mut self, history: &History, chaos: Duration) {
         self.keys += history.keys.len();
         for call in &history.calls {
-            *self.operations.entry((kind(history, call), call.fate.name())).or_default() += 1;
+            *self.operations.entry((kind(history, call), call.outcome.name())).or_default() += 1;
         }
-        let is_read = |call: &Call| matches!(call.asked, Asked::Get { .. });
+        let is_read = |call: &Call| matches!(call.kind, CallKind::Get { .. });
         self.no_write = self.no_write.max(gap(history, chaos, |call| !is_read(call)));
         self.no_read = self.no_read.max(gap(history, chaos, is_read));
     }
@@ -54,26 +54,26 @@ impl Tally {
     }
 
     fn done(&self, kind: &'static str) -> u64 {
-        self.operations.get(&(kind, Fate::Done.name())).copied().unwrap_or(0)
+        self.operations.get(&(kind, CallOutcome::Done.name())).copied().unwrap_or(0)
     }
 }
 
 fn kind(history: &History, call: &Call) -> &'static str {
-    match call.asked {
-        Asked::Get { .. } => "get",
-        Asked::Write(place) => match history.keys[call.key].writes[place].kind {
+    match call.kind {
+        CallKind::Get { .. } => "get",
+        CallKind::Write(place) => match history.keys[call.key].writes[place].kind {
             WriteKind::Value(_) => "put",
-            WriteKind::Tombstone | WriteKind::DeleteWhatIsRead => "delete",
+            WriteKind::Tombstone | WriteKind::BlindDelete => "delete",
         },
     }
 }
 
 /// The longest time during the chaos in which no such call succeeded.
 fn gap(history: &History, chaos: Duration, of: impl Fn(&Call) -> bool) -> Duration {
-    let done = history.calls.iter().filter(|call| call.fate == Fate::Done && of(call));
+    let done = history.calls.iter().filter(|call| call.outcome == CallOutcome::Done && of(call));
     let begin = stator_core::time::Instant::default();
     let end = begin.after(chaos);
-    let mut times: Vec<_> = done.filter_map(|call| call.ended).filter(|&at| at < end).collect();
+    let mut times: Vec<_> = done.filter_map(|call| call.ended_at).filter(|&at| at < end).collect();
     times.extend([begin, end]);
     times.sort();
     times.windows(2).map(|pair| pair[1].since(pair[0])).max().unwrap_or(chaos)

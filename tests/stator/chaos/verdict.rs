@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use stator_sim::checkers::{Violation, check};
-use stator_sim::history::{Asked, History};
+use stator_sim::history::{CallKind, History};
 use stator_sim::payload::CallId;
 
 use super::tombstones::{with_collected, with_every_candidate};
@@ -47,19 +47,20 @@ pub(super) fn story(history: &History, violations: &[Violation]) -> String {
 fn line(history: &History, id: CallId) -> String {
     let call = history.call(id);
     let key = &history.keys[call.key];
-    let ended = call.ended.map_or_else(|| "?".to_owned(), |at| at.as_micros().to_string());
-    let what = match call.asked {
-        Asked::Write(place) => {
+    let ended = call.ended_at.map_or_else(|| "?".to_owned(), |at| at.as_micros().to_string());
+    let what = match call.kind {
+        CallKind::Write(place) => {
             let write = &key.writes[place];
-            let seen: Vec<u64> = write.must.iter().map(|seen| key.writes[seen].call.0).collect();
+            let seen: Vec<u64> =
+                write.must_supersede.iter().map(|seen| key.writes[seen].call.0).collect();
             let newest = &seen[seen.len().saturating_sub(5)..];
-            format!("{:?} {:?} over ..{newest:?}", write.kind, write.needs)
+            format!("{:?} {:?} over ..{newest:?}", write.kind, write.quorum)
         }
-        Asked::Get { r, mode, .. } => {
-            let shown = key.readings.iter().find(|reading| reading.call == id);
+        CallKind::Get { r, mode, .. } => {
+            let shown = key.reads.iter().find(|reading| reading.call == id);
             let shown = shown.map(|reading| {
-                let names = reading.versions.iter().map(|version| match &version.author {
-                    stator_sim::history::Author::Write(place) => {
+                let names = reading.versions.iter().map(|version| match &version.origin {
+                    stator_sim::history::Origin::Write(place) => {
                         format!("#{}", key.writes[*place].call.0)
                     }
                     other => format!("{other:?}"),
@@ -69,12 +70,12 @@ fn line(history: &History, id: CallId) -> String {
             format!("Get r={r} {mode:?} {shown:?}")
         }
     };
-    let began = call.began.as_micros();
+    let began = call.started_at.as_micros();
     format!(
         "{began}..{ended} #{} client {} at n{}: {what} {:?}",
         id.0,
         call.client,
         call.node + 1,
-        call.fate
+        call.outcome
     )
 }

@@ -9,8 +9,8 @@ use stator_client::{
 use stator_core::object::context::SealedContext;
 use stator_core::protocol::request::NewValue;
 use stator_core::quorum::{ReadQuorum, WriteQuorum};
-use stator_sim::client::{Action, Client, Held, Intent};
-use stator_sim::history::{Fate, Seen, WriteKind};
+use stator_sim::client::{Action, Client, PlannedCall, SavedContext};
+use stator_sim::history::{CallOutcome, Seen, WriteKind};
 use stator_sim::payload::CallId;
 use stator_sim::payload::payload;
 use tokio::time::{Instant, sleep};
@@ -26,23 +26,23 @@ pub(super) async fn work(round: Arc<Round>, number: usize, mut client: Client, e
         let key = intent.key;
         match intent.action {
             Action::Get => match get(&round, number, &intent, End::Before).await {
-                Ok((_, held)) => client.got(key, held),
-                Err(_) => client.failed(),
+                Ok((_, held)) => client.on_read(key, held),
+                Err(_) => client.on_failure(),
             },
             _ => match write(&round, number, intent).await {
-                Some(held) => client.wrote(key, held),
-                None => client.failed(),
+                Some(held) => client.on_write(key, held),
+                None => client.on_failure(),
             },
         }
-        sleep(client.pause().min(Duration::from_millis(500))).await;
+        sleep(client.next_delay().min(Duration::from_millis(500))).await;
     }
 }
 
 /// Deletes happen to every other key only, since what is read of deleted keys proves less.
-fn tamed(intent: Intent) -> Intent {
-    let deletes = matches!(intent.action, Action::Delete(_) | Action::DeleteWhatIsRead);
+fn tamed(intent: PlannedCall) -> PlannedCall {
+    let deletes = matches!(intent.action, Action::Delete(_) | Action::BlindDelete);
     if deletes && intent.key.is_multiple_of(2) {
-        return Intent { action: Action::Get, ..intent };
+        return PlannedCall { action: Action::Get, ..intent };
     }
     intent
 }
@@ -51,9 +51,9 @@ fn tamed(intent: Intent) -> Intent {
 pub(super) async fn get(
     round: &Round,
     client: usize,
-    intent: &Intent,
+    intent: &PlannedCall,
     when: End,
-) -> Result<(CallId, Option<Held>), CallId> {
+) -> Result<(CallId, Option<SavedContext>), CallId> {
     let key = &round.layout.keys[intent.key];
     let properties = round.layout.properties(intent.key);
     let existing = round.layout.replicas(intent.key);
@@ -76,17 +76,17 @@ pub(super) async fn get(
     }
 }
 
-async fn write(round: &Round, client: usize, intent: Intent) -> Option<Held> {
+async fn write(round: &Round, client: usize, intent: PlannedCall) -> Option<SavedContext> {
     let options = options(&intent);
-    let Intent { key, node, action, quorum, .. } = intent;
+    let PlannedCall { key, node, action, quorum, .. } = intent;
     let properties = round.layout.properties(key);
     let existing = round.layout.replicas(key);
     let needs: WriteQuorum =
         properties.write_quorum(existing, &quorum).expect("clients ask for what can be");
     let (kind, held) = match action {
-        Action::Put { len, held } => (WriteKind::Value(len), held),
+        Action::Put { len, saved: held } => (WriteKind::Value(len), held),
         Action::Delete(held) => (WriteKind::Tombstone, Some(held)),
-        Action::Get | Action::DeleteWhatIsRead => (WriteKind::DeleteWhatIsRead, None),
+        Action::Get | Action::BlindDelete => (WriteKind::BlindDelete, None),
     };
     let (context, seen) = match held {
         Some(held) => (Some(text(&held.context)), held.seen),
@@ -104,24 +104,24 @@ async fn write(round: &Round, client: usize, intent: Intent) -> Option<Held> {
         WriteKind::Value(len) => {
             http.put(name, object(call, len), context.as_ref(), &options).await
         }
-        WriteKind::Tombstone | WriteKind::DeleteWhatIsRead => {
+        WriteKind::Tombstone | WriteKind::BlindDelete => {
             http.delete(name, context.as_ref(), &options).await
         }
     };
     match answer {
         Ok(Written { context: Some(context), replicas }) => {
             let seen = round.record().acknowledged(call, replicas.durable);
-            Some(Held { context: SealedContext::new(context.0.into()), seen })
+            Some(SavedContext { context: SealedContext::new(context.0.into()), seen })
         }
         // Nothing was there to delete: nothing was written.
-        Ok(Written { context: None, .. }) if kind == WriteKind::DeleteWhatIsRead => {
-            round.record().end(call, Fate::Refused("nothing was there".to_owned()));
+        Ok(Written { context: None, .. }) if kind == WriteKind::BlindDelete => {
+            round.record().end(call, CallOutcome::Refused("nothing was there".to_owned()));
             None
         }
         Ok(Written { context: None, .. }) => {
             let mut record = round.record();
             record.odd.push(format!("the write #{} was acknowledged without a context", call.0));
-            record.end(call, Fate::Done);
+            record.end(call, CallOutcome::Done);
             None
         }
         Err(error) => {
@@ -147,13 +147,13 @@ fn fail(round: &Round, call: CallId, node: usize, watch: &Watch, error: &ClientE
         _ => {}
     }
     let fate = match error.outcome() {
-        Outcome::Refused => Fate::Refused(error.to_string()),
-        Outcome::Indeterminate => Fate::Indeterminate(error.to_string()),
+        Outcome::Refused => CallOutcome::Refused(error.to_string()),
+        Outcome::Indeterminate => CallOutcome::Indeterminate(error.to_string()),
     };
     record.end(call, fate);
 }
 
-fn options(intent: &Intent) -> RequestOptions {
+fn options(intent: &PlannedCall) -> RequestOptions {
     RequestOptions { quorum: intent.quorum, timeout: Some(intent.timeout) }
 }
 

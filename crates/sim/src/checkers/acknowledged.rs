@@ -5,62 +5,67 @@
 
 use stator_core::object::ConflictRule;
 
-use super::{stamps_of_collected, writes_of};
-use crate::history::{Author, Fate, History, KeyHistory, Reading};
+use super::{collected_stamps, format_writes};
+use crate::history::{CallOutcome, History, KeyHistory, Origin, ReadResult};
 
 pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
-    let Some(last) = key.last_reading() else { return missing(history, key) };
-    let unknown = last.versions.iter().any(|version| version.author == Author::Untraced);
-    if unknown {
+    let Some(final_read) = key.final_read() else { return check_final_read(history, key) };
+    let has_untraced = final_read.versions.iter().any(|version| version.origin == Origin::Untraced);
+    if has_untraced {
         return Vec::new();
     }
     match key.rule {
-        ConflictRule::Siblings => kept(history, key, last),
-        ConflictRule::LastWriteWins => newest(history, key, last),
+        ConflictRule::Siblings => check_siblings(history, key, final_read),
+        ConflictRule::LastWriteWins => check_lww(history, key, final_read),
     }
 }
 
-/// Reports a key whose final read failed, from which nothing else can be concluded.
-fn missing(history: &History, key: &KeyHistory) -> Vec<String> {
-    let calls = history.last_reads.iter().map(|&call| history.call(call));
+/// Reports a key whose final read failed, which prevents further checks.
+fn check_final_read(history: &History, key: &KeyHistory) -> Vec<String> {
+    let calls = history.final_reads.iter().map(|&call| history.call(call));
     calls
-        .filter(|call| history.keys[call.key].name == key.name && call.fate != Fate::Done)
-        .map(|call| format!("it can't be read from all replicas after healing: {:?}", call.fate))
+        .filter(|call| history.keys[call.key].name == key.name && call.outcome != CallOutcome::Done)
+        .map(|call| format!("it can't be read from all replicas after healing: {:?}", call.outcome))
         .collect()
 }
 
-fn acknowledged<'a>(history: &'a History, key: &'a KeyHistory) -> impl Iterator<Item = usize> + 'a {
+fn acknowledged_writes<'a>(
+    history: &'a History,
+    key: &'a KeyHistory,
+) -> impl Iterator<Item = usize> + 'a {
     let writes = key.writes.iter().enumerate();
-    writes.filter(|(_, write)| history.call(write.call).fate == Fate::Done).map(|(place, _)| place)
+    writes
+        .filter(|(_, write)| history.call(write.call).outcome == CallOutcome::Done)
+        .map(|(index, _)| index)
 }
 
-fn kept(history: &History, key: &KeyHistory, last: &Reading) -> Vec<String> {
-    let there = key.seen_in(last.writes().chain(key.collected(None))).may;
-    acknowledged(history, key)
-        .filter(|&place| !there.contains(place))
-        .map(|place| {
+fn check_siblings(history: &History, key: &KeyHistory, final_read: &ReadResult) -> Vec<String> {
+    let covered = key.seen_in(final_read.writes().chain(key.collected_deletes(None))).may_supersede;
+    acknowledged_writes(history, key)
+        .filter(|&index| !covered.contains(index))
+        .map(|index| {
             format!(
                 "the acknowledged write {} is lost: at the end there is {}, and none of that had seen it",
-                writes_of(key, [place]),
-                writes_of(key, last.writes()),
+                format_writes(key, [index]),
+                format_writes(key, final_read.writes()),
             )
         })
         .collect()
 }
 
-fn newest(history: &History, key: &KeyHistory, last: &Reading) -> Vec<String> {
-    let there = last.versions.iter().map(|version| (version.stamp, version.dot));
-    let newest = there.chain(stamps_of_collected(key, None)).max();
-    acknowledged(history, key)
-        .filter_map(|place| {
-            let mint = key.writes[place].mints.first()?;
+fn check_lww(history: &History, key: &KeyHistory, final_read: &ReadResult) -> Vec<String> {
+    let versions = final_read.versions.iter().map(|version| (version.stamp, version.dot));
+    let newest = versions.chain(collected_stamps(key, None)).max();
+    acknowledged_writes(history, key)
+        .filter_map(|index| {
+            let mint = key.writes[index].mints.first()?;
             let stamp = mint.stamp?;
-            let lost = newest.is_none_or(|newest| newest < (stamp, mint.dot));
-            lost.then(|| {
+            let is_lost = newest.is_none_or(|newest| newest < (stamp, mint.dot));
+            is_lost.then(|| {
                 format!(
                     "the acknowledged write {} is lost: at the end there is only {}, which is older",
-                    writes_of(key, [place]),
-                    writes_of(key, last.writes()),
+                    format_writes(key, [index]),
+                    format_writes(key, final_read.writes()),
                 )
             })
         })

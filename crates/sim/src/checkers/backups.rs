@@ -1,62 +1,66 @@
-//! c. A backup has every write that was acknowledged before it began, or a later one whose writer had seen it, and nothing
-//! that such a write had superseded.
+//! c. A backup contains every write acknowledged before it started, or a later write that supersedes it, and
+//! no version that such a write superseded.
 //!
-//! This holds for writes that had to be on more disks than nodes were missing when the backup was made.
+//! This applies to writes whose durable quorum exceeds the number of nodes missing from the backup.
 
 use stator_core::object::ConflictRule;
 
-use super::{stamps_of_collected, writes_of};
-use crate::event::Clock;
-use crate::history::{Author, BackupOf, Fate, History, KeyHistory};
+use super::{collected_stamps, format_writes};
+use crate::event::DisplayTime;
+use crate::history::{CallOutcome, History, KeyBackup, KeyHistory, Origin};
 
 pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
-    key.backups.iter().flat_map(|backup| check_one(history, key, backup)).collect()
+    key.backups.iter().flat_map(|backup| check_backup(history, key, backup)).collect()
 }
 
-fn check_one(history: &History, key: &KeyHistory, backup: &BackupOf) -> Vec<String> {
-    let authors = backup.versions.iter().map(|version| &version.author);
-    if authors.clone().any(|author| *author == Author::Untraced) {
+fn check_backup(history: &History, key: &KeyHistory, backup: &KeyBackup) -> Vec<String> {
+    let authors = backup.versions.iter().map(|version| &version.origin);
+    if authors.clone().any(|author| *author == Origin::Untraced) {
         return Vec::new();
     }
-    let there: Vec<usize> = authors
-        .filter_map(|author| if let Author::Write(place) = author { Some(*place) } else { None })
+    let backed_up: Vec<usize> = authors
+        .filter_map(|author| if let Origin::Write(index) = author { Some(*index) } else { None })
         .collect();
-    let must_know = |place: &usize| {
-        let write = &key.writes[*place];
+    let is_required = |index: &usize| {
+        let write = &key.writes[*index];
         let call = history.call(write.call);
-        call.fate == Fate::Done
-            && call.ended.is_some_and(|at| at <= backup.began)
-            && usize::from(write.needs.w.min(write.needs.dw)) > backup.missing
+        call.outcome == CallOutcome::Done
+            && call.ended_at.is_some_and(|at| at <= backup.started_at)
+            && usize::from(write.quorum.w.min(write.quorum.dw)) > backup.missing_nodes
     };
-    let known = (0..key.writes.len()).filter(must_know);
-    let seen = key.seen_in(there.iter().copied().chain(key.collected(Some(backup.ended)))).may;
+    let required = (0..key.writes.len()).filter(is_required);
+    let covered = key
+        .seen_in(backed_up.iter().copied().chain(key.collected_deletes(Some(backup.ended_at))))
+        .may_supersede;
     let newest = backup.versions.iter().map(|version| (version.stamp, version.dot));
-    let newest = newest.chain(stamps_of_collected(key, Some(backup.ended))).max();
-    let is_lost = |place: usize| match key.rule {
-        ConflictRule::Siblings => !seen.contains(place),
+    let newest = newest.chain(collected_stamps(key, Some(backup.ended_at))).max();
+    let is_lost = |index: usize| match key.rule {
+        ConflictRule::Siblings => !covered.contains(index),
         ConflictRule::LastWriteWins => {
-            let mint = key.writes[place].mints.first();
-            let written = mint.and_then(|mint| Some((mint.stamp?, mint.dot)));
-            written.is_some_and(|written| newest.is_none_or(|newest| newest < written))
+            let mint = key.writes[index].mints.first();
+            let version = mint.and_then(|mint| Some((mint.stamp?, mint.dot)));
+            version.is_some_and(|version| newest.is_none_or(|newest| newest < version))
         }
     };
-    let mut found = Vec::new();
-    for place in known {
-        let (write, all) = (writes_of(key, [place]), writes_of(key, there.iter().copied()));
-        if is_lost(place) {
-            let (began, missing) = (Clock(backup.began), backup.missing);
-            found.push(format!(
-                "the backup of {began}, with {missing} nodes missing, lacks the earlier write {write}: it has {all}"
+    let mut violations = Vec::new();
+    for index in required {
+        let (write, contents) =
+            (format_writes(key, [index]), format_writes(key, backed_up.iter().copied()));
+        if is_lost(index) {
+            let (started_at, missing) = (DisplayTime(backup.started_at), backup.missing_nodes);
+            violations.push(format!(
+                "the backup of {started_at}, with {missing} nodes missing, lacks the earlier write {write}: it has {contents}"
             ));
         }
-        let revived = there.iter().find(|other| key.writes[place].must.contains(**other));
-        if let Some(&revived) = revived {
-            let revived = writes_of(key, [revived]);
-            let began = Clock(backup.began);
-            found.push(format!(
-                "the backup of {began} has {revived}, which {write} had superseded before"
+        let resurrected =
+            backed_up.iter().find(|other| key.writes[index].must_supersede.contains(**other));
+        if let Some(&resurrected) = resurrected {
+            let resurrected = format_writes(key, [resurrected]);
+            let started_at = DisplayTime(backup.started_at);
+            violations.push(format!(
+                "the backup of {started_at} has {resurrected}, which {write} had superseded before"
             ));
         }
     }
-    found
+    violations
 }

@@ -1,12 +1,17 @@
-//! i. Limits hold. Version vectors name only actors that minted for the key. Every call to a healthy
-//! node is answered once, in time. No tree differs from its objects. No put creates more siblings than
-//! its bucket allows. No get ends with fewer answers than it needs. The disk's reserve accepts no new
-//! value and refuses no delete. No node tells a reader anything but what it has, or answers for lost
-//! data before it has been restored (`crates/sim/src/world/reads.rs` and `losses.rs` there). Stamps
-//! rise. No node drops something from a hint, or deletes a hint that its owner does not have on disk.
-//! Collection rounds keep their promises (`rounds.rs` there), and so do rings, moves, identities, budgets,
-//! the owners of strong keys and change logs (a file for each). And when everything is quiet, no frame
-//! is on its way.
+//! i. Limits and run-time invariants hold:
+//!
+//! - Version vectors contain only actors that minted for the key, and stamps increase.
+//! - Every call to a healthy node gets exactly one response, in time.
+//! - Merkle trees match their objects.
+//! - No put exceeds its bucket's sibling limit, and no get completes below its quorum.
+//! - A disk that is down to its reserve accepts deletes but no new values.
+//! - A node serves only what it stores (`crates/sim/src/world/reads.rs`).
+//! - A node doesn't serve lost data until it is restored (`crates/sim/src/world/losses.rs`).
+//! - A hint never loses data, and is deleted only once its owner has it on disk.
+//! - No frame is in flight once the cluster is idle.
+//!
+//! Collection rounds, rings, moves, identities, budgets, the owners of strong keys and change logs have their
+//! own invariants, with one file each in `crates/sim/src/world`.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +19,13 @@ use crate::history::{History, KeyHistory};
 
 pub(super) fn check_key(key: &KeyHistory) -> Vec<String> {
     let actors: BTreeSet<_> = key.dots.keys().map(|dot| dot.actor).collect();
-    let too_long = key.readings.iter().find(|reading| reading.vector_len > actors.len());
+    let too_long = key.reads.iter().find(|read| read.vector_len > actors.len());
     too_long
-        .map(|reading| {
+        .map(|read| {
             format!(
                 "the get #{} returned a vector of {} actors, but only {} ever minted for the key",
-                reading.call.0,
-                reading.vector_len,
+                read.call.0,
+                read.vector_len,
                 actors.len()
             )
         })
@@ -29,24 +34,24 @@ pub(super) fn check_key(key: &KeyHistory) -> Vec<String> {
 }
 
 pub(super) fn check_run(history: &History) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for call in &history.unanswered {
         let node = history.call(*call).node + 1;
-        found.push(format!("call #{} to the healthy n{node} was never answered", call.0));
+        violations.push(format!("call #{} to the healthy n{node} was never answered", call.0));
     }
-    for call in &history.answered_twice {
-        found.push(format!("call #{} was answered twice", call.0));
+    for call in &history.duplicate_responses {
+        violations.push(format!("call #{} was answered twice", call.0));
     }
     if history.unattributed_mints > 0 {
-        found.push(format!(
+        violations.push(format!(
             "{} writes were minted in a turn that belongs to no call",
             history.unattributed_mints
         ));
     }
-    found.extend(history.amiss.iter().cloned());
-    if history.restless_frames > 0 {
-        let frames = history.restless_frames;
-        found.push(format!("{frames} frames were sent long after everything had healed"));
+    violations.extend(history.violations.iter().cloned());
+    if history.stray_frames > 0 {
+        let frames = history.stray_frames;
+        violations.push(format!("{frames} frames were sent long after everything had healed"));
     }
-    found
+    violations
 }

@@ -1,40 +1,39 @@
-//! a, at the moment of the acknowledgement: when a coordinator acknowledges a write, at least `dw` disks
-//! have it, or a state that has seen it. (`acknowledged` finds what a crash destroys later, but only if
-//! that was the last copy.) Enough nodes have answered, and enough of them primaries; if the ring has
-//! fewer nodes than that, all of them.
+//! a (at acknowledgement time). When a coordinator acknowledges a write, at least `dw` disks hold it or a
+//! state that covers it. Enough nodes and primaries have responded, or all of them if the ring is smaller.
+//! `acknowledged` also detects a lost write, but only if a crash destroys its last copy.
 
-use super::writes_of;
+use super::format_writes;
 use crate::history::KeyHistory;
 
 pub(super) fn check(key: &KeyHistory) -> Vec<String> {
-    let mut found = Vec::new();
-    for (place, write) in key.writes.iter().enumerate() {
-        if let Some(answers) = write.answers_at_ack
-            && answers < write.needs.w.min(write.existing_at_ack)
+    let mut violations = Vec::new();
+    for (index, write) in key.writes.iter().enumerate() {
+        if let Some(acks) = write.responses_at_ack
+            && acks < write.quorum.w.min(write.replicas_at_ack)
         {
-            found.push(format!(
-                "the write {} was acknowledged when {answers} nodes had answered, of w={}",
-                writes_of(key, [place]),
-                write.needs.w
+            violations.push(format!(
+                "the write {} was acknowledged when {acks} nodes had answered, of w={}",
+                format_writes(key, [index]),
+                write.quorum.w
             ));
         }
         if let Some(primaries) = write.primaries_at_ack
-            && primaries < write.needs.pw.min(write.existing_at_ack)
+            && primaries < write.quorum.pw.min(write.replicas_at_ack)
         {
-            found.push(format!(
+            violations.push(format!(
                 "the write {} was acknowledged when {primaries} primaries had answered, of pw={}",
-                writes_of(key, [place]),
-                write.needs.pw
+                format_writes(key, [index]),
+                write.quorum.pw
             ));
         }
         let Some(disks) = write.durable_at_ack else { continue };
-        if disks < write.needs.dw.min(write.existing_at_ack) {
-            found.push(format!(
+        if disks < write.quorum.dw.min(write.replicas_at_ack) {
+            violations.push(format!(
                 "the write {} was acknowledged when {disks} disks held it, of dw={}",
-                writes_of(key, [place]),
-                write.needs.dw
+                format_writes(key, [index]),
+                write.quorum.dw
             ));
         }
     }
-    found
+    violations
 }

@@ -1,31 +1,31 @@
 //! d. A refused write never appears: no replica minted it and no get returned it. (`invention` checks
 //! that an indeterminate one appears completely or not at all.)
 
-use super::writes_of;
-use crate::history::{Fate, History, KeyHistory};
+use super::format_writes;
+use crate::history::{CallOutcome, History, KeyHistory};
 
 pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
-    let refused = |place: usize| match &history.call(key.writes[place].call).fate {
-        Fate::Refused(why) => Some(why),
+    let refusal = |index: usize| match &history.call(key.writes[index].call).outcome {
+        CallOutcome::Refused(reason) => Some(reason),
         _ => None,
     };
-    let mut found = Vec::new();
-    for (place, write) in key.writes.iter().enumerate() {
-        if let (Some(why), false) = (refused(place), write.mints.is_empty()) {
-            let name = writes_of(key, [place]);
-            found.push(format!("the write {name} was refused ({why}) and yet minted"));
+    let mut violations = Vec::new();
+    for (index, write) in key.writes.iter().enumerate() {
+        if let (Some(reason), false) = (refusal(index), write.mints.is_empty()) {
+            let name = format_writes(key, [index]);
+            violations.push(format!("the write {name} was refused ({reason}) and yet minted"));
         }
     }
-    for reading in &key.readings {
-        for place in reading.writes() {
-            if let Some(why) = refused(place) {
-                found.push(format!(
-                    "the get #{} returned {}, which was refused ({why})",
-                    reading.call.0,
-                    writes_of(key, [place]),
+    for read in &key.reads {
+        for index in read.writes() {
+            if let Some(reason) = refusal(index) {
+                violations.push(format!(
+                    "the get #{} returned {}, which was refused ({reason})",
+                    read.call.0,
+                    format_writes(key, [index]),
                 ));
             }
         }
     }
-    found
+    violations
 }

@@ -1,23 +1,24 @@
-//! b. Nothing comes back: what an acknowledged write or delete superseded does not exist at the end,
-//! when all replicas are read together.
+//! b. No resurrection: a version superseded by an acknowledged write or delete is absent from the final read
+//! of all replicas.
 
-use super::writes_of;
-use crate::history::{Fate, History, KeyHistory};
+use super::format_writes;
+use crate::history::{CallOutcome, History, KeyHistory};
 
 pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
-    let Some(last) = key.last_reading() else { return Vec::new() };
-    let mut found = Vec::new();
-    for there in last.writes() {
+    let Some(final_read) = key.final_read() else { return Vec::new() };
+    let mut violations = Vec::new();
+    for survivor in final_read.writes() {
         let superseded_by = key.writes.iter().position(|write| {
-            write.must.contains(there) && history.call(write.call).fate == Fate::Done
+            write.must_supersede.contains(survivor)
+                && history.call(write.call).outcome == CallOutcome::Done
         });
-        if let Some(by) = superseded_by {
-            found.push(format!(
+        if let Some(successor) = superseded_by {
+            violations.push(format!(
                 "{} is there at the end, although the acknowledged {} superseded it",
-                writes_of(key, [there]),
-                writes_of(key, [by]),
+                format_writes(key, [survivor]),
+                format_writes(key, [successor]),
             ));
         }
     }
-    found
+    violations
 }

@@ -4,33 +4,34 @@
 
 use stator_core::object::ConflictRule;
 
-use super::writes_of;
-use crate::history::{KeyHistory, Reading};
+use super::format_writes;
+use crate::history::{KeyHistory, ReadResult};
 
 pub(super) fn check(key: &KeyHistory) -> Vec<String> {
-    key.readings.iter().filter_map(|reading| false_siblings(key, reading)).collect()
+    key.reads.iter().filter_map(|read| false_siblings(key, read)).collect()
 }
 
-fn false_siblings(key: &KeyHistory, reading: &Reading) -> Option<String> {
-    let get = reading.call.0;
+fn false_siblings(key: &KeyHistory, read: &ReadResult) -> Option<String> {
+    let get = read.call.0;
     if key.rule == ConflictRule::LastWriteWins {
-        let count = reading.versions.len();
+        let count = read.versions.len();
         return (count > 1).then(|| {
             format!("the get #{get} returned {count} versions of a last-write-wins object")
         });
     }
-    let shown: Vec<usize> = reading.writes().collect();
-    for (at, &one) in shown.iter().enumerate() {
-        if shown[..at].contains(&one) {
-            let name = writes_of(key, [one]);
+    let writes: Vec<usize> = read.writes().collect();
+    for (position, &write) in writes.iter().enumerate() {
+        if writes[..position].contains(&write) {
+            let name = format_writes(key, [write]);
             return Some(format!("the get #{get} returned {name} twice"));
         }
-        let superseded = shown.iter().find(|&&other| key.writes[other].must.contains(one));
-        if let Some(&other) = superseded {
+        let successor =
+            writes.iter().find(|&&other| key.writes[other].must_supersede.contains(write));
+        if let Some(&other) = successor {
             return Some(format!(
                 "the get #{get} returned {} beside {}, which superseded it",
-                writes_of(key, [one]),
-                writes_of(key, [other]),
+                format_writes(key, [write]),
+                format_writes(key, [other]),
             ));
         }
     }

@@ -7,95 +7,98 @@ use stator_core::object::ConflictRule;
 use stator_core::quorum::QuorumMode;
 use stator_core::time::Instant;
 
-use super::{stamps_of_collected, writes_of};
-use crate::history::{Author, Bits, Call, Fate, History, KeyHistory, Reading};
+use super::{collected_stamps, format_writes};
+use crate::history::{BitSet, Call, CallOutcome, History, KeyHistory, Origin, ReadResult};
 
 pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
-    let promised = acknowledged_strictly(history, key);
-    let strict = key.readings.iter().filter(|reading| {
-        reading.mode == QuorumMode::Strict
-            && !reading.versions.iter().any(|version| version.author == Author::Untraced)
+    let acked_writes = strict_acked_writes(history, key);
+    let strict = key.reads.iter().filter(|read| {
+        read.mode == QuorumMode::Strict
+            && !read.versions.iter().any(|version| version.origin == Origin::Untraced)
     });
     strict
-        .filter_map(|reading| stale(key, reading, history.call(reading.call), &promised))
+        .filter_map(|read| check_read(key, read, history.call(read.call), &acked_writes))
         .collect()
 }
 
 /// A write that was acknowledged with a strict quorum.
-struct Promised {
-    at: Instant,
-    place: usize,
+struct AckedWrite {
+    acked_at: Instant,
+    index: usize,
     dw: u8,
     replicas: u8,
 }
 
-fn acknowledged_strictly(history: &History, key: &KeyHistory) -> Vec<Promised> {
-    let mut promised: Vec<Promised> = Vec::new();
-    for (place, write) in key.writes.iter().enumerate() {
+fn strict_acked_writes(history: &History, key: &KeyHistory) -> Vec<AckedWrite> {
+    let mut acked_writes: Vec<AckedWrite> = Vec::new();
+    for (index, write) in key.writes.iter().enumerate() {
         let call = history.call(write.call);
-        if let (QuorumMode::Strict, Fate::Done, Some(at)) =
-            (write.needs.mode, &call.fate, call.ended)
+        if let (QuorumMode::Strict, CallOutcome::Done, Some(acked_at)) =
+            (write.quorum.mode, &call.outcome, call.ended_at)
         {
-            promised.push(Promised {
-                at,
-                place,
-                dw: write.needs.dw,
+            acked_writes.push(AckedWrite {
+                acked_at,
+                index,
+                dw: write.quorum.dw,
                 replicas: replicas_during(key, call),
             });
         }
     }
-    promised.sort_by_key(|promise| (promise.at, promise.place));
-    promised
+    acked_writes.sort_by_key(|acked| (acked.acked_at, acked.index));
+    acked_writes
 }
 
 const fn replicas_during(key: &KeyHistory, call: &Call) -> u8 {
-    if call.widest == 0 { key.replicas } else { call.widest }
+    if call.max_replicas == 0 { key.replicas } else { call.max_replicas }
 }
 
-fn stale(
+fn check_read(
     key: &KeyHistory,
-    reading: &Reading,
+    read: &ReadResult,
     call: &Call,
-    promised: &[Promised],
+    acked_writes: &[AckedWrite],
 ) -> Option<String> {
-    let (ended, replicas) = (call.ended, replicas_during(key, call));
-    let before = promised.partition_point(|promise| promise.at < reading.began);
-    let due = promised[..before]
+    let (ended_at, replicas) = (call.ended_at, replicas_during(key, call));
+    let earlier_count = acked_writes.partition_point(|acked| acked.acked_at < read.started_at);
+    let required = acked_writes[..earlier_count]
         .iter()
-        .filter(|promise| reading.r + promise.dw > replicas.max(promise.replicas));
+        .filter(|acked| read.r + acked.dw > replicas.max(acked.replicas));
     let missed = match key.rule {
         ConflictRule::Siblings => {
-            let due: Bits = due.map(|promise| promise.place).collect();
-            let seen = key.seen_in(reading.writes().chain(key.collected(ended))).may;
+            let required: BitSet = required.map(|acked| acked.index).collect();
+            let seen =
+                key.seen_in(read.writes().chain(key.collected_deletes(ended_at))).may_supersede;
             // A read need not see a delete whose tombstone was collected, but it must not see what that
             // delete removed.
-            let undone = |&place: &usize| {
-                let superseded = &key.writes[place].must;
-                key.writes[place].collected.is_some()
-                    && reading.writes().any(|shown| superseded.contains(shown))
+            let is_undone = |&index: &usize| {
+                let superseded = &key.writes[index].must_supersede;
+                key.writes[index].collected_at.is_some()
+                    && read.writes().any(|returned| superseded.contains(returned))
             };
-            due.first_missing_in(&seen).or_else(|| due.iter().find(undone))
+            required.first_missing_in(&seen).or_else(|| required.iter().find(is_undone))
         }
         ConflictRule::LastWriteWins => {
-            let shown = reading.versions.iter().map(|version| (version.stamp, version.dot));
-            let newest = shown.chain(stamps_of_collected(key, ended)).max();
-            due.map(|promise| promise.place).find(|&place| {
-                let mint = key.writes[place].mints.first();
-                let stamped = mint.and_then(|mint| Some((mint.stamp?, mint.dot)));
-                let older = |stamped| newest.is_none_or(|newest| newest < stamped);
-                let undone = reading.writes().any(|shown| key.writes[place].must.contains(shown));
-                undone || stamped.is_some_and(older)
+            let versions = read.versions.iter().map(|version| (version.stamp, version.dot));
+            let newest = versions.chain(collected_stamps(key, ended_at)).max();
+            required.map(|acked| acked.index).find(|&index| {
+                let mint = key.writes[index].mints.first();
+                let version = mint.and_then(|mint| Some((mint.stamp?, mint.dot)));
+                let is_missing = |version| newest.is_none_or(|newest| newest < version);
+                let is_undone = read
+                    .writes()
+                    .any(|returned| key.writes[index].must_supersede.contains(returned));
+                is_undone || version.is_some_and(is_missing)
             })
         }
     };
-    missed.map(|place| {
+    missed.map(|index| {
         format!(
             "the strict get #{} (r={} of {}) returned {} and missed {}, acknowledged before it began",
-            reading.call.0,
-            reading.r,
+            read.call.0,
+            read.r,
             replicas,
-            writes_of(key, reading.writes()),
-            writes_of(key, [place]),
+            format_writes(key, read.writes()),
+            format_writes(key, [index]),
         )
     })
 }

@@ -9,291 +9,294 @@ use stator_core::time::{Instant, Stamp, WallTime};
 use stator_core::version::Dot;
 
 use super::*;
-use crate::history::{Author, Begun, Fate, Mint, Reading, Seen, Version, WriteKind, WriteNeeds};
+use crate::history::{
+    CallOutcome, CallStart, Mint, Origin, ReadResult, RequiredAcks, Seen, Version, WriteKind,
+};
 use crate::payload::CallId;
 
 /// A history of one key with three replicas, written event by event.
 struct Script {
     history: History,
-    at: u64,
+    clock: u64,
 }
 
 impl Script {
-    fn of(rule: ConflictRule) -> Self {
+    fn new(rule: ConflictRule) -> Self {
         let bucket = BucketName::new(Bytes::from_static(b"bucket")).expect("it is short");
         let name = ObjectKey::new(bucket, Key::new(Bytes::from_static(b"k")).expect("it is short"));
         let keys = vec![KeyHistory::new(name, rule, 3)];
-        Self { history: History { keys, ..History::default() }, at: 0 }
+        Self { history: History { keys, ..History::default() }, clock: 0 }
     }
 
     fn siblings() -> Self {
-        Self::of(ConflictRule::Siblings)
+        Self::new(ConflictRule::Siblings)
     }
 
     fn now(&mut self) -> Instant {
-        self.at += 1;
-        Instant::from_micros(self.at)
+        self.clock += 1;
+        Instant::from_micros(self.clock)
     }
 
-    fn begun(&mut self) -> Begun {
-        Begun { key: 0, client: 0, node: 0, at: self.now() }
+    fn call_start(&mut self) -> CallStart {
+        CallStart { key: 0, client: 0, node: 0, at: self.now() }
     }
 
-    /// A strict write with dw=2 by a client that has been shown these writes.
-    fn write(&mut self, seen: &[usize], fate: Fate) -> usize {
+    /// Records a strict write with dw=2 by a client that has read the writes in `seen`.
+    fn write(&mut self, seen: &[usize], outcome: CallOutcome) -> usize {
         let seen = self.history.keys[0].seen_in(seen.iter().copied());
-        self.write_as(WriteKind::Value(3), &seen, fate)
+        self.write_as(WriteKind::Value(3), &seen, outcome)
     }
 
-    fn write_as(&mut self, kind: WriteKind, seen: &Seen, fate: Fate) -> usize {
-        let begun = self.begun();
-        let needs = WriteNeeds { w: 2, dw: 2, pw: 0, mode: QuorumMode::Strict };
-        let call = self.history.begin_write(begun, kind, needs, seen);
-        if !matches!(fate, Fate::Refused(_)) {
+    fn write_as(&mut self, kind: WriteKind, seen: &Seen, outcome: CallOutcome) -> usize {
+        let start = self.call_start();
+        let needs = RequiredAcks { w: 2, dw: 2, pw: 0, mode: QuorumMode::Strict };
+        let call = self.history.start_write(start, kind, needs, seen);
+        if !matches!(outcome, CallOutcome::Refused(_)) {
             self.mint(call);
         }
         let at = self.now();
-        self.history.end(call, at, fate);
+        self.history.finish_call(call, at, outcome);
         self.history.keys[0].writes.len() - 1
     }
 
     fn mint(&mut self, call: CallId) {
         let at = self.now();
-        let dot = Dot { actor: ActorId::new(1), counter: self.at };
-        let stamp = Some(Stamp::at(WallTime::from_millis(self.at)));
+        let dot = Dot { actor: ActorId::new(1), counter: self.clock };
+        let stamp = Some(Stamp::at(WallTime::from_millis(self.clock)));
         let mint = Mint { dot, node: NodeId::new(1), at, stamp };
-        self.history.minted(0, Some(call), mint, &[dot]);
+        self.history.record_mint(0, Some(call), mint, &[dot]);
     }
 
     /// A strict get with r=2 that returns these writes.
-    fn read(&mut self, places: &[usize]) {
-        let versions = places.iter().map(|&place| self.version(place)).collect();
+    fn read(&mut self, indices: &[usize]) {
+        let versions = indices.iter().map(|&index| self.version(index)).collect();
         self.read_versions(versions, false);
     }
 
-    fn read_last(&mut self, places: &[usize]) {
-        let versions = places.iter().map(|&place| self.version(place)).collect();
+    fn final_read(&mut self, indices: &[usize]) {
+        let versions = indices.iter().map(|&index| self.version(index)).collect();
         self.read_versions(versions, true);
     }
 
-    fn version(&self, place: usize) -> Version {
-        let mint = self.history.keys[0].writes[place].mints.first();
+    fn version(&self, index: usize) -> Version {
+        let mint = self.history.keys[0].writes[index].mints.first();
         Version {
             dot: mint.map_or(Dot { actor: ActorId::new(9), counter: 1 }, |mint| mint.dot),
             stamp: mint.and_then(|mint| mint.stamp).unwrap_or_default(),
-            author: Author::Write(place),
+            origin: Origin::Write(index),
         }
     }
 
-    fn read_versions(&mut self, versions: Vec<Version>, last: bool) {
-        let begun = self.begun();
+    fn read_versions(&mut self, versions: Vec<Version>, is_final: bool) {
+        let start = self.call_start();
         let (r, mode) = (2, QuorumMode::Strict);
-        let call = self.history.begin_get(begun, (r, 0), mode);
+        let call = self.history.start_get(start, (r, 0), mode);
         let vector_len = self.history.keys[0].dots.len().min(1);
-        let reading = Reading { call, began: begun.at, r, mode, last, versions, vector_len };
-        self.history.keys[0].readings.push(reading);
+        let read =
+            ReadResult { call, started_at: start.at, r, mode, is_final, versions, vector_len };
+        self.history.keys[0].reads.push(read);
         let at = self.now();
-        self.history.end(call, at, Fate::Done);
+        self.history.finish_call(call, at, CallOutcome::Done);
     }
 
-    fn found_by(&self) -> Vec<&'static str> {
+    fn failed_checkers(&self) -> Vec<&'static str> {
         let mut checkers: Vec<_> = check(&self.history).iter().map(|v| v.checker).collect();
         checkers.dedup();
         checkers
     }
 }
 
-fn refused() -> Fate {
-    Fate::Refused("too few replicas".to_owned())
+fn refused() -> CallOutcome {
+    CallOutcome::Refused("too few replicas".to_owned())
 }
 
-fn in_doubt() -> Fate {
-    Fate::Indeterminate("no answer".to_owned())
+fn indeterminate() -> CallOutcome {
+    CallOutcome::Indeterminate("no answer".to_owned())
 }
 
 #[test]
-fn a_history_in_which_everything_holds_has_no_violation() {
+fn valid_history_has_no_violations() {
     let mut script = Script::siblings();
-    let a = script.write(&[], Fate::Done);
-    let b = script.write(&[], Fate::Done);
+    let a = script.write(&[], CallOutcome::Done);
+    let b = script.write(&[], CallOutcome::Done);
     script.read(&[a, b]);
-    let merged = script.write(&[a, b], Fate::Done);
+    let merged = script.write(&[a, b], CallOutcome::Done);
     script.write(&[merged], refused());
-    let doubtful = script.write(&[merged], in_doubt());
+    let unacked = script.write(&[merged], indeterminate());
     script.read(&[merged]);
-    script.read(&[doubtful]);
-    script.read_last(&[doubtful]);
+    script.read(&[unacked]);
+    script.final_read(&[unacked]);
     assert_eq!(check(&script.history), []);
 }
 
 #[test]
-fn acknowledged_finds_a_lost_write() {
+fn acknowledged_detects_lost_write() {
     let mut script = Script::siblings();
-    let a = script.write(&[], Fate::Done);
-    let b = script.write(&[], Fate::Done);
+    let a = script.write(&[], CallOutcome::Done);
+    let b = script.write(&[], CallOutcome::Done);
     script.read(&[a, b]);
-    script.read_last(&[b]);
-    assert!(script.found_by().contains(&"acknowledged"));
+    script.final_read(&[b]);
+    assert!(script.failed_checkers().contains(&"acknowledged"));
 }
 
 #[test]
-fn acknowledged_finds_a_write_superseded_by_one_that_is_lost_itself() {
+fn acknowledged_detects_write_superseded_by_lost_write() {
     let mut script = Script::siblings();
-    let a = script.write(&[], Fate::Done);
-    script.write(&[a], in_doubt());
-    script.read_last(&[]);
-    assert!(script.found_by().contains(&"acknowledged"));
+    let a = script.write(&[], CallOutcome::Done);
+    script.write(&[a], indeterminate());
+    script.final_read(&[]);
+    assert!(script.failed_checkers().contains(&"acknowledged"));
 }
 
 #[test]
-fn acknowledged_finds_an_older_version_that_won() {
-    let mut script = Script::of(ConflictRule::LastWriteWins);
-    let old = script.write(&[], Fate::Done);
-    script.write(&[], Fate::Done);
-    script.read_last(&[old]);
-    assert!(script.found_by().contains(&"acknowledged"));
+fn acknowledged_detects_stale_lww_winner() {
+    let mut script = Script::new(ConflictRule::LastWriteWins);
+    let old = script.write(&[], CallOutcome::Done);
+    script.write(&[], CallOutcome::Done);
+    script.final_read(&[old]);
+    assert!(script.failed_checkers().contains(&"acknowledged"));
 }
 
 #[test]
-fn acknowledged_finds_a_key_that_can_not_be_read_at_the_end() {
+fn acknowledged_detects_failed_final_read() {
     let mut script = Script::siblings();
-    script.write(&[], Fate::Done);
-    let begun = script.begun();
-    let call = script.history.begin_get(begun, (3, 3), QuorumMode::Strict);
-    script.history.last_reads.push(call);
-    script.history.end(call, begun.at, in_doubt());
-    assert_eq!(script.found_by(), ["acknowledged"]);
+    script.write(&[], CallOutcome::Done);
+    let start = script.call_start();
+    let call = script.history.start_get(start, (3, 3), QuorumMode::Strict);
+    script.history.final_reads.push(call);
+    script.history.finish_call(call, start.at, indeterminate());
+    assert_eq!(script.failed_checkers(), ["acknowledged"]);
 }
 
 #[test]
-fn durable_finds_an_acknowledgement_that_came_too_early() {
+fn durable_detects_early_ack() {
     let mut script = Script::siblings();
-    let write = script.write(&[], Fate::Done);
+    let write = script.write(&[], CallOutcome::Done);
     script.history.keys[0].writes[write].durable_at_ack = Some(2);
-    assert_eq!(script.found_by(), Vec::<&str>::new());
+    assert_eq!(script.failed_checkers(), Vec::<&str>::new());
     script.history.keys[0].writes[write].durable_at_ack = Some(1);
-    assert_eq!(script.found_by(), ["durable"]);
+    assert_eq!(script.failed_checkers(), ["durable"]);
 
     let mut script = Script::siblings();
-    let write = script.write(&[], Fate::Done);
-    script.history.keys[0].writes[write].needs.pw = 1;
+    let write = script.write(&[], CallOutcome::Done);
+    script.history.keys[0].writes[write].quorum.pw = 1;
     script.history.keys[0].writes[write].primaries_at_ack = Some(0);
-    assert_eq!(script.found_by(), ["durable"]);
+    assert_eq!(script.failed_checkers(), ["durable"]);
 }
 
 #[test]
-fn resurrection_finds_a_deleted_value() {
+fn resurrection_detects_deleted_value() {
     let mut script = Script::siblings();
-    let value = script.write(&[], Fate::Done);
+    let value = script.write(&[], CallOutcome::Done);
     let seen = script.history.keys[0].seen_in([value]);
-    let tombstone = script.write_as(WriteKind::Tombstone, &seen, Fate::Done);
-    script.read_last(&[value, tombstone]);
-    assert!(script.found_by().contains(&"resurrection"));
+    let tombstone = script.write_as(WriteKind::Tombstone, &seen, CallOutcome::Done);
+    script.final_read(&[value, tombstone]);
+    assert!(script.failed_checkers().contains(&"resurrection"));
 }
 
 #[test]
-fn resurrection_leaves_alone_what_only_a_doubtful_write_superseded() {
+fn resurrection_ignores_indeterminate_overwrite() {
     let mut script = Script::siblings();
-    let value = script.write(&[], Fate::Done);
-    script.write(&[value], in_doubt());
-    script.read_last(&[value]);
+    let value = script.write(&[], CallOutcome::Done);
+    script.write(&[value], indeterminate());
+    script.final_read(&[value]);
     assert_eq!(check(&script.history), []);
 }
 
 #[test]
-fn invention_finds_what_nobody_wrote_and_what_was_minted_twice() {
+fn invention_detects_unwritten_value_and_double_mint() {
     let mut script = Script::siblings();
     let version = Version {
         dot: Dot { actor: ActorId::new(5), counter: 1 },
         stamp: Stamp::default(),
-        author: Author::Nobody("it is mixed".to_owned()),
+        origin: Origin::Invalid("it is mixed".to_owned()),
     };
     script.read_versions(vec![version], false);
-    assert_eq!(script.found_by(), ["invention"]);
+    assert_eq!(script.failed_checkers(), ["invention"]);
 
     let mut script = Script::siblings();
-    let twin = script.write(&[], Fate::Done);
-    script.mint(script.history.keys[0].writes[twin].call);
-    assert_eq!(script.found_by(), ["invention"]);
+    let write = script.write(&[], CallOutcome::Done);
+    script.mint(script.history.keys[0].writes[write].call);
+    assert_eq!(script.failed_checkers(), ["invention"]);
 }
 
 #[test]
-fn fate_finds_a_refused_write_that_appears() {
+fn fate_detects_visible_refused_write() {
     let mut script = Script::siblings();
     let write = script.write(&[], refused());
     script.read(&[write]);
-    assert_eq!(script.found_by(), ["fate"]);
+    assert_eq!(script.failed_checkers(), ["fate"]);
 
     let mut script = Script::siblings();
     let write = script.write(&[], refused());
     script.mint(script.history.keys[0].writes[write].call);
-    assert_eq!(script.found_by(), ["fate"]);
+    assert_eq!(script.failed_checkers(), ["fate"]);
 }
 
 #[test]
-fn siblings_finds_a_version_beside_the_one_that_superseded_it() {
+fn siblings_detects_superseded_version() {
     let mut script = Script::siblings();
-    let a = script.write(&[], in_doubt());
-    let b = script.write(&[a], in_doubt());
+    let a = script.write(&[], indeterminate());
+    let b = script.write(&[a], indeterminate());
     script.read(&[a, b]);
-    assert_eq!(script.found_by(), ["siblings"]);
+    assert_eq!(script.failed_checkers(), ["siblings"]);
 
     let mut script = Script::siblings();
-    let a = script.write(&[], in_doubt());
+    let a = script.write(&[], indeterminate());
     script.read(&[a, a]);
-    assert_eq!(script.found_by(), ["siblings"]);
+    assert_eq!(script.failed_checkers(), ["siblings"]);
 
-    let mut script = Script::of(ConflictRule::LastWriteWins);
-    let (a, b) = (script.write(&[], in_doubt()), script.write(&[], in_doubt()));
+    let mut script = Script::new(ConflictRule::LastWriteWins);
+    let (a, b) = (script.write(&[], indeterminate()), script.write(&[], indeterminate()));
     script.read(&[a, b]);
-    assert_eq!(script.found_by(), ["siblings"]);
+    assert_eq!(script.failed_checkers(), ["siblings"]);
 }
 
 #[test]
-fn strict_finds_a_stale_read_and_lets_concurrent_writes_be() {
+fn strict_detects_stale_read_but_allows_concurrent_writes() {
     let mut script = Script::siblings();
-    let a = script.write(&[], Fate::Done);
-    script.write(&[a], Fate::Done);
+    let a = script.write(&[], CallOutcome::Done);
+    script.write(&[a], CallOutcome::Done);
     script.read(&[a]);
-    assert_eq!(script.found_by(), ["strict"]);
+    assert_eq!(script.failed_checkers(), ["strict"]);
 
     let mut script = Script::siblings();
-    let a = script.write(&[], Fate::Done);
-    script.write(&[a], in_doubt());
+    let a = script.write(&[], CallOutcome::Done);
+    script.write(&[a], indeterminate());
     script.read(&[a]);
-    assert_eq!(script.found_by(), Vec::<&str>::new());
+    assert_eq!(script.failed_checkers(), Vec::<&str>::new());
 
-    let mut script = Script::of(ConflictRule::LastWriteWins);
-    let a = script.write(&[], Fate::Done);
-    script.write(&[], Fate::Done);
+    let mut script = Script::new(ConflictRule::LastWriteWins);
+    let a = script.write(&[], CallOutcome::Done);
+    script.write(&[], CallOutcome::Done);
     script.read(&[a]);
-    assert_eq!(script.found_by(), ["strict"]);
+    assert_eq!(script.failed_checkers(), ["strict"]);
 
-    // By its stamp, the overwritten version is the newer one.
-    let mut script = Script::of(ConflictRule::LastWriteWins);
-    let a = script.write(&[], Fate::Done);
-    let b = script.write(&[a], Fate::Done);
+    // The overwritten version has the newer stamp.
+    let mut script = Script::new(ConflictRule::LastWriteWins);
+    let a = script.write(&[], CallOutcome::Done);
+    let b = script.write(&[a], CallOutcome::Done);
     script.history.keys[0].writes[b].mints[0].stamp = Some(Stamp::default());
     script.read(&[a]);
-    assert_eq!(script.found_by(), ["strict"]);
+    assert_eq!(script.failed_checkers(), ["strict"]);
 }
 
 #[test]
-fn bounds_finds_each_of_its_rules_broken() {
-    let breaks: [fn(&mut History); 6] = [
+fn bounds_detects_each_violation() {
+    let mutations: [fn(&mut History); 6] = [
         |history| history.unanswered.push(CallId(0)),
-        |history| history.answered_twice.push(CallId(0)),
+        |history| history.duplicate_responses.push(CallId(0)),
         |history| history.unattributed_mints = 1,
-        |history| history.restless_frames = 1,
-        |history| history.amiss.push("a tree drifted".to_owned()),
-        |history| history.keys[0].readings[0].vector_len = 2,
+        |history| history.stray_frames = 1,
+        |history| history.violations.push("a tree drifted".to_owned()),
+        |history| history.keys[0].reads[0].vector_len = 2,
     ];
-    for break_it in breaks {
+    for mutate in mutations {
         let mut script = Script::siblings();
-        let a = script.write(&[], Fate::Done);
+        let a = script.write(&[], CallOutcome::Done);
         script.read(&[a]);
-        assert_eq!(script.found_by(), Vec::<&str>::new());
-        break_it(&mut script.history);
-        assert_eq!(script.found_by(), ["bounds"]);
+        assert_eq!(script.failed_checkers(), Vec::<&str>::new());
+        mutate(&mut script.history);
+        assert_eq!(script.failed_checkers(), ["bounds"]);
     }
 }

@@ -1,4 +1,4 @@
-//! What can happen next in a small world.
+//! The possible transitions of a small world.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ pub enum Choice {
     /// A node notices that its connection to a peer is broken.
     Disconnect {
         /// The node that notices it.
-        at: usize,
+        node: usize,
         peer: usize,
     },
     /// Two nodes connect to each other.
@@ -48,8 +48,8 @@ impl fmt::Display for Choice {
                 write!(f, "n{} CRASHES; {survivors} unsynced batches survive", node + 1)
             }
             Self::Start(node) => write!(f, "n{} is started", node + 1),
-            Self::Disconnect { at, peer } => {
-                write!(f, "n{} notices that n{} is gone", at + 1, peer + 1)
+            Self::Disconnect { node, peer } => {
+                write!(f, "n{} notices that n{} is gone", node + 1, peer + 1)
             }
             Self::Connect(a, b) => write!(f, "n{} and n{} connect", a + 1, b + 1),
             Self::Call(client) => write!(f, "client {client} calls"),

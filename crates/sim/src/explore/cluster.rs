@@ -1,4 +1,4 @@
-//! The state of a small world: what can happen next in it, and what follows from each choice.
+//! The state of a small world and its transitions.
 
 use std::sync::Arc;
 
@@ -7,25 +7,25 @@ use stator_core::protocol::mark::Mark;
 use stator_core::time::Instant;
 
 use super::choice::Choice;
-use super::flight::Flight;
+use super::frame::Frame;
 use super::host::Host;
-use super::scenario::{Budget, Disks, Scenario};
-use super::{Print, print_of};
-use crate::client::Held;
-use crate::disk::Writer;
-use crate::history::{Fate, History};
+use super::scenario::{DiskModel, FaultBudget, Scenario};
+use super::{Fingerprint, fingerprint_of};
+use crate::client::SavedContext;
+use crate::disk::WriterState;
+use crate::history::{CallOutcome, History};
 use crate::layout::Layout;
 use crate::payload::CallId;
 
 /// The number of nodes of a small world.
 const NODES: usize = 3;
 
-/// The time in a small world, whose clocks stand still.
+/// The frozen time of a small world.
 const NOW: Instant = Instant::from_micros(1_000_000);
 
-/// What all states of a world have in common.
+/// The configuration shared by all states of a world.
 #[derive(Debug)]
-pub(super) struct Setting {
+pub(super) struct WorldConfig {
     pub(super) layout: Layout,
     pub(super) scenario: Scenario,
 }
@@ -33,122 +33,128 @@ pub(super) struct Setting {
 /// A client's progress through its script.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Caller {
-    /// The number of steps that the client has begun.
-    pub(super) begun: usize,
+    /// The index of the client's next step.
+    pub(super) next_step: usize,
     /// The call that the client waits for.
-    pub(super) waits: Option<CallId>,
+    pub(super) pending_call: Option<CallId>,
     /// The context from the client's last successful get or put.
-    pub(super) held: Option<Held>,
+    pub(super) saved: Option<SavedContext>,
 }
 
 /// One state of a small world. A copy shares everything that the next choice does not change.
 #[derive(Clone, Debug)]
 pub(super) struct Cluster {
-    pub(super) setting: Arc<Setting>,
+    pub(super) config: Arc<WorldConfig>,
     pub(super) now: Instant,
     pub(super) hosts: Vec<Arc<Host>>,
-    host_prints: Vec<Print>,
-    /// Sorted by their hashes.
-    pub(super) flights: Vec<Arc<Flight>>,
+    host_fingerprints: Vec<Fingerprint>,
+    /// In-flight frames, sorted by fingerprint.
+    pub(super) frames: Vec<Arc<Frame>>,
     pub(super) callers: Vec<Caller>,
     pub(super) history: Arc<History>,
-    history_print: Print,
-    pub(super) budget: Budget,
-    /// Whether the current calls are the final reads, which no client makes.
-    pub(super) last: bool,
-    /// What has happened, as lines of text, if anyone wants to read them.
-    story: Option<Vec<String>>,
+    history_fingerprint: Fingerprint,
+    pub(super) budget: FaultBudget,
+    /// Whether the final reads are in progress. They belong to no client.
+    pub(super) in_final_read: bool,
+    /// A readable log of events, if tracing is enabled.
+    trace: Option<Vec<String>>,
 }
 
 impl Cluster {
     /// The initial state: every node is running and connected to the others.
     pub(super) fn new(scenario: &Scenario) -> Self {
-        let layout = Layout::plain(NODES);
-        let hosts: Vec<_> = (0..NODES).map(|place| Arc::new(Host::new(place, &layout))).collect();
+        let layout = Layout::minimal(NODES);
+        let hosts: Vec<_> = (0..NODES).map(|index| Arc::new(Host::new(index, &layout))).collect();
         let history = History { keys: layout.histories(), ..History::default() };
         let mut cluster = Self {
             now: NOW,
-            host_prints: vec![0; NODES],
+            host_fingerprints: vec![0; NODES],
             hosts,
-            flights: Vec::new(),
+            frames: Vec::new(),
             callers: vec![Caller::default(); scenario.scripts.len()],
             history: Arc::new(history),
-            history_print: 0,
+            history_fingerprint: 0,
             budget: scenario.budget,
-            last: false,
-            story: None,
-            setting: Arc::new(Setting { layout, scenario: scenario.clone() }),
+            in_final_read: false,
+            trace: None,
+            config: Arc::new(WorldConfig { layout, scenario: scenario.clone() }),
         };
         for (a, b) in PAIRS {
             cluster.connect(a, b);
         }
-        for place in 0..NODES {
-            cluster.touched(place);
+        for index in 0..NODES {
+            cluster.rehash_host(index);
         }
-        cluster.history_print = print_of(&cluster.history);
+        cluster.history_fingerprint = fingerprint_of(&cluster.history);
         cluster
     }
 
-    /// The same initial state, which also records what happens as text.
-    pub(super) fn telling(scenario: &Scenario) -> Self {
-        Self { story: Some(Vec::new()), ..Self::new(scenario) }
+    /// Like [`Self::new`], but with tracing enabled.
+    pub(super) fn with_trace(scenario: &Scenario) -> Self {
+        Self { trace: Some(Vec::new()), ..Self::new(scenario) }
     }
 
     /// The recorded lines.
-    pub(super) fn into_story(self) -> Vec<String> {
-        self.story.unwrap_or_default()
+    pub(super) fn into_trace(self) -> Vec<String> {
+        self.trace.unwrap_or_default()
     }
 
-    /// Records a line if the story is recorded.
-    pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.push(line());
+    /// Appends a line to the trace, if tracing is enabled.
+    pub(super) fn log(&mut self, line: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(line());
         }
     }
 
     /// The hash of the whole state.
-    pub(super) fn print(&self) -> Print {
-        let flights: Vec<Print> = self.flights.iter().map(|flight| flight.print).collect();
-        print_of(&(&self.host_prints, flights, &self.callers, self.history_print, self.budget))
+    pub(super) fn fingerprint(&self) -> Fingerprint {
+        let frames: Vec<Fingerprint> = self.frames.iter().map(|frame| frame.fingerprint).collect();
+        fingerprint_of(&(
+            &self.host_fingerprints,
+            frames,
+            &self.callers,
+            self.history_fingerprint,
+            self.budget,
+        ))
     }
 
-    /// The hash of what the checkers judge.
-    pub(super) const fn history_print(&self) -> Print {
-        self.history_print
+    /// The hash of the history, which is the checkers' only input.
+    pub(super) const fn history_fingerprint(&self) -> Fingerprint {
+        self.history_fingerprint
     }
 
     /// Updates the hash of a node that has changed.
-    fn touched(&mut self, place: usize) {
-        self.host_prints[place] = print_of(&self.hosts[place]);
+    fn rehash_host(&mut self, index: usize) {
+        self.host_fingerprints[index] = fingerprint_of(&self.hosts[index]);
     }
 
     /// Mutable access to a node, which copies it if other states share it.
-    pub(super) fn host(&mut self, place: usize) -> &mut Host {
-        Arc::make_mut(&mut self.hosts[place])
+    pub(super) fn host_mut(&mut self, index: usize) -> &mut Host {
+        Arc::make_mut(&mut self.hosts[index])
     }
 
     /// Mutable access to the history, which copies it if other states share it.
-    pub(super) fn history(&mut self) -> &mut History {
+    pub(super) fn history_mut(&mut self) -> &mut History {
         Arc::make_mut(&mut self.history)
     }
 
     /// Everything that can happen next.
     pub(super) fn choices(&self) -> Vec<Choice> {
-        let mut choices = self.progress();
+        let mut choices = self.fair_choices();
         if choices.is_empty() || self.budget.early_timers > 0 {
             choices.extend(self.timers());
         }
-        let of_the_dead = self.flights.iter().filter(|flight| !self.sender_lives(flight));
-        choices.extend(of_the_dead.map(|flight| Choice::Deliver(flight.print)));
+        let orphaned = self.frames.iter().filter(|frame| !self.is_sender_alive(frame));
+        choices.extend(orphaned.map(|frame| Choice::Deliver(frame.fingerprint)));
         if self.budget.losses > 0 {
-            let alive = self.flights.iter().filter(|flight| self.sender_lives(flight));
-            choices.extend(alive.map(|flight| Choice::Lose(flight.print)));
+            let live_frames = self.frames.iter().filter(|frame| self.is_sender_alive(frame));
+            choices.extend(live_frames.map(|frame| Choice::Lose(frame.fingerprint)));
         }
         if self.budget.crashes > 0 {
             for host in self.hosts.iter().filter(|host| host.is_up()) {
                 let survivors = 0..=host.disk.unsynced();
                 choices.extend(
-                    survivors.map(|survivors| Choice::Crash { node: host.place, survivors }),
+                    survivors.map(|survivors| Choice::Crash { node: host.index, survivors }),
                 );
             }
         }
@@ -157,43 +163,46 @@ impl Cluster {
 
     /// Whether nothing can happen by itself any more: every frame of a living process has arrived, every
     /// disk has synced, every node runs and every call has ended.
-    pub(super) fn is_at_rest(&self) -> bool {
-        self.progress().is_empty() && self.timers().is_empty()
+    pub(super) fn is_quiescent(&self) -> bool {
+        self.fair_choices().is_empty() && self.timers().is_empty()
     }
 
     /// Frames of a dead process may arrive, but never have to.
-    fn sender_lives(&self, flight: &Flight) -> bool {
-        self.hosts[flight.from.node].runs(flight.from)
+    fn is_sender_alive(&self, frame: &Frame) -> bool {
+        self.hosts[frame.from.node].is_running(frame.from)
     }
 
-    /// Choices that happen sooner or later by themselves.
-    fn progress(&self) -> Vec<Choice> {
+    /// Returns the choices that must happen eventually, excluding timers.
+    fn fair_choices(&self) -> Vec<Choice> {
         let mut choices = Vec::new();
-        let alive = self.flights.iter().filter(|flight| self.sender_lives(flight));
-        choices.extend(alive.map(|flight| Choice::Deliver(flight.print)));
+        let live_frames = self.frames.iter().filter(|frame| self.is_sender_alive(frame));
+        choices.extend(live_frames.map(|frame| Choice::Deliver(frame.fingerprint)));
         for host in &self.hosts {
             match (host.is_up(), host.disk.writer()) {
-                (false, _) => choices.push(Choice::Start(host.place)),
-                (true, Writer::Idle) if host.disk.has_work() => {
-                    choices.push(Choice::Commit(host.place));
+                (false, _) => choices.push(Choice::Start(host.index)),
+                (true, WriterState::Idle) if host.disk.has_work() => {
+                    choices.push(Choice::Commit(host.index));
                 }
-                (true, Writer::Syncing) => choices.push(Choice::Sync(host.place)),
-                (true, Writer::Idle | Writer::Committing) => {}
+                (true, WriterState::Syncing) => choices.push(Choice::Sync(host.index)),
+                (true, WriterState::Idle | WriterState::Committing) => {}
             }
         }
         for (a, b) in PAIRS {
             if self.hosts[a].is_up() && self.hosts[b].is_up() && !self.are_connected(a, b) {
                 choices.push(Choice::Connect(a, b));
             }
-            for (at, peer) in [(a, b), (b, a)] {
-                if self.hosts[at].is_up() && self.has_lost(at, peer) {
-                    choices.push(Choice::Disconnect { at, peer });
+            for (node, peer) in [(a, b), (b, a)] {
+                if self.hosts[node].is_up() && self.has_stale_link(node, peer) {
+                    choices.push(Choice::Disconnect { node, peer });
                 }
             }
         }
         for (client, caller) in self.callers.iter().enumerate() {
-            let script = &self.setting.scenario.scripts[client];
-            if caller.waits.is_none() && caller.begun < script.len() && !self.last {
+            let script = &self.config.scenario.scripts[client];
+            if caller.pending_call.is_none()
+                && caller.next_step < script.len()
+                && !self.in_final_read
+            {
                 choices.push(Choice::Call(client));
             }
         }
@@ -201,152 +210,152 @@ impl Cluster {
     }
 
     fn timers(&self) -> Vec<Choice> {
-        let of_host = |host: &Arc<Host>| {
-            let place = host.place;
-            host.timers.keys().map(move |&timer| Choice::Fire(place, timer)).collect::<Vec<_>>()
+        let host_timers = |host: &Arc<Host>| {
+            let index = host.index;
+            host.timers.keys().map(move |&timer| Choice::Fire(index, timer)).collect::<Vec<_>>()
         };
-        self.hosts.iter().flat_map(of_host).collect()
+        self.hosts.iter().flat_map(host_timers).collect()
     }
 
     /// Whether a node still has a connection to a dead process of a peer.
-    fn has_lost(&self, at: usize, peer: usize) -> bool {
+    fn has_stale_link(&self, node: usize, peer: usize) -> bool {
         let peer = &self.hosts[peer];
-        let known = self.hosts[at].connected.get(&peer.place);
-        known.is_some_and(|&boot| !peer.is_up() || boot != peer.boot)
+        let peer_boot = self.hosts[node].connected.get(&peer.index);
+        peer_boot.is_some_and(|&boot| !peer.is_up() || boot != peer.boot)
     }
 
     fn are_connected(&self, a: usize, b: usize) -> bool {
-        let knows = |one: usize, other: usize| {
-            self.hosts[one].connected.get(&other) == Some(&self.hosts[other].boot)
+        let has_link = |from: usize, to: usize| {
+            self.hosts[from].connected.get(&to) == Some(&self.hosts[to].boot)
         };
-        knows(a, b) && knows(b, a)
+        has_link(a, b) && has_link(b, a)
     }
 
-    /// Carries out a choice.
+    /// Applies a choice to this state.
     pub(super) fn apply(&mut self, choice: Choice) {
-        let before = Arc::clone(&self.history);
+        let old_history = Arc::clone(&self.history);
         let hosts = self.hosts.clone();
         if !matches!(choice, Choice::Deliver(_) | Choice::Lose(_) | Choice::Call(_)) {
-            self.note(|| choice.to_string());
+            self.log(|| choice.to_string());
         }
         match choice {
-            Choice::Deliver(print) => self.deliver(print),
-            Choice::Lose(print) => self.lose(print),
+            Choice::Deliver(fingerprint) => self.deliver(fingerprint),
+            Choice::Lose(fingerprint) => self.lose(fingerprint),
             Choice::Commit(node) => self.commit(node),
             Choice::Sync(node) => self.sync(node),
             Choice::Crash { node, survivors } => self.crash(node, survivors),
             Choice::Start(node) => {
-                let setting = Arc::clone(&self.setting);
-                self.host(node).start(&setting.layout);
+                let config = Arc::clone(&self.config);
+                self.host_mut(node).start(&config.layout);
             }
-            Choice::Disconnect { at, peer } => self.disconnect(at, peer),
+            Choice::Disconnect { node, peer } => self.disconnect(node, peer),
             Choice::Connect(a, b) => self.connect(a, b),
             Choice::Call(client) => self.call(client),
             Choice::Fire(node, timer) => {
-                if !self.is_nothing_else_possible() {
+                if !self.is_blocked() {
                     self.budget.early_timers -= 1;
                 }
-                self.host(node).timers.remove(&timer);
-                self.turn(node, Input::Timer(timer), None);
+                self.host_mut(node).timers.remove(&timer);
+                self.dispatch(node, Input::Timer(timer), None);
             }
         }
-        self.drop_what_nobody_waits_for();
-        for (place, host) in hosts.iter().enumerate() {
-            if !Arc::ptr_eq(host, &self.hosts[place]) {
-                self.touched(place);
+        self.drop_stale_responses();
+        for (index, host) in hosts.iter().enumerate() {
+            if !Arc::ptr_eq(host, &self.hosts[index]) {
+                self.rehash_host(index);
             }
         }
-        if !Arc::ptr_eq(&before, &self.history) {
-            self.history_print = print_of(&self.history);
+        if !Arc::ptr_eq(&old_history, &self.history) {
+            self.history_fingerprint = fingerprint_of(&self.history);
         }
     }
 
-    /// Drops answers to ended requests, as if they had arrived at once, so that states do not differ by
-    /// them. They could at most end a suspicion.
-    fn drop_what_nobody_waits_for(&mut self) {
+    /// Drops responses to finished requests, as if they had arrived immediately, to reduce the state space.
+    /// They could at most clear a suspicion.
+    fn drop_stale_responses(&mut self) {
         let hosts = &self.hosts;
-        self.flights.retain(|flight| {
-            let request = flight.message.request_id().to_bits();
-            !flight.message.is_response() || hosts[flight.to.node].requests.contains_key(&request)
+        self.frames.retain(|frame| {
+            let request = frame.message.request_id().to_bits();
+            !frame.message.is_response() || hosts[frame.to.node].requests.contains_key(&request)
         });
     }
 
-    fn is_nothing_else_possible(&self) -> bool {
-        self.progress().is_empty()
+    fn is_blocked(&self) -> bool {
+        self.fair_choices().is_empty()
     }
 
-    /// Removes a frame from those on their way.
-    fn take(&mut self, print: Print) -> Arc<Flight> {
-        let at = self.flights.binary_search_by_key(&print, |flight| flight.print);
-        self.flights.remove(at.expect("only frames under way are chosen"))
+    /// Removes an in-flight frame.
+    fn take(&mut self, fingerprint: Fingerprint) -> Arc<Frame> {
+        let position = self.frames.binary_search_by_key(&fingerprint, |frame| frame.fingerprint);
+        self.frames.remove(position.expect("only frames under way are chosen"))
     }
 
-    fn deliver(&mut self, print: Print) {
-        let flight = self.take(print);
-        self.note(|| flight.to_string());
-        let from = self.setting.layout.nodes[flight.from.node];
-        let input = Input::Peer { from, message: flight.message.clone() };
-        self.turn(flight.to.node, input, flight.call);
+    fn deliver(&mut self, fingerprint: Fingerprint) {
+        let frame = self.take(fingerprint);
+        self.log(|| frame.to_string());
+        let from = self.config.layout.nodes[frame.from.node];
+        let input = Input::Peer { from, message: frame.message.clone() };
+        self.dispatch(frame.to.node, input, frame.call);
     }
 
-    fn lose(&mut self, print: Print) {
-        let flight = self.take(print);
+    fn lose(&mut self, fingerprint: Fingerprint) {
+        let frame = self.take(fingerprint);
         self.budget.losses -= 1;
-        self.note(|| format!("{flight} is LOST"));
+        self.log(|| format!("{frame} is LOST"));
     }
 
     fn commit(&mut self, node: usize) {
-        let disk = &mut self.host(node).disk;
-        disk.begin_commit();
+        let disk = &mut self.host_mut(node).disk;
+        disk.start_commit();
         disk.commit();
-        if self.setting.scenario.disks == Disks::SayTooEarly {
+        if self.config.scenario.disks == DiskModel::Lying {
             let tickets = self.hosts[node].disk.clone().sync();
-            self.tell_synced(node, tickets.into_values());
+            self.notify_synced(node, tickets.into_values());
         }
     }
 
     fn sync(&mut self, node: usize) {
-        let tickets = self.host(node).disk.sync();
-        self.tell_synced(node, tickets.into_values());
+        let tickets = self.host_mut(node).disk.sync();
+        self.notify_synced(node, tickets.into_values());
     }
 
-    fn tell_synced(
+    fn notify_synced(
         &mut self,
         node: usize,
         tickets: impl Iterator<Item = stator_core::protocol::effect::Ticket>,
     ) {
         for ticket in tickets {
-            self.turn(node, Input::Synced(ticket, Mark::default()), None);
+            self.dispatch(node, Input::Synced(ticket, Mark::default()), None);
         }
     }
 
     fn crash(&mut self, node: usize, survivors: usize) {
         self.budget.crashes -= 1;
         let process = self.hosts[node].process();
-        self.flights.retain(|flight| flight.to != process);
-        for call in self.host(node).die(survivors) {
-            self.conclude(call, Fate::Indeterminate("the node died".to_owned()));
+        self.frames.retain(|frame| frame.to != process);
+        for call in self.host_mut(node).crash(survivors) {
+            self.finish_call(call, CallOutcome::Indeterminate("the node died".to_owned()));
         }
     }
 
-    fn disconnect(&mut self, at: usize, peer: usize) {
-        self.host(at).connected.remove(&peer);
-        let peer = self.setting.layout.nodes[peer];
-        self.turn(at, Input::LinkDown(peer), None);
+    fn disconnect(&mut self, node: usize, peer: usize) {
+        self.host_mut(node).connected.remove(&peer);
+        let peer = self.config.layout.nodes[peer];
+        self.dispatch(node, Input::LinkDown(peer), None);
         // Unreachable until it is connected again. Requests that wait for a connection would only
         // multiply the possible orders.
-        self.turn(at, Input::Unreachable(peer), None);
+        self.dispatch(node, Input::Unreachable(peer), None);
     }
 
     fn connect(&mut self, a: usize, b: usize) {
-        for (at, peer) in [(a, b), (b, a)] {
-            if self.has_lost(at, peer) {
-                self.disconnect(at, peer);
+        for (node, peer) in [(a, b), (b, a)] {
+            if self.has_stale_link(node, peer) {
+                self.disconnect(node, peer);
             }
             let boot = self.hosts[peer].boot;
-            if self.host(at).connected.insert(peer, boot).is_none() {
-                let peer = self.setting.layout.nodes[peer];
-                self.turn(at, Input::LinkUp(peer), None);
+            if self.host_mut(node).connected.insert(peer, boot).is_none() {
+                let peer = self.config.layout.nodes[peer];
+                self.dispatch(node, Input::LinkUp(peer), None);
             }
         }
     }

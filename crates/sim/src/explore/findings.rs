@@ -8,20 +8,20 @@ use super::scenario::Scope;
 use crate::checkers::Violation;
 use crate::faults::name_of;
 
-/// The shortest way to a violation.
+/// The shortest path to a violation.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
     pub violation: Violation,
-    /// The number of choices on the way.
+    /// The number of choices on the path.
     pub choices: usize,
-    /// What happens on the way, one line for each step.
-    pub story: Vec<String>,
+    /// The events on the path, one per line.
+    pub trace: Vec<String>,
 }
 
 impl Counterexample {
-    /// The violation and its story as text.
+    /// Formats the violation and its trace.
     pub fn text(&self, scenario: &str) -> String {
-        let lines: Vec<String> = self.story.iter().map(|line| format!("  {line:.200}\n")).collect();
+        let lines: Vec<String> = self.trace.iter().map(|line| format!("  {line:.200}\n")).collect();
         let Self { violation, choices, .. } = self;
         format!(
             "VIOLATION {violation}\n  in \"{scenario}\", after {choices} choices\n{}",
@@ -34,12 +34,12 @@ impl Counterexample {
 #[derive(Clone, Debug)]
 pub struct Findings {
     pub scenario: String,
-    /// The number of different states.
+    /// The number of distinct states.
     pub states: u64,
-    /// The number of choices carried out, which is how often any state was reached.
+    /// The number of transitions, including those to states already visited.
     pub steps: u64,
-    /// The number of different states at rest. All checkers judged each of them.
-    pub ends: u64,
+    /// The number of distinct quiescent states, each of which was fully checked.
+    pub terminal_states: u64,
     /// Whether every state was visited.
     pub exhausted: bool,
     /// The violation, if there is one.
@@ -48,37 +48,44 @@ pub struct Findings {
 
 impl Findings {
     pub(super) fn new(scenario: &str) -> Self {
-        let (states, steps, ends, exhausted, counterexample) = (0, 0, 0, false, None);
-        Self { scenario: scenario.to_owned(), states, steps, ends, exhausted, counterexample }
+        let (states, steps, terminal_states, exhausted, counterexample) = (0, 0, 0, false, None);
+        Self {
+            scenario: scenario.to_owned(),
+            states,
+            steps,
+            terminal_states,
+            exhausted,
+            counterexample,
+        }
     }
 
     /// The results as a JSON document.
-    pub fn json(&self, took: Duration) -> Value {
-        let found = self.counterexample.iter().map(|found| {
+    pub fn json(&self, elapsed: Duration) -> Value {
+        let violations = self.counterexample.iter().map(|counterexample| {
             json!({
-                "checker": found.violation.checker,
-                "sentence": found.violation.sentence,
-                "choices": found.choices,
-                "story": found.story,
+                "checker": counterexample.violation.checker,
+                "sentence": counterexample.violation.message,
+                "choices": counterexample.choices,
+                "story": counterexample.trace,
             })
         });
         json!({
             "scenario": self.scenario,
             "states": self.states,
             "steps": self.steps,
-            "ends": self.ends,
-            "seconds": took.as_secs_f64(),
+            "ends": self.terminal_states,
+            "seconds": elapsed.as_secs_f64(),
             "exhausted": self.exhausted,
-            "violations": found.collect::<Value>(),
+            "violations": violations.collect::<Value>(),
         })
     }
 
     /// The results in one line of text.
-    pub fn text(&self, took: Duration) -> String {
+    pub fn text(&self, elapsed: Duration) -> String {
         format!(
             "{}: {}",
             self.scenario,
-            sums(self.states, self.steps, self.ends, took, self.verdict())
+            format_totals(self.states, self.steps, self.terminal_states, elapsed, self.verdict())
         )
     }
 
@@ -91,9 +98,17 @@ impl Findings {
     }
 }
 
-fn sums(states: u64, steps: u64, ends: u64, took: Duration, verdict: &str) -> String {
-    let seconds = took.as_secs_f64();
-    format!("{states} states, {steps} steps, {ends} ends checked in {seconds:.1} s: {verdict}")
+fn format_totals(
+    states: u64,
+    steps: u64,
+    terminal_states: u64,
+    elapsed: Duration,
+    verdict: &str,
+) -> String {
+    let seconds = elapsed.as_secs_f64();
+    format!(
+        "{states} states, {steps} steps, {terminal_states} ends checked in {seconds:.1} s: {verdict}"
+    )
 }
 
 /// The totals of all worlds of a scope.
@@ -103,15 +118,15 @@ pub struct Exploration {
     scenarios: u64,
     states: u64,
     steps: u64,
-    ends: u64,
+    terminal_states: u64,
     violations: u64,
     exhausted: bool,
 }
 
 impl Exploration {
     pub const fn new(scope: Scope) -> Self {
-        let (scenarios, states, steps, ends, violations) = (0, 0, 0, 0, 0);
-        Self { scope, scenarios, states, steps, ends, violations, exhausted: true }
+        let (scenarios, states, steps, terminal_states, violations) = (0, 0, 0, 0, 0);
+        Self { scope, scenarios, states, steps, terminal_states, violations, exhausted: true }
     }
 
     /// Adds the results of a world.
@@ -119,7 +134,7 @@ impl Exploration {
         self.scenarios += 1;
         self.states += findings.states;
         self.steps += findings.steps;
-        self.ends += findings.ends;
+        self.terminal_states += findings.terminal_states;
         self.violations += u64::from(findings.counterexample.is_some());
         self.exhausted &= findings.exhausted;
     }
@@ -135,15 +150,15 @@ impl Exploration {
     }
 
     /// The totals as a JSON document.
-    pub fn json(&self, took: Duration) -> Value {
+    pub fn json(&self, elapsed: Duration) -> Value {
         json!({
             "explored": {
                 "scope": name_of(&self.scope),
                 "scenarios": self.scenarios,
                 "states": self.states,
                 "steps": self.steps,
-                "ends": self.ends,
-                "seconds": took.as_secs_f64(),
+                "ends": self.terminal_states,
+                "seconds": elapsed.as_secs_f64(),
                 "violations": self.violations,
                 "exhausted": self.exhausted,
             }
@@ -151,13 +166,14 @@ impl Exploration {
     }
 
     /// The totals in one line of text.
-    pub fn text(&self, took: Duration) -> String {
+    pub fn text(&self, elapsed: Duration) -> String {
         let verdict = match (self.violations, self.exhausted) {
             (0, true) => "exhausted, no violation".to_owned(),
             (0, false) => "stopped at the bound, no violation so far".to_owned(),
-            (found, _) => format!("{found} VIOLATIONS"),
+            (count, _) => format!("{count} VIOLATIONS"),
         };
-        let sums = sums(self.states, self.steps, self.ends, took, &verdict);
-        format!("{} scope, {} scenarios: {sums}", name_of(&self.scope), self.scenarios)
+        let totals =
+            format_totals(self.states, self.steps, self.terminal_states, elapsed, &verdict);
+        format!("{} scope, {} scenarios: {totals}", name_of(&self.scope), self.scenarios)
     }
 }

@@ -27,16 +27,16 @@ pub enum Step {
     /// Reads through this node.
     Get(usize),
     /// Stores a value through this node, without a context.
-    PutBlindly(usize),
+    BlindPut(usize),
     /// Stores a value through this node, with the context of the client's last successful get or put.
-    PutOver(usize),
+    Overwrite(usize),
     /// Deletes, through this node, whatever the coordinator reads.
     Delete(usize),
 }
 
 /// How many faults may happen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Budget {
+pub struct FaultBudget {
     /// Nodes that crash.
     pub crashes: u8,
     /// Frames that are lost.
@@ -45,15 +45,15 @@ pub struct Budget {
     pub early_timers: u8,
 }
 
-/// Whether disks tell the truth about syncs.
+/// Whether disks report syncs truthfully.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Disks {
+pub enum DiskModel {
     /// A sync ends when everything committed before it is durable.
     #[default]
     Honest,
-    /// A sync ends as soon as it begins. Stator is not made for such disks, and the checkers must find
-    /// the violation.
-    SayTooEarly,
+    /// A sync is reported as complete as soon as it starts. Stator doesn't tolerate such disks, so the
+    /// checkers must find a violation.
+    Lying,
 }
 
 /// One small world: three nodes, one key.
@@ -66,12 +66,12 @@ pub struct Scenario {
     /// The quorum of every call.
     pub quorum: QuorumOptions,
     /// The faults that may happen.
-    pub budget: Budget,
-    pub disks: Disks,
+    pub budget: FaultBudget,
+    pub disks: DiskModel,
 }
 
-const CRASH: Budget = Budget { crashes: 1, losses: 0, early_timers: 0 };
-const LOSS: Budget = Budget { crashes: 0, losses: 1, early_timers: 0 };
+const CRASH: FaultBudget = FaultBudget { crashes: 1, losses: 0, early_timers: 0 };
+const LOSS: FaultBudget = FaultBudget { crashes: 0, losses: 1, early_timers: 0 };
 
 /// Strict quorums with `r` + `dw` > 3, so that the checkers know what each read must see.
 fn strict(r: u8, w: u8) -> QuorumOptions {
@@ -84,15 +84,15 @@ fn strict(r: u8, w: u8) -> QuorumOptions {
 }
 
 fn small() -> Vec<Scenario> {
-    use Step::{Get, PutBlindly, PutOver};
+    use Step::{BlindPut, Get, Overwrite};
     let scripts = [
-        ("two blind puts at two nodes", vec![vec![PutBlindly(0)], vec![PutBlindly(1)]]),
-        ("two blind puts at one node", vec![vec![PutBlindly(0)], vec![PutBlindly(0)]]),
-        ("a blind put, then another at the same node", vec![vec![PutBlindly(0), PutBlindly(0)]]),
-        ("a put over a put, elsewhere", vec![vec![PutBlindly(0), PutOver(1)]]),
+        ("two blind puts at two nodes", vec![vec![BlindPut(0)], vec![BlindPut(1)]]),
+        ("two blind puts at one node", vec![vec![BlindPut(0)], vec![BlindPut(0)]]),
+        ("a blind put, then another at the same node", vec![vec![BlindPut(0), BlindPut(0)]]),
+        ("a put over a put, elsewhere", vec![vec![BlindPut(0), Overwrite(1)]]),
         (
             "a blind put beside a get and a put over it, elsewhere",
-            vec![vec![PutBlindly(0)], vec![Get(1), PutOver(1)]],
+            vec![vec![BlindPut(0)], vec![Get(1), Overwrite(1)]],
         ),
     ];
     let mut scenarios = Vec::new();
@@ -103,7 +103,7 @@ fn small() -> Vec<Scenario> {
                 scripts: scripts.clone(),
                 quorum: strict(2, 2),
                 budget,
-                disks: Disks::Honest,
+                disks: DiskModel::Honest,
             });
         }
     }
@@ -111,30 +111,30 @@ fn small() -> Vec<Scenario> {
 }
 
 fn wide() -> Vec<Scenario> {
-    use Step::{Delete, Get, PutBlindly, PutOver};
-    let both = Budget { crashes: 1, losses: 1, early_timers: 0 };
-    let doubt = Budget { early_timers: 1, ..both };
-    let early = QuorumOptions { dw: Some(Level::One), ..strict(2, 2) };
+    use Step::{BlindPut, Delete, Get, Overwrite};
+    let crash_and_loss = FaultBudget { crashes: 1, losses: 1, early_timers: 0 };
+    let with_timeout = FaultBudget { early_timers: 1, ..crash_and_loss };
+    let early_ack = QuorumOptions { dw: Some(Level::One), ..strict(2, 2) };
     let rows = [
         (
             "three puts at three nodes and a delete",
-            vec![vec![PutBlindly(0), PutOver(1)], vec![PutBlindly(2), Delete(0)]],
-            (strict(2, 2), both),
+            vec![vec![BlindPut(0), Overwrite(1)], vec![BlindPut(2), Delete(0)]],
+            (strict(2, 2), crash_and_loss),
         ),
         (
             "a put, a read and a put over it, beside a put and a delete, in doubt",
-            vec![vec![PutBlindly(0), Get(1), PutOver(0)], vec![PutBlindly(1), Delete(2)]],
-            (strict(2, 2), doubt),
+            vec![vec![BlindPut(0), Get(1), Overwrite(0)], vec![BlindPut(1), Delete(2)]],
+            (strict(2, 2), with_timeout),
         ),
         (
             "puts and a delete one after another, w=3",
-            vec![vec![PutBlindly(0), PutOver(1), Delete(2), PutBlindly(0)]],
-            (strict(1, 3), doubt),
+            vec![vec![BlindPut(0), Overwrite(1), Delete(2), BlindPut(0)]],
+            (strict(1, 3), with_timeout),
         ),
         (
             "puts and a delete one after another, dw=1",
-            vec![vec![PutBlindly(0), PutBlindly(1), Delete(0), PutOver(2)]],
-            (early, both),
+            vec![vec![BlindPut(0), BlindPut(1), Delete(0), Overwrite(2)]],
+            (early_ack, crash_and_loss),
         ),
     ];
     let scenario = |(name, scripts, (quorum, budget)): (&str, _, _)| Scenario {
@@ -142,7 +142,7 @@ fn wide() -> Vec<Scenario> {
         scripts,
         quorum,
         budget,
-        disks: Disks::Honest,
+        disks: DiskModel::Honest,
     };
     rows.into_iter().map(scenario).collect()
 }

@@ -1,10 +1,10 @@
-//! Visits every state of a small world once, depth first, which needs little memory and reaches ends
-//! soon. If that finds a violation, a second search visits the nearest states first, and so finds the
-//! shortest story of a violation.
+//! Visits every state of a small world once. The search is depth-first, which needs little memory and reaches
+//! terminal states early. If it finds a violation, a breadth-first search then finds the shortest
+//! counterexample.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::Print;
+use super::Fingerprint;
 use super::choice::Choice;
 use super::cluster::Cluster;
 use super::findings::{Counterexample, Findings};
@@ -14,38 +14,38 @@ use crate::checkers::Violation;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
     DepthFirst,
-    NearestFirst,
+    BreadthFirst,
 }
 
-/// How a state was first reached. The initial state has none.
+/// The transition by which a state was first reached.
 #[derive(Clone, Copy, Debug)]
-struct Arrival {
+struct Edge {
     /// The index of the previous state.
-    before: usize,
+    parent: usize,
     choice: Choice,
 }
 
-/// The states met so far.
+/// The state of a search.
 struct Search<'a> {
     scenario: &'a Scenario,
     order: Order,
-    met: BTreeSet<Print>,
-    /// In the order in which states were met.
-    arrivals: Vec<Option<Arrival>>,
-    /// States whose choices have not been carried out.
-    open: VecDeque<(usize, Cluster)>,
-    /// Histories that the checkers have judged.
-    judged: BTreeSet<Print>,
+    visited: BTreeSet<Fingerprint>,
+    /// The incoming edge of each state, in discovery order. The initial state has none.
+    edges: Vec<Option<Edge>>,
+    /// States that have not been expanded yet.
+    frontier: VecDeque<(usize, Cluster)>,
+    /// Histories that have already been checked.
+    checked: BTreeSet<Fingerprint>,
     findings: Findings,
 }
 
-/// Explores a world until every state was visited, `max_states` were met, or a violation was found. The
-/// reported violation has the shortest story, unless `max_states` ended the search for that.
+/// Explores a world until all states are visited, `max_states` is reached, or a violation is found. The
+/// counterexample is the shortest one, unless the search for that also reaches `max_states`.
 pub fn explore(scenario: &Scenario, max_states: u64) -> Findings {
     let mut findings = visit(scenario, max_states, Order::DepthFirst);
     if findings.counterexample.is_some() {
-        let nearest = visit(scenario, max_states, Order::NearestFirst);
-        findings.counterexample = nearest.counterexample.or(findings.counterexample);
+        let shortest = visit(scenario, max_states, Order::BreadthFirst);
+        findings.counterexample = shortest.counterexample.or(findings.counterexample);
     }
     findings
 }
@@ -54,25 +54,25 @@ fn visit(scenario: &Scenario, max_states: u64, order: Order) -> Findings {
     let mut search = Search {
         scenario,
         order,
-        met: BTreeSet::new(),
-        arrivals: Vec::new(),
-        open: VecDeque::new(),
-        judged: BTreeSet::new(),
+        visited: BTreeSet::new(),
+        edges: Vec::new(),
+        frontier: VecDeque::new(),
+        checked: BTreeSet::new(),
         findings: Findings::new(&scenario.name),
     };
-    search.meet(None, Cluster::new(scenario));
-    while let Some((place, cluster)) = search.next() {
-        if let Some((violation, found)) = search.judge(&cluster) {
-            search.findings.counterexample = Some(search.tell(place, violation, found));
+    search.enqueue(None, Cluster::new(scenario));
+    while let Some((index, cluster)) = search.next() {
+        if let Some((violation, phase)) = search.check(&cluster) {
+            search.findings.counterexample = Some(search.replay(index, violation, phase));
             return search.findings;
         }
         for choice in cluster.choices() {
             let mut next = cluster.clone();
             next.apply(choice);
             search.findings.steps += 1;
-            search.meet(Some(Arrival { before: place, choice }), next);
+            search.enqueue(Some(Edge { parent: index, choice }), next);
         }
-        if search.findings.states >= max_states && !search.open.is_empty() {
+        if search.findings.states >= max_states && !search.frontier.is_empty() {
             return search.findings;
         }
     }
@@ -83,60 +83,60 @@ fn visit(scenario: &Scenario, max_states: u64, order: Order) -> Findings {
 impl Search<'_> {
     fn next(&mut self) -> Option<(usize, Cluster)> {
         match self.order {
-            Order::DepthFirst => self.open.pop_back(),
-            Order::NearestFirst => self.open.pop_front(),
+            Order::DepthFirst => self.frontier.pop_back(),
+            Order::BreadthFirst => self.frontier.pop_front(),
         }
     }
 
-    fn meet(&mut self, arrival: Option<Arrival>, cluster: Cluster) {
-        if !self.met.insert(cluster.print()) {
+    fn enqueue(&mut self, edge: Option<Edge>, cluster: Cluster) {
+        if !self.visited.insert(cluster.fingerprint()) {
             return;
         }
         self.findings.states += 1;
-        self.open.push_back((self.arrivals.len(), cluster));
-        self.arrivals.push(arrival);
+        self.frontier.push_back((self.edges.len(), cluster));
+        self.edges.push(edge);
     }
 
     /// The first violation in a state, and where it was found.
-    fn judge(&mut self, cluster: &Cluster) -> Option<(Violation, Found)> {
-        if self.judged.insert(cluster.history_print())
+    fn check(&mut self, cluster: &Cluster) -> Option<(Violation, Phase)> {
+        if self.checked.insert(cluster.history_fingerprint())
             && let Some(violation) = cluster.violation()
         {
-            return Some((violation, Found::OnTheWay));
+            return Some((violation, Phase::Calls));
         }
-        if !cluster.is_at_rest() {
+        if !cluster.is_quiescent() {
             return None;
         }
-        self.findings.ends += 1;
+        self.findings.terminal_states += 1;
         let mut end = cluster.clone();
         end.read_all();
-        Some((end.violation()?, Found::AtTheEnd))
+        Some((end.violation()?, Phase::FinalRead))
     }
 
-    /// Repeats the way to a state and records what happens.
-    fn tell(&self, place: usize, violation: Violation, found: Found) -> Counterexample {
+    /// Replays the path to a state with tracing enabled.
+    fn replay(&self, index: usize, violation: Violation, phase: Phase) -> Counterexample {
         let mut choices = Vec::new();
-        let mut at = place;
-        while let Some(Arrival { before, choice }) = self.arrivals[at] {
+        let mut current = index;
+        while let Some(Edge { parent, choice }) = self.edges[current] {
             choices.push(choice);
-            at = before;
+            current = parent;
         }
-        let mut cluster = Cluster::telling(self.scenario);
+        let mut cluster = Cluster::with_trace(self.scenario);
         for &choice in choices.iter().rev() {
             cluster.apply(choice);
         }
-        if let Found::AtTheEnd = found {
+        if let Phase::FinalRead = phase {
             cluster.read_all();
         }
-        Counterexample { violation, choices: choices.len(), story: cluster.into_story() }
+        Counterexample { violation, choices: choices.len(), trace: cluster.into_trace() }
     }
 }
 
 /// Where a violation was found.
 #[derive(Clone, Copy, Debug)]
-enum Found {
+enum Phase {
     /// In the calls so far.
-    OnTheWay,
+    Calls,
     /// By the final read.
-    AtTheEnd,
+    FinalRead,
 }

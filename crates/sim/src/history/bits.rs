@@ -2,9 +2,9 @@
 
 /// A set of small numbers.
 #[derive(Clone, Debug, Default)]
-pub struct Bits(Vec<u64>);
+pub struct BitSet(Vec<u64>);
 
-impl Bits {
+impl BitSet {
     pub fn insert(&mut self, number: usize) {
         let word = number / 64;
         if self.0.len() <= word {
@@ -17,20 +17,20 @@ impl Bits {
         self.0.get(number / 64).is_some_and(|word| word >> (number % 64) & 1 == 1)
     }
 
-    pub fn join(&mut self, other: &Self) {
+    pub fn union_with(&mut self, other: &Self) {
         if self.0.len() < other.0.len() {
             self.0.resize(other.0.len(), 0);
         }
-        for (word, theirs) in self.0.iter_mut().zip(&other.0) {
-            *word |= theirs;
+        for (word, other_word) in self.0.iter_mut().zip(&other.0) {
+            *word |= other_word;
         }
     }
 
     /// The lowest number that is missing in `other`.
     pub fn first_missing_in(&self, other: &Self) -> Option<usize> {
-        self.0.iter().enumerate().find_map(|(place, &word)| {
-            let missing = word & !other.0.get(place).copied().unwrap_or(0);
-            (missing != 0).then(|| place * 64 + missing.trailing_zeros() as usize)
+        self.0.iter().enumerate().find_map(|(index, &word)| {
+            let missing = word & !other.0.get(index).copied().unwrap_or(0);
+            (missing != 0).then(|| index * 64 + missing.trailing_zeros() as usize)
         })
     }
 
@@ -40,13 +40,13 @@ impl Bits {
     }
 }
 
-impl PartialEq for Bits {
+impl PartialEq for BitSet {
     fn eq(&self, other: &Self) -> bool {
         self.first_missing_in(other).is_none() && other.first_missing_in(self).is_none()
     }
 }
 
-impl FromIterator<usize> for Bits {
+impl FromIterator<usize> for BitSet {
     fn from_iter<T: IntoIterator<Item = usize>>(numbers: T) -> Self {
         let mut bits = Self::default();
         numbers.into_iter().for_each(|number| bits.insert(number));
@@ -59,13 +59,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_join_and_say_what_is_missing() {
-        let mut few: Bits = [1, 64].into_iter().collect();
-        let many: Bits = [1, 3, 64, 200].into_iter().collect();
-        assert_eq!(few.first_missing_in(&many), None);
-        assert_eq!(many.first_missing_in(&few), Some(3));
-        few.join(&many);
-        assert!(few == many && few.contains(200) && !few.contains(201));
-        assert_eq!(few.iter().collect::<Vec<_>>(), [1, 3, 64, 200]);
+    fn union_and_difference() {
+        let mut subset: BitSet = [1, 64].into_iter().collect();
+        let superset: BitSet = [1, 3, 64, 200].into_iter().collect();
+        assert_eq!(subset.first_missing_in(&superset), None);
+        assert_eq!(superset.first_missing_in(&subset), Some(3));
+        subset.union_with(&superset);
+        assert!(subset == superset && subset.contains(200) && !subset.contains(201));
+        assert_eq!(subset.iter().collect::<Vec<_>>(), [1, 3, 64, 200]);
     }
 }

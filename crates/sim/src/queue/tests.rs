@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn events_come_by_time_and_then_in_the_order_of_their_announcement() {
+fn events_pop_by_time_then_insertion_order() {
     let mut queue = Queue::new();
     for (at, event) in [(5, "c"), (1, "a"), (5, "d"), (1, "b"), (9, "late")] {
         queue.push(Instant::from_micros(at), event);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use stator_core::time::Instant;
 use stator_redis::Reply;
 
-use super::{Model, is_same};
+use super::{Model, replies_match};
 use crate::clock::true_time;
 
 /// The calls on one key, at most 64.
@@ -20,13 +20,13 @@ pub struct CommandHistory {
 #[derive(Clone, Debug)]
 pub struct CommandCall {
     pub lines: Vec<String>,
-    pub began: Instant,
+    pub started_at: Instant,
     pub completion: Completion,
 }
 
 #[derive(Clone, Debug)]
 pub enum Completion {
-    /// It may take effect at any later time, or never.
+    /// The call may take effect at any later time, or never.
     Unknown,
     Refused,
     Replied {
@@ -36,47 +36,49 @@ pub enum Completion {
 }
 
 impl CommandCall {
-    /// The state after this call, if its replies fit the state before.
+    /// Applies the call to `model`, or returns `None` if the recorded replies don't match.
     fn apply(&self, mut model: Model) -> Option<Model> {
         // Clients stay clear of the moment at which a key expires, so any time during the call would do.
-        let now = true_time(self.began).as_millis().cast_signed();
+        let now = true_time(self.started_at).as_millis().cast_signed();
         let expected: Vec<Reply> = self.lines.iter().map(|line| model.execute(line, now)).collect();
         let Completion::Replied { replies, .. } = &self.completion else { return Some(model) };
-        is_same(&Reply::Array(replies.clone()), &Reply::Array(expected)).then_some(model)
+        replies_match(&Reply::Array(replies.clone()), &Reply::Array(expected)).then_some(model)
     }
 
-    const fn ended(&self) -> Option<Instant> {
+    const fn ended_at(&self) -> Option<Instant> {
         if let Completion::Replied { at, .. } = self.completion { Some(at) } else { None }
     }
 }
 
 impl CommandHistory {
-    /// Describes the history if no order explains it.
+    /// Returns a description of the history if it is not linearizable.
     pub fn check(&self) -> Option<String> {
         let calls: Vec<&CommandCall> = self
             .calls
             .iter()
             .filter(|call| !matches!(call.completion, Completion::Refused))
             .collect();
-        let (mut seen, mut open) = (BTreeSet::new(), vec![(0_u64, Model::default())]);
-        while let Some((done, model)) = open.pop() {
-            let left = || calls.iter().enumerate().filter(|(place, _)| done & 1 << place == 0);
-            let first_end = left().filter_map(|(_, call)| call.ended()).min()?;
-            for (place, call) in left().filter(|(_, call)| call.began <= first_end) {
-                let next = call.apply(model.clone()).map(|model| (done | 1 << place, model));
-                open.extend(next.filter(|next| seen.insert(next.clone())));
+        let (mut visited, mut stack) = (BTreeSet::new(), vec![(0_u64, Model::default())]);
+        while let Some((applied_mask, model)) = stack.pop() {
+            let remaining =
+                || calls.iter().enumerate().filter(|(index, _)| applied_mask & 1 << index == 0);
+            let first_end = remaining().filter_map(|(_, call)| call.ended_at()).min()?;
+            for (index, call) in remaining().filter(|(_, call)| call.started_at <= first_end) {
+                let next =
+                    call.apply(model.clone()).map(|model| (applied_mask | 1 << index, model));
+                stack.extend(next.filter(|next| visited.insert(next.clone())));
             }
         }
-        let show = |call: &&CommandCall| {
-            let (began, lines) = (call.began.as_micros(), call.lines.join("; "));
+        let format_call = |call: &&CommandCall| {
+            let (started_at, lines) = (call.started_at.as_micros(), call.lines.join("; "));
             match &call.completion {
                 Completion::Replied { at, replies } => {
-                    format!("{began}..{} {lines} = {replies:?}", at.as_micros())
+                    format!("{started_at}..{} {lines} = {replies:?}", at.as_micros())
                 }
-                _ => format!("{began}.. {lines} = ?"),
+                _ => format!("{started_at}.. {lines} = ?"),
             }
         };
-        let calls: Vec<String> = calls.iter().map(show).collect();
+        let calls: Vec<String> = calls.iter().map(format_call).collect();
         Some(format!(
             "{}: no order explains the replies (times in µs):\n    {}",
             self.key,
@@ -89,17 +91,21 @@ impl CommandHistory {
 mod tests {
     use super::*;
 
-    fn call(line: &str, began: u64, reply: Option<(u64, i64)>) -> CommandCall {
+    fn call(line: &str, started_at: u64, reply: Option<(u64, i64)>) -> CommandCall {
         let completion = reply.map_or(Completion::Unknown, |(at, reply)| Completion::Replied {
             at: Instant::from_micros(at),
             replies: vec![Reply::Integer(reply)],
         });
-        CommandCall { lines: vec![line.to_owned()], began: Instant::from_micros(began), completion }
+        CommandCall {
+            lines: vec![line.to_owned()],
+            started_at: Instant::from_micros(started_at),
+            completion,
+        }
     }
 
     #[test]
-    fn an_expiry_may_be_missing_only_if_its_command_was_not_acknowledged() {
-        let is_explained = |acknowledged, expiry| {
+    fn expiry_may_be_missing_only_if_unacknowledged() {
+        let is_linearizable = |acknowledged, expiry| {
             let calls = vec![
                 call("HSET k a 1", 0, Some((1, 1))),
                 call("HSET k b 2", 2, Some((5, 1))),
@@ -108,8 +114,8 @@ mod tests {
             ];
             CommandHistory { key: "k".to_owned(), calls }.check().is_none()
         };
-        assert!(is_explained(Some((4, 1)), 9_000_000_000_000));
-        assert!(!is_explained(Some((4, 1)), -1));
-        assert!(is_explained(None, -1) && is_explained(None, 9_000_000_000_000));
+        assert!(is_linearizable(Some((4, 1)), 9_000_000_000_000));
+        assert!(!is_linearizable(Some((4, 1)), -1));
+        assert!(is_linearizable(None, -1) && is_linearizable(None, 9_000_000_000_000));
     }
 }

@@ -1,4 +1,5 @@
-//! A small model of Redis, which shares no code with the real commands. Its arguments are valid, and its scores are whole.
+//! A small reference model of Redis that shares no code with the real commands. It assumes valid arguments
+//! and integer scores.
 
 use std::collections::BTreeMap;
 
@@ -9,30 +10,30 @@ pub struct Model(BTreeMap<String, Entry>);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
-    /// As `TYPE` names it.
+    /// The name that `TYPE` returns.
     kind: &'static str,
-    /// A string is the member without a name.
+    /// A string is stored as one member with an empty name.
     members: Members,
     expires_at: Option<i64>,
 }
 
 type Members = BTreeMap<String, String>;
-/// An error is only its first word.
-type Outcome<T = Reply> = Result<T, &'static str>;
+/// Errors are represented by their prefix, such as `WRONGTYPE`.
+type ModelResult<T = Reply> = Result<T, &'static str>;
 
-/// Whether a real reply is that of the model.
-pub fn is_same(real: &Reply, model: &Reply) -> bool {
+/// Whether a real reply matches the model's.
+pub fn replies_match(real: &Reply, model: &Reply) -> bool {
     match (real, model) {
         (Reply::Error(text), Reply::Error(code)) => text.split(' ').next() == Some(code),
         (Reply::Array(real), Reply::Array(model)) => {
             real.len() == model.len()
-                && real.iter().zip(model).all(|(real, model)| is_same(real, model))
+                && real.iter().zip(model).all(|(real, model)| replies_match(real, model))
         }
         _ => real == model,
     }
 }
 
-fn number(text: &str) -> Outcome<i64> {
+fn parse_int(text: &str) -> ModelResult<i64> {
     text.parse().ok().filter(|number: &i64| number.to_string() == text).ok_or("ERR")
 }
 
@@ -47,22 +48,22 @@ impl Model {
             !entry.members.is_empty() && entry.expires_at.is_none_or(|at| at > now)
         };
         self.0.retain(is_live);
-        let words: Vec<&str> = line.split(' ').collect();
-        let outcome = match words[..] {
+        let args: Vec<&str> = line.split(' ').collect();
+        let result = match args[..] {
             ["PING"] => Ok(Reply::Simple("PONG")),
-            [name, ..] if name.starts_with('H') => self.hash(&words),
-            [name, ..] if name.starts_with('Z') => self.sorted_set(&words),
+            [name, ..] if name.starts_with('H') => self.hash_command(&args),
+            [name, ..] if name.starts_with('Z') => self.sorted_set_command(&args),
             _ => self
-                .string(&words, now)
-                .or_else(|| self.key(&words, now))
-                .unwrap_or_else(|| self.set(&words)),
+                .string_command(&args, now)
+                .or_else(|| self.key_command(&args, now))
+                .unwrap_or_else(|| self.set_command(&args)),
         };
         self.0.retain(is_live);
-        outcome.unwrap_or_else(|code| Reply::Error(code.to_owned()))
+        result.unwrap_or_else(|code| Reply::Error(code.to_owned()))
     }
 
     /// The members of a key, which is created if it is missing. Empty keys are dropped after each command.
-    fn members(&mut self, key: &str, kind: &'static str) -> Outcome<&mut Members> {
+    fn members(&mut self, key: &str, kind: &'static str) -> ModelResult<&mut Members> {
         let entry = self.0.entry(key.to_owned()).or_insert(Entry {
             kind,
             members: Members::new(),
@@ -71,7 +72,7 @@ impl Model {
         if entry.kind == kind { Ok(&mut entry.members) } else { Err("WRONGTYPE") }
     }
 
-    fn text(&mut self, key: &str) -> Outcome<Option<String>> {
+    fn get_string(&mut self, key: &str) -> ModelResult<Option<String>> {
         Ok(self.members(key, "string")?.get("").cloned())
     }
 
@@ -79,15 +80,15 @@ impl Model {
         self.0.insert(key.to_owned(), Entry { kind, members, expires_at });
     }
 
-    fn set_string(&mut self, key: &str, text: &str, options: &[&str], now: i64) -> Outcome {
+    fn set_string(&mut self, key: &str, text: &str, options: &[&str], now: i64) -> ModelResult {
         let (exists, has) = (self.0.contains_key(key), |option| options.contains(&option));
         let expires_at = match options {
-            [.., "PX", millis] => Some(now + number(millis)?),
-            [.., "PXAT", at] => Some(number(at)?),
+            [.., "PX", millis] => Some(now + parse_int(millis)?),
+            [.., "PXAT", at] => Some(parse_int(at)?),
             [.., "KEEPTTL"] => self.0.get(key).and_then(|entry| entry.expires_at),
             _ => None,
         };
-        let old = if has("GET") { Some(bulk(self.text(key)?.as_ref())) } else { None };
+        let old = if has("GET") { Some(bulk(self.get_string(key)?.as_ref())) } else { None };
         let is_set = !has(if exists { "NX" } else { "XX" });
         if is_set {
             self.store(key, "string", [(String::new(), text.to_owned())].into(), expires_at);
@@ -95,30 +96,36 @@ impl Model {
         Ok(old.unwrap_or(if is_set { Reply::OK } else { Reply::Null }))
     }
 
-    fn add(&mut self, key: &str, kind: &'static str, member: &str, by: &str) -> Outcome<i64> {
+    fn add(
+        &mut self,
+        key: &str,
+        kind: &'static str,
+        member: &str,
+        delta: &str,
+    ) -> ModelResult<i64> {
         let members = self.members(key, kind)?;
         let sum = members
             .get(member)
-            .map_or(Ok(0), |old| number(old))?
-            .checked_add(number(by)?)
+            .map_or(Ok(0), |old| parse_int(old))?
+            .checked_add(parse_int(delta)?)
             .ok_or("ERR")?;
         members.insert(member.to_owned(), sum.to_string());
         Ok(sum)
     }
 
-    fn remove(&mut self, key: &str, kind: &'static str, names: &[&str]) -> Outcome {
+    fn remove(&mut self, key: &str, kind: &'static str, names: &[&str]) -> ModelResult {
         let members = self.members(key, kind)?;
         Ok(Reply::count(names.iter().filter_map(|name| members.remove(*name)).count()))
     }
 
-    fn string(&mut self, words: &[&str], now: i64) -> Option<Outcome> {
-        Some(match *words {
-            ["GET", key] => self.text(key).map(|text| bulk(text.as_ref())),
+    fn string_command(&mut self, args: &[&str], now: i64) -> Option<ModelResult> {
+        Some(match *args {
+            ["GET", key] => self.get_string(key).map(|text| bulk(text.as_ref())),
             ["STRLEN", key] => {
-                self.text(key).map(|text| Reply::count(text.map_or(0, |text| text.len())))
+                self.get_string(key).map(|text| Reply::count(text.map_or(0, |text| text.len())))
             }
             ["MGET", ref keys @ ..] => Ok(Reply::Array(
-                keys.iter().map(|key| bulk(self.text(key).ok().flatten().as_ref())).collect(),
+                keys.iter().map(|key| bulk(self.get_string(key).ok().flatten().as_ref())).collect(),
             )),
             ["SET", key, text, ref options @ ..] => self.set_string(key, text, options, now),
             ["MSET", ref pairs @ ..] => pairs
@@ -131,22 +138,22 @@ impl Model {
             ["GETDEL", key] => {
                 self.members(key, "string").map(|members| bulk(members.remove("").as_ref()))
             }
-            ["APPEND", key, more] => self.members(key, "string").map(|members| {
+            ["APPEND", key, suffix] => self.members(key, "string").map(|members| {
                 let text = members.entry(String::new()).or_default();
-                text.push_str(more);
+                text.push_str(suffix);
                 Reply::count(text.len())
             }),
             ["INCR", key] => self.add(key, "string", "", "1").map(Reply::Integer),
-            ["INCRBY", key, by] => self.add(key, "string", "", by).map(Reply::Integer),
+            ["INCRBY", key, delta] => self.add(key, "string", "", delta).map(Reply::Integer),
             _ => return None,
         })
     }
 
-    fn key(&mut self, words: &[&str], now: i64) -> Option<Outcome> {
+    fn key_command(&mut self, args: &[&str], now: i64) -> Option<ModelResult> {
         let expiry = |key: &str, from: i64| {
             self.0.get(key).map_or(-2, |entry| entry.expires_at.map_or(-1, |at| at - from))
         };
-        Some(Ok(match *words {
+        Some(Ok(match *args {
             ["TYPE", key] => Reply::Simple(self.0.get(key).map_or("none", |entry| entry.kind)),
             ["EXISTS", ref keys @ ..] => {
                 Reply::count(keys.iter().filter(|key| self.0.contains_key(**key)).count())
@@ -165,7 +172,7 @@ impl Model {
                 Reply::OK
             }
             [name @ ("PEXPIRE" | "PEXPIREAT"), key, time, ref option @ ..] => {
-                let at = number(time).ok()? + if name == "PEXPIRE" { now } else { 0 };
+                let at = parse_int(time).ok()? + if name == "PEXPIRE" { now } else { 0 };
                 let entry = self.0.get_mut(key).filter(|entry| match option {
                     ["NX"] => entry.expires_at.is_none(),
                     ["XX"] => entry.expires_at.is_some(),
@@ -179,9 +186,9 @@ impl Model {
         }))
     }
 
-    fn hash(&mut self, words: &[&str]) -> Outcome {
-        let fields = self.members(words[1], "hash")?;
-        Ok(match *words {
+    fn hash_command(&mut self, args: &[&str]) -> ModelResult {
+        let fields = self.members(args[1], "hash")?;
+        Ok(match *args {
             ["HSETNX", _, field, _] if fields.contains_key(field) => Reply::Integer(0),
             ["HSET" | "HSETNX", _, ref pairs @ ..] => {
                 let is_new = |pair: &&[&str]| {
@@ -195,37 +202,38 @@ impl Model {
                 fields.iter().map(|(name, text)| (Reply::text(name), Reply::text(text))).collect(),
             ),
             ["HDEL", key, ref names @ ..] => self.remove(key, "hash", names)?,
-            ["HINCRBY", key, field, by] => Reply::Integer(self.add(key, "hash", field, by)?),
-            _ => panic!("the model lacks {words:?}"),
+            ["HINCRBY", key, field, delta] => Reply::Integer(self.add(key, "hash", field, delta)?),
+            _ => panic!("the model lacks {args:?}"),
         })
     }
 
-    fn set(&mut self, words: &[&str]) -> Outcome {
+    fn set_command(&mut self, args: &[&str]) -> ModelResult {
         let names = |members: &Members| Reply::Set(members.keys().map(Reply::text).collect());
-        Ok(match *words {
-            ["SADD", key, ref new @ ..] => {
+        Ok(match *args {
+            ["SADD", key, ref names @ ..] => {
                 let members = self.members(key, "set")?;
                 Reply::count(
-                    new.iter()
+                    names
+                        .iter()
                         .filter(|name| members.insert((**name).to_owned(), String::new()).is_none())
                         .count(),
                 )
             }
-            ["SREM", key, ref gone @ ..] => self.remove(key, "set", gone)?,
+            ["SREM", key, ref names @ ..] => self.remove(key, "set", names)?,
             ["SISMEMBER", key, name] => Reply::flag(self.members(key, "set")?.contains_key(name)),
             ["SCARD", key] => Reply::count(self.members(key, "set")?.len()),
             ["SMEMBERS", key] => names(self.members(key, "set")?),
-            ["SINTER", one, other] => {
-                let (mut one, other) =
-                    (self.members(one, "set")?.clone(), self.members(other, "set")?);
-                one.retain(|name, _| other.contains_key(name));
-                names(&one)
+            ["SINTER", left, right] => {
+                let (mut left, right) =
+                    (self.members(left, "set")?.clone(), self.members(right, "set")?);
+                left.retain(|name, _| right.contains_key(name));
+                names(&left)
             }
-            ["SUNIONSTORE", key, one, other] => {
-                let mut all = self.members(one, "set")?.clone();
-                all.extend(self.members(other, "set")?.clone());
-                let count = Reply::count(all.len());
-                self.store(key, "set", all, None);
+            ["SUNIONSTORE", key, left, right] => {
+                let mut merged = self.members(left, "set")?.clone();
+                merged.extend(self.members(right, "set")?.clone());
+                let count = Reply::count(merged.len());
+                self.store(key, "set", merged, None);
                 count
             }
             ["SMOVE", from, _, _] if !self.0.contains_key(from) => Reply::Integer(0),
@@ -236,23 +244,23 @@ impl Model {
                 self.members(to, "set")?.extend(member);
                 is_moved
             }
-            _ => panic!("the model lacks {words:?}"),
+            _ => panic!("the model lacks {args:?}"),
         })
     }
 
-    fn sorted_set(&mut self, words: &[&str]) -> Outcome {
-        let members = self.members(words[1], "zset")?;
+    fn sorted_set_command(&mut self, args: &[&str]) -> ModelResult {
+        let members = self.members(args[1], "zset")?;
         let score = |text: &String| text.parse::<i32>().unwrap_or_default();
-        Ok(match *words {
+        Ok(match *args {
             ["ZADD", _, ref rest @ ..] => {
                 let (options, pairs) =
-                    rest.split_at(rest.iter().take_while(|word| number(word).is_err()).count());
+                    rest.split_at(rest.iter().take_while(|word| parse_int(word).is_err()).count());
                 let (has, mut count) = (|option| options.contains(&option), 0);
                 for pair in pairs.chunks(2) {
                     let (old, new) = (members.get(pair[1]).map(score), score(&pair[0].to_owned()));
-                    let is_kept =
+                    let keeps_old =
                         |old| has("NX") || has("GT") && new <= old || has("LT") && new >= old;
-                    if !old.map_or(has("XX"), is_kept) {
+                    if !old.map_or(has("XX"), keeps_old) {
                         count += usize::from(old.is_none_or(|old| has("CH") && old != new));
                         members.insert(pair[1].to_owned(), new.to_string());
                     }
@@ -264,18 +272,21 @@ impl Model {
             }
             ["ZCARD", _] => Reply::count(members.len()),
             ["ZRANGE", _, "0", "-1", "WITHSCORES"] => {
-                let mut all: Vec<_> =
+                let mut entries: Vec<_> =
                     members.iter().map(|(name, text)| (score(text), name)).collect();
-                all.sort();
+                entries.sort();
                 Reply::Pairs(
-                    all.into_iter()
+                    entries
+                        .into_iter()
                         .map(|(score, name)| (Reply::text(name), Reply::Score(score.into())))
                         .collect(),
                 )
             }
             ["ZREM", key, ref names @ ..] => self.remove(key, "zset", names)?,
-            ["ZINCRBY", key, by, name] => Reply::Score(self.add(key, "zset", name, by)? as f64),
-            _ => panic!("the model lacks {words:?}"),
+            ["ZINCRBY", key, delta, name] => {
+                Reply::Score(self.add(key, "zset", name, delta)? as f64)
+            }
+            _ => panic!("the model lacks {args:?}"),
         })
     }
 }

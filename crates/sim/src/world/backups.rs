@@ -1,5 +1,4 @@
-//! Backups that are made while clients call and faults strike, one after another. Each reads only what has changed since
-//! the last.
+//! Takes incremental backups, one after another, during the workload and faults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,136 +17,136 @@ use stator_core::time::Instant;
 use stator_core::token::Partition;
 
 use super::World;
-use crate::draw::{Chance, Draw};
 use crate::event::{Event, Process};
-use crate::history::{BackupOf, read_versions};
+use crate::history::{KeyBackup, read_versions};
+use crate::rng::{Chance, Rng};
 
-/// How many copies of a write may be missing, with the usual W of 2.
-const SPARE: usize = 1;
-/// How long an operator rests on average between two backups.
-const REST: Duration = Duration::from_secs(4);
+/// How many copies of a write may be missing, with the default W of 2.
+const MAX_MISSING_COPIES: usize = 1;
+/// The mean delay between backups.
+const BACKUP_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The leaves of a partition in a backup, and how many nodes were missing when it was last compared.
 #[derive(Clone, Debug, Default)]
-struct Kept {
+struct PartitionBackup {
     leaves: BTreeMap<LeafIndex, CopiedLeaf>,
     missing: usize,
 }
 
 #[derive(Debug)]
 pub(super) struct Backups {
-    draw: Draw,
-    kept: BTreeMap<Partition, Kept>,
-    under_way: Option<UnderWay>,
-    /// What a node has just answered.
-    answer: Option<Copied>,
+    rng: Rng,
+    saved: BTreeMap<Partition, PartitionBackup>,
+    active: Option<ActiveBackup>,
+    /// The response to the latest copy request.
+    response: Option<Copied>,
 }
 
 #[derive(Debug)]
-struct UnderWay {
-    began: Instant,
+struct ActiveBackup {
+    started_at: Instant,
     survey: Survey,
-    left: Vec<Partition>,
+    remaining: Vec<Partition>,
     copy: Option<PartitionCopy>,
 }
 
 impl Backups {
-    pub(super) fn new(draw: Draw) -> Self {
-        Self { draw, kept: BTreeMap::new(), under_way: None, answer: None }
+    pub(super) fn new(rng: Rng) -> Self {
+        Self { rng, saved: BTreeMap::new(), active: None, response: None }
     }
 }
 
 impl World {
-    pub(super) fn begin_backups(&mut self) {
+    pub(super) fn start_backups(&mut self) {
         if let Some(backups) = &mut self.backups {
-            let rest = backups.draw.wait(REST);
-            self.after(rest, Event::BackUp);
+            let delay = backups.rng.exponential(BACKUP_INTERVAL);
+            self.schedule(delay, Event::BackupStep);
         }
     }
 
-    /// The answer to a question that this node was just asked.
-    pub(super) fn copied(&mut self, copied: Copied) {
+    /// Stores a node's response to the current copy request.
+    pub(super) fn on_copy_response(&mut self, on_copy_response: Copied) {
         if let Some(backups) = &mut self.backups {
-            backups.answer = Some(copied);
+            backups.response = Some(on_copy_response);
         }
     }
 
-    /// One step of a backup: a look at all nodes, or one question to one of them.
-    pub(super) fn back_up(&mut self) {
+    /// Runs one step of a backup: a survey of all nodes, or one request to a node.
+    pub(super) fn step_backup(&mut self) {
         let Some(mut backups) = self.backups.take() else { return };
         if self.healing {
             return;
         }
-        let began = self.now;
-        let mut under_way = backups.under_way.take().unwrap_or_else(|| UnderWay {
-            began,
+        let started_at = self.now;
+        let mut active = backups.active.take().unwrap_or_else(|| ActiveBackup {
+            started_at,
             survey: Survey::default(),
-            left: self.layout.ring.partitions.all().collect(),
+            remaining: self.layout.ring.partitions.all().collect(),
             copy: None,
         });
-        let mut pause =
-            backups.draw.duration(Duration::from_micros(200), Duration::from_millis(20));
-        if under_way.copy.is_none()
-            && let Some(&partition) = under_way.left.last()
+        let mut delay = backups.rng.duration(Duration::from_micros(200), Duration::from_millis(20));
+        if active.copy.is_none()
+            && let Some(&partition) = active.remaining.last()
         {
             let statuses = self.statuses();
-            under_way.survey.record(&self.reports(&statuses));
-            let has_it = |(_, status): &(&NodeId, &Option<ShardStatus>)| {
+            active.survey.record(&self.reports(&statuses));
+            let has_partition = |(_, status): &(&NodeId, &Option<ShardStatus>)| {
                 status.as_ref().is_some_and(|status| status.partitions.contains_key(&partition))
             };
-            let nodes = statuses.iter().filter(has_it).map(|(node, _)| *node);
-            let own = backups.kept.get(&partition).map(sums).unwrap_or_default();
-            let place = (self.layout.ring.partitions, partition);
-            let survey = Arc::new(under_way.survey.clone());
-            under_way.copy = Some(PartitionCopy::new(place, nodes, survey, SPARE, own));
+            let nodes = statuses.iter().filter(has_partition).map(|(node, _)| *node);
+            let saved_sums = backups.saved.get(&partition).map(sums).unwrap_or_default();
+            let target = (self.layout.ring.partitions, partition);
+            let survey = Arc::new(active.survey.clone());
+            active.copy =
+                Some(PartitionCopy::new(target, nodes, survey, MAX_MISSING_COPIES, saved_sums));
         }
-        if let (Some(copy), Some(&partition)) = (&mut under_way.copy, under_way.left.last()) {
-            let kept = backups.kept.entry(partition).or_default();
+        if let (Some(copy), Some(&partition)) = (&mut active.copy, active.remaining.last()) {
+            let saved = backups.saved.entry(partition).or_default();
             match copy.step() {
                 CopyAction::Store(leaves) => {
-                    kept.leaves.extend(leaves.into_iter().map(|leaf| (leaf.leaf, leaf)));
+                    saved.leaves.extend(leaves.into_iter().map(|leaf| (leaf.leaf, leaf)));
                 }
-                CopyAction::Send(node, asked) => {
-                    let is_lost = backups.draw.happens(Chance::percent(2));
+                CopyAction::Send(node, request) => {
+                    let is_lost = backups.rng.roll(Chance::percent(2));
                     self.backups = Some(backups);
-                    let answer = self.ask_for_copy(node, asked).filter(|_| !is_lost);
-                    copy.on_response(node, answer);
+                    let response = self.request_copy(node, request).filter(|_| !is_lost);
+                    copy.on_response(node, response);
                     backups = self.backups.take().expect("it was put there");
                 }
                 CopyAction::Done => {
                     // A node whose store was lost had a copy, too.
-                    let struck = self.struck.map(|place| self.layout.nodes[place]);
-                    let is_new = struck.is_some_and(|node| !copy.missing().contains(&node));
-                    kept.missing = copy.missing().len() + usize::from(is_new);
-                    under_way.copy = None;
-                    under_way.left.pop();
+                    let lost_node = self.data_loss_node.map(|index| self.layout.nodes[index]);
+                    let is_new = lost_node.is_some_and(|node| !copy.missing().contains(&node));
+                    saved.missing = copy.missing().len() + usize::from(is_new);
+                    active.copy = None;
+                    active.remaining.pop();
                 }
                 CopyAction::Missing(_) => {
-                    under_way.copy = None;
-                    pause = backups.draw.wait(Duration::from_secs(1));
+                    active.copy = None;
+                    delay = backups.rng.exponential(Duration::from_secs(1));
                 }
             }
         }
-        if under_way.left.is_empty() {
-            self.deeds.backups += 1;
-            self.note_backup(under_way.began, &backups.kept);
-            pause = backups.draw.wait(REST);
+        if active.remaining.is_empty() {
+            self.stats.backups += 1;
+            self.record_backup(active.started_at, &backups.saved);
+            delay = backups.rng.exponential(BACKUP_INTERVAL);
         } else {
-            backups.under_way = Some(under_way);
+            backups.active = Some(active);
         }
         self.backups = Some(backups);
-        self.after(pause, Event::BackUp);
+        self.schedule(delay, Event::BackupStep);
     }
 
-    /// What each node reports; none if it can't be asked.
+    /// Returns each node's status, or `None` if it is unresponsive.
     fn statuses(&self) -> BTreeMap<NodeId, Option<ShardStatus>> {
-        let status = |place: usize| {
-            let shards = self.nodes[place].shards.iter().map(Shard::status);
-            let whole = shards.reduce(|mut all, one| {
-                all.merge(one);
-                all
+        let status = |index: usize| {
+            let shards = self.nodes[index].shards.iter().map(Shard::status);
+            let merged = shards.reduce(|mut merged, status| {
+                merged.merge(status);
+                merged
             });
-            (self.layout.nodes[place], whole.filter(|_| self.answers(place)))
+            (self.layout.nodes[index], merged.filter(|_| self.is_responsive(index)))
         };
         (0..self.nodes.len()).map(status).collect()
     }
@@ -157,7 +156,7 @@ impl World {
         statuses: &BTreeMap<NodeId, Option<ShardStatus>>,
     ) -> BTreeMap<NodeId, Option<HintsReport>> {
         let report = |node: NodeId, status: &ShardStatus| {
-            let view = self.nodes[self.layout.place_of(node)].view(&self.layout);
+            let view = self.nodes[self.layout.index_of(node)].view(&self.layout);
             HintsReport {
                 ring: view.ring.map(|ring| ring.version).unwrap_or_default(),
                 owners: status.hints.keys().copied().collect(),
@@ -165,47 +164,49 @@ impl World {
                 is_missing_data: status.partitions.values().any(|replica| !replica.is_readable),
             }
         };
-        let all = statuses.iter();
-        all.map(|(&node, status)| (node, status.as_ref().map(|status| report(node, status))))
+        let entries = statuses.iter();
+        entries
+            .map(|(&node, status)| (node, status.as_ref().map(|status| report(node, status))))
             .collect()
     }
 
-    fn answers(&self, place: usize) -> bool {
-        let node = &self.nodes[place];
+    fn is_responsive(&self, index: usize) -> bool {
+        let node = &self.nodes[index];
         node.is_up() && node.paused_until.is_none_or(|until| until <= self.now)
     }
 
-    fn ask_for_copy(&mut self, node: NodeId, asked: CopyRequest) -> Option<Copied> {
-        let place = self.layout.place_of(node);
-        if !self.answers(place) {
+    fn request_copy(&mut self, node: NodeId, request: CopyRequest) -> Option<Copied> {
+        let index = self.layout.index_of(node);
+        if !self.is_responsive(index) {
             return None;
         }
-        let at = Process { node: place, boot: self.nodes[place].boot };
-        let shard = self.layout.shard_at(place, asked.partition);
-        let input = Input::Query { id: QueryId(0), query: Query::Copy(Box::new(asked)) };
-        self.take_turn(at, shard, input, None);
-        self.backups.as_mut()?.answer.take()
+        let process = Process { node: index, boot: self.nodes[index].boot };
+        let shard = self.layout.shard_at(index, request.partition);
+        let input = Input::Query { id: QueryId(0), query: Query::Copy(Box::new(request)) };
+        self.step_shard(process, shard, input, None);
+        self.backups.as_mut()?.response.take()
     }
 
-    /// Records what a complete backup has of each key.
-    fn note_backup(&mut self, began: Instant, kept: &BTreeMap<Partition, Kept>) {
-        for (place, key) in self.layout.keys.iter().enumerate() {
+    /// Records each key's contents in a completed backup.
+    fn record_backup(&mut self, started_at: Instant, saved: &BTreeMap<Partition, PartitionBackup>) {
+        for (index, key) in self.layout.keys.iter().enumerate() {
             let partitions = self.layout.ring.partitions;
             let partition = partitions.partition_of(key.token());
-            let Some(Kept { leaves, missing }) = kept.get(&partition) else { continue };
+            let Some(PartitionBackup { leaves, missing }) = saved.get(&partition) else { continue };
             let leaf = leaves.get(&LeafIndex::for_token(partitions, key.token()));
-            let found = leaf.and_then(|leaf| leaf.objects.iter().find(|(name, _)| name == key));
-            let state = found.map(|(_, state)| state.decode().expect("nodes send whole states"));
+            let entry = leaf.and_then(|leaf| leaf.objects.iter().find(|(name, _)| name == key));
+            let state = entry.map(|(_, state)| state.decode().expect("nodes send whole states"));
             let state: ObjectState = state.unwrap_or_default();
-            let versions = read_versions(&self.history, place, &state);
-            let backup = BackupOf { began, ended: self.now, missing: *missing, versions };
-            self.history.keys[place].backups.push(backup);
+            let versions = read_versions(&self.history, index, &state);
+            let backup =
+                KeyBackup { started_at, ended_at: self.now, missing_nodes: *missing, versions };
+            self.history.keys[index].backups.push(backup);
         }
     }
 }
 
-fn sums(kept: &Kept) -> Vec<TreeSum> {
+fn sums(saved: &PartitionBackup) -> Vec<TreeSum> {
     let mut sums = vec![TreeSum::default(); LEAVES];
-    kept.leaves.values().for_each(|leaf| sums[usize::from(leaf.leaf.get())] = leaf.sum);
+    saved.leaves.values().for_each(|leaf| sums[usize::from(leaf.leaf.get())] = leaf.sum);
     sums
 }

@@ -1,7 +1,7 @@
 //! Checks the budget of background work (rule 20), for the checker `bounds`.
 //!
-//! The world keeps an account of its own for each shard, from the states that the shard pushes and pulls. It leaves
-//! out what it can't tell from a request's work, so it never has less than the shard's.
+//! The world keeps its own account for each shard, based on the states that the shard pushes and pulls. It
+//! ignores traffic that could belong to a client request, so it never charges more than the shard does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use stator_core::time::{BytesPerSecond, Instant};
 
 use super::World;
 use crate::event::Process;
-use crate::witness::{sent, tokens_written};
+use crate::inspect::{sent_messages, tokens_written};
 
 /// How far ahead of its rate a shard may be after a pause.
 const BURST: Duration = Duration::from_millis(300);
 /// Debt beyond this is forgiven.
 const MAX_DEBT: Duration = Duration::from_secs(10);
-/// How long after the last request a budget may still be cut: for the request to end and be judged, and for the
-/// allowance to double from the floor to the ceiling.
-const RECOVERY: Duration = Duration::from_secs(40);
+/// How long a budget may stay cut after the last request: time for the request to finish and be evaluated,
+/// and for the allowance to double from the floor to the ceiling.
+const MAX_RECOVERY_TIME: Duration = Duration::from_secs(40);
 
 pub(super) type Budgets = BTreeMap<(Process, u8), Account>;
 
@@ -35,22 +35,22 @@ pub(super) struct Account {
 
 impl Account {
     fn spend(&mut self, now: Instant, bytes: usize, rate: BytesPerSecond) {
-        let takes = Duration::from_micros(bytes as u64 * 1_000_000 / rate.get());
-        self.paid_at = self.paid_at.max(now).after(takes).min(now.after(MAX_DEBT));
+        let cost = Duration::from_micros(bytes as u64 * 1_000_000 / rate.get());
+        self.paid_at = self.paid_at.max(now).after(cost).min(now.after(MAX_DEBT));
     }
 }
 
 impl World {
-    pub(super) fn judge_budget(
+    pub(super) fn check_budget(
         &mut self,
-        at: Process,
+        process: Process,
         shard: u8,
         input: &Input,
         effects: &[Effect],
     ) {
-        let (now, ceiling) = (self.now, self.pace.background);
-        let account = self.budgets.entry((at, shard)).or_default();
-        let mut found = None;
+        let (now, ceiling) = (self.now, self.tuning.background);
+        let account = self.budgets.entry((process, shard)).or_default();
+        let mut violation = None;
         if matches!(
             input,
             Input::Client(_) | Input::Peer { message: ShardMessage::ForwardPut { .. }, .. }
@@ -62,7 +62,7 @@ impl World {
                 Effect::Observe(Observation::BudgetCut { allowance }) => {
                     account.is_cut = true;
                     if *allowance < BytesPerSecond::FLOOR {
-                        found = Some("cut its budget below the floor");
+                        violation = Some("cut its budget below the floor");
                     }
                 }
                 Effect::Observe(Observation::BudgetRestored) => account.is_cut = false,
@@ -70,27 +70,30 @@ impl World {
             }
         }
         // Only at the end, since a paused process restores nothing.
-        if self.last && account.is_cut && now > account.last_request.after(RECOVERY) {
+        if self.in_final_reads
+            && account.is_cut
+            && now > account.last_request.after(MAX_RECOVERY_TIME)
+        {
             account.is_cut = false;
-            found = Some("has not restored its budget long after the last request");
+            violation = Some("has not restored its budget long after the last request");
         }
         // Under a higher ceiling the allowance varies, and with it how much debt is forgiven.
         if ceiling <= BytesPerSecond::FLOOR && is_background(input) {
             account.spend(now, pulled_bytes(input, effects), ceiling);
-            for bytes in sent(effects).filter_map(pushed_bytes) {
+            for bytes in sent_messages(effects).filter_map(pushed_bytes) {
                 if account.paid_at > now.after(BURST) {
-                    found = Some("moved states in the background beyond its budget");
+                    violation = Some("moved states in the background beyond its budget");
                 }
                 account.spend(now, bytes, ceiling);
             }
         }
-        if let Some(what) = found {
-            self.amiss(at.node, what);
+        if let Some(message) = violation {
+            self.report_violation(process.node, message);
         }
     }
 }
 
-/// Whether no read repair can result from an input. Those are never refused.
+/// Whether an input can't trigger a read repair, which the budget never refuses.
 const fn is_background(input: &Input) -> bool {
     matches!(
         input,
@@ -99,18 +102,17 @@ const fn is_background(input: &Input) -> bool {
     )
 }
 
-/// The size of the states that a turn receives, unless it stores none: the shard may no longer await the answer.
+/// The size of the states that a step receives, or 0 if it stores none, since the shard may no longer be
+/// waiting for the response.
 fn pulled_bytes(input: &Input, effects: &[Effect]) -> usize {
-    let Input::Peer { message: ShardMessage::ExchangeResponse { response: answer, .. }, .. } =
-        input
-    else {
+    let Input::Peer { message: ShardMessage::ExchangeResponse { response, .. }, .. } = input else {
         return 0;
     };
-    let states = answer.states().iter().filter(|_| tokens_written(effects).next().is_some());
+    let states = response.states().iter().filter(|_| tokens_written(effects).next().is_some());
     states.map(|(_, state)| state.as_bytes().len()).sum()
 }
 
-/// What it costs to send a message, if that needs budget. A pull is paid for when it is answered.
+/// The cost of sending a message, if it needs budget. A pull is charged when its response arrives.
 fn pushed_bytes(message: &ShardMessage) -> Option<usize> {
     match message {
         ShardMessage::Replicate { purpose: Purpose::Repair, state, .. } => {

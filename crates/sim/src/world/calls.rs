@@ -1,4 +1,4 @@
-//! Clients' calls on their way to a node and back.
+//! Delivers client calls to nodes, and responses back to clients.
 
 use std::time::Duration;
 
@@ -12,103 +12,105 @@ use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::time::Deadline;
 
 use super::{Life, World};
-use crate::client::{Action, Held, Intent, from_all};
-use crate::draw::Chance;
+use crate::client::{Action, PlannedCall, SavedContext, read_all_quorum};
 use crate::event::{Event, Process};
-use crate::history::{Asked, Begun, Fate, Reading, Seen, WriteKind, WriteNeeds, read_versions};
-use crate::node::{Node, Stop};
+use crate::history::{
+    CallKind, CallOutcome, CallStart, ReadResult, RequiredAcks, Seen, WriteKind, read_versions,
+};
+use crate::inspect::{covers_write, durable_hint, durable_object, is_collected};
+use crate::node::{Node, StopState};
 use crate::payload::{CallId, payload};
-use crate::witness::{durable_hint, durable_object, is_collected, knows};
+use crate::rng::Chance;
 
-/// How much longer than its timeout a client waits for a healthy node's answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// How long past its timeout a client waits for a healthy node's response.
+const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
 impl World {
-    pub(super) fn think(&mut self, client: usize) {
+    pub(super) fn next_call(&mut self, client: usize) {
         if self.healing {
             return;
         }
-        let mut intent = self.clients[client].next(&self.layout);
+        let mut plan = self.clients[client].next(&self.layout);
         if matches!(self.life, Life::Service | Life::Elastic) {
-            intent.node = self.balanced(intent.node);
+            plan.node = self.load_balance(plan.node);
         }
-        self.call(client, intent);
+        self.start_call(client, plan);
     }
 
-    /// The node that a load balancer in front of the service would use instead of this one: the next
-    /// that accepts connections.
-    fn balanced(&self, wanted: usize) -> usize {
-        let all = (wanted..self.nodes.len()).chain(0..wanted);
-        let takes_calls =
-            |&node: &usize| self.nodes[node].is_up() && self.nodes[node].stop == Stop::NotAsked;
-        all.into_iter().find(takes_calls).unwrap_or(wanted)
+    /// Simulates a load balancer: returns the first node from `preferred` on that accepts connections.
+    fn load_balance(&self, preferred: usize) -> usize {
+        let candidates = (preferred..self.nodes.len()).chain(0..preferred);
+        let accepts_calls =
+            |&node: &usize| self.nodes[node].is_up() && self.nodes[node].stop == StopState::Running;
+        candidates.into_iter().find(accepts_calls).unwrap_or(preferred)
     }
 
     /// The next member of the ring, starting from this node.
-    fn member_from(&self, wanted: usize) -> usize {
-        let mut all = (wanted..self.nodes.len()).chain(0..wanted);
+    fn next_member(&self, preferred: usize) -> usize {
+        let mut candidates = (preferred..self.nodes.len()).chain(0..preferred);
         let is_member =
             |&node: &usize| self.layout.ring.members.contains_key(&self.layout.nodes[node]);
-        all.find(is_member).unwrap_or(wanted)
+        candidates.find(is_member).unwrap_or(preferred)
     }
 
-    fn call(&mut self, client: usize, intent: Intent) -> CallId {
-        let begun = Begun { key: intent.key, client, node: intent.node, at: self.now };
-        let (call, operation) = self.operation(begun, intent.action, intent.quorum);
-        self.note_replicas(call);
-        let to_node = self.draw.duration(Duration::from_micros(50), Duration::from_millis(1));
-        self.after(intent.timeout + PATIENCE, Event::Patience(call));
+    fn start_call(&mut self, client: usize, plan: PlannedCall) -> CallId {
+        let start = CallStart { key: plan.key, client, node: plan.node, at: self.now };
+        let (call, operation) = self.operation(start, plan.action, plan.quorum);
+        self.record_replicas(call);
+        let delay = self.rng.duration(Duration::from_micros(50), Duration::from_millis(1));
+        self.schedule(plan.timeout + RESPONSE_GRACE, Event::ClientTimeout(call));
         // When the call arrives, the node sets the deadline by its own clock.
-        let deadline = Deadline::after(stator_core::time::Instant::default(), intent.timeout);
+        let deadline = Deadline::after(stator_core::time::Instant::default(), plan.timeout);
         let request = ClientRequest { id: ClientRequestId(call.0), operation, deadline };
-        self.after(to_node, Event::Arrive { call, node: begun.node, request: Box::new(request) });
+        self.schedule(delay, Event::Arrive { call, node: start.node, request: Box::new(request) });
         call
     }
 
-    fn note_replicas(&mut self, call: CallId) {
+    fn record_replicas(&mut self, call: CallId) {
         for count in self.replica_counts(self.history.call(call).key).collect::<Vec<_>>() {
-            self.history.exist(call, count);
+            self.history.record_replicas(call, count);
         }
     }
 
     fn operation(
         &mut self,
-        begun: Begun,
+        start: CallStart,
         action: Action,
         quorum: QuorumOptions,
     ) -> (CallId, Operation) {
-        let key = self.layout.keys[begun.key].clone();
-        let properties = self.layout.properties(begun.key);
-        let existing = self.layout.replicas(begun.key);
+        let key = self.layout.keys[start.key].clone();
+        let properties = self.layout.properties(start.key);
+        let replicas = self.layout.replicas(start.key);
         if let Action::Get = action {
             let read =
-                properties.read_quorum(existing, &quorum).expect("clients ask for what can be");
-            let call = self.history.begin_get(begun, (read.r(), read.pr()), read.mode());
+                properties.read_quorum(replicas, &quorum).expect("clients ask for what can be");
+            let call = self.history.start_get(start, (read.r(), read.pr()), read.mode());
             if quorum.r.or(properties.mutable.quorum.r) == Some(Level::Quorum) {
                 self.majority_calls.insert(call);
             }
             return (call, Operation::Get { key, quorum, with_context: true });
         }
         let write =
-            properties.write_quorum(existing, &quorum).expect("clients ask for what can be");
-        let needs = WriteNeeds { w: write.w(), dw: write.dw(), pw: write.pw(), mode: write.mode() };
-        let (kind, held) = match action {
-            Action::Put { len, held } => (WriteKind::Value(len), held),
-            Action::Delete(held) => (WriteKind::Tombstone, Some(held)),
-            Action::Get | Action::DeleteWhatIsRead => (WriteKind::DeleteWhatIsRead, None),
+            properties.write_quorum(replicas, &quorum).expect("clients ask for what can be");
+        let required_acks =
+            RequiredAcks { w: write.w(), dw: write.dw(), pw: write.pw(), mode: write.mode() };
+        let (kind, saved) = match action {
+            Action::Put { len, saved } => (WriteKind::Value(len), saved),
+            Action::Delete(saved) => (WriteKind::Tombstone, Some(saved)),
+            Action::Get | Action::BlindDelete => (WriteKind::BlindDelete, None),
         };
-        let (context, seen) = match held {
-            Some(held) => (Some(held.context), held.seen),
+        let (context, seen) = match saved {
+            Some(saved) => (Some(saved.context), saved.seen),
             None => (None, Seen::default()),
         };
-        let call = self.history.begin_write(begun, kind, needs, &seen);
+        let call = self.history.start_write(start, kind, required_acks, &seen);
         if quorum.w.or(properties.mutable.quorum.w) == Some(Level::Quorum) {
             self.majority_calls.insert(call);
         }
         let value = match kind {
             WriteKind::Value(len) => payload(call, len),
             WriteKind::Tombstone => Content::Tombstone.into(),
-            WriteKind::DeleteWhatIsRead => return (call, Operation::Delete { key, quorum }),
+            WriteKind::BlindDelete => return (call, Operation::Delete { key, quorum }),
         };
         (
             call,
@@ -122,200 +124,207 @@ impl World {
         )
     }
 
-    pub(super) fn arrive(&mut self, call: CallId, node: usize, mut request: ClientRequest) {
-        if !self.nodes[node].is_up() || self.nodes[node].stop != Stop::NotAsked {
-            let why = "the node takes no connections".to_owned();
-            self.conclude(call, Fate::Refused(why));
+    pub(super) fn on_arrive(&mut self, call: CallId, node: usize, mut request: ClientRequest) {
+        if !self.nodes[node].is_up() || self.nodes[node].stop != StopState::Running {
+            let reason = "the node takes no connections".to_owned();
+            self.finish_call(call, CallOutcome::Refused(reason));
             return;
         }
         let timeout = request.deadline.at().since(stator_core::time::Instant::default());
         request.deadline = Deadline::after(self.nodes[node].now(self.now).instant, timeout);
         let key = self.history.call(call).key;
         let shard = self.layout.shard_of(node, &self.layout.keys[key]);
-        let at = self.nodes[node].process();
-        self.nodes[node].open.insert(call);
-        self.note_get(call);
+        let process = self.nodes[node].process();
+        self.nodes[node].pending_calls.insert(call);
+        self.record_get(call);
         let input = stator_core::protocol::effect::Input::Client(request);
-        self.after(Duration::ZERO, Event::turn(at, shard, input));
+        self.schedule(Duration::ZERO, Event::step(process, shard, input));
     }
 
-    pub(super) fn reply(&mut self, at: Process, call: CallId, reply: ClientResult) {
-        if !self.nodes[at.node].open.remove(&call) {
-            self.history.answered_twice.push(call);
+    pub(super) fn reply(&mut self, process: Process, call: CallId, reply: ClientResult) {
+        if !self.nodes[process.node].pending_calls.remove(&call) {
+            self.history.duplicate_responses.push(call);
             return;
         }
-        self.note_replicas(call);
+        self.record_replicas(call);
         if self.majority_calls.remove(&call) {
             self.history.require_majority(call);
         }
-        let existing = self.history.call(call).existing;
-        if let Ok(Response::Put(written)) = &reply {
+        let replicas = self.history.call(call).min_replicas;
+        if let Ok(Response::Put(response)) = &reply {
             self.count_disks(call);
-            if let Some((key, place)) = self.history.write_of(call) {
-                let write = &mut self.history.keys[key].writes[place];
-                write.existing_at_ack = existing;
-                write.answers_at_ack = Some(written.replicas.total());
-                write.primaries_at_ack = Some(written.replicas.primaries);
+            if let Some((key, index)) = self.history.write_of(call) {
+                let write = &mut self.history.keys[key].writes[index];
+                write.replicas_at_ack = replicas;
+                write.responses_at_ack = Some(response.replicas.total());
+                write.primaries_at_ack = Some(response.replicas.primaries);
             }
         }
         match reply {
-            Ok(Response::Get(ref got)) => {
-                self.judge_get(at.node, call, got);
-                if let Asked::Get { r, pr, .. } = self.history.call(call).asked
-                    && (got.replicas.total() < r.min(existing)
-                        || got.replicas.primaries < pr.min(existing))
+            Ok(Response::Get(ref response)) => {
+                self.check_get(process.node, call, response);
+                if let CallKind::Get { r, pr, .. } = self.history.call(call).kind
+                    && (response.replicas.total() < r.min(replicas)
+                        || response.replicas.primaries < pr.min(replicas))
                 {
-                    let (n, of) = (got.replicas.total(), got.replicas.primaries);
-                    let amiss = format!(
-                        "the get #{} was answered by {n} nodes, {of} of them primaries: it needs r={r}, pr={pr}",
+                    let (total, primaries) =
+                        (response.replicas.total(), response.replicas.primaries);
+                    let message = format!(
+                        "the get #{} was answered by {total} nodes, {primaries} of them primaries: it needs r={r}, pr={pr}",
                         call.0
                     );
-                    self.history.amiss.push(amiss);
+                    self.history.violations.push(message);
                 }
             }
-            Err(RequestError::NotEnoughReplicas { .. }) => self.judge_refusal(at.node, call),
-            Err(RequestError::Moving { .. }) => self.judge_moving(at.node, call),
-            Err(RequestError::Indeterminate { .. }) => self.judge_doubt(call),
-            Err(RequestError::DiskReserve) if self.deletes(call) => {
-                let refused = format!("the delete #{} was refused for want of disk", call.0);
-                self.history.amiss.push(refused);
+            Err(RequestError::NotEnoughReplicas { .. }) => self.check_refusal(process.node, call),
+            Err(RequestError::Moving { .. }) => self.check_moving(process.node, call),
+            Err(RequestError::Indeterminate { .. }) => self.check_indeterminate(call),
+            Err(RequestError::DiskReserve) if self.is_delete(call) => {
+                let message = format!("the delete #{} was refused for want of disk", call.0);
+                self.history.violations.push(message);
             }
             _ => {}
         }
-        let back = self.draw.duration(Duration::from_micros(50), Duration::from_millis(1));
-        let slowness = self.nodes[at.node].slowness;
-        self.after(back + slowness, Event::Answer(call, Box::new(reply)));
+        let delay = self.rng.duration(Duration::from_micros(50), Duration::from_millis(1));
+        let send_delay = self.nodes[process.node].send_delay;
+        self.schedule(delay + send_delay, Event::Response(call, Box::new(reply)));
     }
 
-    fn deletes(&self, call: CallId) -> bool {
+    fn is_delete(&self, call: CallId) -> bool {
         let write = self.history.write_of(call);
-        write.is_some_and(|(key, place)| {
-            !matches!(self.history.keys[key].writes[place].kind, WriteKind::Value(_))
+        write.is_some_and(|(key, index)| {
+            !matches!(self.history.keys[key].writes[index].kind, WriteKind::Value(_))
         })
     }
 
-    /// When a write is acknowledged, counts the owners of which any disk has a durable copy.
+    /// When a write is acknowledged, counts the owners for which some disk has a durable copy.
     fn count_disks(&mut self, call: CallId) {
-        let Some((key, place)) = self.history.write_of(call) else { return };
-        let Some(mint) = self.history.keys[key].writes[place].mints.first() else { return };
-        let (minted, owners) = (mint.at, self.owners(key));
+        let Some((key, index)) = self.history.write_of(call) else { return };
+        let Some(mint) = self.history.keys[key].writes[index].mints.first() else { return };
+        let (minted_at, owners) = (mint.at, self.owners(key));
         let history = &self.history.keys[key];
-        let is_collected = is_collected(history, place);
-        let knows = |state| knows(history, place, &state);
+        let is_collected = is_collected(history, index);
+        let covers = |state| covers_write(history, index, &state);
         // An owner's own disk and the disks with a hint for the owner count as one copy, since the hint
         // will be delivered to the owner.
-        let held_for = |&&owner: &&NodeId| {
-            let own = &self.nodes[self.layout.place_of(owner)].disk;
+        let has_copy = |&&owner: &&NodeId| {
+            let owner_disk = &self.nodes[self.layout.index_of(owner)].disk;
             let hint = |node: &Node| durable_hint(&node.disk, &history.name, owner);
             is_collected
-                || durable_object(own, &history.name).is_some_and(knows)
-                || self.nodes.iter().filter_map(hint).any(knows)
+                || durable_object(owner_disk, &history.name).is_some_and(covers)
+                || self.nodes.iter().filter_map(hint).any(covers)
         };
         // Add a copy that existed until a fault destroyed it.
         let destroyed = match self.victims.len() {
-            0 => u8::from(self.struck_at >= minted && self.struck.is_some()),
+            0 => u8::from(self.data_loss_at >= minted_at && self.data_loss_node.is_some()),
             victims => victims as u8,
         };
-        let disks = owners.iter().filter(held_for).count() as u8;
-        self.history.keys[key].writes[place].durable_at_ack = Some(disks + destroyed);
-        self.judge_awaited((key, place), disks);
+        let disks = owners.iter().filter(has_copy).count() as u8;
+        self.history.keys[key].writes[index].durable_at_ack = Some(disks + destroyed);
+        self.check_forgotten_ack((key, index), disks);
     }
 
-    pub(super) fn answer(&mut self, call: CallId, reply: ClientResult) {
-        if self.history.call(call).fate != Fate::Open {
+    pub(super) fn on_response(&mut self, call: CallId, reply: ClientResult) {
+        if self.history.call(call).outcome != CallOutcome::Pending {
             return;
         }
         let client = self.history.call(call).client;
         let key = self.history.call(call).key;
         match reply {
-            Ok(Response::Get(got)) => {
-                let held = self.read(call, &got.state).zip(got.context);
-                let held = held.map(|(seen, context)| Held { context, seen });
-                if !self.last {
-                    self.clients[client].got(key, held);
+            Ok(Response::Get(response)) => {
+                let saved = self.record_read(call, &response.state).zip(response.context);
+                let saved = saved.map(|(seen, context)| SavedContext { context, seen });
+                if !self.in_final_reads {
+                    self.clients[client].on_read(key, saved);
                 }
-                self.conclude(call, Fate::Done);
+                self.finish_call(call, CallOutcome::Done);
             }
             Ok(Response::Put(reply)) => {
-                let Asked::Write(place) = self.history.call(call).asked else { return };
-                let seen = self.history.seen_by_writer(key, place);
-                self.clients[client].wrote(key, Held { context: reply.context, seen });
-                self.conclude(call, Fate::Done);
+                let CallKind::Write(index) = self.history.call(call).kind else { return };
+                let seen = self.history.seen_by_writer(key, index);
+                self.clients[client].on_write(key, SavedContext { context: reply.context, seen });
+                self.finish_call(call, CallOutcome::Done);
             }
             Ok(
                 Response::List(_) | Response::Keys(_) | Response::Changes(_) | Response::Strong(..),
             ) => {
-                self.conclude(call, Fate::Done);
+                self.finish_call(call, CallOutcome::Done);
             }
-            Err(error) => self.conclude(call, Fate::of(&error)),
+            Err(error) => self.finish_call(call, CallOutcome::from_error(&error)),
         }
     }
 
-    /// Records the result of a get. Returns what it showed the client; none if the call is not a get.
-    fn read(&mut self, call: CallId, state: &stator_core::object::ObjectState) -> Option<Seen> {
-        let &crate::history::Call { key, began, asked, .. } = self.history.call(call);
-        let Asked::Get { r, mode, .. } = asked else { return None };
+    /// Records the result of a get and returns the writes that the client observed, or `None` if the call is
+    /// not a get.
+    fn record_read(
+        &mut self,
+        call: CallId,
+        state: &stator_core::object::ObjectState,
+    ) -> Option<Seen> {
+        let &crate::history::Call { key, started_at, kind, .. } = self.history.call(call);
+        let CallKind::Get { r, mode, .. } = kind else { return None };
         let versions = read_versions(&self.history, key, state);
         let vector_len = state.vector().len();
-        let last = self.last;
-        let reading = Reading { call, began, r, mode, last, versions, vector_len };
-        let seen = self.history.keys[key].seen_in(reading.writes());
-        self.history.keys[key].readings.push(reading);
+        let is_final = self.in_final_reads;
+        let read = ReadResult { call, started_at, r, mode, is_final, versions, vector_len };
+        let seen = self.history.keys[key].seen_in(read.writes());
+        self.history.keys[key].reads.push(read);
         Some(seen)
     }
 
-    pub(super) fn connection_lost(&mut self, call: CallId) {
-        self.conclude(call, Fate::Indeterminate("the node died".to_owned()));
+    pub(super) fn on_connection_lost(&mut self, call: CallId) {
+        self.finish_call(call, CallOutcome::Indeterminate("the node died".to_owned()));
     }
 
-    pub(super) fn patience(&mut self, call: CallId) {
-        let asked = self.history.call(call);
-        if asked.fate != Fate::Open {
+    pub(super) fn on_client_timeout(&mut self, call: CallId) {
+        let record = self.history.call(call);
+        if record.outcome != CallOutcome::Pending {
             return;
         }
-        let node = &self.nodes[asked.node];
+        let node = &self.nodes[record.node];
         let healthy = node.is_up()
-            && node.troubled_at < asked.began
+            && node.last_fault_at < record.started_at
             && node.paused_until.is_none()
             && node.hung_until.is_none()
-            && node.slowness.is_zero();
+            && node.send_delay.is_zero();
         if healthy {
             self.history.unanswered.push(call);
         }
-        self.conclude(call, Fate::Indeterminate("no answer came".to_owned()));
+        self.finish_call(call, CallOutcome::Indeterminate("no answer came".to_owned()));
     }
 
     /// Records how a call ended. Its client continues after a pause.
-    fn conclude(&mut self, call: CallId, fate: Fate) {
-        if self.history.call(call).fate != Fate::Open {
+    fn finish_call(&mut self, call: CallId, outcome: CallOutcome) {
+        if self.history.call(call).outcome != CallOutcome::Pending {
             return;
         }
         let client = self.history.call(call).client;
-        let done = fate == Fate::Done;
-        self.history.end(call, self.now, fate);
-        self.due_reads.remove(&call);
-        if self.last {
+        let done = outcome == CallOutcome::Done;
+        self.history.finish_call(call, self.now, outcome);
+        self.expected_reads.remove(&call);
+        if self.in_final_reads {
             return;
         }
         if !done {
-            self.clients[client].failed();
+            self.clients[client].on_failure();
         }
-        let pause = self.clients[client].pause();
-        self.after(pause, Event::Think(client));
+        let delay = self.clients[client].next_delay();
+        self.schedule(delay, Event::NextCall(client));
     }
 
     /// Makes the final reads: every key, from all replicas, through some node.
     pub(super) fn read_all(&mut self) {
-        self.last = true;
-        let quorum = from_all();
+        self.in_final_reads = true;
+        let quorum = read_all_quorum();
         for key in 0..self.layout.keys.len() {
-            let through_any = self.draw.happens(Chance::percent(50));
-            let node = if through_any { self.draw.index(self.nodes.len()) } else { 0 };
-            let node = if self.is_elastic() { self.member_from(node) } else { node };
+            let use_random_node = self.rng.roll(Chance::percent(50));
+            let node = if use_random_node { self.rng.index(self.nodes.len()) } else { 0 };
+            let node = if self.is_elastic() { self.next_member(node) } else { node };
             let timeout = Duration::from_secs(10);
-            let call = self.call(0, Intent { key, node, action: Action::Get, quorum, timeout });
-            self.history.last_reads.push(call);
-            self.run_until(self.now.after(Duration::from_millis(5) + 4 * self.network.distance));
+            let call =
+                self.start_call(0, PlannedCall { key, node, action: Action::Get, quorum, timeout });
+            self.history.final_reads.push(call);
+            self.run_until(self.now.after(Duration::from_millis(5) + 4 * self.network.zone_delay));
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Clients that send real Redis commands through any node. [`crate::redis`] judges their replies.
+//! Clients that send real Redis commands through any node. [`crate::redis`] checks the replies.
 //!
-//! *Rivals* share a strong key, and change its value and its expiry at the same time. Each *owner* has a key of its own in a
-//! database with strict quorums, which must behave as in Redis for as long as all outcomes are known.
+//! *Contenders* share a strong key, and concurrently change its value and expiry. Each *solo client* has its
+//! own key in a database with strict quorums, which must behave like Redis as long as all outcomes are known.
 
 use std::time::Duration;
 
@@ -12,29 +12,32 @@ use stator_redis::{Client, Failure, Reply, Transaction, database};
 use super::World;
 use super::tasks::SimulatedNode;
 use crate::clock::true_time;
-use crate::draw::{Chance, Draw};
 use crate::event::Event;
 use crate::faults::FaultKind;
-use crate::redis::{CommandCall, CommandHistory, Completion, PlainHost, execute, transact, words};
+use crate::redis::{
+    CommandCall, CommandHistory, Completion, PlainHost, execute, split_args, transact,
+};
+use crate::rng::{Chance, Rng};
 
-const STRONG: u8 = database::FIRST_STRONG;
-const STRICT: u8 = 1;
-/// After so many calls, clients turn to a new key. The checker's work grows fast with the calls whose outcome is unknown.
+const STRONG_DB: u8 = database::FIRST_STRONG;
+const STRICT_DB: u8 = 1;
+/// Clients switch to a new key after this many calls, because the checker's cost grows quickly with the
+/// number of indeterminate calls.
 const CALLS_PER_KEY: usize = 16;
-const OWNERS: usize = 4;
-/// Later than any wrong clock.
-const FAR: Duration = Duration::from_hours(10 * 365 * 24);
-/// How long an owner's key lives when it is to expire.
-const LIFETIME: Duration = Duration::from_millis(300);
+const SOLO_CLIENTS: usize = 4;
+/// Long enough not to expire under any wrong clock.
+const LONG_TTL: Duration = Duration::from_hours(10 * 365 * 24);
+/// The TTL of a solo client's key that is meant to expire.
+const SHORT_TTL: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
 pub(super) struct CommandClients {
-    draw: Draw,
-    /// The owners, and then the rivals.
+    rng: Rng,
+    /// The number of clients: first the solo clients, then the contenders.
     count: usize,
-    think: Duration,
-    /// The place in the history of each owner's key, and last of the rivals' key.
-    keys: [Option<usize>; OWNERS + 1],
+    think_time: Duration,
+    /// The history index of each solo client's key, followed by that of the contenders' key.
+    keys: [Option<usize>; SOLO_CLIENTS + 1],
 }
 
 #[derive(Clone, Debug)]
@@ -45,28 +48,32 @@ enum Invocation {
     Watched {
         read: String,
         write: String,
-        pause: Duration,
+        delay: Duration,
     },
 }
 
 impl CommandClients {
-    pub(super) fn new(are_there: bool, mut draw: Draw) -> Self {
-        let count = if are_there { OWNERS + draw.between(2, 5) as usize } else { 0 };
-        let think = Duration::from_millis(*draw.pick(&[30, 100, 300]));
-        Self { draw, count, think, keys: Default::default() }
+    pub(super) fn new(is_enabled: bool, mut rng: Rng) -> Self {
+        let count = if is_enabled { SOLO_CLIENTS + rng.between(2, 5) as usize } else { 0 };
+        let think_time = Duration::from_millis(*rng.pick(&[30, 100, 300]));
+        Self { rng, count, think_time, keys: Default::default() }
     }
 
-    pub(super) const fn are_there(&self) -> bool {
+    pub(super) const fn is_enabled(&self) -> bool {
         self.count > 0
     }
 
-    /// A key with an even `place` is a string, and the others are hashes.
-    fn of_rival(&mut self, key: &str, place: usize, now: Instant) -> Invocation {
-        let draw = &mut self.draw;
-        let (unique, far) = (draw.below(1_000_000), true_time(now).after(FAR).as_millis());
-        let (writes, read) = if place.is_multiple_of(2) {
-            let options =
-                draw.pick(&["", " KEEPTTL", " NX", &format!(" PXAT {far}")]).to_owned().to_owned();
+    /// Generates a contender's next invocation. Keys with an even `index` are strings, and the others are
+    /// hashes.
+    fn next_contended(&mut self, key: &str, index: usize, now: Instant) -> Invocation {
+        let rng = &mut self.rng;
+        let (unique, expires_at) =
+            (rng.below(1_000_000), true_time(now).after(LONG_TTL).as_millis());
+        let (writes, read) = if index.is_multiple_of(2) {
+            let options = rng
+                .pick(&["", " KEEPTTL", " NX", &format!(" PXAT {expires_at}")])
+                .to_owned()
+                .to_owned();
             let writes = [
                 format!("SET {key} {unique}{options}"),
                 format!("APPEND {key} 7"),
@@ -75,7 +82,7 @@ impl CommandClients {
             ];
             (writes, format!("GET {key}"))
         } else {
-            let field = draw.below(2);
+            let field = rng.below(2);
             let writes = [
                 format!("HSET {key} {field} {unique}"),
                 format!("HSET {key} {field} {unique}"),
@@ -84,34 +91,36 @@ impl CommandClients {
             ];
             (writes, format!("HGETALL {key}"))
         };
-        let (write, expiry) = (draw.pick(&writes).clone(), format!("PEXPIRETIME {key}"));
-        let renew = if draw.happens(Chance::percent(70)) {
-            format!("PEXPIREAT {key} {far}")
+        let (write, expiry) = (rng.pick(&writes).clone(), format!("PEXPIRETIME {key}"));
+        let renew = if rng.roll(Chance::percent(70)) {
+            format!("PEXPIREAT {key} {expires_at}")
         } else {
             format!("PERSIST {key}")
         };
-        match draw.below(12) {
+        match rng.below(12) {
             0..4 => Invocation::Command(write),
             4..6 => Invocation::Command(renew),
-            6 => Invocation::Command(draw.pick(&[read, expiry, format!("DEL {key}")]).clone()),
+            6 => Invocation::Command(rng.pick(&[read, expiry, format!("DEL {key}")]).clone()),
             7 | 8 => Invocation::Transaction(vec![read, expiry]),
             9 => Invocation::Transaction(vec![write, renew]),
             _ => Invocation::Watched {
-                read: draw.pick(&[read, expiry]).clone(),
+                read: rng.pick(&[read, expiry]).clone(),
                 write,
-                pause: draw.wait(self.think),
+                delay: rng.exponential(self.think_time),
             },
         }
     }
 
-    /// Stamps and expiries depend on clocks, so where those differ, an owner only counts.
-    fn of_owner(&mut self, key: &str, clocks_differ: bool, now: Instant) -> String {
-        let (number, soon) = (self.draw.between(1, 99), true_time(now).after(LIFETIME).as_millis());
-        match self.draw.below(if clocks_differ { 6 } else { 14 }) {
+    /// Generates a solo client's next command. If clocks differ it only increments and reads, since stamps
+    /// and expiries depend on them.
+    fn next_solo(&mut self, key: &str, clocks_differ: bool, now: Instant) -> String {
+        let (number, expires_at) =
+            (self.rng.between(1, 99), true_time(now).after(SHORT_TTL).as_millis());
+        match self.rng.below(if clocks_differ { 6 } else { 14 }) {
             0..4 => format!("INCRBY {key} {number}"),
             4 | 5 => format!("GET {key}"),
-            6..9 => format!("PEXPIREAT {key} {soon}"),
-            9 => format!("SET {key} {}", self.draw.pick(&["text", "100"])),
+            6..9 => format!("PEXPIREAT {key} {expires_at}"),
+            9 => format!("SET {key} {}", self.rng.pick(&["text", "100"])),
             10 => format!("DEL {key}"),
             11 => format!("HINCRBY {key} field {number}"),
             12 => format!("HGETALL {key}"),
@@ -140,41 +149,43 @@ impl Invocation {
         let (db, host, mut transaction) = (node.db(), PlainHost::default(), Transaction::default());
         let client = Client { db: &db, host: &host, database };
         let (mut replies, lines) = match self {
-            Self::Command(line) => return Ok(Some(vec![execute(client, &words(&line)).await?])),
+            Self::Command(line) => {
+                return Ok(Some(vec![execute(client, &split_args(&line)).await?]));
+            }
             Self::Transaction(lines) => (Vec::new(), lines),
-            Self::Watched { read, write, pause } => {
-                transaction.watch(database, &words(&key))?.run(client).await?;
-                node.sleep(pause).await;
-                let reply = execute(client, &words(&read)).await?;
-                node.sleep(pause).await;
+            Self::Watched { read, write, delay } => {
+                transaction.watch(database, &split_args(&key))?.run(client).await?;
+                node.sleep(delay).await;
+                let reply = execute(client, &split_args(&read)).await?;
+                node.sleep(delay).await;
                 (vec![reply], vec![write])
             }
         };
-        let Reply::Array(more) = transact(client, &mut transaction, &lines).await? else {
+        let Reply::Array(exec_replies) = transact(client, &mut transaction, &lines).await? else {
             return Ok(None);
         };
-        replies.extend(more);
+        replies.extend(exec_replies);
         Ok(Some(replies))
     }
 }
 
 impl World {
-    pub(super) fn begin_commands(&mut self) {
+    pub(super) fn start_commands(&mut self) {
         for client in 0..self.commands.count {
-            let pause = self.commands.draw.wait(self.commands.think);
-            self.after(pause, Event::CommandThink(client));
+            let delay = self.commands.rng.exponential(self.commands.think_time);
+            self.schedule(delay, Event::NextCommand(client));
         }
     }
 
-    /// A client sends its next command.
-    pub(super) fn command_think(&mut self, client: usize) {
+    /// Sends a client's next command.
+    pub(super) fn next_command(&mut self, client: usize) {
         if self.healing {
             return;
         }
         let histories = &mut self.history.commands;
-        let current = &mut self.commands.keys[client.min(OWNERS)];
-        let place = current
-            .filter(|&place| histories[place].calls.len() < CALLS_PER_KEY)
+        let current = &mut self.commands.keys[client.min(SOLO_CLIENTS)];
+        let index = current
+            .filter(|&index| histories[index].calls.len() < CALLS_PER_KEY)
             .unwrap_or_else(|| {
                 histories.push(CommandHistory {
                     key: format!("command-{}", histories.len()),
@@ -182,26 +193,26 @@ impl World {
                 });
                 histories.len() - 1
             });
-        *current = Some(place);
-        let key = histories[place].key.clone();
-        let (database, invocation) = if client < OWNERS {
+        *current = Some(index);
+        let key = histories[index].key.clone();
+        let (database, invocation) = if client < SOLO_CLIENTS {
             let clock_faults = [FaultKind::ClockJump, FaultKind::ClockSkew, FaultKind::WrongClock];
-            let clocks_differ = clock_faults.into_iter().any(|fault| self.faults.is_on(fault));
-            (STRICT, Invocation::Command(self.commands.of_owner(&key, clocks_differ, self.now)))
+            let clocks_differ = clock_faults.into_iter().any(|fault| self.faults.is_enabled(fault));
+            (STRICT_DB, Invocation::Command(self.commands.next_solo(&key, clocks_differ, self.now)))
         } else {
-            (STRONG, self.commands.of_rival(&key, place, self.now))
+            (STRONG_DB, self.commands.next_contended(&key, index, self.now))
         };
-        let calls = &mut histories[place].calls;
+        let calls = &mut histories[index].calls;
         calls.push(CommandCall {
             lines: invocation.lines(),
-            began: self.now,
+            started_at: self.now,
             completion: Completion::Unknown,
         });
         let call = calls.len() - 1;
-        self.deeds.commands += 1;
-        let wanted = self.commands.draw.index(self.nodes.len());
+        self.stats.commands += 1;
+        let preferred = self.commands.rng.index(self.nodes.len());
         self.spawn(
-            self.node_for_task(wanted),
+            self.node_for_task(preferred),
             |node| invocation.run(node, database, key),
             move |world, outcome| {
                 let completion = match outcome {
@@ -212,28 +223,28 @@ impl World {
                         Completion::Replied { at: world.now, replies: vec![failure.into_reply()] }
                     }
                 };
-                world.command_ended(client, place, call, completion);
+                world.finish_command(client, index, call, completion);
             },
         );
     }
 
-    fn command_ended(&mut self, client: usize, place: usize, call: usize, completion: Completion) {
-        let mut pause = self.commands.draw.wait(self.commands.think);
-        let call = &mut self.history.commands[place].calls[call];
-        if client < OWNERS {
-            // Without a majority's decision, a write with an unknown outcome may come and go.
+    fn finish_command(&mut self, client: usize, index: usize, call: usize, completion: Completion) {
+        let mut delay = self.commands.rng.exponential(self.commands.think_time);
+        let call = &mut self.history.commands[index].calls[call];
+        if client < SOLO_CLIENTS {
+            // Without consensus, an indeterminate write may appear and disappear, so switch keys.
             if matches!(completion, Completion::Unknown) {
                 self.commands.keys[client] = None;
             }
-            // Stamps have milliseconds.
-            pause += if call.lines[0].starts_with("PEXPIREAT") {
-                2 * LIFETIME
+            // Wait out the expiry, or else the millisecond resolution of stamps.
+            delay += if call.lines[0].starts_with("PEXPIREAT") {
+                2 * SHORT_TTL
             } else {
                 Duration::from_millis(2)
             };
         }
-        self.deeds.commands_replied += u64::from(matches!(completion, Completion::Replied { .. }));
+        self.stats.commands_replied += u64::from(matches!(completion, Completion::Replied { .. }));
         call.completion = completion;
-        self.after(pause, Event::CommandThink(client));
+        self.schedule(delay, Event::NextCommand(client));
     }
 }

@@ -14,16 +14,16 @@ use stator_core::protocol::request::{ClientRequest, ClientRequestId, ClientResul
 use stator_core::time::{Deadline, Instant};
 
 use super::World;
-use crate::draw::{Chance, Draw};
-use crate::event::{Event, Process, Short};
-use crate::node::{CHANGE_RETENTION, Stop};
-use crate::witness::durable_object;
+use crate::event::{DisplayKey, Event, Process};
+use crate::inspect::durable_object;
+use crate::node::{CHANGE_RETENTION, StopState};
+use crate::rng::{Chance, Rng};
 
-/// The ids of the consumers' requests begin here, above those of all other clients.
-pub(super) const FIRST: u64 = 1 << 63;
+/// The first request id of consumers, above those of all other clients.
+pub(super) const FIRST_REQUEST_ID: u64 = 1 << 63;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long consumers may take to catch up once the replicas agree.
-const CATCHING_UP: Duration = Duration::from_mins(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(3);
 
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
@@ -33,39 +33,39 @@ pub(super) struct Consumers {
 
 #[derive(Debug)]
 struct Consumer {
-    draw: Draw,
+    rng: Rng,
     watched: FeedSpec,
-    /// What outlives a kill.
+    /// The copy and the saved position survive a kill.
     copy: BTreeMap<ObjectKey, Vec<Content>>,
-    saved: Option<Bytes>,
-    /// How long it lives on average.
+    saved_position: Option<Bytes>,
+    /// The mean time until the consumer is killed.
     lifetime: Duration,
     connection: Option<Connection>,
 }
 
 #[derive(Debug)]
 struct Connection {
-    to: Process,
+    process: Process,
     reader: Reader,
     killed_at: Instant,
-    open: BTreeMap<u64, OperationTag>,
+    pending: BTreeMap<u64, OperationTag>,
     is_caught_up: bool,
 }
 
 impl Consumers {
     /// Consumers of the buckets of these keys. Some watch only a prefix of their key.
-    pub(super) fn of(keys: &[&ObjectKey], draw: &Draw) -> Self {
+    pub(super) fn for_keys(keys: &[&ObjectKey], rng: &Rng) -> Self {
         let consumer = |(number, key): (usize, &&ObjectKey)| {
-            let mut draw = draw.child(&format!("consumer {number}"));
+            let mut rng = rng.child(&format!("consumer {number}"));
             let name = key.key().as_bytes();
-            let prefix = name.slice(..name.len().min(*draw.pick(&[0, 0, 0, 5])));
+            let prefix = name.slice(..name.len().min(*rng.pick(&[0, 0, 0, 5])));
             Consumer {
                 watched: FeedSpec { bucket: key.bucket().clone(), prefix, may_resume: true },
                 copy: BTreeMap::new(),
-                saved: None,
-                lifetime: Duration::from_secs(*draw.pick(&[2, 10, 60])),
+                saved_position: None,
+                lifetime: Duration::from_secs(*rng.pick(&[2, 10, 60])),
                 connection: None,
-                draw,
+                rng,
             }
         };
         Self { all: keys.iter().enumerate().map(consumer).collect(), requests: 0 }
@@ -78,57 +78,61 @@ fn values(state: &ObjectState) -> Vec<Content> {
 }
 
 impl World {
-    pub(super) fn begin_consumers(&mut self) {
+    pub(super) fn start_consumers(&mut self) {
         for number in 0..self.consumers.all.len() {
-            let pause = self.consumers.all[number].draw.wait(Duration::from_secs(15));
-            self.after(pause, Event::Consume(number));
+            let delay = self.consumers.all[number].rng.exponential(Duration::from_secs(15));
+            self.schedule(delay, Event::Consume(number));
         }
     }
 
     pub(super) fn consume(&mut self, number: usize) {
-        // Polls would be most of the events while a run waits for typed rows to be tidied.
+        // Poll slowly while the run waits for typed rows to be compacted, or polls would dominate the events.
         let mean_millis = if self.healing && self.has_typed_objects() { 3_000 } else { 150 };
         let Some(consumer) = self.consumers.all.get_mut(number) else { return };
-        let mut pause = consumer.draw.wait(Duration::from_millis(mean_millis));
-        match consumer.connection.as_ref().map(|it| (it.to, it.killed_at)) {
+        let mut delay = consumer.rng.exponential(Duration::from_millis(mean_millis));
+        match consumer
+            .connection
+            .as_ref()
+            .map(|connection| (connection.process, connection.killed_at))
+        {
             Some((_, killed_at)) if killed_at <= self.now && !self.healing => {
                 consumer.connection = None;
-                pause = consumer.draw.heavy(Duration::from_secs(1), 2 * CHANGE_RETENTION);
-                self.deeds.consumers_killed += 1;
+                delay = consumer.rng.pareto(Duration::from_secs(1), 2 * CHANGE_RETENTION);
+                self.stats.consumers_killed += 1;
             }
-            Some((to, _)) if self.is_current(to) => self.step_consumer(number),
+            Some((process, _)) if self.is_current(process) => self.step_consumer(number),
             _ => self.connect_consumer(number),
         }
-        self.after(pause, Event::Consume(number));
+        self.schedule(delay, Event::Consume(number));
     }
 
     fn connect_consumer(&mut self, number: usize) {
         let consumer = &mut self.consumers.all[number];
         consumer.connection = None;
-        let node = consumer.draw.pick(&self.nodes);
-        if !node.is_up() || node.stop != Stop::NotAsked {
+        let node = consumer.rng.pick(&self.nodes);
+        if !node.is_up() || node.stop != StopState::Running {
             return;
         }
         let Some(ring) = node.view(&self.layout).ring_as_member().cloned() else { return };
-        let since = consumer.saved.as_ref().map_or(FeedStart::Beginning, |saved| {
+        let since = consumer.saved_position.as_ref().map_or(FeedStart::Beginning, |saved| {
             let position = Position::decode(saved, ring.cluster, &consumer.watched);
             FeedStart::Position(position.expect("a reader has encoded it"))
         });
         consumer.connection = Some(Connection {
-            to: node.process(),
+            process: node.process(),
             reader: Reader::new(consumer.watched.clone(), since, &ring, node.now(self.now)),
-            killed_at: self.now.after(consumer.draw.wait(consumer.lifetime)),
-            open: BTreeMap::new(),
+            killed_at: self.now.after(consumer.rng.exponential(consumer.lifetime)),
+            pending: BTreeMap::new(),
             is_caught_up: false,
         });
     }
 
-    pub(super) fn consumer_reply(&mut self, request: u64, reply: ClientResult) {
+    pub(super) fn on_consumer_response(&mut self, request: u64, reply: ClientResult) {
         for number in 0..self.consumers.all.len() {
             let Some(connection) = &mut self.consumers.all[number].connection else { continue };
-            let Some(asked) = connection.open.remove(&request) else { continue };
-            let now = self.nodes[connection.to.node].now(self.now).instant;
-            connection.reader.on_response(now, asked, reply);
+            let Some(pending) = connection.pending.remove(&request) else { continue };
+            let now = self.nodes[connection.process.node].now(self.now).instant;
+            connection.reader.on_response(now, pending, reply);
             return self.step_consumer(number);
         }
     }
@@ -136,61 +140,63 @@ impl World {
     fn step_consumer(&mut self, number: usize) {
         let consumer = &mut self.consumers.all[number];
         let Some(mut connection) = consumer.connection.take() else { return };
-        let node = &self.nodes[connection.to.node];
+        let node = &self.nodes[connection.process.node];
         let view = node.view(&self.layout);
         let Some(ring) = view.ring_as_member() else { return };
         let now = node.now(self.now).instant;
-        let asks = match connection
+        let requests = match connection
             .reader
             .check_generation(&view.lifecycles)
             .and_then(|()| connection.reader.step(now, ring))
         {
-            Ok(asks) => asks,
+            Ok(requests) => requests,
             Err(FeedError::Expired) => {
-                (consumer.copy, consumer.saved) = (BTreeMap::new(), None);
-                return self.deeds.positions_expired += 1;
+                (consumer.copy, consumer.saved_position) = (BTreeMap::new(), None);
+                return self.stats.positions_expired += 1;
             }
             Err(_) => return,
         };
         while let Some(event) = connection.reader.next_event() {
-            if !self.healing && consumer.draw.happens(Chance::percent(1)) {
-                return self.deeds.consumers_killed += 1;
+            if !self.healing && consumer.rng.roll(Chance::percent(1)) {
+                return self.stats.consumers_killed += 1;
             }
             match event {
                 FeedEvent::Changed(key, reply) | FeedEvent::Members(key, reply, _) => {
-                    self.deeds.changes_consumed += 1;
+                    self.stats.changes_consumed += 1;
                     consumer.copy.insert(key, values(&reply.state));
                 }
                 FeedEvent::Position { position, is_caught_up, unreachable } => {
                     connection.is_caught_up = is_caught_up && unreachable.is_empty();
-                    consumer.saved = Some(position.encode(ring.cluster, &consumer.watched));
+                    consumer.saved_position =
+                        Some(position.encode(ring.cluster, &consumer.watched));
                 }
             }
         }
-        for (ask, operation) in asks {
+        for (pending, operation) in requests {
             let partition = match &operation {
                 Operation::Get { key, .. } => ring.partition_of(key.token()),
-                Operation::List(asked) => asked.partition,
-                Operation::Changes(asked) => asked.partition(),
+                Operation::List(request) => request.partition,
+                Operation::Changes(request) => request.partition(),
                 _ => unreachable!("a reader only reads"),
             };
             self.consumers.requests += 1;
-            let id = ClientRequestId(FIRST + self.consumers.requests);
-            connection.open.insert(id.0, ask);
+            let id = ClientRequestId(FIRST_REQUEST_ID + self.consumers.requests);
+            connection.pending.insert(id.0, pending);
             let request = ClientRequest { id, operation, deadline: Deadline::after(now, TIMEOUT) };
             let shard = node.shard_of(&self.layout, partition);
-            let delay = consumer.draw.duration(Duration::ZERO, Duration::from_millis(2));
-            let turn = Event::turn(connection.to, shard, Input::Client(request));
-            self.queue.push(self.now.after(delay), turn);
+            let delay = consumer.rng.duration(Duration::ZERO, Duration::from_millis(2));
+            let event = Event::step(connection.process, shard, Input::Client(request));
+            self.queue.push(self.now.after(delay), event);
         }
         consumer.connection = Some(connection);
     }
 
-    /// Lets each consumer continue once more until it has caught up, compares its copy with the disks, and ends it.
-    pub(super) fn judge_consumers(&mut self) {
+    /// Reconnects each consumer, lets it catch up, compares its copy with the disks, and stops it.
+    pub(super) fn check_consumers(&mut self) {
         self.consumers.all.iter_mut().for_each(|consumer| consumer.connection = None);
-        let is_behind = |it: &Consumer| !it.connection.as_ref().is_some_and(|it| it.is_caught_up);
-        let end = self.now.after(CATCHING_UP);
+        let is_behind =
+            |item: &Consumer| !item.connection.as_ref().is_some_and(|item| item.is_caught_up);
+        let end = self.now.after(CATCH_UP_TIMEOUT);
         while self.now < end && self.consumers.all.iter().any(is_behind) {
             self.run_until(self.now.after(Duration::from_secs(2)));
         }
@@ -201,15 +207,15 @@ impl World {
                 continue;
             }
             for key in self.layout.keys.iter().chain(self.strong.keys()) {
-                let owner = &self.nodes[self.layout.place_of(self.owners_of(key)[0])];
+                let owner = &self.nodes[self.layout.index_of(self.owners_of(key)[0])];
                 let is_watched = key.bucket() == bucket && key.key().as_bytes().starts_with(prefix);
                 let stored = durable_object(&owner.disk, key).filter(|_| is_watched);
                 let stored = stored.as_ref().map(values).unwrap_or_default();
-                let copied = consumer.copy.get(key).cloned().unwrap_or_default();
-                if copied != stored {
-                    let (key, copied, stored) = (Short(key), copied.len(), stored.len());
+                let consumed = consumer.copy.get(key).cloned().unwrap_or_default();
+                if consumed != stored {
+                    let (key, consumed, stored) = (DisplayKey(key), consumed.len(), stored.len());
                     self.history.feed.push(format!(
-                        "the copy of {key} differs: it has {copied} values, and the bucket {stored}"
+                        "the copy of {key} differs: it has {consumed} values, and the bucket {stored}"
                     ));
                 }
             }

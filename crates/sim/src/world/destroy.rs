@@ -1,10 +1,9 @@
 //! Faults that destroy durable copies, and their limit.
 //!
-//! The adversary's limit: between two times at which all primaries had everything, faults destroy copies
-//! on one node only, so that of a write with `dw` durable copies at least `dw - 1` remain. A write whose
-//! only durable copy is destroyed is excused (it was requested with dw=1, its bucket has one replica, or
-//! the cluster has shrunk to one node): from then on its outcome counts as unknown. The only copy of a
-//! strong key is never destroyed.
+//! Between two moments at which all primaries are in sync, faults destroy copies on only one node, so a write
+//! with `dw` durable copies keeps at least `dw - 1`. If a write's only durable copy is destroyed (it used
+//! dw=1, its bucket has one replica, or the cluster has shrunk to one node), its outcome becomes
+//! indeterminate. The only copy of a strong key is never destroyed.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +17,11 @@ use stator_core::version::VersionVector;
 use std::time::Duration;
 
 use super::World;
-use crate::draw::Chance;
 use crate::event::Event;
 use crate::faults::FaultKind;
-use crate::history::{Bits, Fate};
-use crate::witness::{durable_object, durable_states, known_in};
+use crate::history::{BitSet, CallOutcome};
+use crate::inspect::{covered_writes, durable_object, durable_states};
+use crate::rng::Chance;
 
 impl World {
     /// Whether faults may destroy copies on this node now.
@@ -32,16 +31,16 @@ impl World {
         }
         // A cluster that has shrunk to one node has one copy of everything.
         let has_one_copy = self.rings_in_use().any(|ring| ring.table[0].len() == 1);
-        if has_one_copy && (self.strong.are_there() || self.has_typed_objects()) {
+        if has_one_copy && (self.strong.is_enabled() || self.has_typed_objects()) {
             return false;
         }
-        if self.struck.is_some_and(|struck| struck != node)
-            && self.unrest().is_empty()
-            && self.unlike().is_empty()
+        if self.data_loss_node.is_some_and(|victim| victim != node)
+            && self.pending_repairs().is_empty()
+            && self.divergent_keys().is_empty()
         {
-            self.struck = None;
+            self.data_loss_node = None;
         }
-        self.struck.is_none_or(|struck| struck == node)
+        self.data_loss_node.is_none_or(|victim| victim == node)
     }
 
     /// Simulates the loss of a node with its disk. Returns whether the limit allowed it.
@@ -49,46 +48,47 @@ impl World {
         if !self.may_destroy(node) {
             return false;
         }
-        (self.struck, self.struck_at) = (Some(node), self.now);
+        (self.data_loss_node, self.data_loss_at) = (Some(node), self.now);
         if self.is_elastic() {
-            self.lose_for_good(node);
+            self.destroy_node(node);
             self.nodes[node].store_lost = true;
             return true;
         }
-        self.note_lost_rounds(node, self.layout.ring.partitions.all());
+        self.record_lost_rounds(node, self.layout.ring.partitions.all());
         self.crash(node);
         for key in 0..self.layout.keys.len() {
-            self.excuse(key, node);
+            self.mark_destroyed(key, node);
         }
         let (me, ring) = (self.layout.nodes[node], self.layout.ring.clone());
         for partition in ring.partitions.all().filter(|partition| ring.owns(me, *partition)) {
-            self.lose(node, partition);
+            self.record_partition_loss(node, partition);
         }
         self.nodes[node].disk.wipe();
         self.nodes[node].store_lost = true;
-        self.damage_the_rest(node);
+        self.damage_other_victim(node);
         true
     }
 
-    /// Removes a node for good, with its disk.
-    pub(super) fn lose_for_good(&mut self, node: usize) {
-        (self.struck, self.struck_at) = (Some(node), self.now);
+    /// Permanently removes a node and its disk.
+    pub(super) fn destroy_node(&mut self, node: usize) {
+        (self.data_loss_node, self.data_loss_at) = (Some(node), self.now);
         self.crash(node);
         for key in 0..self.layout.keys.len() {
-            self.excuse(key, node);
+            self.mark_destroyed(key, node);
         }
         self.nodes[node].disk.wipe();
     }
 
-    /// After one of two victims has lost its store, damages half of what only the other one still has.
-    fn damage_the_rest(&mut self, lost: usize) {
-        let Some(&other) = self.victims.iter().find(|&&victim| victim != lost) else { return };
+    /// After one of two victims has lost its store, corrupts half of the objects that now exist only on the
+    /// other.
+    fn damage_other_victim(&mut self, lost_node: usize) {
+        let Some(&other) = self.victims.iter().find(|&&victim| victim != lost_node) else { return };
         for key in 0..self.layout.keys.len() {
-            if self.is_only_at(other, key) && self.draw.happens(Chance::percent(50)) {
-                let at = StoreKey::for_object(&self.layout.keys[key]).as_bytes().clone();
-                if self.nodes[other].disk.corrupt_at(&at) {
-                    self.faults.count(FaultKind::CorruptObject);
-                    let loss = self.loss(other, [key]);
+            if self.has_only_copy(other, key) && self.rng.roll(Chance::percent(50)) {
+                let store_key = StoreKey::for_object(&self.layout.keys[key]).as_bytes().clone();
+                if self.nodes[other].disk.corrupt_key(&store_key) {
+                    self.faults.record(FaultKind::CorruptObject);
+                    let loss = self.capture_loss(other, [key]);
                     self.damaged.insert((other, key), loss);
                 }
             }
@@ -96,16 +96,16 @@ impl World {
     }
 
     /// Whether a node's replica has a write of a key that is on no other disk.
-    fn is_only_at(&self, node: usize, key: usize) -> bool {
+    fn has_only_copy(&self, node: usize, key: usize) -> bool {
         let (history, owners) = (&self.history.keys[key], self.owners(key));
-        let Some(here) = durable_object(&self.nodes[node].disk, &history.name) else {
+        let Some(local_state) = durable_object(&self.nodes[node].disk, &history.name) else {
             return false;
         };
-        let others = self.nodes.iter().filter(|other| other.place != node);
+        let others = self.nodes.iter().filter(|other| other.index != node);
         let states = others.flat_map(|other| durable_states(&other.disk, &history.name, &owners));
-        let mut elsewhere = Bits::default();
-        states.for_each(|state| elsewhere.join(&known_in(history, &state)));
-        known_in(history, &here).first_missing_in(&elsewhere).is_some()
+        let mut other_copies = BitSet::default();
+        states.for_each(|state| other_copies.union_with(&covered_writes(history, &state)));
+        covered_writes(history, &local_state).first_missing_in(&other_copies).is_some()
     }
 
     /// Simulates a crash after which the node can't read its data of one partition. As in production
@@ -116,23 +116,23 @@ impl World {
             return false;
         }
         let (me, ring) = (self.layout.nodes[node], &self.layout.ring);
-        let partition = ring.partition_of(self.draw.pick(&self.layout.keys).token());
-        // A salvage goes by the ring that its node has saved.
-        let known = self.nodes[node].member.as_ref().and_then(|member| member.rings().0);
-        if self.nodes[node].is_away || !known.unwrap_or(ring).owns(me, partition) {
+        let partition = ring.partition_of(self.rng.pick(&self.layout.keys).token());
+        // A salvage uses the ring that its node has saved.
+        let saved_ring = self.nodes[node].member.as_ref().and_then(|member| member.rings().0);
+        if self.nodes[node].is_absent || !saved_ring.unwrap_or(ring).owns(me, partition) {
             return false;
         }
         let (first, last) = ring.partitions.range_of(partition);
-        (self.struck, self.struck_at) = (Some(node), self.now);
+        (self.data_loss_node, self.data_loss_at) = (Some(node), self.now);
         self.crash(node);
         for key in 0..self.layout.keys.len() {
             if self.layout.ring.partition_of(self.layout.keys[key].token()) == partition {
-                self.excuse(key, node);
+                self.mark_destroyed(key, node);
             }
         }
         if !self.is_elastic() {
-            self.note_lost_rounds(node, [partition]);
-            self.lose(node, partition);
+            self.record_lost_rounds(node, [partition]);
+            self.record_partition_loss(node, partition);
         }
         let mut marks = Batch::new();
         readable::mark_partitions_lost(&mut marks, [partition]);
@@ -147,48 +147,49 @@ impl World {
         if !self.may_destroy(node) {
             return false;
         }
-        let nth = self.draw.below(1 << 20) as usize;
-        // Mostly objects that will soon be written again, since damage is worst when it meets a write.
-        let hot = self.draw.index(self.layout.hot_keys.min(self.layout.keys.len()));
-        let hot = self.draw.happens(Chance::percent(60)).then(|| &self.layout.keys[hot]);
+        let nth = self.rng.below(1 << 20) as usize;
+        // Prefer hot keys, since damage is most dangerous when it races with a write.
+        let hot = self.rng.index(self.layout.hot_keys.min(self.layout.keys.len()));
+        let hot = self.rng.roll(Chance::percent(60)).then(|| &self.layout.keys[hot]);
         let hot = hot.map(|name| StoreKey::for_object(name).as_bytes().clone());
         let disk = &mut self.nodes[node].disk;
-        let damaged = hot.filter(|at| disk.corrupt_at(at)).or_else(|| disk.corrupt(nth));
-        let Some(at) = damaged else { return false };
-        (self.struck, self.struck_at) = (Some(node), self.now);
-        let is_it = |name| *StoreKey::for_object(name).as_bytes() == at;
-        if let Some(key) = self.layout.keys.iter().position(is_it) {
-            self.excuse(key, node);
+        let damaged =
+            hot.filter(|store_key| disk.corrupt_key(store_key)).or_else(|| disk.corrupt(nth));
+        let Some(store_key) = damaged else { return false };
+        (self.data_loss_node, self.data_loss_at) = (Some(node), self.now);
+        let is_damaged_key = |name| *StoreKey::for_object(name).as_bytes() == store_key;
+        if let Some(key) = self.layout.keys.iter().position(is_damaged_key) {
+            self.mark_destroyed(key, node);
             if !self.is_elastic() {
-                let loss = self.loss(node, [key]);
+                let loss = self.capture_loss(node, [key]);
                 self.damaged.insert((node, key), loss);
             }
         }
         true
     }
 
-    /// Notes what a node's replica of a partition has, before that is lost.
-    fn lose(&mut self, node: usize, partition: Partition) {
+    /// Records the contents of a node's replica of a partition just before it is lost.
+    fn record_partition_loss(&mut self, node: usize, partition: Partition) {
         let ring = &self.layout.ring;
         let names = self.layout.keys.iter().enumerate();
-        let of_partition = names.filter(|(_, name)| ring.partition_of(name.token()) == partition);
-        let loss = self.loss(node, of_partition.map(|(key, _)| key));
-        self.unsettled.insert((node, partition), loss);
+        let partition_keys = names.filter(|(_, name)| ring.partition_of(name.token()) == partition);
+        let loss = self.capture_loss(node, partition_keys.map(|(key, _)| key));
+        self.lost_partitions.insert((node, partition), loss);
     }
 
-    /// Leaves only the reserve of a disk for a while.
+    /// Temporarily fills a disk up to its reserve.
     pub(super) fn fill_disk(&mut self, node: usize) -> bool {
         if !self.nodes[node].is_up() || self.nodes[node].disk_reserved {
             return false;
         }
         self.nodes[node].disk_reserved = true;
-        self.tell_all_shards(node, &Input::Disk(DiskLevel::Reserve));
-        let lasting = self.draw.wait(Duration::from_secs(20));
-        self.after(lasting, Event::Recover(node));
+        self.broadcast_to_shards(node, &Input::Disk(DiskLevel::Reserve));
+        let duration = self.rng.exponential(Duration::from_secs(20));
+        self.schedule(duration, Event::Recover(node));
         true
     }
 
-    /// The owners of a key, and so of hints for it.
+    /// The owners of a key, which are also the targets of its hints.
     pub(super) fn owners(&self, key: usize) -> Vec<NodeId> {
         self.owners_of(&self.layout.keys[key])
     }
@@ -203,94 +204,97 @@ impl World {
         ring.table[partition.index()].clone()
     }
 
-    /// Excuses writes of a key that no other disk has. Writes that were acknowledged with two copies or
-    /// more are not excused, since faults destroy one of them at most, except in a cluster that has
-    /// shrunk to one node and so has one copy left.
-    fn excuse(&mut self, key: usize, node: usize) {
-        let has_one_copy = self.fewest_replicas(key) == 1;
+    /// Marks the key's writes that no other disk has as destroyed. Writes acknowledged with two or more
+    /// copies must still survive, since faults destroy at most one copy, unless the cluster has shrunk to one
+    /// node.
+    fn mark_destroyed(&mut self, key: usize, node: usize) {
+        let has_one_copy = self.min_replicas(key) == 1;
         let (name, owners) = (&self.layout.keys[key], self.owners(key));
-        let mut elsewhere = VersionVector::new();
-        for other in self.nodes.iter().filter(|other| other.place != node) {
+        let mut other_copies = VersionVector::new();
+        for other in self.nodes.iter().filter(|other| other.index != node) {
             for state in durable_states(&other.disk, name, &owners) {
-                elsewhere.join(state.vector());
+                other_copies.join(state.vector());
             }
         }
-        let lost = |write: &crate::history::Write| {
-            let copies = write.needs.dw.min(write.existing_at_ack);
-            let is_done = self.history.call(write.call).fate == Fate::Done;
+        let is_lost = |write: &crate::history::Write| {
+            let copies = write.quorum.dw.min(write.replicas_at_ack);
+            let is_done = self.history.call(write.call).outcome == CallOutcome::Done;
             let is_safe = copies > 1 && is_done && !has_one_copy;
-            !is_safe && write.mints.first().is_some_and(|mint| !elsewhere.covers(mint.dot))
+            !is_safe && write.mints.first().is_some_and(|mint| !other_copies.covers(mint.dot))
         };
         let writes = self.history.keys[key].writes.iter().enumerate();
-        let lost: Vec<usize> =
-            writes.filter(|(_, write)| lost(write)).map(|(place, _)| place).collect();
-        for place in lost {
-            self.history.destroyed(key, place);
+        let lost_writes: Vec<usize> =
+            writes.filter(|(_, write)| is_lost(write)).map(|(index, _)| index).collect();
+        for index in lost_writes {
+            self.history.record_destroyed(key, index);
         }
     }
 
-    /// What keeps the cluster from being whole: replicas that differ or wait to be refilled, damaged
-    /// objects, and hints. Checks both what nodes report and what their disks have.
-    pub(super) fn unrest(&self) -> Vec<String> {
-        let mut found = self.lifecycle_unrest();
+    /// Lists the repairs that the cluster still needs: replicas that differ or await a refill, damaged
+    /// objects, and hints. Checks both the nodes' status and their disks.
+    pub(super) fn pending_repairs(&self) -> Vec<String> {
+        let mut reasons = self.pending_drops();
         let mut roots: BTreeMap<Partition, BTreeMap<u128, Vec<usize>>> = BTreeMap::new();
         if self.is_elastic() {
-            found.extend(self.ring_unrest());
+            reasons.extend(self.unsettled_reasons());
         }
-        for node in self.nodes.iter().filter(|node| !node.is_away) {
-            let name = format!("n{}", node.place + 1);
+        for node in self.nodes.iter().filter(|node| !node.is_absent) {
+            let name = format!("n{}", node.index + 1);
             if !node.is_up() {
-                found.push(format!("{name} is down"));
+                reasons.push(format!("{name} is down"));
             }
             if node.disk.is_damaged() {
-                found.push(format!("{name} has damaged objects"));
+                reasons.push(format!("{name} has damaged objects"));
             }
             for status in node.shards.iter().map(stator_core::shard::Shard::status) {
-                for (owner, held) in status.hints {
-                    let (objects, owner) = (held.objects, self.layout.place_of(owner) + 1);
-                    found.push(format!("{name} holds {objects} hints for n{owner}"));
+                for (owner, hints) in status.hints {
+                    let (objects, owner) = (hints.objects, self.layout.index_of(owner) + 1);
+                    reasons.push(format!("{name} holds {objects} hints for n{owner}"));
                 }
                 for (partition, status) in status.partitions {
                     let p = partition.get();
                     match status.root {
                         Some(root) => {
-                            let alike = roots.entry(partition).or_default();
-                            alike.entry(root.to_bits()).or_default().push(node.place + 1);
+                            let nodes_by_root = roots.entry(partition).or_default();
+                            nodes_by_root.entry(root.to_bits()).or_default().push(node.index + 1);
                         }
-                        None => found.push(format!("{name} has no tree of partition {p}")),
+                        None => reasons.push(format!("{name} has no tree of partition {p}")),
                     }
                     if !status.is_readable {
-                        found.push(format!("partition {p} does not count at {name}"));
+                        reasons.push(format!("partition {p} does not count at {name}"));
                     }
                     if status.quarantined > 0 {
-                        found.push(format!("{name} has objects of partition {p} set aside"));
+                        reasons.push(format!("{name} has objects of partition {p} set aside"));
                     }
                 }
             }
         }
-        for (partition, alike) in roots.into_iter().filter(|(_, alike)| alike.len() > 1) {
-            let sides: Vec<String> = alike.values().map(|nodes| format!("{nodes:?}")).collect();
+        for (partition, nodes_by_root) in
+            roots.into_iter().filter(|(_, nodes_by_root)| nodes_by_root.len() > 1)
+        {
+            let sides: Vec<String> =
+                nodes_by_root.values().map(|nodes| format!("{nodes:?}")).collect();
             let p = partition.get();
-            found.push(format!("the owners of partition {p} differ: {}", sides.join(" / ")));
+            reasons.push(format!("the owners of partition {p} differ: {}", sides.join(" / ")));
         }
-        found
+        reasons
     }
 
     /// Keys whose primaries have different states on disk.
-    pub(super) fn unlike(&self) -> Vec<String> {
-        let mut found = Vec::new();
+    pub(super) fn divergent_keys(&self) -> Vec<String> {
+        let mut reasons = Vec::new();
         for (key, name) in self.layout.keys.iter().enumerate() {
             let primaries = usize::from(self.layout.replicas(key));
             let owners = self.owners(key);
             let states: Vec<_> = owners[..primaries]
                 .iter()
-                .map(|&owner| &self.nodes[self.layout.place_of(owner)].disk)
+                .map(|&owner| &self.nodes[self.layout.index_of(owner)].disk)
                 .map(|disk| durable_object(disk, name))
                 .collect();
             if states.windows(2).any(|pair| pair[0] != pair[1]) {
-                found.push(format!("the primaries of {name} do not hold the same"));
+                reasons.push(format!("the primaries of {name} do not hold the same"));
             }
         }
-        found
+        reasons
     }
 }

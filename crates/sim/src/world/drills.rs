@@ -1,5 +1,6 @@
-//! Drills: scripted faults that random runs almost never line up. The script fixes the order of the faults, and the seed
-//! draws the ring, the shards and all delays. The checkers of every turn run as in any other world.
+//! Drills: scripted fault sequences that random runs almost never produce. The script fixes the order of the
+//! faults, and the seed determines the ring, the shards and all delays. The per-step invariant checks run as
+//! usual.
 
 mod counters;
 mod expiry;
@@ -19,17 +20,17 @@ use stator_core::types::Update;
 use stator_db::{Db, Error, Expiry, Mutation, Preconditions};
 
 use super::tasks::{SimulatedNode, read_text};
-use super::{Life, Scope, World};
+use super::{Life, RunConfig, World};
 use crate::clock::true_time;
 use crate::faults::Faults;
 use crate::network::Direction;
-use crate::pace::Pace;
-use crate::tracer::Keep;
+use crate::tracer::TraceMode;
+use crate::tuning::Tuning;
 
-/// How many seeds play each drill.
+/// The number of seeds per drill.
 const SEEDS: usize = 3;
 
-/// A cluster with real membership, in which nothing happens unless the script says so.
+/// A cluster with real membership, and no faults or clients other than the script's.
 struct Drill {
     world: World,
 }
@@ -47,23 +48,25 @@ fn in_field(update: Update) -> Update {
     Update::Fields([("field".into(), Some(update))].into())
 }
 
-/// Plays a script with the first seeds whose rings have this many partitions.
-fn play(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
-    let (life, nodes, pace) = (Life::Elastic, Some(nodes), Some(Pace::USUAL));
-    let world = |seed| World::new(Scope { seed, minutes: 0, nodes, pace, life, keep: Keep::Hash });
+/// Runs a script with the first seeds whose rings have this many partitions.
+fn run_drill(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
+    let (life, nodes, tuning) = (Life::Elastic, Some(nodes), Some(Tuning::DEFAULT));
+    let world = |seed| {
+        World::new(RunConfig { seed, minutes: 0, nodes, tuning, life, trace_mode: TraceMode::Hash })
+    };
     let worlds = (0..1_000).map(|seed| (seed, world(seed)));
-    let fitting = worlds.filter(|(_, world)| world.layout.ring.partitions.get() == partitions);
-    for (seed, mut world) in fitting.take(SEEDS) {
+    let matching = worlds.filter(|(_, world)| world.layout.ring.partitions.get() == partitions);
+    for (seed, mut world) in matching.take(SEEDS) {
         println!("seed {seed}");
         world.faults = Faults::none();
         world.clients.clear();
         (world.limits.requests, world.limits.hints) = (1_000, HintLimits::default());
-        world.network.distance = Duration::ZERO;
-        world.begin();
+        world.network.zone_delay = Duration::ZERO;
+        world.start_run();
         let mut drill = Drill { world };
         drill.wait(5);
         script(&mut drill);
-        assert_eq!(drill.world.history.amiss, [""; 0]);
+        assert_eq!(drill.world.history.violations, [""; 0]);
     }
 }
 
@@ -80,7 +83,7 @@ impl Drill {
     fn wait_until(&mut self, condition: impl Fn(&World) -> bool) {
         let deadline = self.world.now.after(Duration::from_mins(2));
         while !condition(&self.world) {
-            assert!(self.world.now < deadline, "timed out: {:?}", self.world.unrest());
+            assert!(self.world.now < deadline, "timed out: {:?}", self.world.pending_repairs());
             self.advance(Duration::from_micros(200));
         }
     }
@@ -92,8 +95,8 @@ impl Drill {
     /// The owners of a key in their order, and then the other members.
     fn nodes_for(&self, key: &ObjectKey) -> Vec<usize> {
         let owners = self.world.owners_of(key);
-        let mut nodes: Vec<_> = owners.iter().map(|&id| self.world.layout.place_of(id)).collect();
-        let mut others = self.world.living_members();
+        let mut nodes: Vec<_> = owners.iter().map(|&id| self.world.layout.index_of(id)).collect();
+        let mut others = self.world.live_members();
         others.retain(|node| !nodes.contains(node));
         nodes.extend(others);
         nodes
@@ -112,26 +115,26 @@ impl Drill {
 
     fn kill(&mut self, nodes: &[usize]) {
         for &node in nodes {
-            self.world.nodes[node].is_away = true;
+            self.world.nodes[node].is_absent = true;
             self.world.crash(node);
         }
     }
 
     fn start(&mut self, nodes: &[usize]) {
         for &node in nodes {
-            self.world.nodes[node].is_away = false;
+            self.world.nodes[node].is_absent = false;
             self.world.start(node);
         }
     }
 
     /// Stages and commits a change of one member, or of the whole ring.
-    fn commit(&mut self, through: usize, member: Option<usize>, change: StagedChange) {
+    fn commit(&mut self, via: usize, member: Option<usize>, change: StagedChange) {
         let node = member.map_or(WHOLE_RING, |member| self.world.layout.nodes[member]);
-        self.world.ask(through, AdminRequest::Stage { node, change });
+        self.world.send_admin_request(via, AdminRequest::Stage { node, change });
         self.wait(1);
         let version = self.world.layout.ring.version.next();
         let give_up = [node.to_string()].into_iter().collect();
-        self.world.ask(through, AdminRequest::Commit { version, give_up });
+        self.world.send_admin_request(via, AdminRequest::Commit { version, give_up });
     }
 
     fn call<T: 'static>(

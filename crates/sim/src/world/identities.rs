@@ -1,7 +1,8 @@
 //! Checks the safeguards against copied identities (rule 19), for the checker `bounds`.
 //!
-//! When a peer greets a node that has restarted, processes on old copies of the node's identity get the same greeting,
-//! and must stop. They never join the cluster: no rule survives a node that has forgotten its votes.
+//! When a peer greets a restarted node, the same greeting is replayed to processes on old copies of that
+//! node's identity, which must stop. The copies never join the cluster, since no rule holds once a node has
+//! forgotten its votes.
 
 use stator_core::membership::effect::{Introduction, MembershipEffect, MembershipInput};
 
@@ -9,39 +10,42 @@ use super::World;
 use crate::members::Member;
 
 impl World {
-    /// Tells a node's membership who is at the other end of a new connection.
+    /// Introduces the peer on a new connection to a node's membership.
     pub(super) fn introduce(&mut self, node: usize, peer: Introduction) {
         let now = self.nodes[node].now(self.now);
         let Some(member) = &mut self.nodes[node].member else { return };
-        let known = member.remembers(peer.node).map(|fact| (fact.version.boot.0, fact.votes));
+        let saved = member.saved_fact(peer.node).map(|fact| (fact.version.boot.0, fact.votes));
         let greeting = member.step(now, MembershipInput::Introduced(peer));
-        if let Some((boot, votes)) = known.filter(|(boot, _)| *boot < peer.boot.0) {
+        if let Some((boot, votes)) = saved.filter(|(boot, _)| *boot < peer.boot.0) {
             let copies = [
                 (boot > 1).then(|| (boot - 1, "has forgotten a start")),
                 Some((boot, "repeats a start")),
                 (votes > 0).then_some((peer.boot.0, "has forgotten votes")),
             ];
-            let place = self.layout.place_of(peer.node);
-            for (boot, what) in copies.into_iter().flatten() {
-                if !self.stops_copy((place, boot), node, &greeting) {
-                    self.amiss(place, &format!("would run on a copy of its identity that {what}"));
+            let index = self.layout.index_of(peer.node);
+            for (boot, defect) in copies.into_iter().flatten() {
+                if !self.stops_copy((index, boot), node, &greeting) {
+                    self.report_violation(
+                        index,
+                        &format!("would run on a copy of its identity that {defect}"),
+                    );
                 }
             }
         }
-        self.heed_membership(node, greeting);
+        self.apply_membership_effects(node, greeting);
     }
 
-    /// Whether a greeting stops a process that has this start number and remembers no votes.
+    /// Whether a greeting stops a process that has this boot number and no saved votes.
     fn stops_copy(
         &self,
-        (place, boot): (usize, u64),
+        (index, boot): (usize, u64),
         greeter: usize,
         greeting: &[MembershipEffect],
     ) -> bool {
-        let (me, from) = (self.layout.nodes[place], self.layout.nodes[greeter]);
-        let now = self.nodes[place].now(self.now);
+        let (me, from) = (self.layout.nodes[index], self.layout.nodes[greeter]);
+        let now = self.nodes[index].now(self.now);
         let mut copy = Member::copy(me, &self.layout);
-        let mut effects = copy.start((boot, now), (place, &self.layout), self.draw.child("copy"));
+        let mut effects = copy.start((boot, now), (index, &self.layout), self.rng.child("copy"));
         for effect in greeting {
             if let MembershipEffect::Send { to, message } = effect
                 && *to == me

@@ -1,9 +1,8 @@
 //! Connections between nodes, and a simple failure detector.
 //!
-//! A node notices a broken connection after a while, and makes a new one when frames pass in both
-//! directions. A peer that can't be reached, or that a shard waited for in vain, is suspected until it
-//! is judged again. This detector knows the truth, after a delay; the one in production judges by
-//! heartbeats.
+//! A node notices a broken connection after a delay, and reconnects once frames pass in both directions. A
+//! peer that is unreachable, or that timed out for a shard, is suspected until it is evaluated again. This
+//! detector sees the true state after a delay, whereas the production one uses heartbeats.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
@@ -19,165 +18,171 @@ use super::World;
 use crate::event::{Event, Process};
 use crate::faults::FaultKind;
 use crate::network::Direction;
-use crate::node::Stop;
+use crate::node::StopState;
 
 impl World {
-    pub(super) fn cut(&mut self, way: Direction, until: Instant) {
+    pub(super) fn cut(&mut self, direction: Direction, until: Instant) {
         if self.healing {
             return;
         }
-        self.network.cut(self.now, way, until);
-        self.trouble_between(way.from, way.to, until);
-        self.look_both_ways(way.from, way.to, Duration::ZERO);
-        self.look_both_ways(way.from, way.to, until.since(self.now));
+        self.network.cut(self.now, direction, until);
+        self.record_link_fault(direction.from, direction.to, until);
+        self.schedule_link_checks(direction.from, direction.to, Duration::ZERO);
+        self.schedule_link_checks(direction.from, direction.to, until.since(self.now));
     }
 
     pub(super) fn check_all_links(&mut self) {
         for a in 0..self.nodes.len() {
             for b in a + 1..self.nodes.len() {
-                self.look_both_ways(a, b, Duration::ZERO);
+                self.schedule_link_checks(a, b, Duration::ZERO);
             }
         }
     }
 
-    /// Schedules checks after a change between two nodes, or for one that comes `later`. Each node
-    /// notices in its own time.
-    pub(super) fn look_both_ways(&mut self, a: usize, b: usize, later: Duration) {
-        for way in [Direction { from: a, to: b }, Direction { from: b, to: a }] {
-            let noticed = self.draw.duration(Duration::from_millis(1), Duration::from_millis(800));
-            self.after(later + noticed, Event::CheckLink(way));
-            let judged = self.draw.duration(Duration::from_millis(200), Duration::from_secs(2));
-            self.after(later + judged, Event::Detect(way));
+    /// Schedules link and failure detector checks for a change between two nodes that happens after `delay`.
+    /// Each node notices it at a different time.
+    pub(super) fn schedule_link_checks(&mut self, a: usize, b: usize, delay: Duration) {
+        for direction in [Direction { from: a, to: b }, Direction { from: b, to: a }] {
+            let link_delay =
+                self.rng.duration(Duration::from_millis(1), Duration::from_millis(800));
+            self.schedule(delay + link_delay, Event::CheckLink(direction));
+            let detect_delay =
+                self.rng.duration(Duration::from_millis(200), Duration::from_secs(2));
+            self.schedule(delay + detect_delay, Event::Detect(direction));
         }
     }
 
-    pub(super) fn check_link(&mut self, way: Direction) {
-        let Direction { from, to } = way;
+    pub(super) fn check_link(&mut self, direction: Direction) {
+        let Direction { from, to } = direction;
         if !self.nodes[from].is_up() {
             return;
         }
         let boot = self.nodes[to].boot;
-        let usable = self.nodes[to].is_up() && self.network.passes(self.now, from, to);
+        let usable = self.nodes[to].is_up() && self.network.is_connected(self.now, from, to);
         let connected = self.nodes[from].connected.get(&to).copied();
-        if connected.is_some_and(|known| known != boot || !usable) {
+        if connected.is_some_and(|peer_boot| peer_boot != boot || !usable) {
             self.nodes[from].connected.remove(&to);
             let peer = self.layout.nodes[to];
-            self.tell_all_shards(from, &Input::LinkDown(peer));
-            self.tell_membership(from, MembershipInput::LinkDown(peer));
+            self.broadcast_to_shards(from, &Input::LinkDown(peer));
+            self.step_membership(from, MembershipInput::LinkDown(peer));
         }
         if !usable {
-            self.tell_all_shards(from, &Input::Unreachable(self.layout.nodes[to]));
+            self.broadcast_to_shards(from, &Input::Unreachable(self.layout.nodes[to]));
         }
         if usable && connected != Some(boot) {
             self.nodes[from].connected.insert(to, boot);
-            self.tell_all_shards(from, &Input::LinkUp(self.layout.nodes[to]));
-            let met = self.nodes[to].member.as_ref().map(|there| there.introduction(to, boot));
-            if let Some(met) = met {
-                self.introduce(from, met);
+            self.broadcast_to_shards(from, &Input::LinkUp(self.layout.nodes[to]));
+            let introduction =
+                self.nodes[to].member.as_ref().map(|member| member.introduction(to, boot));
+            if let Some(introduction) = introduction {
+                self.introduce(from, introduction);
             }
         }
     }
 
-    /// Makes a node doubt a peer, rightly or not. This is no trouble, since a doubt refuses no requests.
-    pub(super) fn doubt(&mut self, node: usize, peer: usize) {
+    /// Makes a node suspect a peer, rightly or not. This doesn't count as a link fault, since suspicion alone
+    /// refuses no requests.
+    pub(super) fn suspect(&mut self, node: usize, peer: usize) {
         if self.is_elastic() {
             let peer = self.layout.nodes[peer];
-            return self.tell_membership(node, MembershipInput::Suspect(peer));
+            return self.step_membership(node, MembershipInput::Suspect(peer));
         }
-        let again = self.draw.duration(Duration::from_secs(1), Duration::from_secs(4));
-        self.after(again, Event::Detect(Direction { from: node, to: peer }));
-        if let Entry::Vacant(trusted) = self.nodes[node].suspected.entry(peer) {
-            trusted.insert(Suspicion::Doubted);
+        let recheck_delay = self.rng.duration(Duration::from_secs(1), Duration::from_secs(4));
+        self.schedule(recheck_delay, Event::Detect(Direction { from: node, to: peer }));
+        if let Entry::Vacant(entry) = self.nodes[node].suspected.entry(peer) {
+            entry.insert(Suspicion::Doubted);
             self.publish(node);
         }
     }
 
-    pub(super) fn detect(&mut self, way: Direction) {
-        let Direction { from, to } = way;
+    pub(super) fn detect(&mut self, direction: Direction) {
+        let Direction { from, to } = direction;
         if !self.nodes[from].is_up() || self.is_elastic() {
             return;
         }
-        let stands_still = self.nodes[to].paused_until.is_some_and(|until| until > self.now);
+        let is_paused = self.nodes[to].paused_until.is_some_and(|until| until > self.now);
         let reachable =
-            self.nodes[to].is_up() && !stands_still && self.network.passes(self.now, from, to);
-        let before = if reachable {
+            self.nodes[to].is_up() && !is_paused && self.network.is_connected(self.now, from, to);
+        let previous = if reachable {
             self.nodes[from].suspected.remove(&to)
         } else {
             self.nodes[from].suspected.insert(to, Suspicion::Down)
         };
-        if before != (!reachable).then_some(Suspicion::Down) {
+        if previous != (!reachable).then_some(Suspicion::Down) {
             self.publish(from);
         }
     }
 
-    /// Notes for the checker of availability that two nodes can't rely on each other until this time.
-    pub(super) fn trouble_between(&mut self, a: usize, b: usize, until: Instant) {
-        let noted = self.troubled.entry((a.min(b), a.max(b))).or_default();
-        *noted = until.max(*noted);
+    /// Records, for the checker `availability`, that the link between two nodes is faulty until `until`.
+    pub(super) fn record_link_fault(&mut self, a: usize, b: usize, until: Instant) {
+        let faulty_until = self.link_faults_until.entry((a.min(b), a.max(b))).or_default();
+        *faulty_until = until.max(*faulty_until);
     }
 
     fn publish(&mut self, node: usize) {
         let view = Arc::new(self.nodes[node].view(&self.layout));
-        self.tell_all_shards(node, &Input::View(view));
+        self.broadcast_to_shards(node, &Input::View(view));
     }
 
-    pub(super) fn tell_all_shards(&mut self, node: usize, input: &Input) {
-        let at = self.nodes[node].process();
+    pub(super) fn broadcast_to_shards(&mut self, node: usize, input: &Input) {
+        let process = self.nodes[node].process();
         for shard in 0..self.layout.shards[node] {
-            let turn = Event::turn(at, shard, input.clone());
-            self.after(Duration::ZERO, turn);
+            let event = Event::step(process, shard, input.clone());
+            self.schedule(Duration::ZERO, event);
         }
     }
 
     pub(super) fn start(&mut self, node: usize) {
-        if self.nodes[node].is_up() || self.nodes[node].is_away {
+        if self.nodes[node].is_up() || self.nodes[node].is_absent {
             return;
         }
         self.restore_snapshot(node);
-        if self.limits.redraws_shards {
-            self.layout.shards[node] = self.draw.between(1, 4) as u8;
+        if self.limits.varies_shards {
+            self.layout.shards[node] = self.rng.between(1, 4) as u8;
         }
-        let effects = self.nodes[node].start(self.now, &self.layout, self.limits, self.pace);
-        self.tell_all_shards(node, &Input::Started);
+        let effects = self.nodes[node].start(self.now, &self.layout, self.limits, self.tuning);
+        self.broadcast_to_shards(node, &Input::Started);
         if self.nodes[node].boot.is_multiple_of(2) {
-            self.tell_all_shards(node, &Input::Headroom(Headroom::FULL));
+            self.broadcast_to_shards(node, &Input::Headroom(Headroom::FULL));
         }
-        self.heed_membership(node, effects);
+        self.apply_membership_effects(node, effects);
         let peers: BTreeSet<usize> = (0..self.nodes.len()).filter(|&peer| peer != node).collect();
         for peer in peers {
-            self.look_both_ways(node, peer, Duration::ZERO);
+            self.schedule_link_checks(node, peer, Duration::ZERO);
         }
     }
 
-    pub(super) fn stop(&mut self, at: Process) {
-        if !self.is_current(at) {
+    pub(super) fn stop(&mut self, process: Process) {
+        if !self.is_current(process) {
             return;
         }
-        if self.nodes[at.node].stop == Stop::NotAsked {
-            self.nodes[at.node].stop = Stop::TakesNoCalls;
+        if self.nodes[process.node].stop == StopState::Running {
+            self.nodes[process.node].stop = StopState::Draining;
         }
-        if self.nodes[at.node].open.is_empty() && self.nodes[at.node].stop != Stop::ShardsTold {
-            self.nodes[at.node].stop = Stop::ShardsTold;
-            self.slow_the_stop(at.node);
-            self.tell_all_shards(at.node, &Input::Stopping);
-            self.after(Duration::from_millis(20), Event::Stop(at));
+        if self.nodes[process.node].pending_calls.is_empty()
+            && self.nodes[process.node].stop != StopState::ShardsNotified
+        {
+            self.nodes[process.node].stop = StopState::ShardsNotified;
+            self.delay_stop(process.node);
+            self.broadcast_to_shards(process.node, &Input::Stopping);
+            self.schedule(Duration::from_millis(20), Event::Stop(process));
             return;
         }
-        let node = &self.nodes[at.node];
-        if !node.disk.is_idle() || !node.open.is_empty() {
-            self.after(Duration::from_millis(20), Event::Stop(at));
+        let node = &self.nodes[process.node];
+        if !node.disk.is_idle() || !node.pending_calls.is_empty() {
+            self.schedule(Duration::from_millis(20), Event::Stop(process));
             return;
         }
-        self.crash(at.node);
-        self.nodes[at.node].disk_slowness = Duration::ZERO;
+        self.crash(process.node);
+        self.nodes[process.node].disk_delay = Duration::ZERO;
     }
 
-    /// On slow disks a stop takes long too, while the other nodes continue.
-    fn slow_the_stop(&mut self, node: usize) {
-        if self.faults.is_on(FaultKind::SlowDisk) {
+    /// With slow disks, makes the stop slow too, while the other nodes keep running.
+    fn delay_stop(&mut self, node: usize) {
+        if self.faults.is_enabled(FaultKind::SlowDisk) {
             let name = format!("stop of n{node}, start {}", self.nodes[node].boot);
-            let slowness = self.draw.child(&name).between(0, 3_000);
-            self.nodes[node].disk_slowness = Duration::from_millis(slowness);
+            let delay_ms = self.rng.child(&name).between(0, 3_000);
+            self.nodes[node].disk_delay = Duration::from_millis(delay_ms);
         }
     }
 }

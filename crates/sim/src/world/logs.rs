@@ -18,9 +18,9 @@ use stator_core::version::Dot;
 use super::World;
 use crate::event::Process;
 use crate::faults::FaultKind;
-use crate::witness::{object_coming, sent, written};
+use crate::inspect::{latest_object, sent_messages, write_ops};
 
-/// How long a log certainly outlives its last reader.
+/// The minimum time that a log outlives its last reader.
 const LEASE: Duration = Duration::from_secs(30);
 
 pub(super) type Logs = BTreeMap<(Process, u8), Log>;
@@ -34,41 +34,54 @@ pub(super) struct Log {
 }
 
 impl World {
-    pub(super) fn judge_log(&mut self, at: Process, shard: u8, input: &Input, effects: &[Effect]) {
-        let node = &self.nodes[at.node];
-        let log = self.logs.entry((at, shard)).or_default();
+    pub(super) fn check_log(
+        &mut self,
+        process: Process,
+        shard: u8,
+        input: &Input,
+        effects: &[Effect],
+    ) {
+        let node = &self.nodes[process.node];
+        let log = self.logs.entry((process, shard)).or_default();
         log.unsynced.retain(|row| node.disk.durable(Keyspace::Meta, row).is_none());
-        log.unsynced.extend(written(effects).filter_map(entry_row).cloned());
-        if let Input::Peer { message: ShardMessage::Changes { body: asked, .. }, .. } = input
-            && let Some(page) = sent(effects).find_map(page_in)
+        log.unsynced.extend(write_ops(effects).filter_map(entry_row).cloned());
+        if let Input::Peer { message: ShardMessage::Changes { body, .. }, .. } = input
+            && let Some(page) = sent_messages(effects).find_map(page_in)
         {
-            log.read_at.insert(asked.bucket.clone(), node.wall(self.now));
+            log.read_at.insert(body.bucket.clone(), node.wall(self.now));
             let is_unsynced = |offset| log.unsynced.iter().any(|row| is_row_of(row, offset));
             if page.entries.iter().any(|entry| is_unsynced(entry.offset)) {
-                self.amiss(at.node, "showed an entry of its change log that is not on its disk");
+                self.report_violation(
+                    process.node,
+                    "showed an entry of its change log that is not on its disk",
+                );
             }
         }
-        if self.omits_entry(at, shard, effects) {
-            self.amiss(at.node, "changed a watched key without an entry in the same batch");
+        if self.omits_entry(process, shard, effects) {
+            self.report_violation(
+                process.node,
+                "changed a watched key without an entry in the same batch",
+            );
         }
     }
 
-    fn omits_entry(&self, at: Process, shard: u8, effects: &[Effect]) -> bool {
-        let (log, node) = (&self.logs[&(at, shard)], &self.nodes[at.node]);
-        // A clock that jumps ends logs.
-        if log.read_at.is_empty() || self.faults.is_on(FaultKind::ClockJump) {
+    fn omits_entry(&self, process: Process, shard: u8, effects: &[Effect]) -> bool {
+        let (log, node) = (&self.logs[&(process, shard)], &self.nodes[process.node]);
+        // A clock jump can expire logs early.
+        if log.read_at.is_empty() || self.faults.is_enabled(FaultKind::ClockJump) {
             return false;
         }
         let wall = node.wall(self.now);
-        // While a partition is being filled, one entry at the end stands for all of its new objects.
-        let may_be_filling = self.is_elastic() || self.struck_at > Instant::default();
+        // While a partition is being filled, one final entry covers all its new objects.
+        let may_be_filling = self.is_elastic() || self.data_loss_at > Instant::default();
         let must_log = |key: &ObjectKey, after: &EncodedState| {
-            let before = object_coming(&node.disk, key).filter(|_| !self.is_damaged(at.node, key));
+            let before =
+                latest_object(&node.disk, key).filter(|_| !self.is_damaged(process.node, key));
             log.read_at.get(key.bucket()).is_some_and(|read| wall < read.after(LEASE))
                 && (before.is_some() || !may_be_filling)
                 && before.as_ref().map(dots).unwrap_or_default() != dots(after)
         };
-        // Only a turn's first write of a key can be compared with the disk.
+        // Only a step's first write to a key can be compared with the disk.
         let mut seen = BTreeSet::new();
         effects.iter().any(|effect| {
             let Effect::Write { batch, .. } = effect else { return false };
@@ -85,7 +98,7 @@ fn page_in(message: &ShardMessage) -> Option<&ChangesPage> {
     page.as_deref()
 }
 
-/// The row of the entry that a change of the store adds to a log.
+/// Returns the row key if `op` adds a change log entry.
 fn entry_row(op: &WriteOp) -> Option<&Bytes> {
     let WriteOp::Put { keyspace: Keyspace::Meta, key, .. } = op else { return None };
     key.starts_with(b"w/e/").then_some(key)
@@ -97,7 +110,9 @@ fn is_row_of(row: &Bytes, offset: Offset) -> bool {
 
 fn object_put(op: &WriteOp) -> Option<(ObjectKey, EncodedState)> {
     let WriteOp::Put { keyspace: Keyspace::Objects, key, value } = op else { return None };
-    decode_record(&StoreKey::from_bytes(key.clone()), value).ok().filter(|(_, it)| !it.is_strong())
+    decode_record(&StoreKey::from_bytes(key.clone()), value)
+        .ok()
+        .filter(|(_, state)| !state.is_strong())
 }
 
 fn dots(state: &EncodedState) -> Vec<Dot> {

@@ -1,4 +1,4 @@
-//! The membership machines in the world: their messages, saves, views and inputs.
+//! Drives the nodes' membership state machines: their inputs, messages, saves and views.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,32 +17,32 @@ use crate::network::Direction;
 
 impl World {
     /// Passes an input to a node's membership, if it has one.
-    pub(super) fn tell_membership(&mut self, node: usize, input: MembershipInput) {
+    pub(super) fn step_membership(&mut self, node: usize, input: MembershipInput) {
         let now = self.nodes[node].now(self.now);
         let Some(member) = &mut self.nodes[node].member else { return };
         let effects = member.step(now, input);
-        self.heed_membership(node, effects);
+        self.apply_membership_effects(node, effects);
     }
 
-    pub(super) fn heed_membership(&mut self, node: usize, effects: Vec<MembershipEffect>) {
-        let at = self.nodes[node].process();
+    pub(super) fn apply_membership_effects(&mut self, node: usize, effects: Vec<MembershipEffect>) {
+        let process = self.nodes[node].process();
         for effect in effects {
-            self.judge_membership(node, &effect);
+            self.check_membership(node, &effect);
             match effect {
-                MembershipEffect::Send { to, message } => self.gossip(at, to, message),
+                MembershipEffect::Send { to, message } => self.gossip(process, to, message),
                 MembershipEffect::Save { id, .. } => {
-                    let slowness = self.nodes[node].disk_slowness;
-                    let took =
-                        self.draw.duration(Duration::from_micros(300), Duration::from_millis(6));
-                    self.after(took + slowness, Event::Saved(at, id));
+                    let disk_delay = self.nodes[node].disk_delay;
+                    let latency =
+                        self.rng.duration(Duration::from_micros(300), Duration::from_millis(6));
+                    self.schedule(latency + disk_delay, Event::Saved(process, id));
                 }
                 MembershipEffect::Publish { view, .. } => {
-                    self.note_ring(&view);
+                    self.record_ring(&view);
                     self.keep_clocks_in_minority();
-                    self.note_users(node, &view.access);
-                    self.note_lifecycle(&view);
+                    self.check_users(node, &view.access);
+                    self.record_lifecycle(&view);
                     if self.nodes[node].is_up() {
-                        self.tell_all_shards(node, &Input::View(view));
+                        self.broadcast_to_shards(node, &Input::View(view));
                     }
                 }
                 MembershipEffect::SetTimer(due) => {
@@ -50,70 +50,72 @@ impl World {
                     if let Some(member) = &mut self.nodes[node].member {
                         member.timer = Some(due);
                     }
-                    self.queue.push(due, Event::Tick(at, due));
+                    self.queue.push(due, Event::Tick(process, due));
                 }
-                MembershipEffect::Reply { id, result: reply } => self.operator_hears(id, reply),
-                MembershipEffect::Stop(why) => self.amiss(node, &format!("stops: {why}")),
+                MembershipEffect::Reply { id, result } => self.on_admin_response(id, result),
+                MembershipEffect::Stop(reason) => {
+                    self.report_violation(node, &format!("stops: {reason}"))
+                }
                 MembershipEffect::Introduce(_) | MembershipEffect::Observe(_) => {}
             }
         }
     }
 
     fn gossip(&mut self, from: Process, to: NodeId, message: MembershipMessage) {
-        let place = self.layout.place_of(to);
-        let to = self.nodes[place].process();
-        if !self.nodes[place].is_up() {
+        let index = self.layout.index_of(to);
+        let to = self.nodes[index].process();
+        if !self.nodes[index].is_up() {
             return;
         }
-        let way = Direction { from: from.node, to: place };
-        let slowness = self.nodes[from.node].slowness;
-        for arrival in self.network.arrivals(self.now, way, &mut self.faults) {
+        let direction = Direction { from: from.node, to: index };
+        let send_delay = self.nodes[from.node].send_delay;
+        for arrival in self.network.arrivals(self.now, direction, &mut self.faults) {
             let message = Box::new(message.clone());
-            self.queue.push(arrival.after(slowness), Event::Gossip { from, to, message });
+            self.queue.push(arrival.after(send_delay), Event::Gossip { from, to, message });
         }
     }
 
-    pub(super) fn hear_gossip(&mut self, from: Process, to: Process, message: MembershipMessage) {
+    pub(super) fn on_gossip(&mut self, from: Process, to: Process, message: MembershipMessage) {
         if self.is_current(to) {
             let from = self.layout.nodes[from.node];
-            self.tell_membership(to.node, MembershipInput::Peer { from, message });
+            self.step_membership(to.node, MembershipInput::Peer { from, message });
         }
     }
 
-    pub(super) fn saved(&mut self, at: Process, id: SaveId) {
-        if !self.is_current(at) {
+    pub(super) fn on_saved(&mut self, process: Process, id: SaveId) {
+        if !self.is_current(process) {
             return;
         }
-        if let Some(member) = &mut self.nodes[at.node].member {
-            member.synced(id);
+        if let Some(member) = &mut self.nodes[process.node].member {
+            member.on_synced(id);
         }
-        self.tell_membership(at.node, MembershipInput::Saved(id));
+        self.step_membership(process.node, MembershipInput::Saved(id));
     }
 
-    pub(super) fn tick(&mut self, at: Process, due: stator_core::time::Instant) {
-        if !self.is_current(at) {
+    pub(super) fn on_tick(&mut self, process: Process, due: stator_core::time::Instant) {
+        if !self.is_current(process) {
             return;
         }
-        let Some(member) = &mut self.nodes[at.node].member else { return };
+        let Some(member) = &mut self.nodes[process.node].member else { return };
         if member.timer.take_if(|timer| *timer == due).is_some() {
-            self.tell_membership(at.node, MembershipInput::Tick);
+            self.step_membership(process.node, MembershipInput::Tick);
         }
     }
 
-    /// Notes a ring in use. The world judges by the newest one.
-    fn note_ring(&mut self, view: &View) {
+    /// Records a ring in use. The checks use the newest one.
+    fn record_ring(&mut self, view: &View) {
         let Some(ring) = &view.ring else { return };
-        if let Some(known) = self.rings.get(&ring.version) {
-            if known != ring {
-                self.history.amiss.push(format!("two rings have version {}", ring.version.0));
+        if let Some(existing) = self.rings.get(&ring.version) {
+            if existing != ring {
+                self.history.violations.push(format!("two rings have version {}", ring.version.0));
             }
             return;
         }
         self.rings.insert(ring.version, Arc::clone(ring));
         if ring.version > self.layout.ring.version {
-            self.deeds.replicas_raised += u64::from(ring.replicas > self.layout.ring.replicas);
-            self.deeds.replicas_lowered += u64::from(ring.replicas < self.layout.ring.replicas);
-            self.deeds.rebalanced += u64::from(self.orders.rebalances(ring.version));
+            self.stats.replicas_raised += u64::from(ring.replicas > self.layout.ring.replicas);
+            self.stats.replicas_lowered += u64::from(ring.replicas < self.layout.ring.replicas);
+            self.stats.rebalanced += u64::from(self.admin_log.rebalances(ring.version));
             self.layout.ring = Arc::clone(ring);
         }
     }
@@ -130,33 +132,34 @@ impl World {
 
     /// The rings that may be used for writes: the newest, and all that any node still uses.
     pub(super) fn rings_in_use(&self) -> impl Iterator<Item = &Arc<Ring>> {
-        let known = self.nodes.iter().filter(|node| node.is_up()).filter_map(|node| {
-            let (ring, left) = node.member.as_ref()?.rings();
-            Some(left.or(ring)?.version)
+        let versions = self.nodes.iter().filter(|node| node.is_up()).filter_map(|node| {
+            let (ring, previous) = node.member.as_ref()?.rings();
+            Some(previous.or(ring)?.version)
         });
-        let oldest = known.min().unwrap_or(self.layout.ring.version);
+        let oldest = versions.min().unwrap_or(self.layout.ring.version);
         let older = self.rings.range(oldest..self.layout.ring.version).map(|(_, ring)| ring);
         std::iter::once(&self.layout.ring).chain(older)
     }
 
-    /// The number of a key's replicas by the smallest ring in use. A cluster that shrinks to one node
-    /// and grows again requires no more in the meantime.
-    pub(super) fn fewest_replicas(&self, key: usize) -> u8 {
+    /// The lowest replica count of a key among the rings in use. While a cluster shrinks to one node and
+    /// grows again, quorums require no more than this.
+    pub(super) fn min_replicas(&self, key: usize) -> u8 {
         self.replica_counts(key).min().unwrap_or(0)
     }
 
-    /// The numbers of a key's replicas by the rings in use.
+    /// A key's replica count in each ring in use.
     pub(super) fn replica_counts(&self, key: usize) -> impl Iterator<Item = u8> {
         self.rings_in_use().map(move |ring| self.layout.primaries_in(ring, key).len() as u8)
     }
 
-    /// All owners of a partition by any ring in use, those of the newest ring first.
+    /// The owners of a partition in any ring in use, starting with those of the newest.
     pub(super) fn owners_in_use(&self, partition: Partition) -> Vec<NodeId> {
         let mut owners: Vec<NodeId> = Vec::new();
         for ring in self.rings_in_use() {
-            let more = ring.table[partition.index()].iter();
-            owners
-                .extend(more.filter(|owner| !owners.contains(owner)).copied().collect::<Vec<_>>());
+            let ring_owners = ring.table[partition.index()].iter();
+            owners.extend(
+                ring_owners.filter(|owner| !owners.contains(owner)).copied().collect::<Vec<_>>(),
+            );
         }
         owners
     }

@@ -1,5 +1,5 @@
-//! Operators who add, remove, replace and re-weigh nodes while clients call and faults strike. They
-//! commit at the same moment as others, and declare dead the nodes that will not return.
+//! Simulated operators, who add, remove, replace and reweight nodes during the workload and faults. They
+//! commit concurrently, and declare nodes dead that will not return.
 
 use std::time::Duration;
 
@@ -13,46 +13,47 @@ use stator_core::ring::{RingVersion, StagedChange, WHOLE_RING, Weight};
 use stator_core::time::Deadline;
 
 use super::World;
-use crate::draw::Chance;
-use crate::event::{Act, Event};
+use crate::event::{Event, OperatorAction};
+use crate::rng::Chance;
 
-/// The fewest members of the ring, which is the number of replicas at its founding.
-const FEWEST: usize = 3;
-/// How long an operator waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The minimum ring size, which equals the initial number of replicas.
+const MIN_MEMBERS: usize = 3;
+/// The timeout of an operator's request.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the final cleanup checks again.
-const TIDY_UP: Duration = Duration::from_secs(5);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What operators have done.
+/// Counts of operator actions and workload events in a run.
 #[derive(Clone, Debug, Default)]
-pub struct Deeds {
-    asked: u64,
-    tidied_up: u64,
-    /// Nodes that left in good order and were stopped.
-    pub left: u64,
-    /// Rings that were chosen on their request.
+pub struct RunStats {
+    admin_requests: u64,
+    cleanups: u64,
+    /// Nodes that left gracefully and were stopped.
+    pub nodes_left: u64,
+    /// Rings that operators committed.
     pub committed: u64,
     /// Rings with more or fewer replicas than the one before, and rings for which a rebalance was staged.
     pub replicas_raised: u64,
     pub replicas_lowered: u64,
     pub rebalanced: u64,
     /// Frames between zones that are far apart.
-    pub distant_frames: u64,
+    pub cross_zone_frames: u64,
     /// Commits that were refused because another change was in progress.
-    pub told_to_wait: u64,
-    /// Commits that lost against another one.
-    pub overtaken: u64,
+    pub commits_blocked: u64,
+    /// Commits that lost a race with another commit.
+    pub commits_overtaken: u64,
     /// Nodes that were declared dead.
     pub declared_dead: u64,
     /// Users that were created or changed.
     pub users_changed: u64,
     /// Backups that were completed.
     pub backups: u64,
-    /// Changes that consumers of the feed have got, how often they were killed, and how often they had to begin again.
+    /// Changes that feed consumers received, consumers that were killed, and positions that expired and
+    /// forced a restart.
     pub changes_consumed: u64,
     pub consumers_killed: u64,
     pub positions_expired: u64,
-    /// Calls of typed objects, increments that were sent again, and counters that had a folded sum in the end.
+    /// Calls on typed objects, retried increments, and counters that ended with a folded sum.
     pub typed_calls: u64,
     pub increments_repeated: u64,
     pub counters_folded: u64,
@@ -66,264 +67,276 @@ pub struct Deeds {
     pub sessions_checked: u64,
 }
 
-impl Deeds {
-    /// The id that an operator's next request gets.
+impl RunStats {
+    /// The id of the next admin request.
     pub(super) const fn next_request(&self) -> AdminId {
-        AdminId(self.asked + 1)
+        AdminId(self.admin_requests + 1)
     }
 }
 
 impl World {
-    /// Begins a random change of the ring. Returns whether there was one to begin.
+    /// Starts a random ring change. Returns whether one was possible.
     pub(super) fn change_ring(&mut self) -> bool {
-        let members = self.living_members();
+        let members = self.live_members();
         if members.is_empty() {
             return false;
         }
-        let begun = match self.draw.below(10) {
-            0..=2 => self.let_one_join(&members),
-            3 | 4 => self.let_one_leave(&members),
-            5 => self.replace_one(&members),
-            6 => self.let_one_die(&members),
+        let started = match self.rng.below(10) {
+            0..=2 => self.join_spare(&members),
+            3 | 4 => self.remove_member(&members),
+            5 => self.replace_member(&members),
+            6 => self.kill_member(&members),
             7 => {
                 let weights = [50, 100, 100, 200];
-                let weight = Weight::new(*self.draw.pick(&weights)).unwrap_or(Weight::DEFAULT);
+                let weight = Weight::new(*self.rng.pick(&weights)).unwrap_or(Weight::DEFAULT);
                 self.stage_for_any(&members, StagedChange::Weight(weight))
             }
             8 => {
-                let zone = format!("z{}", self.draw.below(3));
+                let zone = format!("z{}", self.rng.below(3));
                 self.stage_for_any(&members, StagedChange::Zone(zone))
             }
-            _ => self.draw.happens(Chance::percent(20)) && self.operate(Act::Discard),
+            _ => {
+                self.rng.roll(Chance::percent(20)) && self.schedule_action(OperatorAction::Discard)
+            }
         };
         self.change_whole_ring();
         self.commit_soon();
-        if self.draw.happens(Chance::percent(25)) {
+        if self.rng.roll(Chance::percent(25)) {
             self.commit_soon();
         }
-        for node in self.who_has_left() {
-            self.operate(Act::StopWhoLeft(node));
+        for node in self.departed_nodes() {
+            self.schedule_action(OperatorAction::StopDeparted(node));
         }
-        begun
+        started
     }
 
     /// Sometimes stages a new number of replicas or a rebalance as well.
     fn change_whole_ring(&mut self) {
-        let change = match self.draw.below(10) {
-            0..=2 => StagedChange::Replicas(*self.draw.pick(&[2, 3, 3, 4, 5])),
+        let change = match self.rng.below(10) {
+            0..=2 => StagedChange::Replicas(*self.rng.pick(&[2, 3, 3, 4, 5])),
             3 | 4 => StagedChange::Rebalance(self.layout.ring.version),
             _ => return,
         };
-        self.operate(Act::Stage { node: WHOLE_RING, change });
+        self.schedule_action(OperatorAction::Stage { node: WHOLE_RING, change });
     }
 
     fn commit_soon(&mut self) {
-        let wait = self.draw.duration(Duration::from_secs(1), Duration::from_secs(12));
-        self.after(wait, Event::Operate(Act::Commit));
+        let delay = self.rng.duration(Duration::from_secs(1), Duration::from_secs(12));
+        self.schedule(delay, Event::Operate(OperatorAction::Commit));
     }
 
-    fn operate(&mut self, act: Act) -> bool {
-        let wait = self.draw.duration(Duration::ZERO, Duration::from_secs(4));
-        self.after(wait, Event::Operate(act));
+    fn schedule_action(&mut self, action: OperatorAction) -> bool {
+        let delay = self.rng.duration(Duration::ZERO, Duration::from_secs(4));
+        self.schedule(delay, Event::Operate(action));
         true
     }
 
-    /// Members of the newest ring that are not gone for good.
-    pub(super) fn living_members(&self) -> Vec<usize> {
-        let members = self.layout.ring.members.keys().map(|&node| self.layout.place_of(node));
-        members.filter(|&place| !self.nodes[place].is_away).collect()
+    /// The members of the newest ring that are not permanently gone.
+    pub(super) fn live_members(&self) -> Vec<usize> {
+        let members = self.layout.ring.members.keys().map(|&node| self.layout.index_of(node));
+        members.filter(|&index| !self.nodes[index].is_absent).collect()
     }
 
-    fn a_spare(&mut self) -> Option<usize> {
+    fn find_spare(&mut self) -> Option<usize> {
         let ring = &self.layout.ring;
-        let fresh = |place: &usize| {
-            let id = self.layout.nodes[*place];
-            self.nodes[*place].boot == 0
+        let is_unused = |index: &usize| {
+            let id = self.layout.nodes[*index];
+            self.nodes[*index].boot == 0
                 && !ring.members.contains_key(&id)
                 && !ring.removed.contains(&id)
         };
-        (0..self.nodes.len()).find(fresh)
+        (0..self.nodes.len()).find(is_unused)
     }
 
-    fn let_one_join(&mut self, _: &[usize]) -> bool {
-        let Some(spare) = self.a_spare() else { return false };
-        self.nodes[spare].is_away = false;
+    fn join_spare(&mut self, _: &[usize]) -> bool {
+        let Some(spare) = self.find_spare() else { return false };
+        self.nodes[spare].is_absent = false;
         self.start(spare);
         true
     }
 
-    fn let_one_leave(&mut self, members: &[usize]) -> bool {
-        if members.len() <= FEWEST {
+    fn remove_member(&mut self, members: &[usize]) -> bool {
+        if members.len() <= MIN_MEMBERS {
             return false;
         }
-        let node = self.layout.nodes[*self.draw.pick(members)];
-        self.operate(Act::Stage { node, change: StagedChange::Leave })
+        let node = self.layout.nodes[*self.rng.pick(members)];
+        self.schedule_action(OperatorAction::Stage { node, change: StagedChange::Leave })
     }
 
-    fn replace_one(&mut self, members: &[usize]) -> bool {
-        let Some(spare) = self.a_spare() else { return false };
-        let old = self.layout.nodes[*self.draw.pick(members)];
-        self.nodes[spare].is_away = false;
+    fn replace_member(&mut self, members: &[usize]) -> bool {
+        let Some(spare) = self.find_spare() else { return false };
+        let old = self.layout.nodes[*self.rng.pick(members)];
+        self.nodes[spare].is_absent = false;
         self.start(spare);
         let change = StagedChange::ReplaceBy(self.layout.nodes[spare]);
-        self.operate(Act::Stage { node: old, change })
+        self.schedule_action(OperatorAction::Stage { node: old, change })
     }
 
-    /// Removes a machine for good, with all its data.
-    fn let_one_die(&mut self, members: &[usize]) -> bool {
-        let victim = *self.draw.pick(members);
-        if members.len() <= FEWEST || !self.may_destroy(victim) {
+    /// Permanently destroys a random member and its data.
+    fn kill_member(&mut self, members: &[usize]) -> bool {
+        let victim = *self.rng.pick(members);
+        if members.len() <= MIN_MEMBERS || !self.may_destroy(victim) {
             return false;
         }
-        self.nodes[victim].is_away = true;
-        self.lose_for_good(victim);
+        self.nodes[victim].is_absent = true;
+        self.destroy_node(victim);
         let node = self.layout.nodes[victim];
-        self.operate(Act::Stage { node, change: StagedChange::RemoveDead })
+        self.schedule_action(OperatorAction::Stage { node, change: StagedChange::RemoveDead })
     }
 
     fn stage_for_any(&mut self, members: &[usize], change: StagedChange) -> bool {
-        let node = self.layout.nodes[*self.draw.pick(members)];
-        self.operate(Act::Stage { node, change })
+        let node = self.layout.nodes[*self.rng.pick(members)];
+        self.schedule_action(OperatorAction::Stage { node, change })
     }
 
     /// Running nodes that know that they are no longer members.
-    fn who_has_left(&self) -> Vec<usize> {
-        let has_left = |&place: &usize| {
-            let id = self.layout.nodes[place];
-            let knows = self.nodes[place].member.as_ref().is_some_and(|member| {
-                let (ring, left) = member.rings();
-                ring.is_some_and(|ring| ring.removed.contains(&id)) && left.is_none()
+    fn departed_nodes(&self) -> Vec<usize> {
+        let has_left = |&index: &usize| {
+            let id = self.layout.nodes[index];
+            let knows_removal = self.nodes[index].member.as_ref().is_some_and(|member| {
+                let (ring, previous) = member.rings();
+                ring.is_some_and(|ring| ring.removed.contains(&id)) && previous.is_none()
             });
-            self.nodes[place].is_up() && knows
+            self.nodes[index].is_up() && knows_removal
         };
         (0..self.nodes.len()).filter(has_left).collect()
     }
 
-    /// Carries out an operator's action at any node that answers.
-    pub(super) fn act(&mut self, act: Act) {
-        match act {
-            Act::StopWhoLeft(node) => return self.stop_who_left(node),
-            Act::TidyUp => return self.tidy_up(),
-            Act::ChangeUsers => return self.change_users(),
-            Act::ChangeBuckets => return self.change_buckets(),
-            Act::Stage { .. } | Act::Commit | Act::Discard | Act::Recover => {}
+    /// Executes an operator's action through a random running node.
+    pub(super) fn execute_action(&mut self, execute_action: OperatorAction) {
+        match execute_action {
+            OperatorAction::StopDeparted(node) => return self.stop_departed(node),
+            OperatorAction::CleanUp => return self.clean_up(),
+            OperatorAction::ChangeUsers => return self.change_users(),
+            OperatorAction::ChangeBuckets => return self.change_buckets(),
+            OperatorAction::Stage { .. }
+            | OperatorAction::Commit
+            | OperatorAction::Discard
+            | OperatorAction::Recover => {}
         }
-        let up: Vec<usize> =
-            self.living_members().into_iter().filter(|&node| self.nodes[node].is_up()).collect();
-        if up.is_empty() {
+        let running: Vec<usize> =
+            self.live_members().into_iter().filter(|&node| self.nodes[node].is_up()).collect();
+        if running.is_empty() {
             return;
         }
-        let through = *self.draw.pick(&up);
-        match act {
-            Act::Stage { node, change } => {
-                self.ask(through, AdminRequest::Stage { node, change });
+        let via = *self.rng.pick(&running);
+        match execute_action {
+            OperatorAction::Stage { node, change } => {
+                self.send_admin_request(via, AdminRequest::Stage { node, change });
             }
-            Act::Discard => self.ask(through, AdminRequest::Discard),
-            Act::Recover => self.ask(through, AdminRequest::Recover),
-            Act::Commit => {
-                let known = self.view_of(through).and_then(|view| view.ring.as_ref());
-                let next = known.map_or(RingVersion::NONE, |ring| ring.version.next());
+            OperatorAction::Discard => self.send_admin_request(via, AdminRequest::Discard),
+            OperatorAction::Recover => self.send_admin_request(via, AdminRequest::Recover),
+            OperatorAction::Commit => {
+                let ring = self.view_of(via).and_then(|view| view.ring.as_ref());
+                let next = ring.map_or(RingVersion::NONE, |ring| ring.version.next());
                 // Nothing can be recovered from nodes that are gone for good.
-                let gone = self.nodes.iter().filter(|node| node.is_away);
-                let give_up = gone.map(|node| self.layout.nodes[node.place].to_string()).collect();
-                self.ask(through, AdminRequest::Commit { version: next, give_up });
+                let absent_nodes = self.nodes.iter().filter(|node| node.is_absent);
+                let give_up =
+                    absent_nodes.map(|node| self.layout.nodes[node.index].to_string()).collect();
+                self.send_admin_request(via, AdminRequest::Commit { version: next, give_up });
             }
-            Act::StopWhoLeft(_) | Act::TidyUp | Act::ChangeUsers | Act::ChangeBuckets => {}
+            OperatorAction::StopDeparted(_)
+            | OperatorAction::CleanUp
+            | OperatorAction::ChangeUsers
+            | OperatorAction::ChangeBuckets => {}
         }
     }
 
-    pub(super) fn ask(&mut self, node: usize, request: AdminRequest) {
-        self.note_order(&request);
-        let id = self.deeds.next_request();
-        self.deeds.asked += 1;
-        let deadline = Deadline::after(self.nodes[node].now(self.now).instant, PATIENCE);
-        self.tell_membership(node, MembershipInput::Admin { id, request, deadline });
+    pub(super) fn send_admin_request(&mut self, node: usize, request: AdminRequest) {
+        self.record_admin_request(&request);
+        let id = self.stats.next_request();
+        self.stats.admin_requests += 1;
+        let deadline = Deadline::after(self.nodes[node].now(self.now).instant, ADMIN_TIMEOUT);
+        self.step_membership(node, MembershipInput::Admin { id, request, deadline });
     }
 
-    pub(super) fn operator_hears(&mut self, id: AdminId, reply: AdminResult) {
-        self.note_drop(id, &reply);
+    pub(super) fn on_admin_response(&mut self, id: AdminId, reply: AdminResult) {
+        self.record_drop(id, &reply);
         match reply {
-            Ok(AdminResponse::Committed(_)) => self.deeds.committed += 1,
+            Ok(AdminResponse::Committed(_)) => self.stats.committed += 1,
             Ok(AdminResponse::DeclaredDead { names }) => {
-                self.deeds.declared_dead += names.len() as u64;
+                self.stats.declared_dead += names.len() as u64;
             }
-            Err(AdminError::ChangeInProgress { .. }) => self.deeds.told_to_wait += 1,
-            Err(AdminError::Superseded { .. }) => self.deeds.overtaken += 1,
-            Ok(AdminResponse::UserChanged(_)) => self.deeds.users_changed += 1,
+            Err(AdminError::ChangeInProgress { .. }) => self.stats.commits_blocked += 1,
+            Err(AdminError::Superseded { .. }) => self.stats.commits_overtaken += 1,
+            Ok(AdminResponse::UserChanged(_)) => self.stats.users_changed += 1,
             Ok(_) | Err(_) => {}
         }
     }
 
-    /// Stops a node that has left in good order: its disk has nothing that others need.
-    fn stop_who_left(&mut self, node: usize) {
-        if !self.nodes[node].is_up() || !self.who_has_left().contains(&node) {
+    /// Stops a node that has left gracefully, and checks that its disk holds no data.
+    fn stop_departed(&mut self, node: usize) {
+        if !self.nodes[node].is_up() || !self.departed_nodes().contains(&node) {
             return;
         }
         let id = self.layout.nodes[node];
         let is_dead = self.view_of(node).is_some_and(|view| view.dead.contains(&id));
         let partitions = self.layout.ring.partitions;
-        let all = StoreKey::range(
+        let full_range = StoreKey::range(
             partitions.range_of(stator_core::token::Partition::new(0)).0,
             partitions.range_of(stator_core::token::Partition::new(partitions.get() - 1)).1,
         );
-        for (keyspace, what) in
+        for (keyspace, violation) in
             [(Keyspace::Hints, "left with hints"), (Keyspace::Objects, "left with objects")]
         {
-            if !is_dead && self.nodes[node].disk.has_any(keyspace, &all) {
-                self.amiss(node, what);
+            if !is_dead && self.nodes[node].disk.has_any(keyspace, &full_range) {
+                self.report_violation(node, violation);
             }
         }
-        self.deeds.left += 1;
-        self.nodes[node].is_away = true;
+        self.stats.nodes_left += 1;
+        self.nodes[node].is_absent = true;
         self.crash(node);
     }
 
     /// Finishes the last change of the ring once everything has healed.
-    pub(super) fn tidy_up(&mut self) {
-        self.deeds.tidied_up += 1;
-        if self.deeds.tidied_up % 4 == 3 {
+    pub(super) fn clean_up(&mut self) {
+        self.stats.cleanups += 1;
+        if self.stats.cleanups % 4 == 3 {
             // The staged changes may have become impossible to plan.
-            self.act(Act::Discard);
-            return self.after(TIDY_UP, Event::Operate(Act::TidyUp));
+            self.execute_action(OperatorAction::Discard);
+            return self.schedule(CLEANUP_INTERVAL, Event::Operate(OperatorAction::CleanUp));
         }
         let ring = &self.layout.ring;
-        // At the very end, an operator tries to force a ring without need, which must be refused.
-        if self.last || self.living_members().len() < ring.majority() {
-            self.act(Act::Recover);
+        // At the very end, try to force a ring unnecessarily, which must be refused.
+        if self.in_final_reads || self.live_members().len() < ring.majority() {
+            self.execute_action(OperatorAction::Recover);
         }
-        for place in 0..self.nodes.len() {
-            let id = self.layout.nodes[place];
-            let is_waited_for = self.rings_in_use().any(|ring| ring.members.contains_key(&id));
-            if self.nodes[place].is_away && self.nodes[place].boot > 0 && is_waited_for {
-                self.act(Act::Stage { node: id, change: StagedChange::RemoveDead });
-                self.act(Act::Commit);
+        for index in 0..self.nodes.len() {
+            let id = self.layout.nodes[index];
+            let is_member = self.rings_in_use().any(|ring| ring.members.contains_key(&id));
+            if self.nodes[index].is_absent && self.nodes[index].boot > 0 && is_member {
+                self.execute_action(OperatorAction::Stage {
+                    node: id,
+                    change: StagedChange::RemoveDead,
+                });
+                self.execute_action(OperatorAction::Commit);
             }
         }
-        if self.healing && !self.last {
-            self.after(TIDY_UP, Event::Operate(Act::TidyUp));
+        if self.healing && !self.in_final_reads {
+            self.schedule(CLEANUP_INTERVAL, Event::Operate(OperatorAction::CleanUp));
         }
     }
 
-    /// What keeps the ring from being settled.
-    pub(super) fn ring_unrest(&self) -> Vec<String> {
-        let mut found = self.users_unrest();
+    /// Lists the reasons why the ring is not settled.
+    pub(super) fn unsettled_reasons(&self) -> Vec<String> {
+        let mut reasons = self.divergent_users();
         for node in self.nodes.iter().filter(|node| node.is_up()) {
-            let Some(view) = self.view_of(node.place) else { continue };
-            let known = view.ring.as_ref().map(|ring| ring.version);
-            let name = format!("n{}", node.place + 1);
-            if known != Some(self.layout.ring.version) {
-                found.push(format!("{name} knows ring {known:?}"));
+            let Some(view) = self.view_of(node.index) else { continue };
+            let version = view.ring.as_ref().map(|ring| ring.version);
+            let name = format!("n{}", node.index + 1);
+            if version != Some(self.layout.ring.version) {
+                reasons.push(format!("{name} knows ring {version:?}"));
             } else if let Some(member) = node.member.as_ref().filter(|m| m.rings().1.is_some()) {
-                let how = member.progress();
-                found.push(format!("ring {known:?} is not settled at {name}: {how}"));
+                let progress = member.progress();
+                reasons.push(format!("ring {version:?} is not settled at {name}: {progress}"));
             }
         }
         let ring = &self.layout.ring;
-        for node in self.nodes.iter().filter(|node| node.is_away && node.boot > 0) {
-            if ring.members.contains_key(&self.layout.nodes[node.place]) {
-                found.push(format!("n{} is gone and a member still", node.place + 1));
+        for node in self.nodes.iter().filter(|node| node.is_absent && node.boot > 0) {
+            if ring.members.contains_key(&self.layout.nodes[node.index]) {
+                reasons.push(format!("n{} is gone and a member still", node.index + 1));
             }
         }
-        found
+        reasons
     }
 }

@@ -1,5 +1,5 @@
-//! Checks what the owners of strong keys tell other nodes (rule 21), for the checker `bounds`. Clients notice a broken
-//! promise only if two proposers meet at that moment.
+//! Checks the Paxos responses of the owners of strong keys (rule 21), for the checker `bounds`. Clients would
+//! notice a broken promise only if two proposers raced at that moment.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,16 @@ use stator_core::strong::{PaxosRequest, PaxosResponse};
 
 use super::World;
 use crate::event::Process;
-use crate::witness::{durable_strong, sent};
+use crate::inspect::{durable_strong, sent_messages};
 
 /// An owner of a key in one ring. A node that owns the key again later may have lost its store in between.
 type Owner = (usize, RingVersion, ObjectKey);
 
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    /// The highest ballot that each owner has promised, in any of its starts and with any store.
+    /// The highest ballot that each owner has promised, across restarts and store losses.
     highest: BTreeMap<Owner, Ballot>,
-    /// Unanswered questions, by owner, proposer and number.
+    /// Pending proposals, by owner, proposer and number.
     in_flight: BTreeMap<(Process, RequestId, u64), Proposal>,
 }
 
@@ -28,78 +28,84 @@ pub(super) struct Promises {
 struct Proposal {
     owner: Owner,
     ballot: Ballot,
-    /// What the owner promises if it agrees.
+    /// The ballot that the owner promises if it agrees.
     next: Ballot,
-    /// Whether the owner had promised more when the question arrived.
+    /// Whether the owner had promised a higher ballot when the request arrived.
     is_outbid: bool,
 }
 
 impl World {
-    pub(super) fn judge_promises(&mut self, at: Process, input: &Input, effects: &[Effect]) {
+    pub(super) fn check_promises(&mut self, process: Process, input: &Input, effects: &[Effect]) {
         if let Input::Peer { message, .. } = input {
-            self.promises.note(at, message);
+            self.promises.record(process, message);
         }
-        for message in sent(effects) {
-            let ShardMessage::PaxosResponse { request, number, response: answer, .. } = message
-            else {
+        for message in sent_messages(effects) {
+            let ShardMessage::PaxosResponse { request, number, response, .. } = message else {
                 continue;
             };
-            let proposal = self.promises.in_flight.remove(&(at, *request, *number));
+            let proposal = self.promises.in_flight.remove(&(process, *request, *number));
             let (Some(proposal), Ok(PaxosResponse::State { .. } | PaxosResponse::Accepted)) =
-                (proposal, &**answer)
+                (proposal, &**response)
             else {
                 continue;
             };
             if proposal.is_outbid {
-                self.amiss(at.node, "agreed to a ballot below one that it had promised");
+                self.report_violation(
+                    process.node,
+                    "agreed to a ballot below one that it had promised",
+                );
             }
             let (_, _, key) = &proposal.owner;
-            if **answer == Ok(PaxosResponse::Accepted)
-                && durable_strong(&self.nodes[at.node].disk, key)
+            if **response == Ok(PaxosResponse::Accepted)
+                && durable_strong(&self.nodes[process.node].disk, key)
                     .is_none_or(|state| state.ballot < proposal.ballot)
             {
-                self.amiss(at.node, "accepted a state of a strong key that is not on its disk");
+                self.report_violation(
+                    process.node,
+                    "accepted a state of a strong key that is not on its disk",
+                );
             }
             let highest = self.promises.highest.entry(proposal.owner).or_default();
             *highest = proposal.next.max(*highest);
         }
     }
 
-    /// Checks that a majority has on disk what a client is shown of a key that is never deleted.
-    pub(super) fn judge_shown(&mut self, key: &ObjectKey, version: u64) {
-        // A late answer may be that of former owners.
+    /// Checks that a version returned to a client is durable on a majority. Only for keys that are never
+    /// deleted.
+    pub(super) fn check_returned_version(&mut self, key: &ObjectKey, version: u64) {
+        // If rings change, a late response may come from former owners.
         if self.is_elastic() || version == 0 {
             return;
         }
         let owners = self.owners_of(key);
-        let has_it = |&place: &usize| {
-            let state = durable_strong(&self.nodes[place].disk, key);
-            self.struck == Some(place) || state.is_some_and(|state| state.version >= version)
+        let has_version = |&index: &usize| {
+            let state = durable_strong(&self.nodes[index].disk, key);
+            self.data_loss_node == Some(index)
+                || state.is_some_and(|state| state.version >= version)
         };
-        let places = owners.iter().map(|&owner| self.layout.place_of(owner));
-        if 2 * places.filter(has_it).count() <= owners.len() {
-            let what =
+        let indices = owners.iter().map(|&owner| self.layout.index_of(owner));
+        if 2 * indices.filter(has_version).count() <= owners.len() {
+            let violation =
                 format!("version {version} of {key} was shown before a majority had it on disk");
-            self.history.amiss.push(what);
+            self.history.violations.push(violation);
         }
     }
 }
 
 impl Promises {
-    fn note(&mut self, at: Process, message: &ShardMessage) {
-        let ShardMessage::Paxos { request, number, epoch, key, body: question, .. } = message
-        else {
+    fn record(&mut self, process: Process, message: &ShardMessage) {
+        let ShardMessage::Paxos { request, number, epoch, key, body, .. } = message else {
             return;
         };
-        let (ballot, next) = match &**question {
+        let (ballot, next) = match &**body {
             PaxosRequest::Prepare(ballot) => (*ballot, *ballot),
             PaxosRequest::Accept { state, next } => (state.ballot(), *next),
             PaxosRequest::Read | PaxosRequest::ReadBallot | PaxosRequest::Copy(_) => return,
         };
-        let owner = (at.node, epoch.ring, key.clone());
+        let owner = (process.node, epoch.ring, key.clone());
         let is_outbid = self.highest.get(&owner).is_some_and(|highest| ballot < *highest);
-        // Of a question that arrives twice, the first may still be answered.
+        // Keep the first of two duplicate requests, since it may still get a response.
         let proposal = Proposal { owner, ballot, next, is_outbid };
-        self.in_flight.entry((at, *request, *number)).or_insert(proposal);
+        self.in_flight.entry((process, *request, *number)).or_insert(proposal);
     }
 }

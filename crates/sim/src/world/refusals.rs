@@ -1,4 +1,4 @@
-//! Checks whether refused puts were rightly refused, for the checker `availability`.
+//! Checks that every refusal of a put was justified, for the checker `availability`.
 
 use std::time::Duration;
 
@@ -10,23 +10,23 @@ use super::World;
 use crate::history::WriteKind;
 use crate::payload::CallId;
 
-/// How long after the end of a trouble other nodes may still act on it.
-pub(super) const NOTICED: Duration = Duration::from_secs(10);
-/// How long after the end of a trouble nodes need to reconnect.
-const CONNECTED: Duration = Duration::from_secs(1);
+/// How long after a fault ends other nodes may still react to it.
+pub(super) const FAULT_GRACE: Duration = Duration::from_secs(10);
+/// How long nodes need to reconnect after a fault ends.
+const RECONNECT_TIME: Duration = Duration::from_secs(1);
 
 impl World {
-    /// Checks a put that was refused for lack of replicas: that is wrong if enough nodes could be relied
-    /// on.
-    pub(super) fn judge_refusal(&mut self, coordinator: usize, call: CallId) {
-        let Some((key, place)) = self.history.write_of(call) else { return };
-        let write = &self.history.keys[key].writes[place];
-        let (needs, kind) = (write.needs, write.kind);
+    /// Checks a put that was refused for lack of replicas. It is a violation if enough nodes were reliably
+    /// reachable.
+    pub(super) fn check_refusal(&mut self, coordinator: usize, call: CallId) {
+        let Some((key, index)) = self.history.write_of(call) else { return };
+        let write = &self.history.keys[key].writes[index];
+        let (quorum, kind) = (write.quorum, write.kind);
         // A delete without a context may have been refused because of its read.
         if self.is_elastic()
-            || needs.mode == QuorumMode::Strict
-            || kind == WriteKind::DeleteWhatIsRead
-            || !self.is_reliable(coordinator, NOTICED)
+            || quorum.mode == QuorumMode::Strict
+            || kind == WriteKind::BlindDelete
+            || !self.is_stable(coordinator, FAULT_GRACE)
         {
             return;
         }
@@ -35,97 +35,101 @@ impl World {
         let n = self.layout.properties(key).fixed.n;
         let primaries = ring.primaries(partition, n);
         let fallbacks = ring.fallbacks(partition, n);
-        let places = |nodes: &[NodeId]| -> Vec<usize> {
-            nodes.iter().map(|&node| self.layout.place_of(node)).collect()
+        let indices = |nodes: &[NodeId]| -> Vec<usize> {
+            nodes.iter().map(|&node| self.layout.index_of(node)).collect()
         };
-        let (primaries, fallbacks) = (places(primaries), places(fallbacks));
+        let (primaries, fallbacks) = (indices(primaries), indices(fallbacks));
         // A node whose disk has reached its reserve accepts no new values.
-        let takes_it =
+        let accepts_write =
             |node: usize| kind == WriteKind::Tombstone || !self.nodes[node].disk_reserved;
-        let can_rely = |a: usize, b: usize| (a == b || self.can_rely(a, b, NOTICED)) && takes_it(b);
+        let is_usable = |a: usize, b: usize| {
+            (a == b || self.has_stable_link(a, b, FAULT_GRACE)) && accepts_write(b)
+        };
         let reaches_enough = |from: usize| {
-            let reached =
-                |nodes: &[usize]| nodes.iter().filter(|&&node| can_rely(from, node)).count() as u8;
-            let of_primaries = reached(&primaries);
-            of_primaries + reached(&fallbacks) >= needs.w && of_primaries >= needs.pw
+            let count_usable =
+                |nodes: &[usize]| nodes.iter().filter(|&&node| is_usable(from, node)).count() as u8;
+            let usable_primaries = count_usable(&primaries);
+            usable_primaries + count_usable(&fallbacks) >= quorum.w && usable_primaries >= quorum.pw
         };
         // The minting replica must reach them too. If one replica refuses the put, others are asked.
-        let may_mint = |&minter: &usize| can_rely(coordinator, minter) && reaches_enough(minter);
+        let may_mint = |&minter: &usize| is_usable(coordinator, minter) && reaches_enough(minter);
         if reaches_enough(coordinator) && primaries.iter().chain(&fallbacks).any(may_mint) {
             self.history.unavailable.push(call);
         }
     }
 
-    /// Checks a put that was refused because its partition moves: that is wrong if all owners by any
-    /// ring in use could be relied on. At each moment of a move, some owners accept the put.
-    pub(super) fn judge_moving(&mut self, coordinator: usize, call: CallId) {
+    /// Checks a put that was refused because its partition is moving. It is a violation if all owners in the
+    /// rings in use were reliably reachable, since some owners accept the put at every stage of a move.
+    pub(super) fn check_moving(&mut self, coordinator: usize, call: CallId) {
         let Some((key, _)) = self.history.write_of(call) else { return };
-        if self.do_all_owners_rely(coordinator, key) {
+        if self.are_owners_connected(coordinator, key) {
             self.history.unavailable.push(call);
         }
     }
 
-    /// Checks a put that was called indeterminate before its deadline: that is wrong if all nodes could
-    /// be relied on, accepted values and hints, and had no damaged objects. Any obstacle would have passed.
-    pub(super) fn judge_doubt(&mut self, call: CallId) {
+    /// Checks a put that was reported as indeterminate before its deadline. It is a violation if all nodes
+    /// were reliably reachable, accepted values and hints, and had no damaged objects, since any remaining
+    /// obstacle is transient.
+    pub(super) fn check_indeterminate(&mut self, call: CallId) {
         let Some((key, _)) = self.history.write_of(call) else { return };
         let partition = self.layout.ring.partition_of(self.layout.keys[key].token());
         let owners = self.owners_in_use(partition);
         let is_early = self.deadlines.get(&call).is_some_and(|&deadline| self.now < deadline);
-        let counts =
-            |node: &usize| !self.nodes[*node].is_away || owners.contains(&self.layout.nodes[*node]);
-        let places = || (0..self.nodes.len()).filter(counts);
-        let is_whole = |shard: &Shard| {
+        let is_relevant = |node: &usize| {
+            !self.nodes[*node].is_absent || owners.contains(&self.layout.nodes[*node])
+        };
+        let relevant_nodes = || (0..self.nodes.len()).filter(is_relevant);
+        let is_intact = |shard: &Shard| {
             shard.status().partitions.values().all(|status| status.quarantined == 0)
         };
         // Hints for an owner that was declared dead stay until its partitions have moved.
-        let takes_hints = |shard: &Shard| {
-            let held: u64 = shard.status().hints.values().map(|held| held.objects).sum();
-            held < self.limits.hints.objects
+        let accepts_hints = |shard: &Shard| {
+            let hints: u64 = shard.status().hints.values().map(|hints| hints.objects).sum();
+            hints < self.limits.hints.objects
         };
-        let is_calm = |a: usize| {
+        let is_healthy = |a: usize| {
             !self.nodes[a].disk_reserved
-                && self.nodes[a].shards.iter().all(|shard| is_whole(shard) && takes_hints(shard))
-                && self.is_reliable(a, NOTICED)
-                && places().all(|b| a == b || self.can_rely(a, b, NOTICED))
+                && self.nodes[a].shards.iter().all(|shard| is_intact(shard) && accepts_hints(shard))
+                && self.is_stable(a, FAULT_GRACE)
+                && relevant_nodes().all(|b| a == b || self.has_stable_link(a, b, FAULT_GRACE))
         };
-        if is_early && places().all(is_calm) {
+        if is_early && relevant_nodes().all(is_healthy) {
             self.history.unavailable.push(call);
         }
     }
 
-    /// Whether all owners of a key, by any ring in use, could recently rely on each other, and this node
-    /// on them.
-    fn do_all_owners_rely(&self, coordinator: usize, key: usize) -> bool {
+    /// Whether the coordinator and all of a key's owners, in any ring in use, have stable links to all those
+    /// owners.
+    fn are_owners_connected(&self, coordinator: usize, key: usize) -> bool {
         let partition = self.layout.ring.partition_of(self.layout.keys[key].token());
         let owners: Vec<usize> = self
             .owners_in_use(partition)
             .into_iter()
-            .map(|node| self.layout.place_of(node))
+            .map(|node| self.layout.index_of(node))
             .collect();
-        let relies = |from: usize| {
-            self.is_reliable(from, CONNECTED)
-                && owners
-                    .iter()
-                    .all(|&owner| owner == from || self.can_rely(from, owner, CONNECTED))
+        let reaches_owners = |from: usize| {
+            self.is_stable(from, RECONNECT_TIME)
+                && owners.iter().all(|&owner| {
+                    owner == from || self.has_stable_link(from, owner, RECONNECT_TIME)
+                })
         };
-        relies(coordinator) && owners.iter().all(|&owner| relies(owner))
+        reaches_owners(coordinator) && owners.iter().all(|&owner| reaches_owners(owner))
     }
 
-    /// Whether a node has run without trouble for this long.
-    pub(super) fn is_reliable(&self, node: usize, long: Duration) -> bool {
+    /// Whether a node has been free of faults for `duration`.
+    pub(super) fn is_stable(&self, node: usize, duration: Duration) -> bool {
         let node = &self.nodes[node];
         node.is_up()
             && node.paused_until.is_none()
             && node.hung_until.is_none()
-            && node.slowness.is_zero()
-            && node.troubled_at.after(long) < self.now
+            && node.send_delay.is_zero()
+            && node.last_fault_at.after(duration) < self.now
     }
 
-    pub(super) fn can_rely(&self, a: usize, b: usize, long: Duration) -> bool {
-        let troubled = self.troubled.get(&(a.min(b), a.max(b)));
-        self.is_reliable(b, long)
-            && self.network.passes(self.now, a, b)
-            && troubled.is_none_or(|until| until.after(long) < self.now)
+    pub(super) fn has_stable_link(&self, a: usize, b: usize, duration: Duration) -> bool {
+        let faulty_until = self.link_faults_until.get(&(a.min(b), a.max(b)));
+        self.is_stable(b, duration)
+            && self.network.is_connected(self.now, a, b)
+            && faulty_until.is_none_or(|until| until.after(duration) < self.now)
     }
 }

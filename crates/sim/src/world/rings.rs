@@ -15,23 +15,24 @@ use super::World;
 use crate::members::Member;
 use crate::placement;
 
-/// What operators have asked for, whatever the answer was.
+/// The requests that operators have made, whether or not they succeeded.
 #[derive(Debug, Default)]
-pub(super) struct Orders {
+pub(super) struct AdminLog {
     commits: BTreeSet<RingVersion>,
     /// Members that are to leave the ring, in any way.
     departures: BTreeSet<NodeId>,
     dead: BTreeSet<NodeId>,
     replicas: BTreeSet<u8>,
-    /// The versions of the rings that are to be rebalanced ones.
+    /// The ring versions for which a rebalance was requested.
     rebalanced: BTreeSet<RingVersion>,
-    /// Whether a ring was to be forced while a majority was gone for good. That gives up every silent member.
+    /// Whether a forced ring was requested after a majority was permanently lost. This gives up every
+    /// unresponsive member.
     is_forced: bool,
 }
 
-impl Orders {
+impl AdminLog {
     /// Whether an operator has allowed the cluster to go on without this node.
-    pub(super) fn gives_up(&self, node: NodeId) -> bool {
+    pub(super) fn is_given_up(&self, node: NodeId) -> bool {
         self.is_forced || self.dead.contains(&node)
     }
 
@@ -41,35 +42,35 @@ impl Orders {
 }
 
 impl World {
-    pub(super) fn note_order(&mut self, request: &AdminRequest) {
+    pub(super) fn record_admin_request(&mut self, request: &AdminRequest) {
         match request {
             AdminRequest::Commit { version, .. } => {
-                self.orders.commits.insert(*version);
+                self.admin_log.commits.insert(*version);
             }
             AdminRequest::Stage { node, change: StagedChange::RemoveDead } => {
-                self.orders.dead.insert(*node);
+                self.admin_log.dead.insert(*node);
             }
             AdminRequest::Stage {
                 node,
                 change: StagedChange::Leave | StagedChange::ReplaceBy(_),
             } => {
-                self.orders.departures.insert(*node);
+                self.admin_log.departures.insert(*node);
             }
             AdminRequest::Stage { change: StagedChange::Replicas(replicas), .. } => {
-                self.orders.replicas.insert(*replicas);
+                self.admin_log.replicas.insert(*replicas);
             }
             AdminRequest::Stage { change: StagedChange::Rebalance(version), .. } => {
-                self.orders.rebalanced.insert(version.next());
+                self.admin_log.rebalanced.insert(version.next());
             }
             AdminRequest::Recover => {
-                self.orders.is_forced |= self.living_members().len() < self.layout.ring.majority();
+                self.admin_log.is_forced |= self.live_members().len() < self.layout.ring.majority();
             }
             _ => {}
         }
     }
 
-    /// Checks an effect of a node's membership before it is carried out.
-    pub(super) fn judge_membership(&mut self, node: usize, effect: &MembershipEffect) {
+    /// Checks a membership effect before it is executed.
+    pub(super) fn check_membership(&mut self, node: usize, effect: &MembershipEffect) {
         match effect {
             MembershipEffect::Send {
                 message: MembershipMessage::Register { base, message },
@@ -77,68 +78,75 @@ impl World {
             } => {
                 let member = self.nodes[node].member.as_ref();
                 if member.is_some_and(|member| is_unsaved(member.votes(), *base, message)) {
-                    self.amiss(node, "sent a vote that is not on its disk");
+                    self.report_violation(node, "sent a vote that is not on its disk");
                 }
             }
             MembershipEffect::Publish { view, .. } => {
-                self.judge_view(node, view);
-                self.judge_levels(node, view);
+                self.check_view(node, view);
+                self.check_levels(node, view);
             }
             _ => {}
         }
     }
 
-    fn judge_view(&mut self, node: usize, view: &View) {
-        // A node that leaves shuts itself out until the new ring is on its disk.
-        if view.dead.iter().any(|&dead| dead != view.me && !self.orders.gives_up(dead)) {
-            self.amiss(node, "treats a node as dead that no operator has given up");
+    fn check_view(&mut self, node: usize, view: &View) {
+        // A leaving node treats itself as dead until the new ring is on its disk.
+        if view.dead.iter().any(|&dead| dead != view.me && !self.admin_log.is_given_up(dead)) {
+            self.report_violation(node, "treats a node as dead that no operator has given up");
         }
         let Some(ring) = &view.ring else { return };
         if self.rings.contains_key(&ring.version) {
             return;
         }
-        let mut found = placement::check(ring);
-        found.extend(self.check_succession(ring));
-        for what in found {
-            self.amiss(node, &format!("uses ring {}, which {what}", ring.version.0));
+        let mut violations = placement::check(ring);
+        violations.extend(self.check_succession(ring));
+        for violation in violations {
+            self.report_violation(
+                node,
+                &format!("uses ring {}, which {violation}", ring.version.0),
+            );
         }
     }
 
-    /// What is wrong with a ring as the successor of the newest one.
+    /// Checks that `ring` is a valid successor of the newest ring.
     fn check_succession(&self, ring: &Ring) -> Vec<&'static str> {
-        let (before, orders) = (&self.layout.ring, &self.orders);
-        let mut found = Vec::new();
+        let (previous, admin_log) = (&self.layout.ring, &self.admin_log);
+        let mut violations = Vec::new();
         let is_former = |node: &NodeId| {
-            !before.members.contains_key(node)
+            !previous.members.contains_key(node)
                 && self.rings.values().any(|earlier| earlier.members.contains_key(node))
         };
         if ring.members.keys().any(is_former) {
-            found.push("brings back a removed node");
+            violations.push("brings back a removed node");
         }
-        let may_go = |node: &NodeId| orders.departures.contains(node) || orders.gives_up(*node);
-        if before.members.keys().any(|node| !ring.members.contains_key(node) && !may_go(node)) {
-            found.push("lacks a member that no operator has removed");
+        let may_leave =
+            |node: &NodeId| admin_log.departures.contains(node) || admin_log.is_given_up(*node);
+        if previous.members.keys().any(|node| !ring.members.contains_key(node) && !may_leave(node))
+        {
+            violations.push("lacks a member that no operator has removed");
         }
-        if ring.replicas != before.replicas && !orders.replicas.contains(&ring.replicas) {
-            found.push("has a number of replicas that no operator has asked for");
+        if ring.replicas != previous.replicas && !admin_log.replicas.contains(&ring.replicas) {
+            violations.push("has a number of replicas that no operator has asked for");
         }
         if ring.forced.contains(&ring.version) {
-            if !orders.is_forced {
-                found.push("was forced while a majority was alive");
+            if !admin_log.is_forced {
+                violations.push("was forced while a majority was alive");
             }
-            return found;
+            return violations;
         }
-        if !orders.commits.contains(&ring.version) {
-            found.push("no operator has committed");
+        if !admin_log.commits.contains(&ring.version) {
+            violations.push("no operator has committed");
         }
-        // Nobody votes on the next ring before this one is in use, so all votes for it are still there.
-        let voters = before.members.keys().map(|&id| &self.nodes[self.layout.place_of(id)]);
+        // Voting on the next ring can't start before this one is in use, so all its votes are still on disk.
+        let voters = previous.members.keys().map(|&id| &self.nodes[self.layout.index_of(id)]);
         let votes = voters.filter_map(|voter| voter.member.as_ref()).map(Member::votes);
-        let accepted = votes.filter(|votes| votes.accepted.iter().any(|(_, it)| **it == *ring));
-        if 2 * accepted.count() <= before.members.len() {
-            found.push("no majority has accepted on disk");
+        let accepted = votes.filter(|votes| {
+            votes.accepted.iter().any(|(_, accepted_ring)| **accepted_ring == *ring)
+        });
+        if 2 * accepted.count() <= previous.members.len() {
+            violations.push("no majority has accepted on disk");
         }
-        found
+        violations
     }
 }
 

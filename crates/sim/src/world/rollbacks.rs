@@ -1,7 +1,9 @@
-//! The fault `rollback`: a store is put back to a snapshot of the run that has just ended (rule 19, lost data).
+//! The `rollback` fault: a store is rolled back to a snapshot from the process that has just ended (rule 19,
+//! lost data).
 //!
-//! For all checkers, that store is lost. If a peer has seen it further on and can be asked, the node must find that out
-//! itself. Otherwise nobody can know, and an operator declares the restore just before the node would use the store.
+//! The checkers treat that store as lost. If a reachable peer has seen a later mark, the node must detect the
+//! rollback itself. Otherwise it is undetectable, and an operator declares the restore just before the node
+//! would use the store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +23,7 @@ use crate::faults::FaultKind;
 pub(super) struct Snapshot {
     /// The store has nothing beyond this mark.
     mark: Mark,
-    /// The processes that have received an acknowledgement from beyond it.
+    /// The processes that have received an acknowledgement with a later mark.
     witnesses: BTreeSet<Process>,
     stage: Stage,
 }
@@ -30,37 +32,38 @@ pub(super) struct Snapshot {
 enum Stage {
     Taken(Backup),
     /// The node is down, and will start with the snapshot.
-    Due(Backup),
+    Pending(Backup),
     Restored,
 }
 
 impl World {
-    /// Takes a snapshot of a running node's store. The fault is counted when the store is put back.
+    /// Takes a snapshot of a running node's store. The fault is counted at the rollback.
     pub(super) fn take_snapshot(&mut self, node: usize) -> bool {
-        let (at, disk) = (self.nodes[node].process(), &self.nodes[node].disk);
-        if self.is_current(at) && !self.snapshots.contains_key(&node) && !disk.is_damaged() {
+        let (process, disk) = (self.nodes[node].process(), &self.nodes[node].disk);
+        if self.is_current(process) && !self.snapshots.contains_key(&node) && !disk.is_damaged() {
             let (mark, stage) = (disk.mark(), Stage::Taken(disk.backup()));
             self.snapshots.insert(node, Snapshot { mark, witnesses: BTreeSet::new(), stage });
-            let later = self.draw.heavy(Duration::from_millis(500), Duration::from_secs(40));
-            self.after(later, Event::RollBack(at));
+            let delay = self.rng.pareto(Duration::from_millis(500), Duration::from_secs(40));
+            self.schedule(delay, Event::RollBack(process));
         }
         false
     }
 
-    pub(super) fn roll_back(&mut self, at: Process) {
-        let Some(snapshot) = self.snapshots.remove(&at.node) else { return };
+    pub(super) fn roll_back(&mut self, process: Process) {
+        let Some(snapshot) = self.snapshots.remove(&process.node) else { return };
         let Stage::Taken(backup) = snapshot.stage else { return };
-        if !self.healing && self.is_current(at) && self.lose_store(at.node) {
-            self.faults.count(FaultKind::Rollback);
-            self.snapshots.insert(at.node, Snapshot { stage: Stage::Due(backup), ..snapshot });
+        if !self.healing && self.is_current(process) && self.lose_store(process.node) {
+            self.faults.record(FaultKind::Rollback);
+            self.snapshots
+                .insert(process.node, Snapshot { stage: Stage::Pending(backup), ..snapshot });
         }
     }
 
-    /// Puts a snapshot in the place of the lost store of a node that is about to start.
+    /// Replaces the lost store of a starting node with its snapshot.
     pub(super) fn restore_snapshot(&mut self, node: usize) {
         let Some(snapshot) = self.snapshots.get_mut(&node) else { return };
         match &mut snapshot.stage {
-            Stage::Due(backup) => {
+            Stage::Pending(backup) => {
                 self.nodes[node].disk.restore(std::mem::take(backup));
                 self.nodes[node].store_lost = false;
                 snapshot.stage = Stage::Restored;
@@ -71,46 +74,52 @@ impl World {
         }
     }
 
-    pub(super) fn note_witness(&mut self, at: Process, input: &Input) {
+    pub(super) fn record_witness(&mut self, process: Process, input: &Input) {
         if let Input::Peer { from, message: ShardMessage::Replicated { mark, .. } } = input
-            && let Some(snapshot) = self.snapshots.get_mut(&self.layout.place_of(*from))
+            && let Some(snapshot) = self.snapshots.get_mut(&self.layout.index_of(*from))
             && mark.boot == snapshot.mark.boot
             && *mark > snapshot.mark
         {
-            snapshot.witnesses.insert(at);
+            snapshot.witnesses.insert(process);
         }
     }
 
-    /// Judges a turn that accepts a restored store, and has the operator step in. Returns whether the turn is void.
-    pub(super) fn declares_restore(&mut self, node: usize, effects: &[Effect]) -> bool {
+    /// If a step accepts a restored store, checks it and has the operator declare the restore. Returns
+    /// whether the step must be discarded.
+    pub(super) fn intercept_restore(&mut self, node: usize, effects: &[Effect]) -> bool {
         let accepts =
             |effect: &Effect| matches!(effect, Effect::Observe(Observation::StoreAccepted));
-        let Some(snapshot) = self.restored(node).filter(|_| effects.iter().any(accepts)) else {
+        let Some(snapshot) = self.restored_snapshot(node).filter(|_| effects.iter().any(accepts))
+        else {
             return false;
         };
-        let is_calm = !self.has_lossy_links()
-            && self.nodes[node].troubled_at == self.nodes[node].world_time(Instant::default())
-            && self.nodes[node].slowness.is_zero();
-        let can_be_asked = |witness: &&Process| {
-            self.is_current(**witness) && self.can_rely(node, witness.node, Duration::from_secs(5))
+        let is_fault_free = !self.has_lossy_links()
+            && self.nodes[node].last_fault_at == self.nodes[node].world_time(Instant::default())
+            && self.nodes[node].send_delay.is_zero();
+        let is_reachable = |witness: &&Process| {
+            self.is_current(**witness)
+                && self.has_stable_link(node, witness.node, Duration::from_secs(5))
         };
-        if let Some(witness) = snapshot.witnesses.iter().find(can_be_asked).filter(|_| is_calm) {
-            let what = format!("accepted a store that n{} had seen further on", witness.node + 1);
-            self.amiss(node, &what);
+        if let Some(witness) =
+            snapshot.witnesses.iter().find(is_reachable).filter(|_| is_fault_free)
+        {
+            let violation =
+                format!("accepted a store that n{} had seen further on", witness.node + 1);
+            self.report_violation(node, &violation);
         }
         self.replace_restored(node);
         true
     }
 
-    /// A node has found that its store went back in time.
-    pub(super) fn set_store_aside(&mut self, node: usize) {
-        if self.restored(node).is_none() {
-            return self.amiss(node, "took its store for an older copy");
+    /// Handles a node's report that its store was rolled back.
+    pub(super) fn on_rollback_detected(&mut self, node: usize) {
+        if self.restored_snapshot(node).is_none() {
+            return self.report_violation(node, "took its store for an older copy");
         }
         self.replace_restored(node);
     }
 
-    fn restored(&self, node: usize) -> Option<&Snapshot> {
+    fn restored_snapshot(&self, node: usize) -> Option<&Snapshot> {
         self.snapshots.get(&node).filter(|snapshot| matches!(snapshot.stage, Stage::Restored))
     }
 

@@ -1,4 +1,4 @@
-//! Clients of strong keys: they call any node, repeat what was not answered, and remember what they were told.
+//! Clients of strong keys. They call random nodes, retry unanswered requests, and record the outcomes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,64 +14,64 @@ use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::Deadline;
 
 use super::{Life, World};
-use crate::draw::{Chance, Draw};
 use crate::event::Event;
 use crate::faults::FaultKind;
-use crate::node::Stop;
-use crate::strong::{State, StrongCall, StrongHistory, Told, Wish};
+use crate::node::StopState;
+use crate::rng::{Chance, Rng};
+use crate::strong::{ObservedOutcome, State, StrongCall, StrongHistory, StrongOp};
 
-/// The ids of these clients' requests begin here, above those of all other calls.
-pub(super) const FIRST: u64 = 1 << 62;
-/// How many strong keys there are. Clients only append to every second one.
+/// The first request id of these clients, above those of ordinary calls.
+pub(super) const FIRST_REQUEST_ID: u64 = 1 << 62;
+/// The number of strong keys. Every second one is append-only.
 const KEYS: usize = 60;
-/// How many of them clients write at a time, and for how long. Values would else grow all the while, and no deleted key
-/// would ever be left alone for so long that its tombstone is dropped.
-const AT_A_TIME: usize = 6;
-const SPELL: Duration = Duration::from_mins(1);
+/// How many keys are written at a time, and for how long. Without rotation, values would keep growing, and no
+/// deleted key would stay idle long enough for its tombstone to be collected.
+const ACTIVE_KEYS: usize = 6;
+const ROTATION_INTERVAL: Duration = Duration::from_mins(1);
 /// How much longer than its timeout a client waits.
-const PATIENCE: Duration = Duration::from_millis(500);
-/// The longest time that a client leaves a value before it expires.
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
+/// The maximum TTL that a client sets.
 const MAX_TTL: Duration = Duration::from_secs(2);
 
 /// The clients of strong keys, and their requests.
 #[derive(Debug)]
 pub(super) struct StrongClients {
-    draw: Draw,
+    rng: Rng,
     count: usize,
-    think: Duration,
+    think_time: Duration,
     /// Whether clients let the values of every fourth key expire.
     sets_expiry: bool,
     keys: Vec<ObjectKey>,
-    /// The last version of each key that a client was shown.
-    known: Vec<u64>,
-    /// The requests without an answer, by the number of their id.
-    open: BTreeMap<u64, Request>,
+    /// The latest version of each key that any client has observed.
+    last_versions: Vec<u64>,
+    /// Pending requests, by sequence number.
+    pending: BTreeMap<u64, Request>,
     requests: u64,
 }
 
-/// One attempt to carry out a call.
+/// One attempt at a call.
 #[derive(Clone, Debug)]
 struct Request {
     client: usize,
     call: usize,
     work: Work,
-    /// Whether an earlier attempt has had no answer.
-    is_repeated: bool,
+    /// Whether an earlier attempt had an unknown outcome.
+    is_retry: bool,
     timeout: Duration,
-    /// The node that was asked.
+    /// The node that received the request.
     node: Option<usize>,
 }
 
 impl StrongClients {
-    pub(super) fn none(draw: Draw) -> Self {
+    pub(super) fn none(rng: Rng) -> Self {
         Self {
-            draw,
+            rng,
             count: 0,
-            think: Duration::ZERO,
+            think_time: Duration::ZERO,
             sets_expiry: false,
             keys: Vec::new(),
-            known: Vec::new(),
-            open: BTreeMap::new(),
+            last_versions: Vec::new(),
+            pending: BTreeMap::new(),
             requests: 0,
         }
     }
@@ -80,54 +80,54 @@ impl StrongClients {
         &self.keys
     }
 
-    pub(super) const fn are_there(&self) -> bool {
+    pub(super) const fn is_enabled(&self) -> bool {
         self.count > 0
     }
 
-    pub(super) fn drawn(mut draw: Draw, life: Life) -> Self {
+    pub(super) fn random(mut rng: Rng, life: Life) -> Self {
         let bucket = BucketName::new(Bytes::from_static(b"strong.keys")).expect("it is short");
-        let key = |place| {
-            let key = Key::new(Bytes::from(format!("key {place}"))).expect("it is short");
+        let key = |index| {
+            let key = Key::new(Bytes::from(format!("key {index}"))).expect("it is short");
             ObjectKey::new(bucket.clone(), key)
         };
         Self {
-            count: draw.between(2, 8) as usize,
-            think: Duration::from_millis(draw.between(20, 500)),
+            count: rng.between(2, 8) as usize,
+            think_time: Duration::from_millis(rng.between(20, 500)),
             sets_expiry: life.includes(Life::Strong)
-                && draw.child("expiry").happens(Chance::percent(50)),
+                && rng.child("expiry").roll(Chance::percent(50)),
             keys: (0..KEYS).map(key).collect(),
-            known: vec![0; KEYS],
-            ..Self::none(draw)
+            last_versions: vec![0; KEYS],
+            ..Self::none(rng)
         }
     }
 
     /// An empty history of the keys.
     pub(super) fn history(&self) -> StrongHistory {
-        let only_grows = (0..self.keys.len()).map(|key| key % 2 == 0).collect();
-        StrongHistory { only_grows, ..StrongHistory::default() }
+        let append_only = (0..self.keys.len()).map(|key| key % 2 == 0).collect();
+        StrongHistory { append_only, ..StrongHistory::default() }
     }
 
-    fn wish(&mut self, key: usize) -> Wish {
-        match self.draw.below(10) {
-            0..3 => Wish::Read,
-            3..5 => Wish::AppendIf(self.known[key]),
-            5 if key % 2 == 1 => Wish::Delete,
-            _ => Wish::Append,
+    fn random_op(&mut self, key: usize) -> StrongOp {
+        match self.rng.below(10) {
+            0..3 => StrongOp::Read,
+            3..5 => StrongOp::AppendIf(self.last_versions[key]),
+            5 if key % 2 == 1 => StrongOp::Delete,
+            _ => StrongOp::Append,
         }
     }
 }
 
-fn number_of(call: usize) -> Bytes {
+fn encode_call(call: usize) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_u64(call as u64);
     bytes.freeze()
 }
 
-fn state_of(state: &StrongState) -> State {
+fn decode_state(state: &StrongState) -> State {
     let numbers = |bytes: &Bytes| {
         let numbers = bytes
             .chunks(8)
-            .map(|number| number.iter().fold(0, |so_far, &byte| so_far << 8 | usize::from(byte)));
+            .map(|number| number.iter().fold(0, |acc, &byte| acc << 8 | usize::from(byte)));
         numbers.collect()
     };
     let value = state.value().map(|value| numbers(&value.bytes));
@@ -135,54 +135,54 @@ fn state_of(state: &StrongState) -> State {
 }
 
 impl World {
-    pub(super) fn begin_strong(&mut self) {
+    pub(super) fn start_strong(&mut self) {
         for client in 0..self.strong.count {
-            let pause = self.strong.draw.wait(self.strong.think);
-            self.after(pause, Event::StrongThink(client));
+            let delay = self.strong.rng.exponential(self.strong.think_time);
+            self.schedule(delay, Event::NextStrongCall(client));
         }
     }
 
-    /// A client makes its next call.
-    pub(super) fn strong_think(&mut self, client: usize) {
+    /// Makes a client's next call.
+    pub(super) fn next_strong_call(&mut self, client: usize) {
         if self.healing {
             return;
         }
-        let spell = (self.now.as_micros() / SPELL.as_micros() as u64) as usize;
-        let now_and_then = self.strong.draw.happens(Chance::percent(5));
-        let key = if now_and_then {
-            self.strong.draw.index(KEYS)
+        let period = (self.now.as_micros() / ROTATION_INTERVAL.as_micros() as u64) as usize;
+        let use_any_key = self.strong.rng.roll(Chance::percent(5));
+        let key = if use_any_key {
+            self.strong.rng.index(KEYS)
         } else {
-            (spell * AT_A_TIME + self.strong.draw.index(AT_A_TIME)) % KEYS
+            (period * ACTIVE_KEYS + self.strong.rng.index(ACTIVE_KEYS)) % KEYS
         };
-        // If clocks are far apart, a value may expire when the cluster should have fallen silent.
+        // With large clock skew, a value could expire after the cluster should be idle.
         let clocks_are_close =
-            self.faults.clock_skew < MAX_TTL && !self.faults.is_on(FaultKind::ClockJump);
+            self.faults.clock_skew < MAX_TTL && !self.faults.is_enabled(FaultKind::ClockJump);
         let may_expire = self.strong.sets_expiry && key % 4 == 3 && clocks_are_close;
-        let wish = if may_expire && self.strong.draw.happens(Chance::percent(10)) {
-            Wish::Expire(self.now.after(self.strong.draw.duration(Duration::ZERO, MAX_TTL)))
+        let op = if may_expire && self.strong.rng.roll(Chance::percent(10)) {
+            StrongOp::Expire(self.now.after(self.strong.rng.duration(Duration::ZERO, MAX_TTL)))
         } else {
-            self.strong.wish(key)
+            self.strong.random_op(key)
         };
         let timeouts = [200, 1_000, 3_000, 10_000];
-        let timeout = Duration::from_millis(*self.strong.draw.pick(&timeouts));
-        self.strong_call(client, (key, wish), timeout);
+        let timeout = Duration::from_millis(*self.strong.rng.pick(&timeouts));
+        self.start_strong_call(client, (key, op), timeout);
     }
 
-    fn strong_call(
+    fn start_strong_call(
         &mut self,
         client: usize,
-        (key, wish): (usize, Wish),
+        (key, op): (usize, StrongOp),
         timeout: Duration,
     ) -> usize {
         let (call, now) = (self.history.strong.calls.len(), self.now);
         self.history.strong.calls.push(StrongCall {
             key,
-            wish,
-            began: now,
-            ended: now,
-            told: Told::Unknown,
+            op,
+            started_at: now,
+            ended_at: now,
+            outcome: ObservedOutcome::Unknown,
         });
-        let id = WriteId(u128::from(self.strong.draw.bits()) << 64 | (call as u128 + 1));
+        let id = WriteId(u128::from(self.strong.rng.bits()) << 64 | (call as u128 + 1));
         let write = |condition, change| {
             Work::Write(Write {
                 id,
@@ -194,32 +194,32 @@ impl World {
                 change,
             })
         };
-        let append = || Change::Append(number_of(call));
-        let work = match wish {
-            Wish::Read => Work::Read,
-            Wish::Append => write(Condition::None, append()),
-            Wish::AppendIf(version) => write(Condition::version(version), append()),
-            Wish::Delete => write(Condition::None, Change::Delete),
-            Wish::Expire(at) => {
-                write(Condition::None, Change::Expire(Some(self.nodes[0].wall(at))))
+        let append = || Change::Append(encode_call(call));
+        let work = match op {
+            StrongOp::Read => Work::Read,
+            StrongOp::Append => write(Condition::None, append()),
+            StrongOp::AppendIf(version) => write(Condition::version(version), append()),
+            StrongOp::Delete => write(Condition::None, Change::Delete),
+            StrongOp::Expire(expires_at) => {
+                write(Condition::None, Change::Expire(Some(self.nodes[0].wall(expires_at))))
             }
         };
-        let is_repeated = false;
-        self.strong_request(Request { client, call, work, is_repeated, timeout, node: None });
+        let is_retry = false;
+        self.send_strong_request(Request { client, call, work, is_retry, timeout, node: None });
         call
     }
 
-    /// Sends a request to some node that takes connections.
-    fn strong_request(&mut self, mut request: Request) {
-        self.note_skew();
-        let wanted = self.strong.draw.index(self.nodes.len());
-        let takes_calls =
-            |&node: &usize| self.nodes[node].is_up() && self.nodes[node].stop == Stop::NotAsked;
-        let node = (wanted..self.nodes.len()).chain(0..wanted).find(takes_calls);
+    /// Sends a request to a random node that accepts connections.
+    fn send_strong_request(&mut self, mut request: Request) {
+        self.record_skew();
+        let preferred = self.strong.rng.index(self.nodes.len());
+        let accepts_calls =
+            |&node: &usize| self.nodes[node].is_up() && self.nodes[node].stop == StopState::Running;
+        let node = (preferred..self.nodes.len()).chain(0..preferred).find(accepts_calls);
         request.node = node;
         self.strong.requests += 1;
         let number = self.strong.requests;
-        self.after(request.timeout + PATIENCE, Event::StrongPatience(number));
+        self.schedule(request.timeout + RESPONSE_GRACE, Event::StrongTimeout(number));
         if let Some(node) = node {
             let key = self.strong.keys[self.history.strong.calls[request.call].key].clone();
             let shard = self.layout.shard_of(node, &key);
@@ -229,96 +229,104 @@ impl World {
                 work: request.work.clone(),
                 context: None,
             }));
-            let id = ClientRequestId(FIRST + number);
+            let id = ClientRequestId(FIRST_REQUEST_ID + number);
             let input = Input::Client(ClientRequest { id, operation, deadline });
-            let at = self.nodes[node].process();
-            self.after(Duration::ZERO, Event::turn(at, shard, input));
+            let process = self.nodes[node].process();
+            self.schedule(Duration::ZERO, Event::step(process, shard, input));
         }
-        self.strong.open.insert(number, request);
+        self.strong.pending.insert(number, request);
     }
 
-    /// A node has answered.
-    pub(super) fn strong_reply(&mut self, id: u64, reply: ClientResult) {
-        let request = self.strong.open.get(&(id - FIRST));
+    /// Checks a node's response and schedules its delivery.
+    pub(super) fn send_strong_response(&mut self, id: u64, reply: ClientResult) {
+        let request = self.strong.pending.get(&(id - FIRST_REQUEST_ID));
         let key = request.map(|request| self.history.strong.calls[request.call].key);
-        if let (Some(key), Ok(Response::Strong(done))) = (key, &reply)
-            && let StrongOutcome::State(state) | StrongOutcome::Refused(_, state) = &done.outcome
-            && self.history.strong.only_grows[key]
+        if let (Some(key), Ok(Response::Strong(response))) = (key, &reply)
+            && let StrongOutcome::State(state) | StrongOutcome::Refused(_, state) =
+                &response.outcome
+            && self.history.strong.append_only[key]
         {
-            self.judge_shown(&self.strong.keys[key].clone(), state.version);
+            self.check_returned_version(&self.strong.keys[key].clone(), state.version);
         }
-        let back = self.strong.draw.duration(Duration::from_micros(50), Duration::from_millis(1));
-        self.after(back, Event::StrongAnswer(id - FIRST, Box::new(reply)));
+        let delay = self.strong.rng.duration(Duration::from_micros(50), Duration::from_millis(1));
+        self.schedule(delay, Event::StrongResponse(id - FIRST_REQUEST_ID, Box::new(reply)));
     }
 
-    pub(super) fn strong_answer(&mut self, number: u64, reply: ClientResult) {
-        let Some(request) = self.strong.open.remove(&number) else { return };
+    pub(super) fn on_strong_response(&mut self, number: u64, reply: ClientResult) {
+        let Some(request) = self.strong.pending.remove(&number) else { return };
         if let (Err(RequestError::NotEnoughReplicas { .. }), Some(node)) = (&reply, request.node) {
             let key = self.strong.keys[self.history.strong.calls[request.call].key].clone();
-            self.judge_strong_refusal(node, &key);
+            self.check_strong_refusal(node, &key);
         }
-        let told = match reply {
-            Ok(Response::Strong(done)) => match done.outcome {
-                StrongOutcome::State(state) => Told::State(state_of(&state)),
-                StrongOutcome::Refused(_, state) => Told::Broken(state_of(&state)),
-                StrongOutcome::Duplicate { .. } => Told::Before,
+        let outcome = match reply {
+            Ok(Response::Strong(response)) => match response.outcome {
+                StrongOutcome::State(state) => ObservedOutcome::State(decode_state(&state)),
+                StrongOutcome::Refused(_, state) => {
+                    ObservedOutcome::ConditionFailed(decode_state(&state))
+                }
+                StrongOutcome::Duplicate { .. } => ObservedOutcome::AlreadyApplied,
             },
-            Err(error) if error.outcome() == Outcome::Refused && !request.is_repeated => {
-                Told::Refused
+            Err(error) if error.outcome() == Outcome::Refused && !request.is_retry => {
+                ObservedOutcome::Refused
             }
-            _ => return self.strong_failed(request),
+            _ => return self.retry_strong_request(request),
         };
-        self.strong_told(&request, told);
+        self.finish_strong_call(&request, outcome);
     }
 
-    /// A client has waited for too long.
-    pub(super) fn strong_patience(&mut self, number: u64) {
-        if let Some(request) = self.strong.open.remove(&number) {
-            self.strong_failed(request);
+    /// Handles a client-side timeout.
+    pub(super) fn on_strong_timeout(&mut self, number: u64) {
+        if let Some(request) = self.strong.pending.remove(&number) {
+            self.retry_strong_request(request);
         }
     }
 
-    /// Nobody knows what became of a request. The client asks again, or gives up.
-    fn strong_failed(&mut self, mut request: Request) {
-        if self.last || self.strong.draw.happens(Chance::percent(60)) && !self.healing {
+    /// Retries or abandons a request whose outcome is unknown.
+    fn retry_strong_request(&mut self, mut request: Request) {
+        if self.in_final_reads || self.strong.rng.roll(Chance::percent(60)) && !self.healing {
             if let Work::Write(write) = &mut request.work {
                 write.may_be_applied = true;
             }
-            request.is_repeated = true;
-            return self.strong_request(request);
+            request.is_retry = true;
+            return self.send_strong_request(request);
         }
-        self.strong_told(&request, Told::Unknown);
+        self.finish_strong_call(&request, ObservedOutcome::Unknown);
     }
 
-    fn strong_told(&mut self, request: &Request, told: Told) {
-        self.note_skew();
+    fn finish_strong_call(&mut self, request: &Request, outcome: ObservedOutcome) {
+        self.record_skew();
         let call = &mut self.history.strong.calls[request.call];
-        if let Told::State(state) | Told::Broken(state) = &told {
-            let is_there = state.value.is_some();
-            self.strong.known[call.key] = if is_there { state.version } else { 0 };
+        if let ObservedOutcome::State(state) | ObservedOutcome::ConditionFailed(state) = &outcome {
+            let has_value = state.value.is_some();
+            self.strong.last_versions[call.key] = if has_value { state.version } else { 0 };
         }
-        (call.ended, call.told) = (self.now, told);
-        let pause = self.strong.draw.wait(self.strong.think);
-        self.after(pause, Event::StrongThink(request.client));
+        (call.ended_at, call.outcome) = (self.now, outcome);
+        let delay = self.strong.rng.exponential(self.strong.think_time);
+        self.schedule(delay, Event::NextStrongCall(request.client));
     }
 
-    /// Widens the bound on how far clocks differ: each may be off either way, and counts whole milliseconds.
-    fn note_skew(&mut self) {
-        let off = self.nodes.iter().map(|node| node.wall_ahead.unsigned_abs()).max().unwrap_or(0);
-        let skew = &mut self.history.strong.skew;
-        *skew = Duration::from_millis(2 * off + 1).max(*skew);
+    /// Updates the bound on clock skew. Each clock may be off in either direction, and has millisecond
+    /// resolution.
+    fn record_skew(&mut self) {
+        let max_offset =
+            self.nodes.iter().map(|node| node.clock_skew_ms.unsigned_abs()).max().unwrap_or(0);
+        let skew = &mut self.history.strong.max_skew;
+        *skew = Duration::from_millis(2 * max_offset + 1).max(*skew);
     }
 
     /// Reads each key after everything has healed.
     pub(super) fn read_all_strong(&mut self) -> Vec<usize> {
         let keys = 0..self.strong.keys.len();
-        keys.map(|key| self.strong_call(0, (key, Wish::Read), Duration::from_secs(5))).collect()
+        keys.map(|key| self.start_strong_call(0, (key, StrongOp::Read), Duration::from_secs(5)))
+            .collect()
     }
 
-    /// Notes which of the last reads had no answer.
-    pub(super) fn note_strong(&mut self, last: Vec<usize>) {
+    /// Records which of the final reads got no response.
+    pub(super) fn record_unanswered_reads(&mut self, final_reads: Vec<usize>) {
         let history = &mut self.history.strong;
-        let open = last.into_iter().filter(|&call| history.calls[call].told == Told::Unknown);
-        history.unanswered = open.collect();
+        let unanswered = final_reads
+            .into_iter()
+            .filter(|&call| history.calls[call].outcome == ObservedOutcome::Unknown);
+        history.unanswered = unanswered.collect();
     }
 }

@@ -1,4 +1,5 @@
-//! Runs calls of [`Db`], the code that serves real clients, at simulated nodes. A task is polled whenever a reply arrives.
+//! Runs [`Db`] calls, the code that serves real clients, as tasks on simulated nodes. A task is polled
+//! whenever a response arrives.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,28 +21,28 @@ use stator_db::{Db, Error, KeyLock, Node};
 
 use super::World;
 use crate::event::{Event, Process};
-use crate::node::Stop;
+use crate::node::StopState;
 
-/// The ids of tasks' requests begin here, above those of strong keys.
-pub(super) const FIRST: u64 = 3 << 61;
+/// The first request id of tasks, above those of strong key clients.
+pub(super) const FIRST_REQUEST_ID: u64 = 3 << 61;
 /// How long a node has for each operation, and how much longer a client waits for it.
 const TIMEOUT: Duration = Duration::from_secs(2);
-const SLACK: Duration = Duration::from_millis(500);
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 const MAX_VALUE_BYTES: usize = 8 << 20;
 
-/// What happens in the world when a task has ended.
+/// The callback that runs when a task ends.
 type Completion = Box<dyn FnOnce(&mut World)>;
 
 #[derive(Default)]
 pub(super) struct Tasks {
-    open: BTreeMap<u64, Task>,
-    /// The task behind each request and sleep that is in flight, and its number there.
+    running: BTreeMap<u64, Task>,
+    /// Maps each in-flight request or sleep to its task and slot.
     waits: BTreeMap<u64, (u64, usize)>,
-    ids: u64,
+    last_id: u64,
 }
 
 struct Task {
-    at: Process,
+    process: Process,
     node: SimulatedNode,
     future: Pin<Box<dyn Future<Output = Completion>>>,
     on_timeout: Completion,
@@ -49,12 +50,12 @@ struct Task {
 
 impl Tasks {
     pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
+        self.running.is_empty()
     }
 
     fn next_id(&mut self) -> u64 {
-        self.ids += 1;
-        FIRST + self.ids
+        self.last_id += 1;
+        FIRST_REQUEST_ID + self.last_id
     }
 }
 
@@ -64,7 +65,7 @@ impl fmt::Debug for Tasks {
     }
 }
 
-/// The node as one task sees it.
+/// A task's handle to its node.
 #[derive(Clone)]
 pub(super) struct SimulatedNode(Arc<Mutex<Mailbox>>);
 
@@ -76,9 +77,9 @@ struct Mailbox {
 
 #[derive(Default)]
 struct Slot {
-    /// Until the world has taken it. Without an operation, the task sleeps.
-    wait: Option<(Option<Operation>, Duration)>,
-    is_over: bool,
+    /// The pending request, until the world takes it. Without an operation, it is a sleep.
+    request: Option<(Option<Operation>, Duration)>,
+    is_done: bool,
     reply: Option<ClientResult>,
     waker: Option<Waker>,
 }
@@ -95,19 +96,19 @@ impl SimulatedNode {
     async fn wait(&self, operation: Option<Operation>, duration: Duration) -> Option<ClientResult> {
         let slot = {
             let slots = &mut self.mailbox().slots;
-            slots.push(Slot { wait: Some((operation, duration)), ..Slot::default() });
+            slots.push(Slot { request: Some((operation, duration)), ..Slot::default() });
             slots.len() - 1
         };
         poll_fn(|context| {
             let slot = &mut self.mailbox().slots[slot];
             slot.waker = Some(context.waker().clone());
-            if slot.is_over { Poll::Ready(slot.reply.take()) } else { Poll::Pending }
+            if slot.is_done { Poll::Ready(slot.reply.take()) } else { Poll::Pending }
         })
         .await
     }
 }
 
-/// The values that a get shows, separated by spaces.
+/// Gets a key and returns its live values, separated by spaces.
 pub(super) async fn read_text(db: &Db<'_>, key: &ObjectKey) -> Result<String, Error> {
     let state = db.get(key).await?.state;
     let values = state.siblings().iter().filter_map(|sibling| sibling.live(db.now()));
@@ -148,85 +149,88 @@ impl Node for SimulatedNode {
 }
 
 impl World {
-    /// The first node from `wanted` on that takes connections. The last reads go to a member.
-    pub(super) fn node_for_task(&self, wanted: usize) -> usize {
+    /// Returns the first node from `preferred` on that accepts connections. Final reads go only to members.
+    pub(super) fn node_for_task(&self, preferred: usize) -> usize {
         let is_member = |node: usize| {
             self.rings_in_use().all(|ring| ring.members.contains_key(&self.layout.nodes[node]))
         };
-        let takes_calls = |&node: &usize| {
+        let accepts_calls = |&node: &usize| {
             self.nodes[node].is_up()
-                && self.nodes[node].stop == Stop::NotAsked
-                && (!self.last || is_member(node))
+                && self.nodes[node].stop == StopState::Running
+                && (!self.in_final_reads || is_member(node))
         };
-        (wanted..self.nodes.len()).chain(0..wanted).find(takes_calls).unwrap_or(wanted)
+        (preferred..self.nodes.len()).chain(0..preferred).find(accepts_calls).unwrap_or(preferred)
     }
 
-    /// Starts a call at a node. `ended` gets its output, or none if the client gives up.
+    /// Starts a call on a node. `on_done` receives its output, or `None` on a timeout.
     pub(super) fn spawn<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         node: usize,
         call: impl FnOnce(SimulatedNode) -> F,
-        ended: impl FnOnce(&mut Self, Option<T>) + Clone + 'static,
+        on_done: impl FnOnce(&mut Self, Option<T>) + Clone + 'static,
     ) {
-        let at = self.nodes[node].process();
-        let (now, view) = self.surroundings(at);
+        let process = self.nodes[node].process();
+        let (now, view) = self.time_and_view(process);
         let node = SimulatedNode(Arc::new(Mutex::new(Mailbox { now, view, slots: Vec::new() })));
-        let gave_up = ended.clone();
+        let on_timeout = on_done.clone();
         let future = call(node.clone())
-            .map(|output| Box::new(|world: &mut Self| ended(world, Some(output))) as Completion);
+            .map(|output| Box::new(|world: &mut Self| on_done(world, Some(output))) as Completion);
         let task = Task {
-            at,
+            process,
             node,
             future: Box::pin(future),
-            on_timeout: Box::new(|world| gave_up(world, None)),
+            on_timeout: Box::new(|world| on_timeout(world, None)),
         };
         let id = self.tasks.next_id();
         self.poll_task(id, task);
     }
 
-    fn surroundings(&self, at: Process) -> (Now, Arc<View>) {
-        let node = &self.nodes[at.node];
+    fn time_and_view(&self, process: Process) -> (Now, Arc<View>) {
+        let node = &self.nodes[process.node];
         let now = Now { instant: self.now, wall: node.wall(self.now) };
         (now, Arc::new(node.view(&self.layout)))
     }
 
     fn poll_task(&mut self, id: u64, mut task: Task) {
-        if let Poll::Ready(ended) =
+        if let Poll::Ready(completion) =
             task.future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
-            return ended(self);
+            return completion(self);
         }
-        for (number, slot) in task.node.mailbox().slots.iter_mut().enumerate() {
-            let Some((operation, mut duration)) = slot.wait.take() else { continue };
-            let wait = self.tasks.next_id();
-            self.tasks.waits.insert(wait, (id, number));
+        for (slot_index, slot) in task.node.mailbox().slots.iter_mut().enumerate() {
+            let Some((operation, mut duration)) = slot.request.take() else { continue };
+            let wait_id = self.tasks.next_id();
+            self.tasks.waits.insert(wait_id, (id, slot_index));
             if let Some(operation) = operation {
                 let shard = self
                     .layout
-                    .shard_at(task.at.node, operation.partition(self.layout.ring.partitions));
+                    .shard_at(task.process.node, operation.partition(self.layout.ring.partitions));
                 let deadline =
-                    Deadline::after(self.nodes[task.at.node].now(self.now).instant, duration);
-                let input =
-                    Input::Client(ClientRequest { id: ClientRequestId(wait), operation, deadline });
-                self.after(Duration::from_micros(20), Event::turn(task.at, shard, input));
-                duration += SLACK;
-                self.after(duration, Event::TaskTimeout(wait));
+                    Deadline::after(self.nodes[task.process.node].now(self.now).instant, duration);
+                let input = Input::Client(ClientRequest {
+                    id: ClientRequestId(wait_id),
+                    operation,
+                    deadline,
+                });
+                self.schedule(Duration::from_micros(20), Event::step(task.process, shard, input));
+                duration += RESPONSE_GRACE;
+                self.schedule(duration, Event::TaskTimeout(wait_id));
             } else {
-                self.after(duration, Event::TaskWakes(wait));
+                self.schedule(duration, Event::WakeTask(wait_id));
             }
         }
-        self.tasks.open.insert(id, task);
+        self.tasks.running.insert(id, task);
     }
 
-    /// A request of a task has its reply, or a sleep is over.
-    pub(super) fn resume_task(&mut self, wait: u64, reply: Option<ClientResult>) {
-        let Some((id, number)) = self.tasks.waits.remove(&wait) else { return };
-        let Some(task) = self.tasks.open.remove(&id) else { return };
+    /// Resumes a task whose request has completed or whose sleep has ended.
+    pub(super) fn resume_task(&mut self, wait_id: u64, reply: Option<ClientResult>) {
+        let Some((id, slot_index)) = self.tasks.waits.remove(&wait_id) else { return };
+        let Some(task) = self.tasks.running.remove(&id) else { return };
         let waker = {
             let mailbox = &mut *task.node.mailbox();
-            (mailbox.now, mailbox.view) = self.surroundings(task.at);
-            let slot = &mut mailbox.slots[number];
-            (slot.is_over, slot.reply) = (true, reply);
+            (mailbox.now, mailbox.view) = self.time_and_view(task.process);
+            let slot = &mut mailbox.slots[slot_index];
+            (slot.is_done, slot.reply) = (true, reply);
             slot.waker.take()
         };
         waker.into_iter().for_each(Waker::wake);
@@ -234,8 +238,9 @@ impl World {
     }
 
     /// Ends a task whose node has not answered.
-    pub(super) fn time_out_task(&mut self, wait: u64) {
-        let task = self.tasks.waits.remove(&wait).and_then(|(id, _)| self.tasks.open.remove(&id));
+    pub(super) fn time_out_task(&mut self, wait_id: u64) {
+        let task =
+            self.tasks.waits.remove(&wait_id).and_then(|(id, _)| self.tasks.running.remove(&id));
         if let Some(task) = task {
             (task.on_timeout)(self);
         }

@@ -1,4 +1,5 @@
-//! Clients of typed objects: they count, insert, remove and read through any node, and repeat increments that have an id.
+//! Clients of typed objects. They increment, insert, remove and read through any node, and retry increments
+//! that have an id.
 
 mod call;
 mod object;
@@ -12,22 +13,22 @@ use stator_core::time::{Instant, WallTime};
 use stator_core::types::{RETRY_WINDOW, Tally};
 use stator_db::Error;
 
-use self::call::{Shown, Wish};
+use self::call::{CallOutput, TypedOperation};
 use self::object::Object;
 use super::World;
-use crate::draw::{Chance, Draw};
 use crate::event::Event;
 use crate::faults::FaultKind;
-use crate::types::{Act, DIGITS, Meaning, TypedCall, TypedRead};
+use crate::rng::{Chance, Rng};
+use crate::types::{MAX_INCREMENTS, Semantics, TypedCall, TypedOp, TypedRead};
 
-/// After so many calls clients turn to a new object. They still use the older ones now and then.
+/// Clients move on to a new object after this many calls, but still use older ones occasionally.
 const CALLS_PER_OBJECT: u64 = 25;
 
 #[derive(Debug)]
 pub(super) struct TypedClients {
-    draw: Draw,
+    rng: Rng,
     count: usize,
-    think: Duration,
+    think_time: Duration,
     objects: Vec<Object>,
     /// The last acknowledged tally of each client for each counter.
     tallies: BTreeMap<(usize, usize), Tally>,
@@ -37,189 +38,203 @@ pub(super) struct TypedClients {
 struct Call {
     client: usize,
     object: usize,
-    wish: Wish,
-    began: Instant,
-    /// The same by the client's clock.
-    sent: WallTime,
-    /// The values that it changes, and its place among the calls of each.
+    operation: TypedOperation,
+    started_at: Instant,
+    /// The start time by the client's wall clock.
+    sent_at: WallTime,
+    /// Each value that the call changes, with the call's index in that value's history.
     records: Vec<(usize, usize)>,
-    /// Whether an earlier attempt has had no answer.
-    is_repeated: bool,
+    /// Whether an earlier attempt had an unknown outcome.
+    is_retry: bool,
 }
 
 impl TypedClients {
-    pub(super) fn new(are_there: bool, mut draw: Draw) -> Self {
+    pub(super) fn new(is_enabled: bool, mut rng: Rng) -> Self {
         Self {
-            count: if are_there { draw.between(2, 6) as usize } else { 0 },
-            think: Duration::from_millis(draw.between(50, 800)),
-            draw,
+            count: if is_enabled { rng.between(2, 6) as usize } else { 0 },
+            think_time: Duration::from_millis(rng.between(50, 800)),
+            rng,
             objects: Vec::new(),
             tallies: BTreeMap::new(),
         }
     }
 
-    pub(super) const fn are_there(&self) -> bool {
+    pub(super) const fn is_enabled(&self) -> bool {
         self.count > 0
     }
 }
 
 impl World {
-    pub(super) fn begin_typed(&mut self) {
+    pub(super) fn start_typed(&mut self) {
         for client in 0..self.typed.count {
-            let pause = self.typed.draw.wait(self.typed.think);
-            self.after(pause, Event::TypedThink(client));
+            let delay = self.typed.rng.exponential(self.typed.think_time);
+            self.schedule(delay, Event::NextTypedCall(client));
         }
     }
 
-    /// A client makes its next call.
-    pub(super) fn typed_think(&mut self, client: usize) {
+    /// Makes a client's next call.
+    pub(super) fn next_typed_call(&mut self, client: usize) {
         if self.healing {
             return;
         }
-        let TypedClients { draw, objects, .. } = &mut self.typed;
-        if self.deeds.typed_calls.is_multiple_of(CALLS_PER_OBJECT) {
-            objects.push(Object::drawn(objects.len(), &mut self.history.typed, draw));
+        let TypedClients { rng, objects, .. } = &mut self.typed;
+        if self.stats.typed_calls.is_multiple_of(CALLS_PER_OBJECT) {
+            objects.push(Object::random(objects.len(), &mut self.history.typed, rng));
         }
-        self.deeds.typed_calls += 1;
-        let among =
-            if draw.happens(Chance::percent(75)) { objects.len().min(3) } else { objects.len() };
-        let object = objects.len() - 1 - draw.index(among);
-        let (wish, acts) = self.typed_wish(client, object);
-        let record = |(value, act): (usize, Act)| {
+        self.stats.typed_calls += 1;
+        let candidates =
+            if rng.roll(Chance::percent(75)) { objects.len().min(3) } else { objects.len() };
+        let object = objects.len() - 1 - rng.index(candidates);
+        let (operation, ops) = self.random_typed_operation(client, object);
+        let record = |(value, op): (usize, TypedOp)| {
             let calls = &mut self.history.typed[value].calls;
             calls.push(TypedCall {
-                act,
-                began: self.now,
-                done: None,
-                over: None,
+                op,
+                started_at: self.now,
+                acked_at: None,
+                finished_at: None,
                 is_refused: false,
             });
             (value, calls.len() - 1)
         };
-        let records = acts.into_iter().map(record).collect();
-        self.typed_attempt(Call {
+        let records = ops.into_iter().map(record).collect();
+        self.start_typed_call(Call {
             client,
             object,
-            wish,
-            began: self.now,
-            sent: self.nodes[0].wall(self.now),
+            operation,
+            started_at: self.now,
+            sent_at: self.nodes[0].wall(self.now),
             records,
-            is_repeated: false,
+            is_retry: false,
         });
     }
 
-    /// Draws a call, and what it does to each value.
-    fn typed_wish(&mut self, client: usize, place: usize) -> (Wish, Vec<(usize, Act)>) {
-        let clocks_differ =
-            self.faults.is_on(FaultKind::ClockJump) || self.faults.is_on(FaultKind::ClockSkew);
-        let TypedClients { draw, objects, tallies, .. } = &mut self.typed;
-        let object = &objects[place];
-        let value = object.values.start + draw.index(object.values.len());
+    /// Generates a random operation, along with its effect on each value.
+    fn random_typed_operation(
+        &mut self,
+        client: usize,
+        index: usize,
+    ) -> (TypedOperation, Vec<(usize, TypedOp)>) {
+        let clocks_differ = self.faults.is_enabled(FaultKind::ClockJump)
+            || self.faults.is_enabled(FaultKind::ClockSkew);
+        let TypedClients { rng, objects, tallies, .. } = &mut self.typed;
+        let object = &objects[index];
+        let value = object.values.start + rng.index(object.values.len());
         let history = &self.history.typed[value];
-        let number = history.calls.iter().filter(|it| it.act != Act::Remove).count() as u32;
-        let (chosen, is_counter) = (draw.below(20), history.meaning == Meaning::Counter);
-        match chosen {
-            0 if object.may_be_deleted(clocks_differ) => {
-                (Wish::Delete, object.values.clone().map(|value| (value, Act::Remove)).collect())
-            }
+        let number = history.calls.iter().filter(|call| call.op != TypedOp::Remove).count() as u32;
+        let (roll, is_counter) = (rng.below(20), history.semantics == Semantics::Counter);
+        match roll {
+            0 if object.may_be_deleted(clocks_differ) => (
+                TypedOperation::Delete,
+                object.values.clone().map(|value| (value, TypedOp::Remove)).collect(),
+            ),
             1..4 if history.member.is_some() => {
-                (Wish::Update(Object::removal(history)), vec![(value, Act::Remove)])
+                (TypedOperation::Update(Object::removal(history)), vec![(value, TypedOp::Remove)])
             }
-            _ if chosen < 10 || is_counter && number >= DIGITS => (Wish::Read, Vec::new()),
+            _ if roll < 10 || is_counter && number >= MAX_INCREMENTS => {
+                (TypedOperation::Read, Vec::new())
+            }
             _ => {
-                // Ids are remembered for minutes, which a clock that jumps by an hour cuts short.
-                let has_id = is_counter && chosen < 15 && !self.faults.is_on(FaultKind::ClockJump);
+                // Ids are remembered only for minutes, so a one-hour clock jump would expire them early.
+                let has_id =
+                    is_counter && roll < 15 && !self.faults.is_enabled(FaultKind::ClockJump);
                 let now = self.nodes[0].wall(self.now);
                 let is_recent = |last: &Tally| last.since.after(RETRY_WINDOW / 2) > now;
-                let last = tallies.remove(&(client, place)).filter(is_recent);
-                let new = Tally { writer: draw.bits(), sequence: 0, total: 0.into(), since: now };
+                let last = tallies.remove(&(client, index)).filter(is_recent);
+                let new = Tally { writer: rng.bits(), sequence: 0, total: 0.into(), since: now };
                 let update = Object::write(history, number, has_id.then(|| last.unwrap_or(new)));
-                (Wish::Update(update), vec![(value, Act::Write(number))])
+                (TypedOperation::Update(update), vec![(value, TypedOp::Write(number))])
             }
         }
     }
 
-    /// Begins a call at some node that takes connections.
-    fn typed_attempt(&mut self, call: Call) {
-        let wanted = self.typed.draw.index(self.nodes.len());
-        let (key, wish) = (self.typed.objects[call.object].key.clone(), call.wish.clone());
-        let quorum =
-            QuorumOptions { r: self.last.then_some(Level::All), ..QuorumOptions::default() };
+    /// Starts a call on a random node that accepts connections.
+    fn start_typed_call(&mut self, call: Call) {
+        let preferred = self.typed.rng.index(self.nodes.len());
+        let (key, operation) =
+            (self.typed.objects[call.object].key.clone(), call.operation.clone());
+        let quorum = QuorumOptions {
+            r: self.in_final_reads.then_some(Level::All),
+            ..QuorumOptions::default()
+        };
         self.spawn(
-            self.node_for_task(wanted),
-            |node| async move { wish.execute(&node.db().with_quorum(quorum), key).await },
-            |world, result| world.typed_ended(call, result),
+            self.node_for_task(preferred),
+            |node| async move { operation.execute(&node.db().with_quorum(quorum), key).await },
+            |world, result| world.finish_typed_call(call, result),
         );
     }
 
-    fn typed_ended(&mut self, call: Call, result: Option<Result<Shown, Error>>) {
+    fn finish_typed_call(&mut self, call: Call, result: Option<Result<CallOutput, Error>>) {
         let is_refused = matches!(&result, Some(Err(error)) if error.outcome() == Outcome::Refused);
         match result {
-            Some(Ok(shown)) => self.typed_done(&call, &shown),
-            _ if self.last => {
+            Some(Ok(output)) => self.record_typed_success(&call, &output),
+            _ if self.in_final_reads => {
                 let key = &self.typed.objects[call.object].key;
-                self.history.amiss.push(format!("the last read of {key} has failed: {result:?}"));
+                self.history
+                    .violations
+                    .push(format!("the last read of {key} has failed: {result:?}"));
             }
-            _ if is_refused && !call.is_repeated => {
-                for &(value, place) in &call.records {
-                    self.history.typed[value].calls[place].is_refused = true;
+            _ if is_refused && !call.is_retry => {
+                for &(value, index) in &call.records {
+                    self.history.typed[value].calls[index].is_refused = true;
                 }
             }
-            _ if call.wish.has_id()
+            _ if call.operation.has_id()
                 && !self.healing
-                && self.typed.draw.happens(Chance::percent(80)) =>
+                && self.typed.rng.roll(Chance::percent(80)) =>
             {
-                self.deeds.increments_repeated += 1;
-                return self.typed_attempt(Call { is_repeated: true, ..call });
+                self.stats.increments_repeated += 1;
+                return self.start_typed_call(Call { is_retry: true, ..call });
             }
             _ => {}
         }
-        let pause = self.typed.draw.wait(self.typed.think);
-        self.after(pause, Event::TypedThink(call.client));
+        let delay = self.typed.rng.exponential(self.typed.think_time);
+        self.schedule(delay, Event::NextTypedCall(call.client));
     }
 
-    fn typed_done(&mut self, call: &Call, shown: &Shown) {
+    fn record_typed_success(&mut self, call: &Call, output: &CallOutput) {
         let object = &self.typed.objects[call.object];
-        for &(value, place) in &call.records {
+        for &(value, index) in &call.records {
             let history = &mut self.history.typed[value];
-            // A map that is deleted forgets ids, so an earlier attempt may still count in the next one.
-            let is_over = !call.is_repeated || history.member.is_none();
-            let record = &mut history.calls[place];
-            (record.done, record.over) = (Some(self.now), is_over.then_some(self.now));
+            // Deleting a map discards its ids, so an earlier attempt may still apply to a recreated map.
+            let is_finished = !call.is_retry || history.member.is_none();
+            let record = &mut history.calls[index];
+            (record.acked_at, record.finished_at) =
+                (Some(self.now), is_finished.then_some(self.now));
         }
-        if let Some(tally) = call.wish.tally() {
+        if let Some(tally) = call.operation.tally() {
             self.typed
                 .tallies
-                .insert((call.client, call.object), Tally { since: call.sent, ..tally });
+                .insert((call.client, call.object), Tally { since: call.sent_at, ..tally });
         }
-        if call.wish != Wish::Read {
+        if call.operation != TypedOperation::Read {
             return;
         }
-        self.deeds.counters_folded += u64::from(self.last && shown.is_folded);
+        self.stats.counters_folded += u64::from(self.in_final_reads && output.is_folded);
         for history in &mut self.history.typed[object.values.clone()] {
-            let shown = Object::shown(history, shown.value.as_ref());
-            let is_complete = history.is_strict || self.last;
+            let value = Object::extract(history, output.value.as_ref());
+            let is_complete = history.is_strict || self.in_final_reads;
             history.reads.push(TypedRead {
-                began: call.began,
-                ended: self.now,
-                shown,
+                started_at: call.started_at,
+                ended_at: self.now,
+                value,
                 is_complete,
             });
         }
     }
 
-    /// Reads each object after everything has healed, one after the other, since some nodes take few requests at once.
+    /// Reads all objects after healing, one at a time, since some nodes have a low request limit.
     pub(super) fn read_all_typed(&mut self) {
         for object in 0..self.typed.objects.len() {
-            let (wish, records) = (Wish::Read, Vec::new());
-            self.typed_attempt(Call {
+            let (operation, records) = (TypedOperation::Read, Vec::new());
+            self.start_typed_call(Call {
                 client: 0,
                 object,
-                wish,
-                began: self.now,
-                sent: self.nodes[0].wall(self.now),
+                operation,
+                started_at: self.now,
+                sent_at: self.nodes[0].wall(self.now),
                 records,
-                is_repeated: false,
+                is_retry: false,
             });
             self.finish_tasks();
         }

@@ -1,5 +1,5 @@
-//! Operators who create, change and remove users on all sides of network splits. A node that has refused a token must
-//! refuse it from then on: operators never give the same token twice.
+//! Operators create, change and remove users on all sides of network splits. Tokens are never reissued, so a
+//! node that has seen one revoked must never accept it again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,21 +11,21 @@ use stator_core::access::{
 use stator_core::membership::admin::AdminRequest;
 
 use super::World;
-use crate::draw::Draw;
-use crate::event::{Act, Event};
+use crate::event::{Event, OperatorAction};
+use crate::rng::Rng;
 
 const NAMES: [&str; 3] = ["ann", "bob", "native"];
-/// How long operators rest on average.
-const REST: Duration = Duration::from_secs(3);
+/// The mean delay between user changes.
+const CHANGE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The users' operators, and what nodes have refused.
+/// Generates user changes, and tracks the tokens that each node accepts.
 #[derive(Clone, Debug)]
 pub(super) struct Users {
-    draw: Draw,
+    rng: Rng,
     tokens: u32,
-    /// Tokens that each node has let in, and those that it has refused afterwards.
-    let_in: BTreeSet<(usize, u32)>,
-    refused: BTreeSet<(usize, u32)>,
+    /// The tokens that each node has ever accepted, and those that it later revoked.
+    accepted: BTreeSet<(usize, u32)>,
+    revoked: BTreeSet<(usize, u32)>,
 }
 
 fn secret(token: u32) -> Secret {
@@ -42,15 +42,14 @@ fn token_of(secret: &Secret) -> Option<u32> {
 }
 
 impl Users {
-    pub(super) fn new(draw: Draw) -> Self {
-        Self { draw, tokens: 0, let_in: BTreeSet::new(), refused: BTreeSet::new() }
+    pub(super) fn new(rng: Rng) -> Self {
+        Self { rng, tokens: 0, accepted: BTreeSet::new(), revoked: BTreeSet::new() }
     }
 
     /// The next request of an operator.
     fn request(&mut self) -> AdminRequest {
-        let name: UserName = self.draw.pick(&NAMES).parse().expect("a name");
-        let granted =
-            Grant { permission: *self.draw.pick(&Permission::ALL), scope: Keys::Everything };
+        let name: UserName = self.rng.pick(&NAMES).parse().expect("a name");
+        let grant = Grant { permission: *self.rng.pick(&Permission::ALL), scope: Keys::Everything };
         let mut change = UserChange {
             name,
             is_new: false,
@@ -60,81 +59,85 @@ impl Users {
             revoked_grants: Vec::new(),
             limits: None,
         };
-        match self.draw.below(10) {
+        match self.rng.below(10) {
             0 | 1 => return AdminRequest::RemoveUser(change.name),
-            2 if self.draw.below(4) == 0 => return AdminRequest::ResetAccess,
+            2 if self.rng.below(4) == 0 => return AdminRequest::ResetAccess,
             2..=4 => change.is_new = true,
             5 => change.revoked_secrets = Revocation::All,
-            6 => change.revoked_grants.push(granted.clone()),
+            6 => change.revoked_grants.push(grant.clone()),
             7 => change.limits = Some(Limits { requests: Some(self.tokens), ..Limits::default() }),
             _ => {}
         }
         if change.revoked_grants.is_empty() {
-            change.added_grants.push(granted);
+            change.added_grants.push(grant);
         }
         self.tokens += 1;
         change.secret = Some((SecretId(self.tokens.into()), secret(self.tokens)));
         AdminRequest::ChangeUser(Box::new(change))
     }
 
-    /// Takes what a node lets in now. Returns tokens that it had refused before.
-    fn look(&mut self, node: usize, access: &Access) -> Vec<u32> {
+    /// Records the tokens that a node now accepts, and returns any that it had revoked.
+    fn observe(&mut self, node: usize, access: &Access) -> Vec<u32> {
         let secrets = access.users().flat_map(|(_, user)| user.secrets.values().flatten());
-        let now: BTreeSet<(usize, u32)> =
+        let current: BTreeSet<(usize, u32)> =
             secrets.filter_map(token_of).map(|token| (node, token)).collect();
-        let here = (node, 0)..=(node, u32::MAX);
-        let ended: Vec<_> =
-            self.let_in.range(here).filter(|own| !now.contains(own)).copied().collect();
-        self.refused.extend(ended);
-        let again = now.intersection(&self.refused).map(|&(_, token)| token).collect();
-        self.let_in.extend(now);
-        again
+        let node_range = (node, 0)..=(node, u32::MAX);
+        let newly_revoked: Vec<_> = self
+            .accepted
+            .range(node_range)
+            .filter(|entry| !current.contains(entry))
+            .copied()
+            .collect();
+        self.revoked.extend(newly_revoked);
+        let resurrected = current.intersection(&self.revoked).map(|&(_, token)| token).collect();
+        self.accepted.extend(current);
+        resurrected
     }
 }
 
 impl World {
-    pub(super) fn begin_users(&mut self) {
+    pub(super) fn schedule_user_change(&mut self) {
         if let Some(users) = &mut self.users {
-            let rest = users.draw.wait(REST);
-            self.after(rest, Event::Operate(Act::ChangeUsers));
+            let delay = users.rng.exponential(CHANGE_INTERVAL);
+            self.schedule(delay, Event::Operate(OperatorAction::ChangeUsers));
         }
     }
 
-    /// An operator changes a user at any node that answers.
+    /// Changes a user through a random running node.
     pub(super) fn change_users(&mut self) {
         if self.healing {
             return;
         }
-        let up: Vec<usize> =
-            self.living_members().into_iter().filter(|&node| self.nodes[node].is_up()).collect();
+        let running: Vec<usize> =
+            self.live_members().into_iter().filter(|&node| self.nodes[node].is_up()).collect();
         let Some(users) = &mut self.users else { return };
-        if !up.is_empty() {
-            let (through, request) = (*users.draw.pick(&up), users.request());
-            self.ask(through, request);
+        if !running.is_empty() {
+            let (via, request) = (*users.rng.pick(&running), users.request());
+            self.send_admin_request(via, request);
         }
-        self.begin_users();
+        self.schedule_user_change();
     }
 
-    /// Checks whom a node lets in from now on.
-    pub(super) fn note_users(&mut self, node: usize, access: &Access) {
+    /// Checks that a node accepts no token that it had revoked.
+    pub(super) fn check_users(&mut self, node: usize, access: &Access) {
         let Some(users) = &mut self.users else { return };
-        for token in users.look(node, access) {
-            self.amiss(node, &format!("lets the revoked token {token} in again"));
+        for token in users.observe(node, access) {
+            self.report_violation(node, &format!("lets the revoked token {token} in again"));
         }
     }
 
-    /// Nodes that know other users than the first.
-    pub(super) fn users_unrest(&self) -> Vec<String> {
+    /// Lists the nodes whose users differ from the first node's.
+    pub(super) fn divergent_users(&self) -> Vec<String> {
         if self.users.is_none() {
             return Vec::new();
         }
-        let mut known = self
+        let mut views = self
             .nodes
             .iter()
             .filter(|node| node.is_up())
-            .filter_map(|node| Some((node.place, &self.view_of(node.place)?.access)));
-        let Some((_, first)) = known.next() else { return Vec::new() };
-        let others = known.filter(|(_, access)| *access != first);
-        others.map(|(place, _)| format!("n{} knows other users", place + 1)).collect()
+            .filter_map(|node| Some((node.index, &self.view_of(node.index)?.access)));
+        let Some((_, first)) = views.next() else { return Vec::new() };
+        let others = views.filter(|(_, access)| *access != first);
+        others.map(|(index, _)| format!("n{} knows other users", index + 1)).collect()
     }
 }

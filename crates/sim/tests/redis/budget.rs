@@ -1,5 +1,5 @@
-//! Every command of the table reserves the memory that it allocates, and pauses before long work. The allocator is the
-//! witness, so a new command is covered without an entry here.
+//! Checks that every command in the table reserves the memory that it allocates, and pauses before long work.
+//! Allocations are measured, so new commands are covered automatically.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -13,10 +13,10 @@ use stator_redis::{Access, Arity, Command, QueuedCommand, commands};
 
 use super::*;
 
-/// For the rows of one batch, and the futures that wait for them.
+/// The unreserved memory allowed for one batch of rows and their futures.
 const UNCOUNTED_BYTES: usize = 256 << 10;
-/// The most that a command may allocate in all before its first pause.
-const BYTES_BEFORE_PAUSE: u64 = 2 << 20;
+/// The maximum total allocation before a command's first pause.
+const MAX_BYTES_BEFORE_PAUSE: u64 = 2 << 20;
 const MEMBERS: usize = 2000;
 const KEYS: [&str; 5] = ["string", "hash", "set", "zset", "sketch"];
 
@@ -57,12 +57,12 @@ impl Usage {
     fn is_within_budget(&self) -> bool {
         self.peak <= self.granted + UNCOUNTED_BYTES
             && self.granted <= MAX_REQUEST_BYTES
-            && self.before_pause <= BYTES_BEFORE_PAUSE
+            && self.before_pause <= MAX_BYTES_BEFORE_PAUSE
     }
 }
 
 fn measure(
-    node: &Single,
+    node: &SingleNode,
     database: u8,
     call: impl AsyncFnOnce(Client<'_>) -> CommandResult,
 ) -> (CommandResult, Usage) {
@@ -70,46 +70,46 @@ fn measure(
     let budget = RequestBudget::new(Arc::<Recorder>::clone(&recorder));
     let db = Db::new(node, Duration::from_secs(2), 8 << 20).with_budget(&budget);
     let mut future = pin!(call(Client { db: &db, host: &HOST, database }));
-    let (mut usage, mut current, mut polled) = (Usage::default(), 0, Poll::Pending);
+    let (mut usage, mut current, mut poll) = (Usage::default(), 0, Poll::Pending);
     loop {
         let context = &mut Context::from_waker(Waker::noop());
-        let counted = allocation_counter::measure(|| polled = future.as_mut().poll(context));
-        usage.peak = usage.peak.max(current + counted.bytes_max as usize);
-        current = current.saturating_add_signed(counted.bytes_current as isize);
+        let allocations = allocation_counter::measure(|| poll = future.as_mut().poll(context));
+        usage.peak = usage.peak.max(current + allocations.bytes_max as usize);
+        current = current.saturating_add_signed(allocations.bytes_current as isize);
         if usage.pauses == 0 {
-            usage.before_pause = counted.bytes_total;
+            usage.before_pause = allocations.bytes_total;
         }
-        if let Poll::Ready(answer) = polled {
-            return (answer, Usage { granted: recorder.granted.load(Ordering::Relaxed), ..usage });
+        if let Poll::Ready(result) = poll {
+            return (result, Usage { granted: recorder.granted.load(Ordering::Relaxed), ..usage });
         }
         usage.pauses += 1;
     }
 }
 
-fn send(node: &Single, database: u8, line: &str) -> (CommandResult, Usage) {
-    let arguments = words(line);
+fn send(node: &SingleNode, database: u8, line: &str) -> (CommandResult, Usage) {
+    let arguments = split_args(line);
     measure(node, database, async |client| execute(client, &arguments).await)
 }
 
-fn numbered(word: impl Fn(usize) -> String) -> String {
+fn join_members(word: impl Fn(usize) -> String) -> String {
     (0..MEMBERS).map(word).collect::<Vec<_>>().join(" ")
 }
 
-fn fill(node: &Single, database: u8, key: &str) {
+fn fill(node: &SingleNode, database: u8, key: &str) {
     let large = "\u{1}".repeat(100_000);
     let line = match key {
         "string" => format!("SET string {large}"),
-        "hash" => format!("HSET hash large {large} {}", numbered(|n| format!("f{n} v"))),
-        "set" => format!("SADD set {}", numbered(|n| n.to_string())),
-        "zset" => format!("ZADD zset {}", numbered(|n| format!("{n} {n}"))),
-        _ => format!("PFADD sketch {}", numbered(|n| n.to_string())),
+        "hash" => format!("HSET hash large {large} {}", join_members(|n| format!("f{n} v"))),
+        "set" => format!("SADD set {}", join_members(|n| n.to_string())),
+        "zset" => format!("ZADD zset {}", join_members(|n| format!("{n} {n}"))),
+        _ => format!("PFADD sketch {}", join_members(|n| n.to_string())),
     };
     for line in [&format!("DEL {key} destination"), &line] {
         send(node, database, line).0.expect("the key is filled");
     }
 }
 
-/// Large counts, repeated arguments and long patterns, in the places where commands take them.
+/// Builds expensive invocations of a command: large counts, repeated arguments and long patterns.
 fn requests(command: &Command, key: &str) -> Vec<String> {
     let (keys, pattern) = ([key; 3].join(" "), format!("*{}b", "a".repeat(1000)));
     let mut arguments = vec![
@@ -129,83 +129,83 @@ fn requests(command: &Command, key: &str) -> Vec<String> {
         format!("{key} 4000000 x"),
         format!("{key} BY * GET # GET # GET hash ALPHA"),
     ];
-    // These take an operation for each argument, so each command gets them once.
+    // These cost one operation per argument, so use them only once per command.
     if key == "hash" {
-        arguments.push(format!("{key} {}", numbered(|_| "large".to_owned())));
+        arguments.push(format!("{key} {}", join_members(|_| "large".to_owned())));
     } else if key == "string" {
-        arguments.push(format!("new-{} {}", command.name, numbered(|n| n.to_string())));
+        arguments.push(format!("new-{} {}", command.name, join_members(|n| n.to_string())));
     }
     let limit = if let Arity::Exactly(count) = command.arity { count } else { usize::MAX };
-    let cut = |rest: &String| {
+    let truncate = |rest: &String| {
         [command.name].into_iter().chain(rest.split(' ')).take(limit).collect::<Vec<_>>().join(" ")
     };
-    let mut lines: Vec<String> = arguments.iter().map(cut).collect();
+    let mut lines: Vec<String> = arguments.iter().map(truncate).collect();
     lines.sort();
     lines.dedup();
     lines
 }
 
 fn check_all_commands(database: u8) {
-    let (mut wrong, mut paused) = (Vec::new(), 0);
+    let (mut failures, mut paused_count) = (Vec::new(), 0);
     for key in KEYS {
-        let node = Single::new();
+        let node = SingleNode::new();
         fill(&node, database, key);
         let size = || {
             ["STRLEN", "HLEN", "SCARD", "ZCARD", "PFCOUNT"]
                 .map(|name| send(&node, database, &format!("{name} {key}")).0.ok())
         };
-        let filled = size();
+        let full_size = size();
         let functions = commands().filter(|(_, command)| command.session().is_none());
         for (_, command) in functions {
             for line in requests(command, key) {
-                let (answer, usage) = send(&node, database, &line);
-                paused += usize::from(usage.pauses > 0);
+                let (result, usage) = send(&node, database, &line);
+                paused_count += usize::from(usage.pauses > 0);
                 if !usage.is_within_budget() {
-                    wrong.push(format!("{line:.50}: {usage:?}"));
+                    failures.push(format!("{line:.50}: {usage:?}"));
                 }
                 let has_written =
-                    answer.is_ok() && matches!(command.access, Access::Writes | Access::Clears);
-                if has_written && size() != filled {
+                    result.is_ok() && matches!(command.access, Access::Writes | Access::Clears);
+                if has_written && size() != full_size {
                     fill(&node, database, key);
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    assert!(paused > 100, "only {paused} requests were large");
+    assert!(failures.is_empty(), "{failures:#?}");
+    assert!(paused_count > 100, "only {paused_count} requests were large");
 }
 
 #[test]
-fn all_commands_stay_within_their_budget() {
+fn commands_stay_within_budget() {
     check_all_commands(0);
 }
 
 #[test]
-fn all_commands_on_strong_keys_stay_within_their_budget() {
+fn strong_commands_stay_within_budget() {
     check_all_commands(STRONG);
 }
 
 #[test]
-fn a_pattern_is_matched_after_a_pause_or_refused() {
-    let node = Single::new();
-    node.ask(0, &format!("SET {} v", "a".repeat(1000)));
+fn long_pattern_pauses_or_is_refused() {
+    let node = SingleNode::new();
+    node.command(0, &format!("SET {} v", "a".repeat(1000)));
     let pauses = |pattern: &str| send(&node, 0, &format!("KEYS {pattern}")).1.pauses;
     assert_eq!((pauses("a*"), pauses(&format!("*{}b", "a".repeat(1000)))), (0, 1));
-    let refused = node.ask(0, &format!("KEYS {}", "a".repeat(1025)));
+    let reply = node.command(0, &format!("KEYS {}", "a".repeat(1025)));
     assert_eq!(
-        refused,
+        reply,
         Reply::Error("ERR the pattern has 1025 bytes: at most 1024 are allowed".into())
     );
 }
 
 #[test]
-fn a_transaction_reuses_memory_and_writes_nothing_beyond_the_limit() {
-    let node = Single::new();
+fn transaction_reuses_memory_and_aborts_at_limit() {
+    let node = SingleNode::new();
     fill(&node, STRONG, "set");
     let run = |lines: &[&str]| {
         let mut transaction = Transaction::default();
         transaction.begin().expect("none is open");
-        for arguments in lines.iter().map(|line| words(line)) {
+        for arguments in lines.iter().map(|line| split_args(line)) {
             let command = Command::lookup(&arguments).expect("a command");
             transaction
                 .enqueue(QueuedCommand { command, arguments }, usize::MAX)
@@ -217,16 +217,16 @@ fn a_transaction_reuses_memory_and_writes_nothing_beyond_the_limit() {
         };
         measure(&node, STRONG, async |client| step.run(client).await)
     };
-    let (answer, usage) = run(&["SCARD set"; 50]);
-    assert!(answer.is_ok() && usage.is_within_budget() && usage.granted < 2 << 20, "{usage:?}");
-    let (answer, usage) = run(&["SETRANGE copy 8000000 x", "GET copy"].repeat(40));
-    assert!(answer.is_err() && usage.is_within_budget(), "{usage:?}");
-    assert_eq!(node.ask(STRONG, "GETRANGE copy 0 0"), Reply::Bulk(Bytes::new()));
+    let (result, usage) = run(&["SCARD set"; 50]);
+    assert!(result.is_ok() && usage.is_within_budget() && usage.granted < 2 << 20, "{usage:?}");
+    let (result, usage) = run(&["SETRANGE copy 8000000 x", "GET copy"].repeat(40));
+    assert!(result.is_err() && usage.is_within_budget(), "{usage:?}");
+    assert_eq!(node.command(STRONG, "GETRANGE copy 0 0"), Reply::Bulk(Bytes::new()));
 }
 
 #[test]
-fn an_update_that_no_row_can_take_is_refused_before_the_first_operation() {
-    let node = Single::new();
+fn oversized_update_is_refused_up_front() {
+    let node = SingleNode::new();
     let update = |count: usize, is_inserted| {
         let tags = (0..count).map(|number| (number.to_string().into(), is_inserted)).collect();
         let update = Update::Fields([("tags".into(), Some(Update::Members(tags)))].into());

@@ -1,4 +1,4 @@
-//! Rows of a removed node merge into a cluster exactly once, and bring nothing back that it has deleted.
+//! A removed node's rows merge into the cluster exactly once, without resurrecting deleted data.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use stator_core::types::{Change, Edit};
 use stator_db::{Db, DoubtfulPolicy, RescueOutcome};
 use stator_redis::Reply;
 
-use super::{MAX_VALUE_BYTES, Single};
+use super::{MAX_VALUE_BYTES, SingleNode};
 
 struct Pair {
-    removed: Single,
-    cluster: Single,
+    removed: SingleNode,
+    cluster: SingleNode,
 }
 
-fn db(node: &Single) -> Db<'_> {
+fn db(node: &SingleNode) -> Db<'_> {
     Db::new(node, Duration::from_secs(2), MAX_VALUE_BYTES)
 }
 
-fn finished<T>(call: impl Future<Output = Result<T, stator_db::Error>>) -> T {
+fn run_now<T>(call: impl Future<Output = Result<T, stator_db::Error>>) -> T {
     call.now_or_never().expect("nothing waits").expect("it succeeds")
 }
 
@@ -36,22 +36,22 @@ fn member(container: Container, name: &str) -> ObjectKey {
 }
 
 /// Sends commands, each a millisecond after the last.
-fn send(node: &Single, lines: &[&str]) {
+fn send(node: &SingleNode, lines: &[&str]) {
     for line in lines {
         node.state().millis += 1;
-        let reply = node.ask(0, line);
+        let reply = node.command(0, line);
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     }
 }
 
 impl Pair {
     fn new() -> Self {
-        Self { removed: Single::seeded(1), cluster: Single::seeded(2) }
+        Self { removed: SingleNode::seeded(1), cluster: SingleNode::seeded(2) }
     }
 
     fn rescue(&self, key: &ObjectKey, if_doubtful: DoubtfulPolicy) -> RescueOutcome {
-        let row = finished(db(&self.removed).get_row(key.clone())).seen();
-        finished(db(&self.cluster).rescue(key, &row, if_doubtful))
+        let row = run_now(db(&self.removed).get_row(key.clone())).seen();
+        run_now(db(&self.cluster).rescue(key, &row, if_doubtful))
     }
 
     fn rescue_members(&self, container: Container, names: &[&str]) -> Vec<RescueOutcome> {
@@ -69,7 +69,7 @@ impl Pair {
 }
 
 #[test]
-fn each_increment_counts_once_however_often_it_is_rescued() {
+fn repeated_rescue_applies_increments_once() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
     send(&pair.cluster, &["INCRBY k 100"]);
@@ -78,55 +78,55 @@ fn each_increment_counts_once_however_often_it_is_rescued() {
     // The cluster now has the beginning of this run.
     send(&pair.removed, &["INCRBY k 2"]);
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
-    assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("107"));
+    assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("107"));
 }
 
 #[test]
-fn a_hash_keeps_its_expiry_and_the_newer_of_two_fields() {
+fn rescued_hash_keeps_expiry_and_newer_fields() {
     let pair = Pair::new();
     send(&pair.removed, &["HSET k a old b old", "HINCRBY k n 2", "EXPIRE k 1000"]);
     pair.cluster.state().millis += 100;
     send(&pair.cluster, &["HSET k a new", "HINCRBY k n 3"]);
     pair.rescue_members(Container::Map, &["a", "b", "n"]);
     let fields = ["new", "old", "5"].map(Reply::text).into();
-    assert_eq!(pair.cluster.ask(0, "HMGET k a b n"), Reply::Array(fields));
-    assert_eq!(pair.cluster.ask(0, "TTL k"), Reply::Integer(1000));
+    assert_eq!(pair.cluster.command(0, "HMGET k a b n"), Reply::Array(fields));
+    assert_eq!(pair.cluster.command(0, "TTL k"), Reply::Integer(1000));
 }
 
 #[test]
-fn members_that_the_cluster_has_deleted_stay_deleted() {
+fn deleted_members_stay_deleted() {
     let pair = Pair::new();
     send(&pair.removed, &["SADD k a b c"]);
     assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [RescueOutcome::Merged; 2]);
     send(&pair.cluster, &["SREM k a"]);
     assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [RescueOutcome::Known; 2]);
-    assert_eq!(pair.cluster.ask(0, "SCARD k"), Reply::Integer(1));
+    assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
     // The cluster has never had `c`, but its delete has seen the insertion in the head.
     send(&pair.cluster, &["DEL k", "SADD k d"]);
     assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [RescueOutcome::Known; 3]);
-    assert_eq!(pair.cluster.ask(0, "SCARD k"), Reply::Integer(1));
+    assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
 }
 
 #[test]
-fn a_row_from_before_a_collection_round_is_merged_only_on_request() {
+fn row_from_earlier_round_is_merged_only_on_request() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
     pair.pass_collection_round();
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Doubtful);
-    assert_eq!(pair.cluster.ask(0, "EXISTS k"), Reply::Integer(0));
+    assert_eq!(pair.cluster.command(0, "EXISTS k"), Reply::Integer(0));
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), RescueOutcome::Merged);
-    assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("5"));
+    assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("5"));
 }
 
 #[test]
-fn increments_that_may_be_in_a_folded_sum_are_never_added() {
+fn possibly_folded_increments_are_never_added() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
     let total = Amount::parse(b"5").expect("a number");
     let sum = Cell::Count(CounterStep { writer: Writer::Folded, run: 1, sequence: 1, total });
     let change = Box::new(Change { edits: vec![Edit::Write(None, sum)], ..Change::default() });
-    finished(db(&pair.cluster).put_row(head(), None, NewValue::Typed(change), Precedence::Newest));
+    run_now(db(&pair.cluster).put_row(head(), None, NewValue::Typed(change), Precedence::Newest));
     pair.pass_collection_round();
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Merge), RescueOutcome::MayBeCounted);
-    assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("5"));
+    assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("5"));
 }

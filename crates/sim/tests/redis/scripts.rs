@@ -1,4 +1,4 @@
-//! Scripts draw on the budget of their request.
+//! Scripts use their request's memory budget.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use stator_db::{RequestBudget, Resources};
 use stator_redis::{Client, Reply};
 use stator_sim::redis::execute;
 
-use crate::{STRONG, Single};
+use crate::{STRONG, SingleNode};
 
 /// Grants memory up to a limit, and records the peak.
-struct Metered {
+struct MeteredMemory {
     max_bytes: usize,
     peak: AtomicUsize,
 }
 
-impl Resources for Metered {
+impl Resources for MeteredMemory {
     fn try_grow(&self, total: usize) -> bool {
         self.peak.fetch_max(total, Relaxed);
         total <= self.max_bytes
@@ -34,28 +34,29 @@ impl Resources for Metered {
     }
 }
 
-/// Runs a script after it has incremented a field. Returns its reply, the peak of its reservation, and the field.
+/// Runs a script that increments a field and then executes `body`. Returns the reply, the peak reservation,
+/// and the field's value.
 fn metered_script(body: &str, max_bytes: usize) -> (Reply, usize, Reply) {
-    let (node, memory) = (Single::new(), Arc::new(Metered { max_bytes, peak: 0.into() }));
+    let (node, memory) = (SingleNode::new(), Arc::new(MeteredMemory { max_bytes, peak: 0.into() }));
     let source = format!("redis.call('HINCRBY', 'a', 'runs', 1) {body}");
     let reply = node.run(STRONG, async |client| {
-        let budget = RequestBudget::new(Arc::<Metered>::clone(&memory));
+        let budget = RequestBudget::new(Arc::<MeteredMemory>::clone(&memory));
         let db = client.db.with_budget(&budget);
         let arguments = ["EVAL".into(), source.into(), "1".into(), "a".into()];
         execute(Client { db: &db, ..client }, &arguments).await
     });
-    (reply, memory.peak.load(Relaxed), node.ask(STRONG, "HGET a runs"))
+    (reply, memory.peak.load(Relaxed), node.command(STRONG, "HGET a runs"))
 }
 
 #[test]
-fn a_small_script_reserves_only_its_reply() {
+fn small_script_reserves_only_its_reply() {
     let (reply, peak, runs) = metered_script("return string.rep('a', 100000)", usize::MAX);
     assert_eq!((reply, runs), (Reply::text("a".repeat(100_000)), Reply::text("1")));
     assert!((100_000..200_000).contains(&peak), "{peak}");
 }
 
 #[test]
-fn a_large_script_reserves_its_memory_and_writes_once() {
+fn large_script_reserves_memory_and_writes_once() {
     for (body, length) in [
         ("return #string.rep('a', 1e7)", 10_000_000),
         ("return #select(2, pcall(string.rep, 'a', 1e7))", 10_000_000),
@@ -69,7 +70,7 @@ fn a_large_script_reserves_its_memory_and_writes_once() {
 }
 
 #[test]
-fn a_script_without_memory_writes_nothing() {
+fn out_of_memory_script_writes_nothing() {
     for (body, max_bytes, expected) in [
         ("return #string.rep('a', 1e7)", 100 << 20, "REFUSED"),
         ("return string.rep('a', 100000)", 50_000, "REFUSED"),

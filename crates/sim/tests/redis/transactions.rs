@@ -1,15 +1,15 @@
 //! Keyless commands in a transaction on one strong key.
 
 use stator_redis::{Command, ExecPlan, QueuedCommand, Reply, Transaction};
-use stator_sim::redis::words;
+use stator_sim::redis::split_args;
 
-use crate::{STRONG, Single};
+use crate::{STRONG, SingleNode};
 
 /// Runs the atomic step of a transaction.
-fn run_step(node: &Single, lines: &[&str]) -> Reply {
+fn run_step(node: &SingleNode, lines: &[&str]) -> Reply {
     let mut transaction = Transaction::default();
     transaction.begin().expect("none is open");
-    for arguments in lines.iter().map(|line| words(line)) {
+    for arguments in lines.iter().map(|line| split_args(line)) {
         let command = Command::lookup(&arguments).expect("a command");
         transaction
             .enqueue(QueuedCommand { command, arguments }, usize::MAX)
@@ -24,7 +24,7 @@ fn run_step(node: &Single, lines: &[&str]) -> Reply {
 }
 
 #[test]
-fn a_token_is_redeemed_once_whatever_keyless_commands_are_queued() {
+fn keyless_commands_do_not_break_atomicity() {
     for keyless in [
         "PUBLISH c m",
         "INFO",
@@ -35,9 +35,9 @@ fn a_token_is_redeemed_once_whatever_keyless_commands_are_queued() {
         "STATOR.LOCATE b k",
     ] {
         for position in 0..=2 {
-            let (node, mut lines) = (Single::new(), vec!["GET token", "DEL token"]);
+            let (node, mut lines) = (SingleNode::new(), vec!["GET token", "DEL token"]);
             lines.insert(position, keyless);
-            node.ask(STRONG, "SET token gift");
+            node.command(STRONG, "SET token gift");
             let after_read = node.state().operations + 1;
             node.state().interruption = Some((after_read, STRONG, "DEL token"));
             let Reply::Array(replies) = run_step(&node, &lines) else { panic!("{lines:?}") };
@@ -51,10 +51,10 @@ fn a_token_is_redeemed_once_whatever_keyless_commands_are_queued() {
 }
 
 #[test]
-fn a_failed_write_fails_the_step_that_would_publish() {
+fn failed_write_fails_step_with_publish() {
     for lines in [&["PUBLISH c m", "SET k v"][..], &["GET k", "SET k v", "PUBLISH c m"]] {
-        let node = Single::new();
-        node.state().fails = |_| true;
+        let node = SingleNode::new();
+        node.state().should_fail = |_| true;
         assert!(matches!(run_step(&node, lines), Reply::Error(_)), "{lines:?}");
     }
 }

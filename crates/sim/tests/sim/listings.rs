@@ -1,4 +1,4 @@
-//! Rules 26 and 27: seeds in which listings disagreed with gets, or fencing tokens fell.
+//! Regression seeds for rules 26 and 27: listings agree with gets, and fencing tokens never decrease.
 
 use stator_sim::sweep::Sweep;
 use stator_sim::world::Life;
@@ -11,17 +11,17 @@ fn assert_clean(seed: u64, nodes: Option<usize>) {
 }
 
 #[test]
-fn counts_stay_exact_when_the_number_of_shards_changes() {
+fn counts_stay_exact_when_shard_count_changes() {
     assert_clean(21, Some(1));
 }
 
 #[test]
-fn an_emptied_collection_is_not_listed() {
+fn emptied_collection_is_not_listed() {
     assert_clean(2, None);
 }
 
 #[test]
-fn a_strong_key_is_listed_with_its_last_renewal() {
+fn strong_key_is_listed_with_latest_expiry() {
     assert_clean(7, None);
 }
 
@@ -31,6 +31,6 @@ fn old_owners_list_nothing_after_reads_have_moved() {
 }
 
 #[test]
-fn fencing_tokens_rise_across_a_drop_during_a_move() {
+fn fencing_tokens_increase_across_drop_during_move() {
     assert_clean(20, Some(1));
 }

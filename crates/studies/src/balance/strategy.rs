@@ -1,4 +1,4 @@
-//! The three strategies: from their settings to each node's part of the load.
+//! The three placement strategies, and the load that each gives every node.
 
 use std::fmt;
 
@@ -7,28 +7,28 @@ use stator_core::identity::{ClusterId, NodeId};
 use stator_core::ring::{Change, Member, Ring, Weight, plan};
 use stator_core::token::PartitionCount;
 
-use crate::popularity::{Popularity, token};
-use stator_sim::draw::Draw;
+use crate::popularity::{Popularity, random_token};
+use stator_sim::rng::Rng;
 
-/// A token as strategies 1 and 2 keep it: sixteen bytes, and one for its node.
+/// The size of a token in strategies 1 and 2: sixteen bytes, plus one for its node.
 const BYTES_PER_TOKEN: usize = 16 + 1;
-/// Strategy 2: so many partitions for each token, at least; "Q is usually set such that Q >> N and
-/// Q >> S*T" (6.2).
+/// The minimum number of partitions per token in strategy 2: "Q is usually set such that Q >> N and Q >> S*T"
+/// (6.2).
 const PARTITIONS_PER_TOKEN: usize = 8;
 
 /// A strategy and its setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Strategy {
-    /// 1: so many random tokens per node, which are also the bounds of partitions.
+    /// Strategy 1: this many random tokens per node, which also delimit the partitions.
     Tokens(usize),
-    /// 2: so many random tokens per node, and equal partitions.
+    /// Strategy 2: this many random tokens per node, and equal partitions.
     TokensAndPartitions(usize),
-    /// 3: so many equal partitions, placed by plan.
+    /// Strategy 3: this many equal partitions, assigned by the planner.
     Plan(PartitionCount),
 }
 
 impl Strategy {
-    /// Its number in the paper.
+    /// The strategy's number in the paper.
     pub const fn number(self) -> u8 {
         match self {
             Self::Tokens(_) => 1,
@@ -47,50 +47,49 @@ impl fmt::Display for Strategy {
     }
 }
 
-/// How many nodes there are, and how many of them hold each key.
+/// The number of nodes and of replicas per key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Size {
-    /// S.
+pub struct ClusterSize {
+    /// S in the paper.
     pub nodes: usize,
-    /// N.
+    /// N in the paper.
     pub replicas: u8,
 }
 
-/// Who owns what, however that was decided.
+/// An assignment of token ranges to nodes, independent of the strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
-    /// Ranges of tokens, each from where the one before ends (the first from 0), up to but not
-    /// including this, or to the end of all tokens.
+    /// The exclusive end of each consecutive token range, starting from 0. `None` is the end of the ring.
     ends: Vec<Option<u128>>,
-    /// Who holds each of them, by their place.
+    /// The indices of each range's owners.
     owners: Vec<Vec<usize>>,
-    /// What every node must know of it.
-    pub bytes: usize,
+    /// The size of the metadata that every node must store.
+    pub metadata_bytes: usize,
     nodes: usize,
 }
 
 impl Placement {
-    /// Places everything anew.
-    pub fn new(strategy: Strategy, size: Size, draw: &mut Draw) -> Self {
+    /// Generates a placement with the given strategy.
+    pub fn new(strategy: Strategy, size: ClusterSize, rng: &mut Rng) -> Self {
         match strategy {
-            Strategy::Tokens(each) => by_tokens(&Tokens::draw(each, size, draw)),
-            Strategy::TokensAndPartitions(each) => {
-                by_tokens_and_partitions(&Tokens::draw(each, size, draw))
+            Strategy::Tokens(per_node) => by_tokens(&Tokens::random(per_node, size, rng)),
+            Strategy::TokensAndPartitions(per_node) => {
+                by_tokens_and_partitions(&Tokens::random(per_node, size, rng))
             }
-            Strategy::Plan(partitions) => by_plan(&grown(partitions, size, draw)),
+            Strategy::Plan(partitions) => by_plan(&grow_ring(partitions, size, rng)),
         }
     }
 
-    /// Each node's part of the requests: how many of all it serves as a replica.
+    /// Returns the share of all requests that each node serves as a replica.
     pub fn loads(&self, popularity: &Popularity) -> Vec<f64> {
         let mut loads = vec![0.0; self.nodes];
-        let mut before = 0.0;
+        let mut start_share = 0.0;
         for (end, owners) in self.ends.iter().zip(&self.owners) {
-            let until = end.map_or(1.0, |end| popularity.below(end));
+            let end_share = end.map_or(1.0, |end| popularity.share_below(end));
             for node in owners {
-                loads[*node] += until - before;
+                loads[*node] += end_share - start_share;
             }
-            before = until;
+            start_share = end_share;
         }
         loads
     }
@@ -98,28 +97,30 @@ impl Placement {
 
 /// All nodes' tokens, in order.
 struct Tokens {
-    all: Vec<(u128, usize)>,
-    size: Size,
+    entries: Vec<(u128, usize)>,
+    size: ClusterSize,
 }
 
 impl Tokens {
-    fn draw(each: usize, size: Size, draw: &mut Draw) -> Self {
-        let owners = (0..size.nodes).flat_map(|node| std::iter::repeat_n(node, each));
-        let mut all: Vec<(u128, usize)> = owners.map(|node| (token(draw), node)).collect();
-        all.sort_unstable();
-        Self { all, size }
+    fn random(per_node: usize, size: ClusterSize, rng: &mut Rng) -> Self {
+        let owners = (0..size.nodes).flat_map(|node| std::iter::repeat_n(node, per_node));
+        let mut entries: Vec<(u128, usize)> =
+            owners.map(|node| (random_token(rng), node)).collect();
+        entries.sort_unstable();
+        Self { entries, size }
     }
 
-    /// The first N distinct nodes on the ring, beginning with the token at this place.
-    fn walk(&self, place: usize) -> Vec<usize> {
-        let wanted = self.size.nodes.min(usize::from(self.size.replicas));
-        let mut owners = Vec::with_capacity(wanted);
-        let around = self.all.iter().cycle().skip(place % self.all.len()).take(self.all.len());
-        for (_, node) in around {
+    /// Returns the first N distinct nodes on the ring, starting at token `index`.
+    fn walk(&self, index: usize) -> Vec<usize> {
+        let count = self.size.nodes.min(usize::from(self.size.replicas));
+        let mut owners = Vec::with_capacity(count);
+        let clockwise =
+            self.entries.iter().cycle().skip(index % self.entries.len()).take(self.entries.len());
+        for (_, node) in clockwise {
             if !owners.contains(node) {
                 owners.push(*node);
             }
-            if owners.len() == wanted {
+            if owners.len() == count {
                 break;
             }
         }
@@ -127,58 +128,61 @@ impl Tokens {
     }
 
     const fn bytes(&self) -> usize {
-        self.all.len() * BYTES_PER_TOKEN
+        self.entries.len() * BYTES_PER_TOKEN
     }
 }
 
 fn by_tokens(tokens: &Tokens) -> Placement {
-    // The range up to and including a token is its own; what is beyond the last is the first's.
-    let ends = tokens.all.iter().map(|(token, _)| token.checked_add(1)).chain([None]).collect();
-    let owners = (0..=tokens.all.len()).map(|place| tokens.walk(place)).collect();
-    Placement { ends, owners, bytes: tokens.bytes(), nodes: tokens.size.nodes }
+    // A token owns the range up to and including itself. The range after the last token wraps around to the
+    // first.
+    let ends = tokens.entries.iter().map(|(token, _)| token.checked_add(1)).chain([None]).collect();
+    let owners = (0..=tokens.entries.len()).map(|index| tokens.walk(index)).collect();
+    Placement { ends, owners, metadata_bytes: tokens.bytes(), nodes: tokens.size.nodes }
 }
 
 fn by_tokens_and_partitions(tokens: &Tokens) -> Placement {
-    let count = (tokens.all.len() * PARTITIONS_PER_TOKEN).next_power_of_two();
+    let count = (tokens.entries.len() * PARTITIONS_PER_TOKEN).next_power_of_two();
     let partitions = PartitionCount::new(count as u32).expect("fewer than the most there may be");
     let last = |partition| partitions.range_of(partition).1.get();
     let ends = partitions.all().map(|partition| last(partition).checked_add(1)).collect();
-    let owner =
-        |partition| tokens.walk(tokens.all.partition_point(|(token, _)| *token <= last(partition)));
+    let owner = |partition| {
+        tokens.walk(tokens.entries.partition_point(|(token, _)| *token <= last(partition)))
+    };
     let owners = partitions.all().map(owner).collect();
-    Placement { ends, owners, bytes: tokens.bytes(), nodes: tokens.size.nodes }
+    Placement { ends, owners, metadata_bytes: tokens.bytes(), nodes: tokens.size.nodes }
 }
 
-/// A ring of the planner's, which one node after the other has joined. Ids are drawn.
-pub fn grown(partitions: PartitionCount, size: Size, draw: &mut Draw) -> Ring {
-    let member = |place: usize| Member {
-        name: format!("n{}", place + 1),
+/// Builds a ring with the planner by joining nodes with random ids one at a time.
+pub fn grow_ring(partitions: PartitionCount, size: ClusterSize, rng: &mut Rng) -> Ring {
+    let member = |index: usize| Member {
+        name: format!("n{}", index + 1),
         zone: String::new(),
         weight: Weight::DEFAULT,
     };
-    let founder = NodeId::new(draw.bits());
+    let founder = NodeId::new(rng.bits());
     let mut ring =
         Ring::bootstrap(ClusterId::new(1), partitions, size.replicas, founder, member(0));
-    for place in 1..size.nodes {
-        let changes = [Change { node: NodeId::new(draw.bits()), change: member(place).into() }];
+    for index in 1..size.nodes {
+        let changes = [Change { node: NodeId::new(rng.bits()), change: member(index).into() }];
         ring = plan(&ring, &changes).expect("64 random bits differ, and names do").ring;
     }
     ring
 }
 
 fn by_plan(ring: &Ring) -> Placement {
-    let places: Vec<NodeId> = ring.members.keys().copied().collect();
-    let place = |node: &NodeId| places.binary_search(node).expect("members alone own partitions");
+    let ids: Vec<NodeId> = ring.members.keys().copied().collect();
+    let index_of = |node: &NodeId| ids.binary_search(node).expect("members alone own partitions");
     let last = |partition| ring.partitions.range_of(partition).1.get();
     Placement {
         ends: ring.partitions.all().map(|partition| last(partition).checked_add(1)).collect(),
-        owners: ring.table.iter().map(|list| list.iter().map(place).collect()).collect(),
-        bytes: encoded(ring) - encoded(&Ring { table: Vec::new(), ..ring.clone() }),
-        nodes: places.len(),
+        owners: ring.table.iter().map(|list| list.iter().map(index_of).collect()).collect(),
+        metadata_bytes: encoded_len(ring)
+            - encoded_len(&Ring { table: Vec::new(), ..ring.clone() }),
+        nodes: ids.len(),
     }
 }
 
-fn encoded(ring: &Ring) -> usize {
+fn encoded_len(ring: &Ring) -> usize {
     let mut bytes = BytesMut::new();
     stator_wire::proto::encode_ring(ring, &mut bytes);
     bytes.len()

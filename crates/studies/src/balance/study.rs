@@ -1,22 +1,22 @@
-//! All strategies at all their settings, each over many seeds, on all cores.
+//! Measures every strategy and setting over many seeds, in parallel.
 
 use std::ops::Range;
 
 use serde_json::{Value, json};
 use stator_core::token::PartitionCount;
 
-use super::strategy::{Placement, Size, Strategy};
+use super::strategy::{ClusterSize, Placement, Strategy};
 use crate::popularity::{Popularity, efficiency};
-use stator_sim::draw::Draw;
-use stator_sim::seeds::in_order;
+use stator_sim::rng::Rng;
+use stator_sim::seeds::for_each_ordered;
 
-/// What to measure.
+/// The parameters of the study.
 #[derive(Clone, Debug)]
 pub struct Study {
-    /// The seeds of every setting.
+    /// The seeds to run for each setting.
     pub seeds: Range<u64>,
     /// S and N.
-    pub size: Size,
+    pub size: ClusterSize,
     pub keys: usize,
     /// Exponents of Zipf's law.
     pub exponents: Vec<f64>,
@@ -32,15 +32,14 @@ pub struct Point {
     /// The skew.
     pub exponent: f64,
     pub strategy: Strategy,
-    /// What each node must know.
+    /// The size of the metadata on each node.
     pub bytes: usize,
     /// The efficiency of each seed.
     pub efficiencies: Vec<f64>,
 }
 
 impl Study {
-    /// Measures everything; the points of one exponent after those of another, strategy by
-    /// strategy.
+    /// Measures all points, ordered by exponent and then by strategy.
     pub fn run(&self) -> Vec<Point> {
         let strategies = self.strategies();
         let point = |exponent: f64, strategy: Strategy| Point {
@@ -52,11 +51,11 @@ impl Study {
         let mut points: Vec<Point> = (self.exponents.iter())
             .flat_map(|exponent| strategies.iter().map(|strategy| point(*exponent, *strategy)))
             .collect();
-        in_order(
+        for_each_ordered(
             self.seeds.clone(),
             |seed| self.measure(seed, &strategies),
-            |measured| {
-                for (point, (bytes, efficiency)) in points.iter_mut().zip(measured) {
+            |results| {
+                for (point, (bytes, efficiency)) in points.iter_mut().zip(results) {
                     point.bytes = bytes;
                     point.efficiencies.push(efficiency);
                 }
@@ -66,29 +65,32 @@ impl Study {
     }
 
     fn strategies(&self) -> Vec<Strategy> {
-        let one = self.tokens.iter().copied().map(Strategy::Tokens);
-        let two = self.tokens.iter().copied().map(Strategy::TokensAndPartitions);
-        one.chain(two).chain(self.partitions.iter().copied().map(Strategy::Plan)).collect()
+        let by_tokens = self.tokens.iter().copied().map(Strategy::Tokens);
+        let by_partitions = self.tokens.iter().copied().map(Strategy::TokensAndPartitions);
+        by_tokens
+            .chain(by_partitions)
+            .chain(self.partitions.iter().copied().map(Strategy::Plan))
+            .collect()
     }
 
     /// Bytes and efficiency of all points, for one seed.
     fn measure(&self, seed: u64, strategies: &[Strategy]) -> Vec<(usize, f64)> {
-        let draw = Draw::of_seed(seed);
-        let place = |strategy: &Strategy| {
-            let mut draw = draw.child(&format!("strategy {} {strategy}", strategy.number()));
-            Placement::new(*strategy, self.size, &mut draw)
+        let rng = Rng::from_seed(seed);
+        let build = |strategy: &Strategy| {
+            let mut rng = rng.child(&format!("strategy {} {strategy}", strategy.number()));
+            Placement::new(*strategy, self.size, &mut rng)
         };
-        let placements: Vec<Placement> = strategies.iter().map(place).collect();
-        let mut measured = Vec::new();
+        let placements: Vec<Placement> = strategies.iter().map(build).collect();
+        let mut results = Vec::new();
         for exponent in &self.exponents {
-            let mut keys = draw.child("keys");
-            let popularity = Popularity::zipf(self.keys, *exponent, &mut keys);
-            let one = |placement: &Placement| {
-                (placement.bytes, efficiency(&placement.loads(&popularity)))
+            let mut key_rng = rng.child("keys");
+            let popularity = Popularity::zipf(self.keys, *exponent, &mut key_rng);
+            let evaluate = |placement: &Placement| {
+                (placement.metadata_bytes, efficiency(&placement.loads(&popularity)))
             };
-            measured.extend(placements.iter().map(one));
+            results.extend(placements.iter().map(evaluate));
         }
-        measured
+        results
     }
 }
 
@@ -104,7 +106,7 @@ impl Point {
         (worst, self.efficiencies.iter().copied().fold(0.0, f64::max))
     }
 
-    pub fn head() -> String {
+    pub fn header() -> String {
         format!(
             "{:>5} {:>8} {:<8} {:>9} {:>10} {:>7} {:>7}",
             "zipf", "strategy", "setting", "bytes", "efficiency", "worst", "best"
@@ -124,7 +126,7 @@ impl Point {
         )
     }
 
-    /// The point as one document.
+    /// The point as a JSON document.
     pub fn json(&self) -> Value {
         let (worst, best) = self.range();
         json!({

@@ -1,5 +1,5 @@
-//! The membership machines of one cluster under virtual time: who is a member is settled from the
-//! start, and nothing happens but heartbeats and gossip.
+//! A cluster of membership state machines under virtual time. The membership is fixed, and the only traffic
+//! is heartbeats and gossip.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,45 +16,45 @@ use stator_core::token::PartitionCount;
 
 use super::links::{Links, Network};
 use super::verdicts::Verdicts;
-use stator_sim::draw::Draw;
 use stator_sim::queue::Queue;
+use stator_sim::rng::Rng;
 
 const CLUSTER: ClusterId = ClusterId::new(1);
-/// How long a save takes. Nothing that is measured waits for one.
-const SAVE: Duration = Duration::from_millis(1);
-/// The wall clock when the world begins; stamps need one.
-const EPOCH: u64 = 1_700_000_000_000;
+/// The latency of a save. It doesn't affect any measurement.
+const SAVE_LATENCY: Duration = Duration::from_millis(1);
+/// The initial wall clock in milliseconds, which stamps need.
+const WALL_START: u64 = 1_700_000_000_000;
 
-/// What a cluster is made of.
+/// The configuration of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Setup {
     pub nodes: usize,
-    /// Above this phi a peer is held to be down.
+    /// The phi above which a peer is considered down.
     pub threshold: f64,
-    /// How messages travel.
+    /// The network model.
     pub network: Network,
 }
 
-/// The machines, what is under way between them, and what time it is.
+/// The state machines, their in-flight messages, and the virtual clock.
 #[derive(Debug)]
 pub struct Cluster {
     threshold: f64,
     now: Instant,
     nodes: Vec<Node>,
-    agenda: Queue<Event>,
+    queue: Queue<Event>,
     links: Links,
-    /// Who holds whom to be down.
+    /// Which peers each node considers down.
     pub verdicts: Verdicts,
-    draw: Draw,
+    rng: Rng,
 }
 
-/// A node by its place.
+/// The state of one simulated node.
 #[derive(Debug, Default)]
 struct Node {
     machine: Option<Membership>,
     boot: u64,
     timer: Option<Instant>,
-    stands_still_until: Instant,
+    paused_until: Instant,
     saved: Facts,
 }
 
@@ -63,52 +63,51 @@ enum Event {
     Start(usize),
     Tick { node: usize, at: Instant },
     Frame { from: Process, to: Process, message: MembershipMessage },
-    Saved { by: Process, id: SaveId },
+    Saved { process: Process, id: SaveId },
 }
 
 impl Event {
-    /// The node to which it happens.
+    /// The node that handles the event.
     const fn node(&self) -> usize {
         match self {
             Self::Start(node) | Self::Tick { node, .. } => *node,
             Self::Frame { to, .. } => to.node,
-            Self::Saved { by, .. } => by.node,
+            Self::Saved { process, .. } => process.node,
         }
     }
 }
 
-/// One start of a node. A frame belongs to a connection, which ends when either process is
-/// replaced by the next.
+/// One incarnation of a node. A frame belongs to a connection, which ends when either side restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Process {
     node: usize,
     boot: u64,
 }
 
-fn id(place: usize) -> NodeId {
-    NodeId::new(place as u64 + 1)
+fn id(index: usize) -> NodeId {
+    NodeId::new(index as u64 + 1)
 }
 
-fn place(id: NodeId) -> usize {
+fn index_of(id: NodeId) -> usize {
     (id.get() - 1) as usize
 }
 
-/// A ring of which all are members. Who owns what does not matter to the detector.
+/// Builds a ring with all nodes as members. Ownership doesn't matter to the detector.
 fn ring(nodes: usize) -> Ring {
     let member = |node: usize| Member {
         name: format!("n{}", node + 1),
         zone: String::new(),
         weight: Weight::DEFAULT,
     };
-    let whole = PartitionCount::new(1).expect("1 is a power of two");
-    let mut ring = Ring::bootstrap(CLUSTER, whole, 3, id(0), member(0));
+    let partitions = PartitionCount::new(1).expect("1 is a power of two");
+    let mut ring = Ring::bootstrap(CLUSTER, partitions, 3, id(0), member(0));
     ring.members.extend((1..nodes).map(|node| (id(node), member(node))));
     ring
 }
 
 impl Cluster {
     /// A cluster whose nodes all start within the first second.
-    pub fn new(setup: Setup, draw: &Draw) -> Self {
+    pub fn new(setup: Setup, rng: &Rng) -> Self {
         let ring = Arc::new(ring(setup.nodes));
         let saved = Facts { ring: Some(ring), ..Facts::default() };
         let node = || Node { saved: saved.clone(), ..Node::default() };
@@ -116,49 +115,49 @@ impl Cluster {
             threshold: setup.threshold,
             now: Instant::default(),
             nodes: (0..setup.nodes).map(|_| node()).collect(),
-            agenda: Queue::new(),
-            links: Links::new(setup.network, setup.nodes, draw.child("links")),
+            queue: Queue::new(),
+            links: Links::new(setup.network, setup.nodes, rng.child("links")),
             verdicts: Verdicts::new(setup.nodes),
-            draw: draw.child("nodes"),
+            rng: rng.child("nodes"),
         };
         for node in 0..setup.nodes {
-            let within = cluster.draw.duration(Duration::ZERO, Duration::from_secs(1));
-            cluster.agenda.push(Instant::default().after(within), Event::Start(node));
+            let delay = cluster.rng.duration(Duration::ZERO, Duration::from_secs(1));
+            cluster.queue.push(Instant::default().after(delay), Event::Start(node));
         }
         cluster
     }
 
-    /// What time it is.
+    /// The current virtual time.
     pub const fn now(&self) -> Instant {
         self.now
     }
 
-    /// Lets so much time pass.
-    pub fn pass(&mut self, time: Duration) {
-        let until = self.now.after(time);
-        while let Some((at, event)) = self.agenda.pop(until) {
+    /// Runs the cluster for `duration`.
+    pub fn advance(&mut self, duration: Duration) {
+        let until = self.now.after(duration);
+        while let Some((at, event)) = self.queue.pop(until) {
             self.now = at;
-            self.happen(event);
+            self.handle_event(event);
         }
         self.now = until;
     }
 
-    /// A node vanishes: it says nothing more, and nobody is told.
+    /// Kills a node silently, without notifying its peers.
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].machine = None;
         self.nodes[node].timer = None;
         self.verdicts.forget(node);
     }
 
-    /// A node starts (again): it and its peers shake hands.
+    /// Starts or restarts a node, and performs handshakes with its peers.
     pub fn start(&mut self, node: usize) {
-        let random = self.draw.child(&format!("{node}/{}", self.nodes[node].boot)).into_random();
-        let this = &mut self.nodes[node];
-        this.boot += 1;
+        let random = self.rng.child(&format!("{node}/{}", self.nodes[node].boot)).into_random();
+        let state = &mut self.nodes[node];
+        state.boot += 1;
         let config = MembershipConfig {
             me: id(node),
-            boot: BootNumber(this.boot),
-            nonce: BootNonce(this.boot),
+            boot: BootNumber(state.boot),
+            nonce: BootNonce(state.boot),
             name: format!("n{}", node + 1),
             zone: String::new(),
             weight: Weight::DEFAULT,
@@ -169,14 +168,14 @@ impl Cluster {
             phi_threshold: self.threshold,
             shards: 1,
         };
-        let facts = this.saved.clone();
+        let facts = state.saved.clone();
         let restored = RestoredState { cluster: Some(CLUSTER), facts, ..RestoredState::default() };
         let mut machine = Membership::new(config, restored, random);
         let mut effects = Vec::new();
         machine.start(clock(self.now), &mut effects);
-        this.machine = Some(machine);
+        state.machine = Some(machine);
         self.links.connect(node);
-        self.perform(node, effects);
+        self.execute(node, effects);
         for peer in 0..self.nodes.len() {
             if peer != node && self.nodes[peer].machine.is_some() {
                 self.introduce(peer, node);
@@ -185,9 +184,9 @@ impl Cluster {
         }
     }
 
-    /// A node stands still for so long, as a process that is stopped: what comes meanwhile waits.
-    pub fn pause(&mut self, node: usize, time: Duration) {
-        self.nodes[node].stands_still_until = self.now.after(time);
+    /// Pauses a node for `duration`, like SIGSTOP. Its events are deferred until then.
+    pub fn pause(&mut self, node: usize, duration: Duration) {
+        self.nodes[node].paused_until = self.now.after(duration);
     }
 
     /// Everything sent from one node to another is lost from now on.
@@ -195,7 +194,7 @@ impl Cluster {
         self.links.cut(from, to);
     }
 
-    /// That link is whole again.
+    /// Restores a cut link.
     pub fn heal(&mut self, from: usize, to: usize) {
         self.links.heal(from, to);
     }
@@ -215,10 +214,10 @@ impl Cluster {
         Process { node, boot: self.nodes[node].boot }
     }
 
-    fn happen(&mut self, event: Event) {
-        let goes_on = self.nodes[event.node()].stands_still_until;
-        if self.now < goes_on {
-            self.agenda.push(goes_on, event);
+    fn handle_event(&mut self, event: Event) {
+        let resume_at = self.nodes[event.node()].paused_until;
+        if self.now < resume_at {
+            self.queue.push(resume_at, event);
             return;
         }
         match event {
@@ -234,9 +233,9 @@ impl Cluster {
                     self.step(to.node, MembershipInput::Peer { from: id(from.node), message });
                 }
             }
-            Event::Saved { by, id } => {
-                if self.process_of(by.node) == by {
-                    self.step(by.node, MembershipInput::Saved(id));
+            Event::Saved { process, id } => {
+                if self.process_of(process.node) == process {
+                    self.step(process.node, MembershipInput::Saved(id));
                 }
             }
         }
@@ -246,45 +245,45 @@ impl Cluster {
         let mut effects = Vec::new();
         let Some(machine) = &mut self.nodes[node].machine else { return };
         machine.step(clock(self.now), input, &mut effects);
-        self.perform(node, effects);
+        self.execute(node, effects);
     }
 
-    fn perform(&mut self, node: usize, effects: Vec<MembershipEffect>) {
+    fn execute(&mut self, node: usize, effects: Vec<MembershipEffect>) {
         for effect in effects {
             match effect {
-                MembershipEffect::Send { to, message } => self.send(node, place(to), message),
+                MembershipEffect::Send { to, message } => self.send(node, index_of(to), message),
                 MembershipEffect::Save { id, save } => {
                     if let Save::Cluster { facts, .. } = save {
                         self.nodes[node].saved = *facts;
                     }
-                    let event = Event::Saved { by: self.process_of(node), id };
-                    self.agenda.push(self.now.after(SAVE), event);
+                    let event = Event::Saved { process: self.process_of(node), id };
+                    self.queue.push(self.now.after(SAVE_LATENCY), event);
                 }
                 MembershipEffect::Publish { view, .. } => {
-                    self.verdicts.show(self.now, node, &view, id);
+                    self.verdicts.record_view(self.now, node, &view, id);
                 }
                 MembershipEffect::SetTimer(at) => {
                     self.nodes[node].timer = Some(at);
-                    self.agenda.push(at, Event::Tick { node, at });
+                    self.queue.push(at, Event::Tick { node, at });
                 }
                 MembershipEffect::Observe(_) => {}
-                MembershipEffect::Stop(why) => panic!("n{} stops: {why}", node + 1),
-                unasked @ (MembershipEffect::Introduce(_) | MembershipEffect::Reply { .. }) => {
-                    unreachable!("no seeds, no operators, no new ring: {unasked:?}")
+                MembershipEffect::Stop(reason) => panic!("n{} stops: {reason}", node + 1),
+                unexpected @ (MembershipEffect::Introduce(_) | MembershipEffect::Reply { .. }) => {
+                    unreachable!("no seeds, no operators, no new ring: {unexpected:?}")
                 }
             }
         }
     }
 
     fn send(&mut self, from: usize, to: usize, message: MembershipMessage) {
-        if let Some(arrival) = self.links.carry(self.now, from, to) {
+        if let Some(arrival) = self.links.send(self.now, from, to) {
             let (from, to) = (self.process_of(from), self.process_of(to));
-            self.agenda.push(arrival, Event::Frame { from, to, message });
+            self.queue.push(arrival, Event::Frame { from, to, message });
         }
     }
 }
 
 pub(crate) const fn clock(now: Instant) -> Now {
-    let wall = WallTime::from_millis(EPOCH + now.as_micros() / 1000);
+    let wall = WallTime::from_millis(WALL_START + now.as_micros() / 1000);
     Now { instant: now, wall }
 }

@@ -5,87 +5,89 @@ use std::time::Duration;
 use stator_core::time::Instant;
 
 use super::cluster::{Cluster, Setup};
-use super::figures::Figures;
-use stator_sim::draw::Draw;
+use super::stats::DetectorStats;
+use stator_sim::rng::Rng;
 
-/// Until then detectors have a full window of samples (a hundred heartbeats) and more.
+/// Long enough for the detectors to fill their sample window of a hundred heartbeats.
 const WARM_UP: Duration = Duration::from_mins(3);
-/// How long everything has been whole again, at least, when the next node dies; as much again is
-/// drawn on top, to the microsecond.
-const BETWEEN: Duration = Duration::from_mins(2);
-/// A suspicion that has held for so long is taken for the one that lasts: later frames of the
-/// dead are rarer than once in ten thousand.
-const LASTING: Duration = Duration::from_secs(30);
-/// After so long it counts as never noticed.
-const PATIENCE: Duration = Duration::from_mins(10);
-/// How often it is looked whether all have noticed. What is measured does not depend on it.
-const LOOK: Duration = Duration::from_secs(1);
+/// The minimum healthy time before the next fault. A random delay of up to the same length is added, in
+/// microseconds.
+const MIN_FAULT_GAP: Duration = Duration::from_mins(2);
+/// A suspicion that lasts this long counts as permanent: fewer than one in ten thousand frames from a dead
+/// node arrive later.
+const MIN_SUSPICION_TIME: Duration = Duration::from_secs(30);
+/// After this long, a failure counts as undetected.
+const DETECTION_TIMEOUT: Duration = Duration::from_mins(10);
+/// How often to check whether all observers have detected the failure. It doesn't affect the results.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What one run is to do.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
-pub struct Scope {
-    /// Everything is drawn from it.
+pub struct RunConfig {
+    /// The random seed.
     pub seed: u64,
-    /// For how long mistakes are counted.
-    pub quiet: Duration,
+    /// How long mistakes are counted.
+    pub quiet_time: Duration,
     /// How many nodes die one after another, and how many links are then cut one way.
     pub deaths: u32,
     pub setup: Setup,
 }
 
 /// Runs one seed.
-pub fn measure(scope: Scope) -> Figures {
-    let draw = Draw::of_seed(scope.seed);
-    let mut cluster = Cluster::new(scope.setup, &draw);
-    let mut faults = draw.child("faults");
-    let nodes = scope.setup.nodes;
-    cluster.pass(WARM_UP);
-    let mut figures = Figures::default();
+pub fn measure(config: RunConfig) -> DetectorStats {
+    let rng = Rng::from_seed(config.seed);
+    let mut cluster = Cluster::new(config.setup, &rng);
+    let mut fault_rng = rng.child("faults");
+    let nodes = config.setup.nodes;
+    cluster.advance(WARM_UP);
+    let mut stats = DetectorStats::default();
 
-    cluster.verdicts.count_mistakes(cluster.now());
-    cluster.pass(scope.quiet);
+    cluster.verdicts.start_counting(cluster.now());
+    cluster.advance(config.quiet_time);
     let pairs = u32::try_from(nodes * (nodes - 1)).expect("a cluster is small");
-    figures.quiet = scope.quiet * pairs;
-    figures.mistakes = cluster.verdicts.stop_counting(cluster.now());
+    stats.quiet_time = config.quiet_time * pairs;
+    stats.mistakes = cluster.verdicts.stop_counting(cluster.now());
 
-    for _ in 0..scope.deaths {
-        cluster.pass(BETWEEN + faults.duration(Duration::ZERO, BETWEEN));
-        let dead = faults.index(nodes);
+    for _ in 0..config.deaths {
+        cluster.advance(MIN_FAULT_GAP + fault_rng.duration(Duration::ZERO, MIN_FAULT_GAP));
+        let dead = fault_rng.index(nodes);
         cluster.kill(dead);
         let observers = (0..nodes).filter(|&node| node != dead);
         let pairs: Vec<(usize, usize)> = observers.map(|observer| (observer, dead)).collect();
-        for noticed in notice(&mut cluster, &pairs) {
-            figures.death.add(noticed);
+        for time in measure_detection(&mut cluster, &pairs) {
+            stats.death.add(time);
         }
         cluster.start(dead);
     }
-    for _ in 0..scope.deaths {
-        cluster.pass(BETWEEN + faults.duration(Duration::ZERO, BETWEEN));
-        let from = faults.index(nodes);
-        let to = (from + 1 + faults.index(nodes - 1)) % nodes;
+    for _ in 0..config.deaths {
+        cluster.advance(MIN_FAULT_GAP + fault_rng.duration(Duration::ZERO, MIN_FAULT_GAP));
+        let from = fault_rng.index(nodes);
+        let to = (from + 1 + fault_rng.index(nodes - 1)) % nodes;
         cluster.cut(from, to);
-        let noticed = notice(&mut cluster, &[(to, from), (from, to)]);
-        figures.deaf.add(noticed[0]);
-        figures.unheard.add(noticed[1]);
+        let times = measure_detection(&mut cluster, &[(to, from), (from, to)]);
+        stats.cut_receiver.add(times[0]);
+        stats.cut_sender.add(times[1]);
         cluster.heal(from, to);
     }
-    figures
+    stats
 }
 
-/// How long it takes from now until each of these observers holds its peer to be down for good;
-/// nothing for one that was down already, none for one that is not within the patience.
-fn notice(cluster: &mut Cluster, pairs: &[(usize, usize)]) -> Vec<Option<Duration>> {
-    let struck = cluster.now();
+/// Measures how long each observer takes to permanently suspect its peer: zero if it already does, and `None`
+/// if it doesn't within the timeout.
+fn measure_detection(cluster: &mut Cluster, pairs: &[(usize, usize)]) -> Vec<Option<Duration>> {
+    let failed_at = cluster.now();
     let down_since = |cluster: &Cluster, &(observer, peer): &(usize, usize)| -> Option<Instant> {
         cluster.verdicts.down_since(observer, peer)
     };
-    let lasts = |cluster: &Cluster, pair: &(usize, usize)| {
-        let since = down_since(cluster, pair).map(|since| since.max(struck));
-        since.is_some_and(|since| cluster.now().since(since) >= LASTING)
+    let is_permanent = |cluster: &Cluster, pair: &(usize, usize)| {
+        let since = down_since(cluster, pair).map(|since| since.max(failed_at));
+        since.is_some_and(|since| cluster.now().since(since) >= MIN_SUSPICION_TIME)
     };
-    while cluster.now().since(struck) < PATIENCE && !pairs.iter().all(|pair| lasts(cluster, pair)) {
-        cluster.pass(LOOK);
+    while cluster.now().since(failed_at) < DETECTION_TIMEOUT
+        && !pairs.iter().all(|pair| is_permanent(cluster, pair))
+    {
+        cluster.advance(POLL_INTERVAL);
     }
-    let took = |pair| down_since(cluster, pair).map(|since| since.since(struck));
-    pairs.iter().map(took).collect()
+    let elapsed = |pair| down_since(cluster, pair).map(|since| since.since(failed_at));
+    pairs.iter().map(elapsed).collect()
 }

@@ -1,4 +1,4 @@
-//! All thresholds, distributions and rates of loss, each over many seeds, on all cores.
+//! Measures every threshold, distribution and loss rate over many seeds, in parallel.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,20 +7,20 @@ use serde_json::{Value, json};
 
 use super::cluster::Setup;
 use super::delays::Delays;
-use super::figures::{Figures, HEAD};
 use super::links::{Network, Order};
-use super::run::{Scope, measure};
+use super::run::{RunConfig, measure};
+use super::stats::{DetectorStats, HEADER};
 use stator_sim::faults::name_of;
-use stator_sim::seeds::in_order;
+use stator_sim::seeds::for_each_ordered;
 
 #[derive(Clone, Debug)]
 pub struct Study {
-    /// The seeds of every setting.
+    /// The seeds to run for each setting.
     pub seeds: Range<u64>,
     /// Nodes of the cluster; at least two.
     pub nodes: usize,
-    /// For how long mistakes are counted, for each seed.
-    pub quiet: Duration,
+    /// How long mistakes are counted for each seed.
+    pub quiet_time: Duration,
     /// How many deaths, and how many cuts, for each seed.
     pub deaths: u32,
     pub thresholds: Vec<f64>,
@@ -31,25 +31,25 @@ pub struct Study {
     pub order: Order,
 }
 
-/// One row: a setting and what was measured.
+/// A setting and its results.
 #[derive(Clone, Debug)]
 pub struct Row {
     pub setup: Setup,
-    /// The figures of all seeds.
-    pub figures: Figures,
+    /// The results of all seeds.
+    pub stats: DetectorStats,
 }
 
 impl Study {
-    /// Measures every setting and hands each row over as soon as it is complete. Returns how
-    /// many deaths and cuts were not noticed.
-    pub fn run(&self, mut tell: impl FnMut(&Row)) -> u64 {
-        let mut never = 0;
+    /// Measures every setting, passing each row to `on_row` as soon as it is complete. Returns the number of
+    /// undetected deaths and cuts.
+    pub fn run(&self, mut on_row: impl FnMut(&Row)) -> u64 {
+        let mut undetected = 0;
         for setup in self.setups() {
-            let row = Row { setup, figures: self.over_seeds(setup) };
-            never += row.figures.never();
-            tell(&row);
+            let row = Row { setup, stats: self.measure_seeds(setup) };
+            undetected += row.stats.undetected();
+            on_row(&row);
         }
-        never
+        undetected
     }
 
     fn setups(&self) -> Vec<Setup> {
@@ -64,21 +64,21 @@ impl Study {
         setups
     }
 
-    fn over_seeds(&self, setup: Setup) -> Figures {
-        let (quiet, deaths) = (self.quiet, self.deaths);
-        let mut sum = Figures::default();
-        let measured = |seed| measure(Scope { seed, quiet, deaths, setup });
-        in_order(self.seeds.clone(), measured, |figures| sum.merge(figures));
+    fn measure_seeds(&self, setup: Setup) -> DetectorStats {
+        let (quiet_time, deaths) = (self.quiet_time, self.deaths);
+        let mut sum = DetectorStats::default();
+        let run_seed = |seed| measure(RunConfig { seed, quiet_time, deaths, setup });
+        for_each_ordered(self.seeds.clone(), run_seed, |stats| sum.merge(stats));
         sum
     }
 }
 
 impl Row {
-    pub fn head() -> String {
-        format!("{:>5} {:<12} {:>5}{HEAD}", "phi", "delays", "lost")
+    pub fn header() -> String {
+        format!("{:>5} {:<12} {:>5}{HEADER}", "phi", "delays", "lost")
     }
 
-    /// The row as one document.
+    /// The row as a JSON document.
     pub fn json(&self) -> Value {
         let network = self.setup.network;
         json!({
@@ -86,8 +86,8 @@ impl Row {
             "phi_threshold": self.setup.threshold,
             "delays": name_of(&network.delays),
             "lost_percent": network.lost_percent,
-            "overtaking": network.order == Order::Overtaking,
-            "figures": self.figures.json(),
+            "overtaking": network.order == Order::Unordered,
+            "figures": self.stats.json(),
         })
     }
 
@@ -95,6 +95,6 @@ impl Row {
     pub fn text(&self) -> String {
         let network = self.setup.network;
         let (name, lost) = (name_of(&network.delays), network.lost_percent);
-        format!("{:>5} {name:<12} {lost:>3} %{}", self.setup.threshold, self.figures.text())
+        format!("{:>5} {name:<12} {lost:>3} %{}", self.setup.threshold, self.stats.text())
     }
 }

@@ -1,5 +1,5 @@
-//! Who holds whom to be down, and since when: taken from the views that the machines publish,
-//! which is what routing goes by.
+//! Tracks which peers each node considers down, and since when. The source is the published views, which
+//! routing uses.
 
 use std::time::Duration;
 
@@ -16,18 +16,18 @@ pub struct Verdicts {
     counting_since: Option<Instant>,
 }
 
-/// Peers that were held to be down while they were alive and could be reached.
+/// Suspicions of peers that were alive and reachable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mistakes {
     /// How often a trusted peer was suspected.
     pub count: u64,
-    /// For how long, all pairs together.
+    /// The total duration, over all pairs.
     pub total: Duration,
-    pub longest: Duration,
+    pub max: Duration,
 }
 
 impl Verdicts {
-    /// Everybody trusts everybody.
+    /// Creates verdicts with no suspicions.
     pub fn new(nodes: usize) -> Self {
         Self {
             nodes,
@@ -37,18 +37,24 @@ impl Verdicts {
         }
     }
 
-    /// A node has published a view. `id` names the node of a place.
-    pub fn show(&mut self, now: Instant, observer: usize, view: &View, id: fn(usize) -> NodeId) {
+    /// Records a view that `observer` has published. `id` maps a node's index to its id.
+    pub fn record_view(
+        &mut self,
+        now: Instant,
+        observer: usize,
+        view: &View,
+        id: fn(usize) -> NodeId,
+    ) {
         for peer in 0..self.nodes {
             let down = view.suspected.get(&id(peer)) == Some(&Suspicion::Down);
-            let place = observer * self.nodes + peer;
-            match (self.down_since[place], down) {
+            let index = observer * self.nodes + peer;
+            match (self.down_since[index], down) {
                 (None, true) => {
-                    self.down_since[place] = Some(now);
+                    self.down_since[index] = Some(now);
                     self.mistakes.count += u64::from(self.counting_since.is_some());
                 }
                 (Some(since), false) => {
-                    self.down_since[place] = None;
+                    self.down_since[index] = None;
                     self.end_mistake(since, now);
                 }
                 (None, false) | (Some(_), true) => {}
@@ -56,26 +62,26 @@ impl Verdicts {
         }
     }
 
-    /// Since when `observer` holds `peer` to be down; none if it trusts it.
+    /// Returns since when `observer` has considered `peer` down, if it does.
     pub fn down_since(&self, observer: usize, peer: usize) -> Option<Instant> {
         self.down_since[observer * self.nodes + peer]
     }
 
-    /// A node that starts anew trusts everybody.
+    /// Clears a node's suspicions, as a restart does.
     pub fn forget(&mut self, observer: usize) {
         self.down_since[observer * self.nodes..][..self.nodes].fill(None);
     }
 
     /// From now on, until [`Self::stop_counting`], every suspicion is a mistake.
-    pub fn count_mistakes(&mut self, now: Instant) {
+    pub fn start_counting(&mut self, now: Instant) {
         self.mistakes = Mistakes::default();
         self.counting_since = Some(now);
     }
 
-    /// The mistakes since then. One that goes on is cut off here.
+    /// Returns the mistakes since counting started. Ongoing ones end at `now`.
     pub fn stop_counting(&mut self, now: Instant) -> Mistakes {
-        let open: Vec<Instant> = self.down_since.iter().copied().flatten().collect();
-        for since in open {
+        let ongoing: Vec<Instant> = self.down_since.iter().copied().flatten().collect();
+        for since in ongoing {
             self.end_mistake(since, now);
         }
         self.counting_since = None;
@@ -84,9 +90,9 @@ impl Verdicts {
 
     fn end_mistake(&mut self, since: Instant, now: Instant) {
         let Some(counting_since) = self.counting_since else { return };
-        let lasted = now.since(since.max(counting_since));
-        self.mistakes.total += lasted;
-        self.mistakes.longest = self.mistakes.longest.max(lasted);
+        let duration = now.since(since.max(counting_since));
+        self.mistakes.total += duration;
+        self.mistakes.max = self.mistakes.max.max(duration);
     }
 }
 
@@ -97,8 +103,8 @@ mod tests {
 
     use super::*;
 
-    fn id(place: usize) -> NodeId {
-        NodeId::new(place as u64)
+    fn id(index: usize) -> NodeId {
+        NodeId::new(index as u64)
     }
 
     fn at(seconds: u64) -> Instant {
@@ -107,30 +113,30 @@ mod tests {
 
     fn view(suspected: &[(u64, Suspicion)]) -> View {
         let suspected: BTreeMap<NodeId, Suspicion> =
-            suspected.iter().map(|&(node, how)| (NodeId::new(node), how)).collect();
+            suspected.iter().map(|&(node, suspicion)| (NodeId::new(node), suspicion)).collect();
         View { suspected: Arc::new(suspected), ..View::alone(id(0)) }
     }
 
     #[test]
-    fn mistakes_are_counted_where_they_begin_and_timed_within_the_count() {
+    fn mistakes_are_clipped_to_counting_window() {
         let mut verdicts = Verdicts::new(3);
-        verdicts.show(at(1), 0, &view(&[(1, Suspicion::Down)]), id);
-        verdicts.count_mistakes(at(5));
-        verdicts.show(at(7), 0, &view(&[]), id);
-        verdicts.show(at(10), 0, &view(&[(2, Suspicion::Down)]), id);
-        verdicts.show(at(11), 0, &view(&[(2, Suspicion::Down)]), id);
+        verdicts.record_view(at(1), 0, &view(&[(1, Suspicion::Down)]), id);
+        verdicts.start_counting(at(5));
+        verdicts.record_view(at(7), 0, &view(&[]), id);
+        verdicts.record_view(at(10), 0, &view(&[(2, Suspicion::Down)]), id);
+        verdicts.record_view(at(11), 0, &view(&[(2, Suspicion::Down)]), id);
         let seconds = Duration::from_secs;
-        let expected = Mistakes { count: 1, total: seconds(2 + 5), longest: seconds(5) };
+        let expected = Mistakes { count: 1, total: seconds(2 + 5), max: seconds(5) };
         assert_eq!(verdicts.stop_counting(at(15)), expected);
         assert_eq!(verdicts.stop_counting(at(16)), Mistakes::default());
     }
 
     #[test]
-    fn a_doubt_is_no_verdict_and_a_start_forgets() {
+    fn doubt_is_ignored_and_restart_clears_verdicts() {
         let mut verdicts = Verdicts::new(2);
-        verdicts.show(at(1), 0, &view(&[(1, Suspicion::Doubted)]), id);
+        verdicts.record_view(at(1), 0, &view(&[(1, Suspicion::Doubted)]), id);
         assert_eq!(verdicts.down_since(0, 1), None);
-        verdicts.show(at(2), 0, &view(&[(1, Suspicion::Down)]), id);
+        verdicts.record_view(at(2), 0, &view(&[(1, Suspicion::Down)]), id);
         assert_eq!(verdicts.down_since(0, 1), Some(at(2)));
         verdicts.forget(0);
         assert_eq!(verdicts.down_since(0, 1), None);

@@ -1,45 +1,44 @@
-//! What a cluster can serve, by its size: as much as its busiest node lets it.
+//! A cluster's throughput by size, as limited by its busiest node.
 //!
-//! The ring is the planner's own, which one node after the other has joined. What a request costs
-//! is a parameter; how it is spread over the nodes is what is computed here. Nothing else is in it:
-//! no queues, no network, no bursts.
+//! The planner builds the ring, with nodes joining one at a time. Request costs are parameters, and this
+//! module computes how they are spread over the nodes. It models no queues, network or bursts.
 
 use serde_json::{Value, json};
 use stator_core::token::PartitionCount;
 
 use super::work::Work;
-use crate::balance::strategy::{Size, grown};
+use crate::balance::strategy::{ClusterSize, grow_ring};
 use crate::popularity::{Popularity, efficiency};
-use stator_sim::draw::Draw;
+use stator_sim::rng::Rng;
 
-/// What parts of requests cost, in microseconds of one core.
+/// The CPU cost of each part of a request, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Costs {
-    /// To take a request from a client, coordinate it and reply.
+    /// Receiving a client request, coordinating it and replying.
     pub coordinate: f64,
-    /// To pass a put on and its reply back.
-    pub pass_on: f64,
-    /// To write a state as a replica.
+    /// Forwarding a put and relaying its response.
+    pub forward: f64,
+    /// Writing a state as a replica.
     pub write: f64,
-    /// To read an object as a replica.
+    /// Reading an object as a replica.
     pub read: f64,
 }
 
-/// What to compute.
+/// The parameters of the computation.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Scope {
-    /// Everything is drawn from it.
+pub struct Config {
+    /// The random seed.
     pub seed: u64,
     pub nodes: usize,
-    /// Q.
+    /// The number of partitions (Q).
     pub partitions: PartitionCount,
     pub keys: usize,
-    /// The skew.
+    /// The Zipf exponent.
     pub exponent: f64,
-    /// The part of all requests that are puts, from 0 to 1.
-    pub puts: f64,
+    /// The fraction of requests that are puts.
+    pub put_ratio: f64,
     pub cores: f64,
-    /// What requests cost.
+    /// The CPU costs of requests.
     pub costs: Costs,
 }
 
@@ -47,55 +46,55 @@ pub struct Scope {
 const REPLICAS: u8 = 3;
 const R: usize = 2;
 
-/// What was computed.
+/// The results for one configuration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
-    scope: Scope,
+    config: Config,
     work: Work,
-    /// Microseconds of each node for an average request.
-    busy: Vec<f64>,
+    /// Each node's CPU time per average request, in microseconds.
+    cpu_micros: Vec<f64>,
 }
 
-impl Scope {
+impl Config {
     pub fn compute(self) -> Row {
-        let draw = Draw::of_seed(self.seed);
-        let size = Size { nodes: self.nodes, replicas: REPLICAS };
-        let ring = grown(self.partitions, size, &mut draw.child("ring"));
-        let keys = Popularity::zipf(self.keys, self.exponent, &mut draw.child("keys"));
-        let work = Work::of(&ring, &keys.of_partitions(self.partitions), R);
-        let Costs { coordinate, pass_on, write, read } = self.costs;
-        let busy = |node: usize| {
+        let rng = Rng::from_seed(self.seed);
+        let size = ClusterSize { nodes: self.nodes, replicas: REPLICAS };
+        let ring = grow_ring(self.partitions, size, &mut rng.child("ring"));
+        let keys = Popularity::zipf(self.keys, self.exponent, &mut rng.child("keys"));
+        let work = Work::new(&ring, &keys.partition_shares(self.partitions), R);
+        let Costs { coordinate, forward, write, read } = self.costs;
+        let cpu_micros = |node: usize| {
             let put = work.puts[node] * coordinate
-                + work.passed_on[node] * pass_on
+                + work.forwards[node] * forward
                 + work.writes[node] * write;
             let get = work.gets[node] * coordinate + work.reads[node] * read;
-            self.puts * put + (1.0 - self.puts) * get
+            self.put_ratio * put + (1.0 - self.put_ratio) * get
         };
-        let busy = (0..self.nodes).map(busy).collect();
-        Row { scope: self, work, busy }
+        let cpu_micros = (0..self.nodes).map(cpu_micros).collect();
+        Row { config: self, work, cpu_micros }
     }
 }
 
-/// The most over the mean.
+/// The maximum divided by the mean.
 fn skew(loads: &[f64]) -> f64 {
     1.0 / efficiency(loads)
 }
 
 impl Row {
-    /// Requests per second at which the busiest node has no time left.
+    /// The request rate that saturates the busiest node, per second.
     pub fn capacity(&self) -> f64 {
-        let busiest = self.busy.iter().copied().fold(0.0, f64::max);
-        self.scope.cores * 1e6 / busiest
+        let busiest = self.cpu_micros.iter().copied().fold(0.0, f64::max);
+        self.config.cores * 1e6 / busiest
     }
 
-    /// How busy the busiest node is, over the mean.
+    /// The busiest node's load relative to the mean.
     pub fn skew(&self) -> f64 {
-        skew(&self.busy)
+        skew(&self.cpu_micros)
     }
 
-    /// Microseconds of all nodes for an average request.
+    /// The cluster's total CPU time per average request, in microseconds.
     pub fn cost(&self) -> f64 {
-        self.busy.iter().sum()
+        self.cpu_micros.iter().sum()
     }
 
     fn skews(&self) -> [f64; 4] {
@@ -103,33 +102,33 @@ impl Row {
         [skew(writes), skew(reads), skew(puts), self.skew()]
     }
 
-    pub fn head() -> String {
+    pub fn header() -> String {
         format!(
             "{:>5} {:>5} | {:>6} {:>6} {:>6} {:>6} | {:>9} {:>10} {:>8}",
             "nodes", "zipf", "writes", "reads", "puts", "busy", "us/op", "ops/s", "per node"
         )
     }
 
-    /// The row in one line of text: the most over the mean of writes and reads as a replica, puts
-    /// coordinated, and all work; cost, and capacity.
+    /// Formats the row: the skew of replica writes, replica reads, coordinated puts and total work, then cost
+    /// and capacity.
     pub fn text(&self) -> String {
-        let Scope { nodes, exponent, .. } = self.scope;
+        let Config { nodes, exponent, .. } = self.config;
         let [writes, reads, puts, busy] = self.skews();
         let (cost, capacity) = (self.cost(), self.capacity());
-        let each = capacity / nodes as f64;
+        let per_node = capacity / nodes as f64;
         format!(
             "{nodes:>5} {exponent:>5} | {writes:>6.2} {reads:>6.2} {puts:>6.2} {busy:>6.2} | \
-             {cost:>9.1} {capacity:>10.0} {each:>8.0}"
+             {cost:>9.1} {capacity:>10.0} {per_node:>8.0}"
         )
     }
 
-    /// The row as one document.
+    /// The row as a JSON document.
     pub fn json(&self) -> Value {
         let [writes, reads, puts, busy] = self.skews();
         json!({
             "study": "capacity",
-            "nodes": self.scope.nodes,
-            "zipf_exponent": self.scope.exponent,
+            "nodes": self.config.nodes,
+            "zipf_exponent": self.config.exponent,
             "max_over_mean": {"writes": writes, "reads": reads, "puts_coordinated": puts, "busy": busy},
             "micros_per_request": self.cost(),
             "requests_per_second": self.capacity(),

@@ -1,11 +1,10 @@
-//! The membership machines of a cluster in which nothing happens, under virtual time: all are
-//! members, all know it, and no message is lost or late.
+//! The membership state machines of an idle cluster under virtual time. All nodes know the full membership,
+//! and no message is lost or late.
 //!
-//! Every machine is production's own ([`stator_core::membership::Membership`]). A machine works for
-//! each heartbeat of each peer, so that a thousand of them are more than one computer goes through
-//! in a while. Beyond a bound the other members are *mirrors*: of a machine's heartbeat or probe a
-//! mirror gives back its own, which says the same. In steady state that is what a machine would
-//! have sent, as often. What mirrors send is not counted.
+//! Each machine is the production [`stator_core::membership::Membership`]. It processes every peer's
+//! heartbeats, so simulating a thousand would be too slow. Beyond a limit, the remaining members are
+//! *mirrors*, which echo each heartbeat or probe back as their own. In steady state, a real machine would
+//! send the same messages at the same rate. Traffic from mirrors is not counted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,13 +20,13 @@ use stator_core::token::PartitionCount;
 
 use super::traffic::Traffic;
 use crate::detect::cluster::clock;
-use stator_sim::draw::Draw;
 use stator_sim::queue::Queue;
+use stator_sim::rng::Rng;
 
 const CLUSTER: ClusterId = ClusterId::new(1);
-/// One way, in a rack.
+/// The one-way delay within a rack.
 const DELAY: Duration = Duration::from_micros(500);
-const SAVE: Duration = Duration::from_millis(1);
+const SAVE_LATENCY: Duration = Duration::from_millis(1);
 const BOOT: BootNumber = BootNumber(1);
 
 /// A cluster in steady state.
@@ -36,9 +35,9 @@ pub struct Cluster {
     now: Instant,
     ids: Vec<NodeId>,
     machines: Vec<Machine>,
-    agenda: Queue<Event>,
-    /// What machines have sent since this was last taken.
-    pub sent: Traffic,
+    queue: Queue<Event>,
+    /// The traffic from real machines since the last reset.
+    pub traffic: Traffic,
 }
 
 #[derive(Debug)]
@@ -47,7 +46,7 @@ struct Machine {
     timer: Option<Instant>,
 }
 
-/// By place; places from the number of machines on are mirrors.
+/// Nodes are given by index. Indices past the last machine are mirrors.
 #[derive(Debug)]
 enum Event {
     Start(usize),
@@ -57,58 +56,61 @@ enum Event {
 }
 
 impl Cluster {
-    /// A cluster of so many nodes, of which at most `most` are machines; all of those start within
+    /// Creates a cluster of `nodes` nodes, up to `max_machines` of them real machines. These all start within
     /// the first heartbeat interval.
-    pub fn new(nodes: usize, most: usize, partitions: PartitionCount, draw: &Draw) -> Self {
+    pub fn new(nodes: usize, max_machines: usize, partitions: PartitionCount, rng: &Rng) -> Self {
         let mut ids: Vec<NodeId> = {
-            let mut draw = draw.child("ids");
-            (0..nodes).map(|_| NodeId::new(draw.bits())).collect()
+            let mut rng = rng.child("ids");
+            (0..nodes).map(|_| NodeId::new(rng.bits())).collect()
         };
         ids.sort_unstable();
         let facts = facts(&ids, partitions);
-        let machine = |place: usize| {
-            let random = draw.child(&format!("machine {place}")).into_random();
-            // Only a node itself speaks for itself; it will say what the others know of it.
-            let mut known = facts.clone();
-            known.nodes.remove(&ids[place]);
-            let restored =
-                RestoredState { cluster: Some(CLUSTER), facts: known, ..RestoredState::default() };
+        let machine = |index: usize| {
+            let random = rng.child(&format!("machine {index}")).into_random();
+            // A node publishes its own fact, which will match the one that the others start with.
+            let mut peer_facts = facts.clone();
+            peer_facts.nodes.remove(&ids[index]);
+            let restored = RestoredState {
+                cluster: Some(CLUSTER),
+                facts: peer_facts,
+                ..RestoredState::default()
+            };
             Machine {
-                membership: Membership::new(config(ids[place], place), restored, random),
+                membership: Membership::new(config(ids[index], index), restored, random),
                 timer: None,
             }
         };
-        let machines: Vec<Machine> = (0..nodes.min(most)).map(machine).collect();
-        let mut agenda = Queue::new();
-        let mut starts = draw.child("starts");
-        for place in 0..machines.len() {
-            let within = starts.duration(Duration::ZERO, MembershipConfig::HEARTBEAT_INTERVAL);
-            agenda.push(Instant::default().after(within), Event::Start(place));
+        let machines: Vec<Machine> = (0..nodes.min(max_machines)).map(machine).collect();
+        let mut queue = Queue::new();
+        let mut start_rng = rng.child("starts");
+        for index in 0..machines.len() {
+            let delay = start_rng.duration(Duration::ZERO, MembershipConfig::HEARTBEAT_INTERVAL);
+            queue.push(Instant::default().after(delay), Event::Start(index));
         }
-        Self { now: Instant::default(), ids, machines, agenda, sent: Traffic::default() }
+        Self { now: Instant::default(), ids, machines, queue, traffic: Traffic::default() }
     }
 
-    /// How many of the nodes are machines.
+    /// The number of nodes that are not mirrors.
     pub const fn machines(&self) -> usize {
         self.machines.len()
     }
 
-    /// Lets so much time pass.
-    pub fn pass(&mut self, time: Duration) {
-        let until = self.now.after(time);
-        while let Some((at, event)) = self.agenda.pop(until) {
+    /// Runs the cluster for `duration`.
+    pub fn advance(&mut self, duration: Duration) {
+        let until = self.now.after(duration);
+        while let Some((at, event)) = self.queue.pop(until) {
             self.now = at;
-            self.happen(event);
+            self.handle_event(event);
         }
         self.now = until;
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Start(node) => {
                 let mut effects = Vec::new();
                 self.machines[node].membership.start(clock(self.now), &mut effects);
-                self.perform(node, effects);
+                self.execute(node, effects);
             }
             Event::Tick { node, at } => {
                 if self.machines[node].timer == Some(at) {
@@ -125,83 +127,83 @@ impl Cluster {
         }
     }
 
-    /// What a machine has said comes back from a mirror as the mirror's own word.
+    /// Echoes a machine's message back as the mirror's own.
     fn mirror(&mut self, from: usize, to: usize, message: MembershipMessage) {
         let message = match message {
-            MembershipMessage::Heartbeat { sequence, feature_level: supports, clock, .. } => {
+            MembershipMessage::Heartbeat { sequence, feature_level, clock, .. } => {
                 MembershipMessage::Heartbeat {
                     sequence,
                     echo: sequence,
                     wants_response: false,
-                    feature_level: supports,
+                    feature_level,
                     clock,
                 }
             }
             probe @ MembershipMessage::Probe { .. } => probe,
-            news => unreachable!("nothing is new in steady state: {news:?}"),
+            other => unreachable!("nothing is new in steady state: {other:?}"),
         };
-        self.agenda.push(self.now.after(DELAY), Event::Frame { from: to, to: from, message });
+        self.queue.push(self.now.after(DELAY), Event::Frame { from: to, to: from, message });
     }
 
     fn step(&mut self, node: usize, input: MembershipInput) {
         let mut effects = Vec::new();
         self.machines[node].membership.step(clock(self.now), input, &mut effects);
-        self.perform(node, effects);
+        self.execute(node, effects);
     }
 
-    fn perform(&mut self, node: usize, effects: Vec<MembershipEffect>) {
+    fn execute(&mut self, node: usize, effects: Vec<MembershipEffect>) {
         for effect in effects {
             match effect {
                 MembershipEffect::Send { to, message } => {
-                    self.sent.add(&message);
+                    self.traffic.add(&message);
                     let to = self.ids.binary_search(&to).expect("only members are sent to");
                     let event = Event::Frame { from: node, to, message };
-                    self.agenda.push(self.now.after(DELAY), event);
+                    self.queue.push(self.now.after(DELAY), event);
                 }
                 MembershipEffect::Save { id, .. } => {
-                    self.agenda.push(self.now.after(SAVE), Event::Saved { node, id });
+                    self.queue.push(self.now.after(SAVE_LATENCY), Event::Saved { node, id });
                 }
                 MembershipEffect::SetTimer(at) => {
                     self.machines[node].timer = Some(at);
-                    self.agenda.push(at, Event::Tick { node, at });
+                    self.queue.push(at, Event::Tick { node, at });
                 }
                 MembershipEffect::Publish { view, .. } => {
                     assert!(view.suspected.is_empty(), "nobody is silent: {:?}", view.suspected);
                 }
                 MembershipEffect::Observe(_) => {}
-                unasked => unreachable!("no seeds, no operators, no copies: {unasked:?}"),
+                unexpected => unreachable!("no seeds, no operators, no copies: {unexpected:?}"),
             }
         }
     }
 }
 
-const fn nonce(place: usize) -> BootNonce {
-    BootNonce(place as u64 + 1)
+const fn nonce(index: usize) -> BootNonce {
+    BootNonce(index as u64 + 1)
 }
 
-fn name(place: usize) -> String {
-    format!("n{}", place + 1)
+fn name(index: usize) -> String {
+    format!("n{}", index + 1)
 }
 
-fn zone(place: usize) -> String {
-    format!("rack-{}", place % 3)
+fn zone(index: usize) -> String {
+    format!("rack-{}", index % 3)
 }
 
-/// As long as they are in a data centre.
-fn addresses(place: usize) -> Addresses {
-    let host = format!("10.20.{}.{}", place / 200, place % 200 + 1);
+/// Returns addresses of a realistic length.
+fn addresses(index: usize) -> Addresses {
+    let host = format!("10.20.{}.{}", index / 200, index % 200 + 1);
     Addresses { peer: format!("{host}:7412"), http: format!("{host}:7411"), resp: String::new() }
 }
 
-fn config(me: NodeId, place: usize) -> MembershipConfig {
+fn config(me: NodeId, index: usize) -> MembershipConfig {
     MembershipConfig {
         me,
         boot: BOOT,
-        nonce: nonce(place),
-        name: name(place),
-        zone: zone(place),
+        nonce: nonce(index),
+        name: name(index),
+        zone: zone(index),
         weight: Weight::DEFAULT,
-        addresses: addresses(place),
+        addresses: addresses(index),
         seeds: Vec::new(),
         bootstrap: None,
         heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
@@ -210,17 +212,17 @@ fn config(me: NodeId, place: usize) -> MembershipConfig {
     }
 }
 
-/// What everybody knows: the ring, and each node's first word of itself.
+/// The initial shared state: the ring and each node's first fact.
 fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
     let ring = Arc::new(ring(ids, partitions));
-    let said = |(place, node): (usize, &NodeId)| {
+    let node_fact = |(index, node): (usize, &NodeId)| {
         let fact = NodeFact {
             shards: 0,
             version: FactVersion { boot: BOOT, sequence: 1 },
-            nonce: nonce(place),
-            name: name(place),
-            zone: zone(place),
-            addresses: addresses(place),
+            nonce: nonce(index),
+            name: name(index),
+            zone: zone(index),
+            addresses: addresses(index),
             ring: ring.version,
             conversion: stator_core::lifecycle::ConversionFact::default(),
             votes: 0,
@@ -228,18 +230,18 @@ fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
         };
         (*node, fact)
     };
-    let nodes = ids.iter().enumerate().map(said).collect();
+    let nodes = ids.iter().enumerate().map(node_fact).collect();
     Facts { ring: Some(Arc::clone(&ring)), nodes, ..Facts::default() }
 }
 
 /// The ring after all have joined at once.
 fn ring(ids: &[NodeId], partitions: PartitionCount) -> Ring {
-    let member = |place| Member { name: name(place), zone: zone(place), weight: Weight::DEFAULT };
-    let alone = Ring::bootstrap(CLUSTER, partitions, 3, ids[0], member(0));
+    let member = |index| Member { name: name(index), zone: zone(index), weight: Weight::DEFAULT };
+    let initial_ring = Ring::bootstrap(CLUSTER, partitions, 3, ids[0], member(0));
     let join =
-        |(place, node): (usize, &NodeId)| Change { node: *node, change: member(place).into() };
+        |(index, node): (usize, &NodeId)| Change { node: *node, change: member(index).into() };
     let joins: Vec<Change> = ids.iter().enumerate().skip(1).map(join).collect();
-    let mut ring = plan(&alone, &joins).expect("ids and names differ").ring;
+    let mut ring = plan(&initial_ring, &joins).expect("ids and names differ").ring;
     ring.version = RingVersion(2);
     ring
 }

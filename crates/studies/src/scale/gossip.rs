@@ -1,4 +1,4 @@
-//! How much each node says per second while nothing happens, by size of the cluster.
+//! Measures each node's traffic in an idle cluster, by cluster size.
 
 use std::time::Duration;
 
@@ -7,68 +7,68 @@ use stator_core::token::PartitionCount;
 
 use super::cluster::Cluster;
 use super::traffic::{Kind, Traffic};
-use stator_sim::draw::Draw;
+use stator_sim::rng::Rng;
 
-/// Before it is counted: until all machines have started, saved and greeted.
+/// Time for all machines to start, save and greet each other before counting starts.
 const WARM_UP: Duration = Duration::from_secs(5);
 
-/// What to measure.
+/// The parameters of a measurement.
 #[derive(Clone, Copy, Debug)]
-pub struct Scope {
-    /// Everything is drawn from it.
+pub struct Config {
+    /// The random seed.
     pub seed: u64,
     pub nodes: usize,
-    /// How many of them are whole machines, at most.
+    /// The maximum number of fully simulated nodes.
     pub machines: usize,
-    /// Q.
+    /// The number of partitions (Q).
     pub partitions: PartitionCount,
-    /// For how long it is counted.
-    pub time: Duration,
+    /// How long traffic is counted.
+    pub duration: Duration,
 }
 
-/// What was measured.
+/// The results for one cluster size.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
     pub nodes: usize,
-    /// How many of them were machines.
+    /// The number of fully simulated nodes.
     pub machines: usize,
-    time: Duration,
-    sent: Traffic,
+    duration: Duration,
+    traffic: Traffic,
 }
 
-impl Scope {
+impl Config {
     pub fn measure(self) -> Row {
-        let draw = Draw::of_seed(self.seed);
-        let mut cluster = Cluster::new(self.nodes, self.machines, self.partitions, &draw);
-        cluster.pass(WARM_UP);
-        cluster.sent = Traffic::default();
-        cluster.pass(self.time);
-        let sent = std::mem::take(&mut cluster.sent);
-        Row { nodes: self.nodes, machines: cluster.machines(), time: self.time, sent }
+        let rng = Rng::from_seed(self.seed);
+        let mut cluster = Cluster::new(self.nodes, self.machines, self.partitions, &rng);
+        cluster.advance(WARM_UP);
+        cluster.traffic = Traffic::default();
+        cluster.advance(self.duration);
+        let traffic = std::mem::take(&mut cluster.traffic);
+        Row { nodes: self.nodes, machines: cluster.machines(), duration: self.duration, traffic }
     }
 }
 
 impl Row {
     fn rate(&self, count: u64) -> f64 {
-        count as f64 / self.machines as f64 / self.time.as_secs_f64()
+        count as f64 / self.machines as f64 / self.duration.as_secs_f64()
     }
 
     /// Messages of this kind that a node sends in a second.
     pub fn messages(&self, kind: Kind) -> f64 {
-        self.rate(self.sent.of(kind).messages)
+        self.rate(self.traffic.get(kind).messages)
     }
 
-    /// Their bytes.
+    /// Bytes of this kind that a node sends per second.
     pub fn bytes(&self, kind: Kind) -> f64 {
-        self.rate(self.sent.of(kind).bytes)
+        self.rate(self.traffic.get(kind).bytes)
     }
 
-    /// Bytes of all kinds.
-    pub fn all_bytes(&self) -> f64 {
+    /// Total bytes that a node sends per second.
+    pub fn total_bytes(&self) -> f64 {
         Kind::ALL.map(|kind| self.bytes(kind)).iter().sum()
     }
 
-    pub fn head() -> String {
+    pub fn header() -> String {
         let kinds = Kind::ALL.map(|kind| format!(" | {:>9}/s {:>9} B/s", kind.name(), ""));
         format!("{:>5} {:>8}{} | {:>9} B/s", "nodes", "machines", kinds.concat(), "all")
     }
@@ -77,11 +77,11 @@ impl Row {
     pub fn text(&self) -> String {
         let kinds = Kind::ALL
             .map(|kind| format!(" | {:>11.2} {:>13.1}", self.messages(kind), self.bytes(kind)));
-        let (kinds, all) = (kinds.concat(), self.all_bytes());
-        format!("{:>5} {:>8}{kinds} | {all:>13.1}", self.nodes, self.machines)
+        let (kinds, total) = (kinds.concat(), self.total_bytes());
+        format!("{:>5} {:>8}{kinds} | {total:>13.1}", self.nodes, self.machines)
     }
 
-    /// The row as one document: what a node sends in a second.
+    /// The row as a JSON document, with rates per node and second.
     pub fn json(&self) -> Value {
         let kinds = Kind::ALL.map(|kind| {
             let figures = json!({"messages": self.messages(kind), "bytes": self.bytes(kind)});
@@ -91,9 +91,9 @@ impl Row {
             "study": "gossip",
             "nodes": self.nodes,
             "machines": self.machines,
-            "seconds": self.time.as_secs_f64(),
+            "seconds": self.duration.as_secs_f64(),
             "kinds": Value::Object(kinds.into_iter().collect()),
-            "bytes": self.all_bytes(),
+            "bytes": self.total_bytes(),
         })
     }
 }

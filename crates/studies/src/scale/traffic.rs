@@ -1,4 +1,4 @@
-//! Messages counted as they would be sent.
+//! Counts messages and their size on the wire.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use stator_wire::frame;
 use stator_wire::proto::encode_membership;
 use stator_wire::transport::RECORD_OVERHEAD;
 
-/// What a message is for.
+/// The category of a membership message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// I am here.
+    /// A liveness signal.
     Heartbeat,
-    /// What a gossip round begins with: do you know the same?
+    /// Starts a gossip round by checking whether the peer has the same facts.
     Probe,
-    /// What is known, in short, where two differ or have just met.
+    /// A summary of known facts, sent when two nodes differ or have just connected.
     Digest,
-    /// Facts that the other lacks.
+    /// Facts that the peer is missing.
     Delta,
     /// Operators' pushes, votes, holds.
     Other,
@@ -37,7 +37,7 @@ impl Kind {
         }
     }
 
-    const fn of(message: &MembershipMessage) -> Self {
+    const fn from_message(message: &MembershipMessage) -> Self {
         match message {
             MembershipMessage::Heartbeat { .. } => Self::Heartbeat,
             MembershipMessage::Probe { .. } => Self::Probe,
@@ -48,15 +48,15 @@ impl Kind {
     }
 }
 
-/// So many messages of one kind.
+/// The totals for one kind of message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
     pub messages: u64,
-    /// With frame and encryption, and without what TCP and IP add.
+    /// Includes framing and encryption, but not TCP/IP headers.
     pub bytes: u64,
 }
 
-/// What was sent, by kind.
+/// Sent traffic by message kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     counts: BTreeMap<Kind, Count>,
@@ -64,18 +64,17 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Counts one message. A node has rarely two for one peer at once, so each is taken to be a
-    /// record of its own.
+    /// Counts one message as its own encrypted record, since a node rarely has two for the same peer at once.
     pub fn add(&mut self, message: &MembershipMessage) {
         self.buffer.clear();
         encode_membership(message, &mut self.buffer);
-        let count = self.counts.entry(Kind::of(message)).or_default();
+        let count = self.counts.entry(Kind::from_message(message)).or_default();
         count.messages += 1;
         count.bytes += (self.buffer.len() + frame::HEADER_LEN + RECORD_OVERHEAD) as u64;
     }
 
-    /// What was sent of this kind.
-    pub fn of(&self, kind: Kind) -> Count {
+    /// Returns the totals for one kind.
+    pub fn get(&self, kind: Kind) -> Count {
         self.counts.get(&kind).copied().unwrap_or_default()
     }
 }

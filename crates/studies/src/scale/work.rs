@@ -1,22 +1,21 @@
-//! Which node does what for a request, as production decides while all are well and equally fast.
+//! Each node's work per request, following production routing when all nodes are healthy and equally fast.
 //!
-//! The paper, 4.5. A request arrives at any node alike. A put is coordinated by the node that it arrived at
-//! if that is one of the key's primaries, and else by one of them; all primaries write. A get is
-//! coordinated by that node, which asks R of the primaries: itself if it is one, then others.
-//! (`Forward::start`, `ReadTargets::choose` in `stator-core`; those prefer whoever answers faster, and
-//! among equals each takes its turn for as many keys as the others: `Peers::healthy_by_speed`.)
+//! See section 4.5 of the paper. Requests arrive uniformly at all nodes. A put is coordinated by the
+//! receiving node if it is one of the key's primaries, and otherwise by a primary; all primaries write. A get
+//! is coordinated by the receiving node, which reads from R primaries, starting with itself if it is one.
+//! (See `Forward::start` and `ReadTargets::choose` in `stator-core`. They prefer faster peers, and spread
+//! keys evenly among equally fast ones: `Peers::healthy_by_speed`.)
 
 use stator_core::identity::NodeId;
 use stator_core::ring::Ring;
 
-/// What each node does of all requests of one kind, by the order of ids: 1 is once for each
-/// request.
+/// Each node's share of the work, in node id order. A value of 1 means once per request of that kind.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Work {
     /// Puts coordinated.
     pub puts: Vec<f64>,
-    /// Puts passed on to a primary.
-    pub passed_on: Vec<f64>,
+    /// Puts forwarded to a primary.
+    pub forwards: Vec<f64>,
     /// States written as a replica.
     pub writes: Vec<f64>,
     /// Gets coordinated.
@@ -26,21 +25,21 @@ pub struct Work {
 }
 
 impl Work {
-    /// The work for a load of which each partition has this share, if so many are asked by a get.
-    pub fn of(ring: &Ring, shares: &[f64], r: usize) -> Self {
-        let places: Vec<NodeId> = ring.members.keys().copied().collect();
-        let nodes = places.len();
-        let nothing = || vec![0.0; nodes];
+    /// Computes the work from each partition's share of the load, with `r` replicas per get.
+    pub fn new(ring: &Ring, shares: &[f64], r: usize) -> Self {
+        let ids: Vec<NodeId> = ring.members.keys().copied().collect();
+        let nodes = ids.len();
+        let zeros = || vec![0.0; nodes];
         let mut work = Self {
-            puts: nothing(),
-            passed_on: nothing(),
-            writes: nothing(),
+            puts: zeros(),
+            forwards: zeros(),
+            writes: zeros(),
             gets: vec![1.0 / nodes as f64; nodes],
-            reads: nothing(),
+            reads: zeros(),
         };
-        let place = |node: &NodeId| places.binary_search(node).expect("only members own");
+        let index_of = |node: &NodeId| ids.binary_search(node).expect("only members own");
         for (list, share) in ring.table.iter().zip(shares) {
-            let primaries: Vec<usize> = list.iter().map(place).collect();
+            let primaries: Vec<usize> = list.iter().map(index_of).collect();
             work.add(&primaries, *share, r);
         }
         work
@@ -48,22 +47,22 @@ impl Work {
 
     fn add(&mut self, primaries: &[usize], share: f64, r: usize) {
         let nodes = self.gets.len();
-        let at_one = share / nodes as f64;
-        let elsewhere = at_one * (nodes - primaries.len()) as f64;
+        let per_node = share / nodes as f64;
+        let non_primary_share = per_node * (nodes - primaries.len()) as f64;
         let copies = primaries.len() as f64;
         let r = r.min(primaries.len()) as f64;
         for arrival in 0..nodes {
             if !primaries.contains(&arrival) {
-                self.passed_on[arrival] += at_one;
+                self.forwards[arrival] += per_node;
             }
         }
         for &primary in primaries {
             self.writes[primary] += share;
-            self.puts[primary] += at_one + elsewhere / copies;
-            // At itself first; at the other primaries in turn with the rest.
-            let at_others = if copies > 1.0 { (r - 1.0) / (copies - 1.0) } else { 0.0 };
-            self.reads[primary] += at_one * (1.0 + (copies - 1.0) * at_others);
-            self.reads[primary] += elsewhere * r / copies;
+            self.puts[primary] += per_node + non_primary_share / copies;
+            // A primary reads locally first, and spreads its other reads evenly over the remaining primaries.
+            let peer_share = if copies > 1.0 { (r - 1.0) / (copies - 1.0) } else { 0.0 };
+            self.reads[primary] += per_node * (1.0 + (copies - 1.0) * peer_share);
+            self.reads[primary] += non_primary_share * r / copies;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `stator-studies staleness`: what it is asked, and what it prints.
+//! The arguments and output of `stator-studies staleness`.
 
 use clap::{Args, ValueEnum};
 use stator_core::staleness::QuorumSetting;
@@ -7,19 +7,19 @@ use stator_sim::faults::name_of;
 use super::path::Path;
 use super::study::{Row, Study};
 
-/// The settings of the study; the defaults are those of the documentation.
+/// The study's settings. The defaults reproduce the documented results.
 #[derive(Args, Clone, Debug)]
 pub struct Staleness {
-    /// How many nodes; three of them keep everything.
+    /// The number of nodes. Three of them store all data.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=100))]
     nodes: u16,
-    /// Writes, each with its read, for each setting and each time after it.
+    /// The number of write-read pairs per quorum setting and read delay.
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     writes: u32,
-    /// Distributions of delays; all of them if absent.
+    /// The delay distributions to test. Defaults to all.
     #[arg(long, value_delimiter = ',', value_enum)]
     path: Vec<Path>,
-    /// Everything is drawn from it.
+    /// The random seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// One line of JSON per row.
@@ -28,7 +28,8 @@ pub struct Staleness {
 }
 
 impl Staleness {
-    /// Measures, prints a line for each setting and time, and returns whether all agree.
+    /// Runs the study and prints one line per setting and read delay. Returns whether all estimates match the
+    /// observations.
     pub fn run(&self, print: impl Fn(&str)) -> bool {
         let paths =
             if self.path.is_empty() { Path::value_variants().to_vec() } else { self.path.clone() };
@@ -67,7 +68,7 @@ fn text(row: &Row) -> String {
         setting.r(),
         setting.w(),
         setting.dw(),
-        row.after.as_millis(),
+        row.read_delay.as_millis(),
         row.reads,
         row.observed() * 100.0,
         row.estimated * 100.0,
@@ -79,7 +80,7 @@ fn json(row: &Row) -> String {
     let setting = row.setting;
     serde_json::json!({
         "delays": name_of(&row.path), "n": setting.n(), "r": setting.r(), "w": setting.w(),
-        "dw": setting.dw(), "after_ms": row.after.as_millis() as u64, "reads": row.reads,
+        "dw": setting.dw(), "after_ms": row.read_delay.as_millis() as u64, "reads": row.reads,
         "observed": row.observed(), "estimated": row.estimated, "agrees": row.agrees(),
     })
     .to_string()

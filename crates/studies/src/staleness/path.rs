@@ -1,10 +1,10 @@
-//! How long a frame is under way. Every frame for itself: the model knows no more than that.
+//! Distributions of frame delays. Delays are independent, as the staleness model assumes.
 
 use std::time::Duration;
 
 use clap::ValueEnum;
 
-use stator_sim::draw::Draw;
+use stator_sim::rng::Rng;
 
 use crate::detect::delays::standard_normal;
 
@@ -15,21 +15,21 @@ pub enum Path {
     Exponential,
     /// Log-normal, median 3 ms, sigma 1 (p99 31 ms): a busy network.
     LogNormal,
-    /// Pareto, shape 1.5, from 1 ms (p99 22 ms, p99.9 100 ms): of no finite variance.
+    /// Pareto, shape 1.5, from 1 ms (p99 22 ms, p99.9 100 ms), with infinite variance.
     Pareto,
 }
 
-/// Nothing is under way for longer.
-const LONGEST: Duration = Duration::from_secs(5);
+/// The cap on any delay.
+const MAX_DELAY: Duration = Duration::from_secs(5);
 
 impl Path {
-    /// One delay.
-    pub fn draw(self, draw: &mut Draw) -> Duration {
+    /// Samples one delay.
+    pub fn sample(self, rng: &mut Rng) -> Duration {
         let seconds = match self {
-            Self::Exponential => -0.005 * draw.fraction().ln(),
-            Self::LogNormal => 0.003 * standard_normal(draw).exp(),
-            Self::Pareto => 0.001 * draw.fraction().powf(-1.0 / 1.5),
+            Self::Exponential => -0.005 * rng.fraction().ln(),
+            Self::LogNormal => 0.003 * standard_normal(rng).exp(),
+            Self::Pareto => 0.001 * rng.fraction().powf(-1.0 / 1.5),
         };
-        Duration::from_secs_f64(seconds.min(LONGEST.as_secs_f64()))
+        Duration::from_secs_f64(seconds.min(MAX_DELAY.as_secs_f64()))
     }
 }

@@ -1,4 +1,4 @@
-//! The study: writes and reads, and what the nodes say of them.
+//! Runs the writes and reads, and compares the results with the nodes' estimates.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,71 +15,72 @@ use stator_core::time::Instant;
 
 use super::cluster::Cluster;
 use super::path::Path;
-use stator_sim::draw::Draw;
 use stator_sim::payload::{CallId, payload};
+use stator_sim::rng::Rng;
 
 /// How long after an acknowledgement reads begin, in milliseconds.
-pub const AFTER_MS: [u64; 5] = [0, 1, 5, 10, 50];
+pub const READ_DELAYS_MS: [u64; 5] = [0, 1, 5, 10, 50];
 /// The mean time between two writes.
-const GAP: Duration = Duration::from_millis(4);
-/// What an estimate can't tell from nothing.
-const LEAST: f64 = 1e-4;
+const WRITE_INTERVAL: Duration = Duration::from_millis(4);
+/// The smallest probability that an estimate can distinguish from zero.
+const MIN_PROBABILITY: f64 = 1e-4;
 /// The length of a value.
-const BYTES: usize = 64;
-/// How long is waited for what is under way at the end.
-const REST: Duration = Duration::from_secs(30);
+const VALUE_LEN: usize = 64;
+/// How long to wait for in-flight requests at the end.
+const DRAIN_TIME: Duration = Duration::from_secs(30);
 
-/// What is measured.
+/// The parameters of the study.
 #[derive(Clone, Debug)]
 pub struct Study {
-    /// Everything is drawn from it.
+    /// The random seed.
     pub seed: u64,
-    /// How many nodes; three of them keep everything.
+    /// The number of nodes. Three of them store all data.
     pub nodes: usize,
-    /// How long frames are under way.
+    /// The distribution of frame delays.
     pub path: Path,
     /// Quorums of writes and reads.
     pub settings: Vec<QuorumSetting>,
-    /// Writes for each setting and each time after it.
+    /// The number of writes per setting and read delay.
     pub writes: u32,
 }
 
-/// One setting, and one time after the acknowledgement.
+/// The results for one setting and read delay.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Row {
-    /// How long frames were under way.
+    /// The distribution of frame delays.
     pub path: Path,
     pub setting: QuorumSetting,
-    /// When reads began, after the acknowledgement.
-    pub after: Duration,
+    /// The time from the acknowledgement to the start of the read.
+    pub read_delay: Duration,
     pub reads: u32,
-    /// Those of them that found nothing.
+    /// The number of reads that found nothing.
     pub stale: u32,
-    /// The probability of that, as the nodes say, on average.
+    /// The nodes' mean estimate of the probability of a stale read.
     pub estimated: f64,
 }
 
 impl Row {
-    /// What share of reads was stale.
+    /// The fraction of reads that were stale.
     pub fn observed(&self) -> f64 {
         f64::from(self.stale) / f64::from(self.reads.max(1))
     }
 
-    /// Whether both figures agree: within a fifth of the estimate, and what chance alone does to a
-    /// count three times out of a thousand.
+    /// Whether the observation is within 20% of the estimate, plus three standard errors.
     pub fn agrees(&self) -> bool {
-        // An estimate of nothing is as sure as the writes that it draws are many; where the quorums
-        // overlap, it is certain.
+        // An estimate of zero is only as precise as its sample size allows, unless the quorums overlap, which
+        // makes it exact.
         let setting = self.setting;
         let overlap = setting.r() + setting.w() > setting.n();
-        let likely = if overlap { self.estimated } else { self.estimated.max(LEAST) };
-        let chance = (likely * (1.0 - likely) / f64::from(self.reads.max(1))).sqrt();
-        let off = (self.observed() - self.estimated).abs();
-        off <= self.estimated.mul_add(0.2, 3.0 * chance)
+        let probability =
+            if overlap { self.estimated } else { self.estimated.max(MIN_PROBABILITY) };
+        let standard_error =
+            (probability * (1.0 - probability) / f64::from(self.reads.max(1))).sqrt();
+        let difference = (self.observed() - self.estimated).abs();
+        difference <= self.estimated.mul_add(0.2, 3.0 * standard_error)
     }
 }
 
-/// One write and the read that follows it, by the numbers of its two calls.
+/// One write and the read that follows it.
 #[derive(Clone, Copy, Debug)]
 struct Trial {
     cell: usize,
@@ -89,41 +90,45 @@ struct Trial {
 impl Study {
     /// Measures all rows, setting by setting.
     pub fn run(&self) -> Vec<Row> {
-        let draw = Draw::of_seed(self.seed);
-        let mut cluster = Cluster::new(self.nodes, self.path, &draw);
+        let rng = Rng::from_seed(self.seed);
+        let mut cluster = Cluster::new(self.nodes, self.path, &rng);
         let mut run = Run {
             study: self,
-            draw: draw.child("clients"),
+            rng: rng.child("clients"),
             trials: BTreeMap::new(),
-            reads: vec![0; self.settings.len() * AFTER_MS.len()],
-            stale: vec![0; self.settings.len() * AFTER_MS.len()],
+            reads: vec![0; self.settings.len() * READ_DELAYS_MS.len()],
+            stale: vec![0; self.settings.len() * READ_DELAYS_MS.len()],
         };
         let mut at = cluster.now();
         for number in 0..u64::from(self.writes) * run.reads.len() as u64 {
-            at = at.after(run.draw.wait(GAP));
+            at = at.after(run.rng.exponential(WRITE_INTERVAL));
             run.write(number, at, &mut cluster);
-            // Not all are put on the agenda at once: it would only be longer.
-            run.pass(at, &mut cluster);
+            // Advance after each write to keep the event queue short.
+            run.advance(at, &mut cluster);
         }
-        run.pass(at.after(REST), &mut cluster);
-        self.rows(&run, &cluster, draw.child("estimates").into_random())
+        run.advance(at.after(DRAIN_TIME), &mut cluster);
+        self.rows(&run, &cluster, rng.child("estimates").into_random())
     }
 
     fn rows(&self, run: &Run<'_>, cluster: &Cluster, mut random: Random) -> Vec<Row> {
-        let laws: Vec<StalenessModel> =
-            cluster.seen().iter().filter_map(StalenessModel::from_delays).collect();
+        let models: Vec<StalenessModel> =
+            cluster.write_delays().iter().filter_map(StalenessModel::from_delays).collect();
         let mut rows = Vec::new();
-        for (place, &setting) in self.settings.iter().enumerate() {
-            let estimates: Vec<_> =
-                laws.iter().map(|laws| laws.estimate(setting, self.nodes, &mut random)).collect();
-            for (step, after) in AFTER_MS.map(Duration::from_millis).into_iter().enumerate() {
-                let cell = place * AFTER_MS.len() + step;
+        for (index, &setting) in self.settings.iter().enumerate() {
+            let estimates: Vec<_> = models
+                .iter()
+                .map(|models| models.estimate(setting, self.nodes, &mut random))
+                .collect();
+            for (step, read_delay) in
+                READ_DELAYS_MS.map(Duration::from_millis).into_iter().enumerate()
+            {
+                let cell = index * READ_DELAYS_MS.len() + step;
                 let sum: f64 =
-                    estimates.iter().map(|estimate| estimate.stale_probability(after)).sum();
+                    estimates.iter().map(|estimate| estimate.stale_probability(read_delay)).sum();
                 rows.push(Row {
                     path: self.path,
                     setting,
-                    after,
+                    read_delay,
                     reads: run.reads[cell],
                     stale: run.stale[cell],
                     estimated: sum / estimates.len().max(1) as f64,
@@ -136,56 +141,56 @@ impl Study {
 
 struct Run<'a> {
     study: &'a Study,
-    draw: Draw,
-    /// Those whose call of this number was not answered.
+    rng: Rng,
+    /// The pending trials, by the id of their current call.
     trials: BTreeMap<u64, Trial>,
-    /// By cell: setting, then time.
+    /// Indexed by cell, ordered by setting and then by read delay.
     reads: Vec<u32>,
     stale: Vec<u32>,
 }
 
 impl Run<'_> {
     fn setting_of(&self, cell: usize) -> QuorumSetting {
-        self.study.settings[cell / AFTER_MS.len()]
+        self.study.settings[cell / READ_DELAYS_MS.len()]
     }
 
     fn write(&mut self, number: u64, at: Instant, cluster: &mut Cluster) {
         let cell = (number % self.reads.len() as u64) as usize;
         let setting = self.setting_of(cell);
-        let writer = self.draw.index(usize::from(cluster.replicas()));
+        let writer = self.rng.index(usize::from(cluster.replicas()));
         let level = |count| Some(Level::Count(count));
         let quorum = QuorumOptions {
             w: level(setting.w()),
             dw: level(setting.dw()),
             ..QuorumOptions::default()
         };
-        let order = PutRequest {
+        let request = PutRequest {
             key: key(number),
             context: None,
-            value: payload(CallId(number), BYTES),
+            value: payload(CallId(number), VALUE_LEN),
             quorum,
             precedence: Precedence::Newest,
         };
         let call = number * 2;
         self.trials.insert(call, Trial { cell, writer });
-        cluster.call(writer, at, call, Operation::Put(Box::new(order)));
+        cluster.call(writer, at, call, Operation::Put(Box::new(request)));
     }
 
-    fn pass(&mut self, until: Instant, cluster: &mut Cluster) {
+    fn advance(&mut self, until: Instant, cluster: &mut Cluster) {
         while let Some(replies) = cluster.step(until) {
             for (ClientRequestId(call), reply) in replies {
-                self.answered(call, reply, cluster);
+                self.on_response(call, reply, cluster);
             }
         }
     }
 
-    fn answered(&mut self, call: u64, reply: ClientResult, cluster: &mut Cluster) {
+    fn on_response(&mut self, call: u64, reply: ClientResult, cluster: &mut Cluster) {
         let trial = self.trials.remove(&call).expect("every call is answered once");
         match reply.expect("nothing fails") {
             Response::Put(_) => self.read(call, trial, cluster),
-            Response::Get(found) => {
+            Response::Get(response) => {
                 self.reads[trial.cell] += 1;
-                self.stale[trial.cell] += u32::from(found.state.is_unwritten());
+                self.stale[trial.cell] += u32::from(response.state.is_unwritten());
             }
             Response::List(_) | Response::Keys(_) | Response::Changes(_) | Response::Strong(..) => {
                 unreachable!("nobody asks for that")
@@ -193,16 +198,16 @@ impl Run<'_> {
         }
     }
 
-    /// Through any node but the one that coordinated the write.
-    fn read(&mut self, written: u64, trial: Trial, cluster: &mut Cluster) {
-        let other = 1 + self.draw.index(self.study.nodes - 1);
-        let reader = (trial.writer + other) % self.study.nodes;
-        let after = Duration::from_millis(AFTER_MS[trial.cell % AFTER_MS.len()]);
+    /// Schedules the read through any node except the write's coordinator.
+    fn read(&mut self, write_call: u64, trial: Trial, cluster: &mut Cluster) {
+        let offset = 1 + self.rng.index(self.study.nodes - 1);
+        let reader = (trial.writer + offset) % self.study.nodes;
+        let read_delay = Duration::from_millis(READ_DELAYS_MS[trial.cell % READ_DELAYS_MS.len()]);
         let r = Some(Level::Count(self.setting_of(trial.cell).r()));
         let quorum = QuorumOptions { r, ..QuorumOptions::default() };
-        let operation = Operation::Get { key: key(written / 2), quorum, with_context: true };
-        self.trials.insert(written + 1, trial);
-        cluster.call(reader, cluster.now().after(after), written + 1, operation);
+        let operation = Operation::Get { key: key(write_call / 2), quorum, with_context: true };
+        self.trials.insert(write_call + 1, trial);
+        cluster.call(reader, cluster.now().after(read_delay), write_call + 1, operation);
     }
 }
 

@@ -1,4 +1,4 @@
-//! A deleted or dropped total never returns, and a counter doesn't grow with time (rule 24).
+//! A deleted or dropped total never returns, and a counter's state doesn't grow over time (rule 24).
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use stator_core::object::ObjectKey;
 use stator_core::types::{Document, Tally, Update};
 use stator_db::{Expiry, Mutation};
 
-use super::{Drill, SimulatedNode, add, in_field, key, play};
-use crate::witness::durable_object;
+use super::{Drill, SimulatedNode, add, in_field, key, run_drill};
+use crate::inspect::durable_object;
 
 fn tally(drill: &Drill, sequence: u64, total: i64) -> Update {
     Update::Tally(Tally { writer: 7, sequence, total: total.into(), since: drill.in_seconds(0) })
@@ -24,8 +24,8 @@ fn stored_bytes(drill: &Drill, node: usize, key: &ObjectKey) -> usize {
 }
 
 #[test]
-fn many_deletes_in_a_split_forget_no_run_of_the_other_side() {
-    play(5, 8, |drill| {
+fn repeated_deletes_in_split_remember_remote_runs() {
+    run_drill(5, 8, |drill| {
         let key = key("default", "quota");
         let nodes = drill.nodes_for(&key);
         drill.update(nodes[2], &key, add(100), Expiry::Never);
@@ -41,14 +41,14 @@ fn many_deletes_in_a_split_forget_no_run_of_the_other_side() {
 }
 
 #[test]
-fn deletes_in_a_long_split_forget_no_tally_of_the_other_side() {
-    play(5, 1, |drill| {
+fn deletes_in_long_split_remember_remote_tallies() {
+    run_drill(5, 1, |drill| {
         let key = key("default", "quota");
         let nodes = drill.nodes_for(&key);
         drill.update(nodes[2], &key, tally(drill, 1, 100), Expiry::Never);
         drill.split(&nodes[..2], 850);
-        for (count, pause) in [(1_u8, 10), (2, 400), (3, 400)] {
-            drill.wait(pause);
+        for (count, delay) in [(1_u8, 10), (2, 400), (3, 400)] {
+            drill.wait(delay);
             add_and_delete(drill, nodes[0], &key);
             let next = tally(drill, 1 + u64::from(count), 100 + i64::from(count));
             drill.update(nodes[2], &key, next, Expiry::Never);
@@ -59,13 +59,13 @@ fn deletes_in_a_long_split_forget_no_tally_of_the_other_side() {
 }
 
 #[test]
-fn a_tally_brings_nothing_back_from_a_dropped_bucket() {
-    play(5, 1, |drill| {
+fn tally_does_not_resurrect_dropped_total() {
+    run_drill(5, 1, |drill| {
         let key = key("likes", "post");
         let nodes = drill.nodes_for(&key);
         drill.update(0, &key, tally(drill, 1, 50), Expiry::Never);
         drill.wait(2);
-        drill.world.ask(0, AdminRequest::DropBucket(key.bucket().clone()));
+        drill.world.send_admin_request(0, AdminRequest::DropBucket(key.bucket().clone()));
         drill.wait(5);
         drill.update(0, &key, add(1), Expiry::Never);
         drill.update(0, &key, Update::Set(Document::Counter(0.into())), Expiry::Never);
@@ -81,8 +81,8 @@ fn a_tally_brings_nothing_back_from_a_dropped_bucket() {
 }
 
 #[test]
-fn a_tally_brings_nothing_back_from_a_deleted_map() {
-    play(3, 8, |drill| {
+fn tally_does_not_resurrect_deleted_map_field() {
+    run_drill(3, 8, |drill| {
         let key = key("strict", "post");
         drill.update(0, &key, in_field(tally(drill, 1, 50)), Expiry::Never);
         drill.write(1, &key, Mutation::Delete).expect("deleted");
@@ -92,8 +92,8 @@ fn a_tally_brings_nothing_back_from_a_deleted_map() {
 }
 
 #[test]
-fn concurrent_increments_of_an_emptied_set_all_count() {
-    play(3, 8, |drill| {
+fn concurrent_increments_over_emptied_set_all_apply() {
+    run_drill(3, 8, |drill| {
         let key = key("strict", "reused");
         for is_inserted in [true, false] {
             drill.update(
@@ -115,9 +115,9 @@ fn concurrent_increments_of_an_emptied_set_all_count() {
 }
 
 #[test]
-fn a_counter_that_is_written_without_pause_does_not_grow() {
-    play(3, 1, |drill| {
-        drill.world.network.distance = Duration::from_millis(50);
+fn busy_counter_state_stays_bounded() {
+    run_drill(3, 1, |drill| {
+        drill.world.network.zone_delay = Duration::from_millis(50);
         let (counter, mut sizes) = (key("default", "hits"), Vec::new());
         for step in 0..6_000 {
             let (counter, garbage) = (counter.clone(), key("default", format!("{step}")));

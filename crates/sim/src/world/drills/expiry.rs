@@ -1,4 +1,4 @@
-//! Expiry destroys nothing that a client could still be owed (rule 25).
+//! Expiry never deletes data that may still be live (rule 25).
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use stator_core::token::Partition;
 use stator_core::types::{Document, Seen, Update};
 use stator_db::{DoubtfulPolicy, Draft, Error, Expiry, Mutation, Preconditions, RescueOutcome};
 
-use super::{Drill, add, in_field, key, play};
-use crate::witness::durable_object;
+use super::{Drill, add, in_field, key, run_drill};
+use crate::inspect::durable_object;
 use crate::world::World;
 use crate::world::rounds::latest_entry;
 
@@ -26,8 +26,8 @@ fn is_stored(drill: &Drill, key: &ObjectKey) -> bool {
 }
 
 #[test]
-fn a_renewal_on_one_owner_and_in_hints_survives_a_split() {
-    play(5, 8, |drill| {
+fn renewal_on_one_owner_and_in_hints_survives_split() {
+    run_drill(5, 8, |drill| {
         let key = key("redis.0", "session");
         let nodes = drill.nodes_for(&key);
         drill.update(nodes[2], &key, session(), Expiry::At(drill.in_seconds(20)));
@@ -41,8 +41,8 @@ fn a_renewal_on_one_owner_and_in_hints_survives_a_split() {
 
 /// The round proposes the head for pruning, and is so slow that the old expiry passes before it ends.
 #[test]
-fn a_renewal_at_an_owner_that_has_agreed_to_a_round_survives_it() {
-    play(3, 1, |drill| {
+fn renewal_during_collection_round_survives() {
+    run_drill(3, 1, |drill| {
         let key = key("redis.0", "session");
         let [leader, minter, slow] = drill.nodes_for(&key)[..] else { unreachable!() };
         for _ in 0..2 {
@@ -62,10 +62,10 @@ fn a_renewal_at_an_owner_that_has_agreed_to_a_round_survives_it() {
             "{expiry:?} at {:?}",
             drill.in_seconds(0)
         );
-        drill.world.nodes[slow].slowness = Duration::from_secs(4);
+        drill.world.nodes[slow].send_delay = Duration::from_secs(4);
         drill.advance(Duration::from_millis(100));
         assert_eq!(round(&drill.world, minter), round(&drill.world, leader));
-        drill.world.nodes[minter].slowness = Duration::from_secs(20);
+        drill.world.nodes[minter].send_delay = Duration::from_secs(20);
         let (one, name) = (Some(Level::One), key.clone());
         let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
         let renewal = drill.call(minter, async move |db| {
@@ -84,7 +84,7 @@ fn a_renewal_at_an_owner_that_has_agreed_to_a_round_survives_it() {
     });
 }
 
-/// Stores a map, a strong key and a string for an hour, and kills all nodes.
+/// Stores a map, a strong key and a string with a one-hour TTL, then kills nodes 0 to 2.
 fn power_cut(drill: &mut Drill) -> [(ObjectKey, &'static str); 3] {
     let keys =
         [(key("redis.0", "map"), MAP), (key("strong.a", "k"), "a"), (key("redis.0", "k"), "a")];
@@ -96,8 +96,8 @@ fn power_cut(drill: &mut Drill) -> [(ObjectKey, &'static str); 3] {
     keys
 }
 
-fn assert_kept_with_right_clocks(drill: &mut Drill, keys: &[(ObjectKey, &str)]) {
-    drill.world.nodes.iter_mut().for_each(|node| node.wall_ahead = 0);
+fn assert_intact_after_clock_fix(drill: &mut Drill, keys: &[(ObjectKey, &str)]) {
+    drill.world.nodes.iter_mut().for_each(|node| node.clock_skew_ms = 0);
     drill.start(&[0, 1, 2]);
     drill.wait(70);
     for (key, text) in keys {
@@ -106,13 +106,13 @@ fn assert_kept_with_right_clocks(drill: &mut Drill, keys: &[(ObjectKey, &str)]) 
 }
 
 #[test]
-fn wrong_clocks_delete_nothing_while_one_is_right_or_unmeasured() {
-    for (wrong, running) in [(1, 2), (2, 2), (2, 3)] {
-        play(3, 1, |drill| {
+fn wrong_clocks_expire_nothing_unless_all_agree() {
+    for (wrong_clocks, running) in [(1, 2), (2, 2), (2, 3)] {
+        run_drill(3, 1, |drill| {
             let keys = power_cut(drill);
             let nodes = drill.nodes_for(&keys[0].0);
-            for &node in &nodes[..wrong] {
-                drill.world.nodes[node].wall_ahead = TWO_HOURS_MS;
+            for &node in &nodes[..wrong_clocks] {
+                drill.world.nodes[node].clock_skew_ms = TWO_HOURS_MS;
             }
             drill.start(&nodes[..running]);
             drill.wait(100);
@@ -120,17 +120,17 @@ fn wrong_clocks_delete_nothing_while_one_is_right_or_unmeasured() {
                 let string = durable_object(&drill.world.nodes[node].disk, &keys[2].0);
                 assert!(string.is_some_and(|state| state.has_values()), "n{} stripped", node + 1);
             }
-            assert_kept_with_right_clocks(drill, &keys);
+            assert_intact_after_clock_fix(drill, &keys);
         });
     }
 }
 
 #[test]
-fn requests_delete_nothing_while_the_time_is_disputed() {
-    play(3, 1, |drill| {
+fn requests_delete_nothing_while_clocks_disagree() {
+    run_drill(3, 1, |drill| {
         let keys = power_cut(drill);
         let nodes = drill.nodes_for(&keys[0].0);
-        drill.world.nodes[nodes[0]].wall_ahead = TWO_HOURS_MS;
+        drill.world.nodes[nodes[0]].clock_skew_ms = TWO_HOURS_MS;
         drill.start(&nodes[..2]);
         drill.wait(10);
         let other_field = Update::Fields([("other".into(), Some(add(1)))].into());
@@ -141,21 +141,21 @@ fn requests_delete_nothing_while_the_time_is_disputed() {
         assert!(
             drill.call(nodes[0], async move |db| db.set(string, "a".into(), expiry).await).is_err()
         );
-        assert_kept_with_right_clocks(drill, &keys);
+        assert_intact_after_clock_fix(drill, &keys);
     });
 }
 
 #[test]
-fn a_minority_that_starts_first_deletes_nothing_by_its_own_clocks() {
-    play(5, 1, |drill| {
+fn minority_with_wrong_clocks_expires_nothing() {
+    run_drill(5, 1, |drill| {
         let keys = power_cut(drill);
         let nodes = drill.nodes_for(&keys[0].0);
         drill.kill(&[3, 4]);
         for &node in &nodes[..2] {
-            drill.world.nodes[node].wall_ahead = TWO_HOURS_MS;
+            drill.world.nodes[node].clock_skew_ms = TWO_HOURS_MS;
         }
         drill.start(&nodes[..2]);
-        // Even before the silent peers are suspected.
+        // The time is disputed even before the silent peers are suspected.
         assert!(drill.world.view_of(nodes[0]).is_some_and(|view| view.dissenting_clock.is_some()));
         drill.wait(20);
         let update = Update::Fields([("other".into(), Some(add(1)))].into());
@@ -164,47 +164,47 @@ fn a_minority_that_starts_first_deletes_nothing_by_its_own_clocks() {
         );
         assert!(drill.get(nodes[0], &keys[1].0).is_err());
         drill.start(&[3, 4]);
-        assert_kept_with_right_clocks(drill, &keys);
+        assert_intact_after_clock_fix(drill, &keys);
     });
 }
 
 #[test]
-fn a_fast_node_keeps_the_expiry_of_a_strong_key_that_it_edits() {
-    play(3, 1, |drill| {
+fn edit_with_fast_clock_keeps_strong_key_expiry() {
+    run_drill(3, 1, |drill| {
         let keys = power_cut(drill);
         let (key, nodes) = (keys[1].0.clone(), drill.nodes_for(&keys[1].0));
-        drill.world.nodes[nodes[1]].wall_ahead = TWO_HOURS_MS;
+        drill.world.nodes[nodes[1]].clock_skew_ms = TWO_HOURS_MS;
         drill.start(&nodes[..2]);
         drill.wait(10);
-        let edited = drill.call(nodes[1], async move |db| {
+        let result = drill.call(nodes[1], async move |db| {
             let keep_ttl = async |draft: Draft| {
                 let expiry = draft.db().find(&key).await?.expires_at();
                 draft.db().set(key.clone(), "a".into(), expiry.into()).await
             };
             db.modify(&key, keep_ttl).await
         });
-        assert_eq!(edited, Ok(()));
-        assert_kept_with_right_clocks(drill, &keys);
+        assert_eq!(result, Ok(()));
+        assert_intact_after_clock_fix(drill, &keys);
     });
 }
 
 #[test]
-fn an_expired_counter_can_be_rescued() {
-    play(3, 1, |drill| {
+fn expired_counter_can_be_rescued() {
+    run_drill(3, 1, |drill| {
         let [old, new] = ["old", "new"].map(|name| key("default", name));
         drill.update(0, &old, add(1), Expiry::At(drill.in_seconds(1)));
         drill.wait(2);
         let state = durable_object(&drill.world.nodes[0].disk, &old).expect("it is stored");
         let row = Seen { state, ..Seen::default() };
-        let rescued =
+        let result =
             drill.call(0, async move |db| db.rescue(&new, &row, DoubtfulPolicy::Merge).await);
-        assert_eq!(rescued, Ok(RescueOutcome::Merged));
+        assert_eq!(result, Ok(RescueOutcome::Merged));
     });
 }
 
 #[test]
-fn a_plain_put_outlives_the_typed_value_beside_it() {
-    play(3, 8, |drill| {
+fn plain_put_outlives_expired_typed_sibling() {
+    run_drill(3, 8, |drill| {
         let keys = ["before", "after a map", "after a counter"].map(|name| key("default", name));
         for (key, update) in keys.iter().zip([session(), session(), add(3)]) {
             drill.update(0, key, update, Expiry::At(drill.in_seconds(1)));
@@ -224,27 +224,27 @@ fn a_plain_put_outlives_the_typed_value_beside_it() {
 }
 
 #[test]
-fn a_renewal_at_the_last_moment_keeps_its_key_or_says_not_found() {
-    play(3, 8, |drill| {
-        drill.world.network.distance = Duration::from_millis(35);
-        let mut renewed = 0;
-        for early in 0..20 {
-            let (key, began) = (key("strict", format!("session {early}")), drill.world.now);
+fn late_renewal_keeps_key_or_returns_not_found() {
+    run_drill(3, 8, |drill| {
+        drill.world.network.zone_delay = Duration::from_millis(35);
+        let mut renewals = 0;
+        for margin in 0..20 {
+            let (key, started_at) = (key("strict", format!("session {margin}")), drill.world.now);
             drill.update(0, &key, session(), Expiry::At(drill.in_seconds(2)));
-            drill.world.run_until(began.after(Duration::from_millis(2_000 - 20 * early)));
+            drill.world.run_until(started_at.after(Duration::from_millis(2_000 - 20 * margin)));
             let result = drill.write(0, &key, Mutation::Renew(None));
             drill.wait(1);
             let expected = if result == Err(Error::NotFound) { "" } else { MAP };
             assert_eq!(drill.get(1, &key).as_deref(), Ok(expected), "{key}: {result:?}");
-            renewed += u32::from(result.is_ok());
+            renewals += u32::from(result.is_ok());
         }
-        assert!((1..20).contains(&renewed), "{renewed}");
+        assert!((1..20).contains(&renewals), "{renewals}");
     });
 }
 
 #[test]
-fn a_healthy_cluster_frees_values_in_seconds_and_collections_in_70() {
-    play(5, 8, |drill| {
+fn expired_values_and_collections_are_freed_in_time() {
+    run_drill(5, 8, |drill| {
         let (map, values) = (key("redis.0", "map"), [key("redis.0", "k"), key("strong.a", "k")]);
         let (field, expiry) = (map.member_key(Container::Map, b"field"), drill.in_seconds(1));
         drill.update(0, &map, session(), Expiry::At(expiry));

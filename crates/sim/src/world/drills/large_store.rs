@@ -1,13 +1,13 @@
-//! Small databases beside far more rows than one step reads (rule 28).
+//! Small databases in a store with far more rows than one step reads (rule 28).
 
 use stator_core::membership::admin::AdminRequest;
 use stator_db::Expiry;
 
-use super::{key, play};
+use super::{key, run_drill};
 
 #[test]
-fn make_strong_decides_in_time_on_a_large_store() {
-    play(1, 8, |drill| {
+fn make_strong_finishes_in_time_on_large_store() {
+    run_drill(1, 8, |drill| {
         drill.call(0, async |db| {
             for number in 0..2_000 {
                 db.set(key("default", format!("{number}")), "a".into(), Expiry::Never)
@@ -22,7 +22,7 @@ fn make_strong_decides_in_time_on_a_large_store() {
         drill.start(&[0]);
         for (database, is_empty) in [(5, true), (6, false)] {
             drill.wait(20);
-            drill.world.ask(0, AdminRequest::MakeStrong(database));
+            drill.world.send_admin_request(0, AdminRequest::MakeStrong(database));
             drill.wait(20);
             let view = drill.world.view_of(0).expect("it runs");
             assert_eq!(view.is_strong_database(database), is_empty);

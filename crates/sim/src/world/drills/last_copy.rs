@@ -1,4 +1,5 @@
-//! The last copy of a write stays and counts, whatever happens to the other owners (rules 17, 19 and 21).
+//! The last copy of a write is never dropped or outvoted, whatever happens to the other owners (rules 17, 19
+//! and 21).
 
 use std::time::Duration;
 
@@ -6,8 +7,8 @@ use stator_core::membership::admin::AdminRequest;
 use stator_core::ring::{StagedChange, Weight};
 use stator_db::Expiry;
 
-use super::{Drill, key, play};
-use crate::witness::durable_object;
+use super::{Drill, key, run_drill};
+use crate::inspect::durable_object;
 use crate::world::World;
 
 fn wipe(drill: &mut Drill, nodes: &[usize]) {
@@ -24,8 +25,8 @@ fn is_readable(world: &World, node: usize) -> bool {
 }
 
 #[test]
-fn survivors_do_not_outvote_the_only_one_with_the_last_write() {
-    play(6, 1, |drill| {
+fn survivors_do_not_outvote_last_copy() {
+    run_drill(6, 1, |drill| {
         drill.commit(0, None, StagedChange::Replicas(6));
         drill.wait(20);
         let lock = key("strong.locks", "lock");
@@ -36,7 +37,7 @@ fn survivors_do_not_outvote_the_only_one_with_the_last_write() {
         drill.kill(&[0, 1, 2]);
         drill.start(&[3, 4]);
         drill.wait(60);
-        drill.world.ask(3, AdminRequest::Recover);
+        drill.world.send_admin_request(3, AdminRequest::Recover);
         drill.split(&[5], 20);
         drill.wait(10);
         assert_eq!(drill.world.layout.ring.members.len(), 3);
@@ -61,17 +62,17 @@ fn lose_all_stores(drill: &mut Drill) {
 
 #[test]
 fn owners_that_all_lost_their_stores_recover_in_any_order() {
-    play(3, 1, |drill| {
+    run_drill(3, 1, |drill| {
         lose_all_stores(drill);
         drill.start(&[0, 1, 2]);
         drill.wait(60);
-        assert_eq!(drill.world.unrest(), [""; 0]);
+        assert_eq!(drill.world.pending_repairs(), [""; 0]);
     });
 }
 
 #[test]
-fn versions_rise_after_the_loss_of_the_only_store() {
-    play(1, 1, |drill| {
+fn versions_increase_after_losing_only_store() {
+    run_drill(1, 1, |drill| {
         let lock = key("strong.locks", "lock");
         let versions = [(); 3].map(|()| {
             drill.set(0, &lock, "mine", Expiry::Never);
@@ -86,8 +87,8 @@ fn versions_rise_after_the_loss_of_the_only_store() {
 }
 
 #[test]
-fn a_common_loss_does_not_excuse_a_later_loss_of_two_stores() {
-    play(3, 1, |drill| {
+fn total_loss_does_not_mask_later_double_loss() {
+    run_drill(3, 1, |drill| {
         lose_all_stores(drill);
         drill.start(&[0, 1, 2]);
         drill.wait_until(|world| is_readable(world, 1) && is_readable(world, 2));
@@ -101,48 +102,55 @@ fn a_common_loss_does_not_excuse_a_later_loss_of_two_stores() {
 }
 
 #[test]
-fn an_old_owner_keeps_its_copy_if_all_receivers_are_dead() {
-    play(5, 1, |drill| {
+fn old_owner_keeps_copy_if_all_receivers_die() {
+    run_drill(5, 1, |drill| {
         let cart = key("default", "cart");
         drill.set(0, &cart, "apple", Expiry::Never);
         drill.commit(0, None, StagedChange::Replicas(1));
         drill.wait(20);
-        let old = drill.nodes_for(&cart)[0];
-        drill.commit(0, Some(old), StagedChange::Leave);
-        drill.wait_until(|world| world.handover(world.nodes[old].process(), &cart).is_some());
+        let old_owner = drill.nodes_for(&cart)[0];
+        drill.commit(0, Some(old_owner), StagedChange::Leave);
+        drill.wait_until(|world| world.handover(world.nodes[old_owner].process(), &cart).is_some());
         let nodes = drill.nodes_for(&cart);
         drill.kill(&nodes[..1]);
         drill.wait(10);
         drill.commit(nodes[2], Some(nodes[0]), StagedChange::RemoveDead);
         drill.wait(30);
-        assert_eq!(drill.world.deeds.declared_dead, 1);
-        assert!(durable_object(&drill.world.nodes[old].disk, &cart).is_some());
+        assert_eq!(drill.world.stats.declared_dead, 1);
+        assert!(durable_object(&drill.world.nodes[old_owner].disk, &cart).is_some());
     });
 }
 
 #[test]
 fn two_quick_ring_changes_allow_no_stale_strict_read() {
-    play(5, 1, |drill| {
+    run_drill(5, 1, |drill| {
         let cart = key("strict", "cart");
         drill.set(0, &cart, "old", Expiry::Never);
         drill.commit(0, None, StagedChange::Replicas(1));
         drill.wait(20);
-        let old = drill.nodes_for(&cart)[0];
-        drill.commit(old, None, StagedChange::Replicas(3));
+        let old_owner = drill.nodes_for(&cart)[0];
+        drill.commit(old_owner, None, StagedChange::Replicas(3));
         drill.wait_until(|world| world.layout.ring.replicas == 3);
         let mut nodes = drill.nodes_for(&cart);
-        nodes.retain(|&node| node != old);
+        nodes.retain(|&node| node != old_owner);
         // This node still reads from the one old owner, since it can't save the next level.
-        let (new, late) = (nodes[0], nodes[3]);
-        drill
-            .wait_until(|world| world.view_of(late).is_some_and(|view| view.ring_version().0 == 3));
-        drill.world.nodes[late].disk_slowness = Duration::from_mins(5);
+        let (new_owner, lagging) = (nodes[0], nodes[3]);
+        drill.wait_until(|world| {
+            world.view_of(lagging).is_some_and(|view| view.ring_version().0 == 3)
+        });
+        drill.world.nodes[lagging].disk_delay = Duration::from_mins(5);
         drill.wait(10);
-        drill.commit(new, Some(late), StagedChange::Weight(Weight::new(50).expect("valid")));
+        drill.commit(
+            new_owner,
+            Some(lagging),
+            StagedChange::Weight(Weight::new(50).expect("valid")),
+        );
         drill.wait(5);
         assert_eq!(drill.world.layout.ring.version.0, 4);
-        drill.split(&[old, late], 20);
-        drill.call(new, async |db| db.delete(key("strict", "cart"), None).await).expect("deleted");
-        assert_ne!(drill.get(late, &cart).as_deref(), Ok("old"));
+        drill.split(&[old_owner, lagging], 20);
+        drill
+            .call(new_owner, async |db| db.delete(key("strict", "cart"), None).await)
+            .expect("deleted");
+        assert_ne!(drill.get(lagging, &cart).as_deref(), Ok("old"));
     });
 }

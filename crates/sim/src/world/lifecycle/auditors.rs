@@ -1,4 +1,4 @@
-//! Checks that a key that doesn't change is listed exactly when a strict get finds it (rule 26).
+//! Checks that an unchanging key is listed if and only if a strict get finds it (rule 26).
 //!
 //! Each auditor has keys of its own, of every type, and either writes or compares. It abandons a key after a failed write, which
 //! may still arrive. Nothing expires during a run, so clocks don't matter; the expiries themselves are compared.
@@ -14,9 +14,9 @@ use stator_core::types::{Document, Update};
 use stator_db::{Db, Error, Expiry, Mutation, Preconditions};
 
 use super::bucket;
-use super::clients::{entries, name};
+use super::clients::{list_entries, object_key};
 use crate::clock::true_time;
-use crate::draw::{Chance, Draw};
+use crate::rng::{Chance, Rng};
 use crate::world::World;
 
 const BUCKETS: [&str; 3] = ["catalog", "catalog", "strong.catalog"];
@@ -26,7 +26,7 @@ const LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
 
 #[derive(Clone, Debug)]
 struct Auditor {
-    draw: Draw,
+    rng: Rng,
     bucket: BucketName,
     prefix: String,
     /// How often each key was abandoned for a new name.
@@ -45,21 +45,21 @@ enum Step {
 
 impl Auditor {
     fn key(&self, slot: usize) -> ObjectKey {
-        name(self.bucket.clone(), &format!("{}{slot}.{}", self.prefix, self.renames[slot]))
+        object_key(self.bucket.clone(), &format!("{}{slot}.{}", self.prefix, self.renames[slot]))
     }
 
     fn next_step(&mut self, now: WallTime) -> Step {
-        let draw = &mut self.draw;
-        if draw.happens(Chance::percent(20)) {
-            let prefix = draw.happens(Chance::percent(50)).then(|| self.prefix.clone());
-            return Step::Compare { prefix, limit: *draw.pick(&[2, 100]) };
+        let rng = &mut self.rng;
+        if rng.roll(Chance::percent(20)) {
+            let prefix = rng.roll(Chance::percent(50)).then(|| self.prefix.clone());
+            return Step::Compare { prefix, limit: *rng.pick(&[2, 100]) };
         }
-        let (slot, expiry) = (draw.index(KEYS), now.after(LIFETIME));
-        let member = Bytes::from(draw.below(MEMBERS).to_string());
+        let (slot, expiry) = (rng.index(KEYS), now.after(LIFETIME));
+        let member = Bytes::from(rng.below(MEMBERS).to_string());
         let register = Update::Set(Document::Register("1".into()));
-        let field = draw.happens(Chance::percent(40)).then(|| register.clone());
+        let field = rng.roll(Chance::percent(40)).then(|| register.clone());
         let update = |update| Mutation::Update(update, Expiry::Never);
-        let mutation = match (draw.below(8), slot) {
+        let mutation = match (rng.below(8), slot) {
             (0, _) => Mutation::Delete,
             (1 | 2, _) => Mutation::Renew(Some(expiry)),
             (_, 0 | 1) => Mutation::Put(
@@ -68,7 +68,7 @@ impl Auditor {
             ),
             (_, 2) => Mutation::Add(Amount::parse(b"1").expect("a number"), Expiry::Never),
             (_, 3) => update(Update::Set(
-                draw.pick(&[Document::Flag(true), Document::Min(1), Document::Max(1)]).clone(),
+                rng.pick(&[Document::Flag(true), Document::Min(1), Document::Max(1)]).clone(),
             )),
             (_, 4) => update(register),
             (_, 5) => update(Update::Members([(member, field.is_some())].into())),
@@ -78,13 +78,13 @@ impl Auditor {
         Step::Write(slot, mutation)
     }
 
-    /// Returns the difference that a comparison has found.
+    /// Runs a step, and describes the mismatch if a comparison finds one.
     async fn execute(self, db: Db<'_>, step: Step) -> Result<Option<String>, Error> {
         let is_strong = self.bucket.is_strong();
         let db = db.with_quorum(if is_strong {
             QuorumOptions::default()
         } else {
-            crate::layout::overlapping()
+            crate::layout::overlapping_quorums()
         });
         match step {
             Step::Write(slot, mutation) => {
@@ -101,7 +101,7 @@ impl Auditor {
         limit: u32,
     ) -> Result<Option<String>, Error> {
         let order = if prefix.is_some() { "key" } else { "token" };
-        let entries = entries(db, self.bucket.clone(), prefix, limit).await?;
+        let entries = list_entries(db, self.bucket.clone(), prefix, limit).await?;
         let listing: BTreeMap<_, _> =
             entries.into_iter().map(|entry| (entry.key, entry.outline)).collect();
         let describe = |state: Option<&ObjectState>| match state {
@@ -111,11 +111,11 @@ impl Auditor {
             _ => "absent".to_owned(),
         };
         for key in (0..KEYS).map(|slot| self.key(slot)) {
-            let found = describe(Some(&db.get(&key).await?.state));
-            let listed = describe(listing.get(&key));
-            if listed != found {
+            let from_get = describe(Some(&db.get(&key).await?.state));
+            let from_listing = describe(listing.get(&key));
+            if from_listing != from_get {
                 return Ok(Some(format!(
-                    "listed {key} in {order} order as {listed}, but a get finds it {found}"
+                    "listed {key} in {order} order as {from_listing}, but a get finds it {from_get}"
                 )));
             }
         }
@@ -124,11 +124,11 @@ impl Auditor {
 }
 
 impl World {
-    pub(super) fn begin_auditors(&mut self, draw: &Draw) {
+    pub(super) fn start_auditors(&mut self, rng: &Rng) {
         for (number, name) in BUCKETS.into_iter().enumerate() {
             let prefix = format!("{number}/");
             self.audit_later(Auditor {
-                draw: draw.child(&prefix),
+                rng: rng.child(&prefix),
                 bucket: bucket(name),
                 prefix,
                 renames: [0; KEYS],
@@ -137,26 +137,26 @@ impl World {
     }
 
     fn audit_later(&mut self, mut auditor: Auditor) {
-        let pause = auditor.draw.wait(Duration::from_millis(150));
-        self.unless_healed_after(pause, |world| world.audit(auditor));
+        let delay = auditor.rng.exponential(Duration::from_millis(150));
+        self.schedule_unless_healing(delay, |world| world.audit(auditor));
     }
 
     fn audit(&mut self, mut auditor: Auditor) {
-        let node = self.node_for_task(auditor.draw.index(self.nodes.len()));
+        let node = self.node_for_task(auditor.rng.index(self.nodes.len()));
         let step = auditor.next_step(true_time(self.now));
-        let written = if let Step::Write(slot, _) = step { Some(slot) } else { None };
-        self.judge_version_floors(node);
-        if written.is_none() {
-            self.judge_counts(node);
+        let written_slot = if let Step::Write(slot, _) = step { Some(slot) } else { None };
+        self.check_version_floors(node);
+        if written_slot.is_none() {
+            self.check_counts(node);
         }
         let client = auditor.clone();
         self.spawn(
             node,
             |node| async move { client.execute(node.db(), step).await },
             move |world, result| {
-                match (result, written) {
-                    (Some(Ok(Some(difference))), _) => world.amiss(node, &difference),
-                    (Some(Ok(None)), None) => world.deeds.listings += 1,
+                match (result, written_slot) {
+                    (Some(Ok(Some(difference))), _) => world.report_violation(node, &difference),
+                    (Some(Ok(None)), None) => world.stats.listings += 1,
                     (Some(Ok(None) | Err(Error::NotFound | Error::NotRenewable)), _)
                     | (_, None) => {}
                     (_, Some(slot)) => auditor.renames[slot] += 1,

@@ -1,5 +1,5 @@
-//! What the world learns by observing its nodes, as no node could: which writes a turn minted, in which
-//! state, and what is on a disk.
+//! Inspects effects and disks from outside the nodes: which writes a step minted, in which state, and what
+//! each disk holds.
 
 use bytes::Bytes;
 use stator_core::encoded::EncodedState;
@@ -16,36 +16,36 @@ use stator_core::token::Token;
 use stator_core::version::Dot;
 
 use crate::disk::Disk;
-use crate::history::{Bits, KeyHistory, Mint};
+use crate::history::{BitSet, KeyHistory, Mint};
 
-/// A write that a turn minted.
+/// A write that a step minted.
 #[derive(Clone, Debug)]
-pub(crate) struct Minting {
+pub(crate) struct MintedWrite {
     pub(crate) key: ObjectKey,
     pub(crate) mint: Mint,
     /// The dots of all siblings in the state in which the write was minted.
-    pub(crate) beside: Vec<Dot>,
+    pub(crate) siblings: Vec<Dot>,
 }
 
-/// The writes that a turn of `node` minted, from its effects.
-pub(crate) fn mintings(effects: &[Effect], node: NodeId, at: Instant) -> Vec<Minting> {
+/// Extracts the minted writes from the effects of a step of `node`.
+pub(crate) fn minted_writes(effects: &[Effect], node: NodeId, at: Instant) -> Vec<MintedWrite> {
     let minted = effects.iter().filter_map(|effect| {
         let Effect::Observe(Observation::Minted { key, dot, .. }) = effect else { return None };
         let state = minted_state(effects, key, *dot);
         let siblings = || state.iter().flat_map(ObjectState::siblings);
         let stamp = siblings().find(|sibling| sibling.dot == *dot).map(|sibling| sibling.stamp);
-        Some(Minting {
+        Some(MintedWrite {
             key: key.clone(),
             mint: Mint { dot: *dot, node, at, stamp },
-            beside: siblings().map(|sibling| sibling.dot).collect(),
+            siblings: siblings().map(|sibling| sibling.dot).collect(),
         })
     });
     minted.collect()
 }
 
-/// The objects that a turn collects, from its effects, with the dots of their versions.
-pub(crate) fn collected(effects: &[Effect], disk: &Disk) -> Vec<(ObjectKey, Vec<Dot>)> {
-    let dropped = written(effects).filter_map(|op| {
+/// Extracts the collected objects, each with its siblings' dots, from a step's effects.
+pub(crate) fn collected_objects(effects: &[Effect], disk: &Disk) -> Vec<(ObjectKey, Vec<Dot>)> {
+    let dropped = write_ops(effects).filter_map(|op| {
         let WriteOp::Delete { keyspace: Keyspace::Objects, key } = op else { return None };
         // Damaged objects are dropped by healing, not by collection.
         let record = disk.get(Keyspace::Objects, key).ok()??;
@@ -56,29 +56,28 @@ pub(crate) fn collected(effects: &[Effect], disk: &Disk) -> Vec<(ObjectKey, Vec<
     dropped.collect()
 }
 
-/// The whole state in which `dot` was minted. The same turn writes it to disk.
+/// Finds the full state in which `dot` was minted. The same step writes it to disk.
 fn minted_state(effects: &[Effect], key: &ObjectKey, dot: Dot) -> Option<ObjectState> {
-    let replicated = effects.iter().filter_map(|effect| match effect {
-        Effect::Send { message: ShardMessage::Replicate { key: of, state, .. }, .. }
-            if of == key =>
-        {
+    let replicated =
+        effects.iter().filter_map(|effect| match effect {
+            Effect::Send {
+                message: ShardMessage::Replicate { key: sent_key, state, .. }, ..
+            } if sent_key == key => state.decode().ok(),
+            _ => None,
+        });
+    let stored = write_ops(effects).filter_map(|op| match op {
+        WriteOp::Put { keyspace: Keyspace::Objects, key: store_key, value } => {
+            let (_, state) = decode_record(&StoreKey::from_bytes(store_key.clone()), value).ok()?;
             state.decode().ok()
+        }
+        WriteOp::Put { keyspace: Keyspace::Hints, key: store_key, value } => {
+            let store_key = HintKey::from_bytes(store_key.clone());
+            Hint::decode(&store_key, value).ok()?.state.decode().ok()
         }
         _ => None,
     });
-    let written = written(effects).filter_map(|op| match op {
-        WriteOp::Put { keyspace: Keyspace::Objects, key: at, value } => {
-            let (_, state) = decode_record(&StoreKey::from_bytes(at.clone()), value).ok()?;
-            state.decode().ok()
-        }
-        WriteOp::Put { keyspace: Keyspace::Hints, key: at, value } => {
-            let at = HintKey::from_bytes(at.clone());
-            Hint::decode(&at, value).ok()?.state.decode().ok()
-        }
-        _ => None,
-    });
-    let has = |state: &ObjectState| state.siblings().iter().any(|sibling| sibling.dot == dot);
-    replicated.chain(written).find(has)
+    let has_dot = |state: &ObjectState| state.siblings().iter().any(|sibling| sibling.dot == dot);
+    replicated.chain(stored).find(has_dot)
 }
 
 /// Whether a state that has seen `dot` would survive a crash of this disk's node, as a replica's state
@@ -87,9 +86,9 @@ pub(crate) fn is_durable(disk: &Disk, key: &ObjectKey, dot: Dot, owners: &[NodeI
     durable_states(disk, key, owners).iter().any(|state| state.vector().covers(dot))
 }
 
-/// Whether a state has a write of its key, or a later one that superseded it. Vectors can't answer this
-/// alone, since collection prunes them; the versions count too.
-pub(crate) fn knows(key: &KeyHistory, write: usize, state: &ObjectState) -> bool {
+/// Whether a state contains a write or one that supersedes it. Collection prunes vectors, so this also checks
+/// the siblings.
+pub(crate) fn covers_write(key: &KeyHistory, write: usize, state: &ObjectState) -> bool {
     let Some(mint) = key.writes[write].mints.first() else { return true };
     if state.vector().covers(mint.dot) {
         return true;
@@ -97,8 +96,9 @@ pub(crate) fn knows(key: &KeyHistory, write: usize, state: &ObjectState) -> bool
     let siblings = state.siblings().iter();
     match key.rule {
         ConflictRule::Siblings => {
-            let shown = siblings.filter_map(|it| key.dots.get(&it.dot).copied().flatten());
-            key.seen_in(shown).may.contains(write)
+            let writes =
+                siblings.filter_map(|sibling| key.dots.get(&sibling.dot).copied().flatten());
+            key.seen_in(writes).may_supersede.contains(write)
         }
         ConflictRule::LastWriteWins => {
             let newest = siblings.map(|sibling| (Some(sibling.stamp), sibling.dot)).max();
@@ -107,84 +107,89 @@ pub(crate) fn knows(key: &KeyHistory, write: usize, state: &ObjectState) -> bool
     }
 }
 
-/// The indices of a key's minted writes that a state has, or has later ones for that superseded them.
-pub(crate) fn known_in(key: &KeyHistory, state: &ObjectState) -> Bits {
+/// Returns the indices of the minted writes that a state contains or supersedes.
+pub(crate) fn covered_writes(key: &KeyHistory, state: &ObjectState) -> BitSet {
     (0..key.writes.len())
-        .filter(|&place| !key.writes[place].mints.is_empty() && knows(key, place, state))
+        .filter(|&index| !key.writes[index].mints.is_empty() && covers_write(key, index, state))
         .collect()
 }
 
-/// Whether a write was superseded by a delete whose tombstone was collected, so that no node has
-/// anything of it any more.
+/// Whether a write was superseded by a delete whose tombstone was collected, leaving no trace of it on any
+/// node.
 pub(crate) fn is_collected(key: &KeyHistory, write: usize) -> bool {
     match key.rule {
-        ConflictRule::Siblings => key.seen_in(key.collected(None)).may.contains(write),
+        ConflictRule::Siblings => {
+            key.seen_in(key.collected_deletes(None)).may_supersede.contains(write)
+        }
         ConflictRule::LastWriteWins => {
             let Some(mint) = key.writes[write].mints.first() else { return true };
-            let collected = key.collected(None).filter_map(|place| key.writes[place].mints.first());
-            collected.map(|mint| (mint.stamp, mint.dot)).any(|it| it >= (mint.stamp, mint.dot))
+            let collected =
+                key.collected_deletes(None).filter_map(|index| key.writes[index].mints.first());
+            collected
+                .map(|mint| (mint.stamp, mint.dot))
+                .any(|version| version >= (mint.stamp, mint.dot))
         }
     }
 }
 
-/// The replica's state of an object, in the record that `read` finds.
-fn object_in(
+/// Loads the replica's state of an object through `read`.
+fn load_object(
     key: &ObjectKey,
     read: impl FnOnce(Keyspace, &[u8]) -> Option<Bytes>,
 ) -> Option<EncodedState> {
-    let at = StoreKey::for_object(key);
-    Some(decode_record(&at, &read(Keyspace::Objects, at.as_bytes())?).ok()?.1)
+    let store_key = StoreKey::for_object(key);
+    Some(decode_record(&store_key, &read(Keyspace::Objects, store_key.as_bytes())?).ok()?.1)
 }
 
-/// The hint for an owner, in the record that `read` finds.
-fn hint_in(
+/// Loads the hint for `owner` through `read`.
+fn load_hint(
     key: &ObjectKey,
     owner: NodeId,
     read: impl FnOnce(Keyspace, &[u8]) -> Option<Bytes>,
 ) -> Option<EncodedState> {
-    let at = HintKey::new(owner, key);
-    Some(Hint::decode(&at, &read(Keyspace::Hints, at.as_bytes())?).ok()?.state)
+    let store_key = HintKey::new(owner, key);
+    Some(Hint::decode(&store_key, &read(Keyspace::Hints, store_key.as_bytes())?).ok()?.state)
 }
 
 /// The replica's durable state of an object.
 pub(crate) fn durable_object(disk: &Disk, key: &ObjectKey) -> Option<ObjectState> {
-    object_in(key, |space, at| disk.durable(space, at))?.decode().ok()
+    load_object(key, |space, store_key| disk.durable(space, store_key))?.decode().ok()
 }
 
 /// The replica's durable state of a strong key.
 pub(crate) fn durable_strong(disk: &Disk, key: &ObjectKey) -> Option<StrongState> {
-    let state = object_in(key, |space, at| disk.durable(space, at))?;
+    let state = load_object(key, |space, store_key| disk.durable(space, store_key))?;
     StrongState::decode(state.as_bytes()).ok()
 }
 
 /// The durable hint for an owner.
 pub(crate) fn durable_hint(disk: &Disk, key: &ObjectKey, owner: NodeId) -> Option<ObjectState> {
-    hint_in(key, owner, |space, at| disk.durable(space, at))?.decode().ok()
+    load_hint(key, owner, |space, store_key| disk.durable(space, store_key))?.decode().ok()
 }
 
 /// The replica's readable state of an object on this disk, durable or not.
-pub(crate) fn object_on(disk: &Disk, key: &ObjectKey) -> Option<ObjectState> {
-    object_in(key, |space, at| disk.get(space, at).ok()?)?.decode().ok()
+pub(crate) fn committed_object(disk: &Disk, key: &ObjectKey) -> Option<ObjectState> {
+    load_object(key, |space, store_key| disk.get(space, store_key).ok()?)?.decode().ok()
 }
 
 /// The hint for an owner on this disk, durable or not.
-pub(crate) fn hint_on(disk: &Disk, key: &ObjectKey, owner: NodeId) -> Option<ObjectState> {
-    hint_in(key, owner, |space, at| disk.get(space, at).ok()?)?.decode().ok()
+pub(crate) fn committed_hint(disk: &Disk, key: &ObjectKey, owner: NodeId) -> Option<ObjectState> {
+    load_hint(key, owner, |space, store_key| disk.get(space, store_key).ok()?)?.decode().ok()
 }
 
-/// The replica's state of an object according to the newest batch on its way to this disk.
-pub(crate) fn object_coming(disk: &Disk, key: &ObjectKey) -> Option<EncodedState> {
-    object_in(key, |space, at| disk.latest(space, at).cloned())
+/// The replica's latest state of an object, including pending writes.
+pub(crate) fn latest_object(disk: &Disk, key: &ObjectKey) -> Option<EncodedState> {
+    load_object(key, |space, store_key| disk.latest(space, store_key).cloned())
 }
 
-/// The hint for an owner according to the newest batch on its way to this disk.
-pub(crate) fn hint_coming(disk: &Disk, key: &ObjectKey, owner: NodeId) -> Option<EncodedState> {
-    hint_in(key, owner, |space, at| disk.latest(space, at).cloned())
+/// The latest hint for an owner, including pending writes.
+pub(crate) fn latest_hint(disk: &Disk, key: &ObjectKey, owner: NodeId) -> Option<EncodedState> {
+    load_hint(key, owner, |space, store_key| disk.latest(space, store_key).cloned())
 }
 
-/// The tokens of the objects that a turn writes, from its effects.
+/// The tokens of the objects written by `effects`.
 pub(crate) fn tokens_written(effects: &[Effect]) -> impl Iterator<Item = Token> {
-    written(effects).filter_map(|op| match op {
+    write_ops(effects).filter_map(|op| match op {
         WriteOp::Put { keyspace: Keyspace::Objects, key, .. } => {
             StoreKey::from_bytes(key.clone()).token()
         }
@@ -192,8 +197,8 @@ pub(crate) fn tokens_written(effects: &[Effect]) -> impl Iterator<Item = Token> 
     })
 }
 
-/// The changes that a turn writes, from its effects.
-pub(crate) fn written(effects: &[Effect]) -> impl Iterator<Item = &WriteOp> {
+/// The store operations in `effects`.
+pub(crate) fn write_ops(effects: &[Effect]) -> impl Iterator<Item = &WriteOp> {
     let batches = effects.iter().filter_map(|effect| match effect {
         Effect::Write { batch, .. } => Some(batch.ops()),
         _ => None,
@@ -201,17 +206,17 @@ pub(crate) fn written(effects: &[Effect]) -> impl Iterator<Item = &WriteOp> {
     batches.flatten()
 }
 
-/// The messages that a turn sends, from its effects.
-pub(crate) fn sent(effects: &[Effect]) -> impl Iterator<Item = &ShardMessage> {
+/// The messages sent by `effects`.
+pub(crate) fn sent_messages(effects: &[Effect]) -> impl Iterator<Item = &ShardMessage> {
     effects.iter().filter_map(|effect| match effect {
         Effect::Send { message, .. } => Some(message),
         _ => None,
     })
 }
 
-/// The hints that a turn writes, from its effects.
+/// The hints written by `effects`.
 pub(crate) fn hints_written(effects: &[Effect]) -> impl Iterator<Item = Hint> {
-    written(effects).filter_map(|op| match op {
+    write_ops(effects).filter_map(|op| match op {
         WriteOp::Put { keyspace: Keyspace::Hints, key, value } => {
             Hint::decode(&HintKey::from_bytes(key.clone()), value).ok()
         }

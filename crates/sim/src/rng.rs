@@ -1,4 +1,4 @@
-//! Draws from a seeded generator: chances, ranges, waiting times and heavy tails.
+//! A seeded random generator with uniform, exponential and heavy-tailed distributions.
 
 use std::time::Duration;
 
@@ -22,15 +22,15 @@ impl Chance {
 
 /// A random generator with the methods that a simulation needs.
 #[derive(Clone, Debug)]
-pub struct Draw(Random);
+pub struct Rng(Random);
 
-impl Draw {
+impl Rng {
     /// The generator of a run. All others of the run are named children of this one.
-    pub fn of_seed(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         Self(Random::from_seed(blake3::derive_key("stator-sim run", &seed.to_le_bytes())))
     }
 
-    /// The child called `name`: the same for the same seed and name, whatever was drawn before.
+    /// Derives a child generator, which depends only on the seed and `name`, not on earlier draws.
     pub fn child(&self, name: &str) -> Self {
         Self(self.0.child(name))
     }
@@ -54,9 +54,9 @@ impl Draw {
         low + self.below(high - low + 1)
     }
 
-    /// A number from -`most` to `most`.
-    pub fn either_way(&mut self, most: u32) -> i64 {
-        i64::from(most) - self.below(2 * u64::from(most) + 1).cast_signed()
+    /// A number from -`max` to `max`, inclusive.
+    pub fn plus_minus(&mut self, max: u32) -> i64 {
+        i64::from(max) - self.below(2 * u64::from(max) + 1).cast_signed()
     }
 
     /// An index into a list of length `len`.
@@ -69,8 +69,8 @@ impl Draw {
         &choices[self.index(choices.len())]
     }
 
-    /// Whether an event with this chance happens.
-    pub fn happens(&mut self, chance: Chance) -> bool {
+    /// Returns `true` with probability `chance`.
+    pub fn roll(&mut self, chance: Chance) -> bool {
         self.below(1_000_000) < u64::from(chance.0)
     }
 
@@ -79,15 +79,15 @@ impl Draw {
         Duration::from_micros(self.between(low.as_micros() as u64, high.as_micros() as u64))
     }
 
-    /// A waiting time with this mean (exponential), at most ten times the mean.
-    pub fn wait(&mut self, mean: Duration) -> Duration {
+    /// Samples an exponential distribution, capped at ten times the mean.
+    pub fn exponential(&mut self, mean: Duration) -> Duration {
         mean.mul_f64((-self.fraction().ln()).min(10.0))
     }
 
-    /// A duration with a heavy tail (Pareto, shape 1.1) from `least` up to `most`.
-    pub fn heavy(&mut self, least: Duration, most: Duration) -> Duration {
+    /// Samples a heavy-tailed duration (Pareto, shape 1.1) between `min` and `max`.
+    pub fn pareto(&mut self, min: Duration, max: Duration) -> Duration {
         let factor = self.fraction().powf(-1.0 / 1.1);
-        Duration::from_secs_f64((least.as_secs_f64() * factor).min(most.as_secs_f64()))
+        Duration::from_secs_f64((min.as_secs_f64() * factor).min(max.as_secs_f64()))
     }
 
     /// A number in (0, 1].

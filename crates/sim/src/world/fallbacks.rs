@@ -1,30 +1,31 @@
-//! Checks the fallbacks that a put hedges to (rule 8, quorums), for the checker `bounds`: while a primary is well, no
-//! fallback that shares a zone with another primary stands in for it.
+//! Checks the fallbacks that a put hedges to (rule 8, quorums), for the checker `bounds`. The fallback for a
+//! healthy primary must not share a zone with another primary.
 
 use stator_core::protocol::effect::{Effect, Input, Timer};
 use stator_core::protocol::message::{Purpose, ShardMessage};
 
 use super::World;
-use super::refusals::NOTICED;
+use super::refusals::FAULT_GRACE;
 use crate::event::Process;
 use crate::faults::FaultKind;
 
 impl World {
-    pub(super) fn judge_stand_ins(
+    pub(super) fn check_fallbacks(
         &mut self,
-        at: Process,
+        process: Process,
         shard: u8,
         input: &Input,
         effects: &[Effect],
     ) {
-        let is_calm = !self.has_lossy_links() && !self.faults.is_on(FaultKind::FalseSuspicion);
+        let is_fault_free =
+            !self.has_lossy_links() && !self.faults.is_enabled(FaultKind::FalseSuspicion);
         if !matches!(input, Input::Timer(Timer::Hedge(_)))
-            || !is_calm
-            || !self.is_reliable(at.node, NOTICED)
+            || !is_fault_free
+            || !self.is_stable(process.node, FAULT_GRACE)
         {
             return;
         }
-        let Some(view) = self.view_of_shard(at, shard) else { return };
+        let Some(view) = self.view_of_shard(process, shard) else { return };
         let Some(ring) = view.ring.as_deref() else { return };
         let is_wrong = |effect: &Effect| {
             let Effect::Send {
@@ -38,22 +39,22 @@ impl World {
             let primaries = ring.primaries(partition, view.bucket(key.bucket()).fixed.n);
             let zone = ring.zone_of(*to);
             view.transition.as_ref().is_none_or(|change| change.level(partition).is_none())
-                && self.is_well(at.node, self.layout.place_of(*owner))
+                && self.is_peer_healthy(process.node, self.layout.index_of(*owner))
                 && zone != ring.zone_of(*owner)
                 && primaries.iter().any(|&primary| ring.zone_of(primary) == zone)
         };
         if effects.iter().any(is_wrong) {
-            self.amiss(
-                at.node,
+            self.report_violation(
+                process.node,
                 "let a fallback in another primary's zone stand in for a healthy owner",
             );
         }
     }
 
-    /// Whether a peer has long been answering this node, and storing its writes.
-    fn is_well(&self, node: usize, peer: usize) -> bool {
-        self.can_rely(node, peer, NOTICED)
-            && !self.faults.is_on(FaultKind::DiskFull)
-            && !self.faults.is_on(FaultKind::SlowDisk)
+    /// Whether a peer has long been responsive to this node and able to store its writes.
+    fn is_peer_healthy(&self, node: usize, peer: usize) -> bool {
+        self.has_stable_link(node, peer, FAULT_GRACE)
+            && !self.faults.is_enabled(FaultKind::DiskFull)
+            && !self.faults.is_enabled(FaultKind::SlowDisk)
     }
 }
