@@ -20,7 +20,7 @@ use stator_client::{
 const USERS: usize = 8;
 const PAGES: usize = 25;
 
-type Failed = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// A user's session state: the last page viewed.
 fn page(number: usize) -> NewObject {
@@ -34,7 +34,7 @@ fn page(number: usize) -> NewObject {
 }
 
 /// Simulates one user's visit, and returns the number of stale reads.
-async fn visit(mut session: Session, user: String) -> Result<usize, Failed> {
+async fn visit(mut session: Session, user: String) -> Result<usize, BoxError> {
     let name = ObjectName { bucket: b"sessions", key: user.as_bytes() };
     let options = RequestOptions::default();
     let mut stale = 0;
@@ -54,7 +54,7 @@ async fn visit(mut session: Session, user: String) -> Result<usize, Failed> {
 }
 
 /// Runs all users concurrently, and returns the total number of stale reads.
-pub(crate) async fn browse(options: RingOptions) -> Result<usize, Failed> {
+pub(crate) async fn browse(options: RingOptions) -> Result<usize, BoxError> {
     let client = RingClient::new(options);
     let visits = (0..USERS).map(|user| {
         let user = format!("user-{}-{user}", std::process::id());

@@ -1,8 +1,8 @@
-//! `stator bench`: turns the flags into a plan for [`stator_bench`], and reports what it has measured.
+//! `stator bench`: builds a plan for [`stator_bench`] from the flags, and reports the results.
 
-mod asked;
 mod progress;
 mod report;
+mod setup;
 
 use std::path::Path;
 
@@ -13,37 +13,37 @@ use crate::cli::BenchArgs;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
-pub(crate) use report::{latencies, time};
+pub(crate) use report::{format_micros, latencies_json};
 
 pub(crate) async fn run(args: BenchArgs) -> CommandResult {
-    let (plan, servers) = asked::plan(&args)?;
-    let told = asked::document(&args, &plan);
+    let (plan, servers) = setup::plan(&args)?;
+    let parameters = setup::parameters_json(&args, &plan);
     if let Some(path) = &args.plot {
-        // Find out that the file can't be written before the load, not after it.
+        // Fail before running the load if the file isn't writable.
         write_figure(path, "")?;
     }
-    let progress = Progress::shown();
-    let measured = measure(plan, &servers, move |reached| progress.show(reached)).await?;
-    if measured.tally.operations() == 0 {
-        return Err(all_failed_error(&measured.tally));
+    let progress = Progress::new();
+    let measurement = measure(plan, &servers, move |update| progress.update(update)).await?;
+    if measurement.tally.operations() == 0 {
+        return Err(all_failed_error(&measurement.tally));
     }
     if let Some(path) = &args.plot {
-        draw(path, &args, &measured)?;
+        write_plot(path, &args, &measurement)?;
     }
     if args.json {
-        output::json(&report::document(&measured, told, &args))?;
+        output::json(&report::to_json(&measurement, parameters, &args))?;
     } else {
-        report::print(&measured)?;
+        report::print(&measurement)?;
     }
     Ok(Exit::Success)
 }
 
-fn draw(path: &Path, args: &BenchArgs, measured: &Measurement) -> Result<(), Failure> {
+fn write_plot(path: &Path, args: &BenchArgs, measurement: &Measurement) -> Result<(), Failure> {
     let figure = plot::Figure {
-        title: &asked::title(args),
-        tally: &measured.tally,
+        title: &setup::title(args),
+        tally: &measurement.tally,
         slot_seconds: args.slot.as_secs_f64(),
-        seconds: measured.elapsed.as_secs_f64(),
+        seconds: measurement.elapsed.as_secs_f64(),
     };
     write_figure(path, &plot::svg(&figure))
 }

@@ -209,23 +209,23 @@ pub(crate) enum Command {
 }
 
 /// What was typed. If it is wrong, this explains why and ends the process.
-pub(crate) fn parse(given: impl Iterator<Item = OsString>) -> Cli {
-    let arguments = dashes::arguments(given.collect());
+pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Cli {
+    let arguments = dashes::normalize(args.collect());
     Cli::try_parse_from(&arguments)
         .unwrap_or_else(|error| advice::with_advice(error, &arguments).exit())
 }
 
 /// The command that these arguments name, and how many of them do so.
-fn named(arguments: &[OsString]) -> (clap::Command, usize) {
+fn find_subcommand(arguments: &[OsString]) -> (clap::Command, usize) {
     let mut command = Cli::command();
     command.build();
-    let mut words = 1;
-    while let Some(inner) =
-        arguments.get(words).and_then(|word| command.find_subcommand(word)).cloned()
+    let mut depth = 1;
+    while let Some(subcommand) =
+        arguments.get(depth).and_then(|word| command.find_subcommand(word)).cloned()
     {
-        (command, words) = (inner, words + 1);
+        (command, depth) = (subcommand, depth + 1);
     }
-    (command, words.min(arguments.len()))
+    (command, depth.min(arguments.len()))
 }
 
 /// Whom to talk to, and how to print.
@@ -265,7 +265,7 @@ pub(crate) struct Certificates {
 }
 
 /// Parses a length of time, such as 500ms, 1.5s or 7days; a number alone is seconds.
-pub(crate) fn time(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     human::duration(text, Duration::from_secs)
         .ok_or_else(|| "write a number and its unit, such as 500ms, 30s or 2h".to_owned())
 }

@@ -34,13 +34,13 @@ use crate::failure::{CommandResult, Failure};
 use crate::{bench, demo, output, panics, private_files};
 
 pub(crate) fn run(cli: Cli) -> CommandResult {
-    // `serve` reports them in the node's log.
+    // `serve` reports misspelt variables in the node's log instead.
     if !matches!(cli.command, Command::Serve(_)) {
-        for (name, meant) in misspelt_variables() {
-            anstream::eprintln!("warning: unknown variable {name} (did you mean {meant}?)");
+        for (name, suggestion) in misspelt_variables() {
+            anstream::eprintln!("warning: unknown variable {name} (did you mean {suggestion}?)");
         }
     }
-    // An export to stdout has a writer of its own.
+    // These commands print only a report. An export to stdout uses a separate writer for its data.
     if matches!(
         cli.command,
         Command::Import(_)
@@ -53,36 +53,36 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
             | Command::Verify(_)
             | Command::Cluster(ClusterCommand::SafeToStop { .. })
     ) {
-        output::is_only_a_report();
+        output::ignore_broken_pipe();
     }
     if let Some(target) = private_target(&cli.command) {
-        private_files::create_in(&target);
+        private_files::restrict_umask(&target);
     }
     #[cfg(target_os = "linux")]
     if matches!(cli.command, Command::Backup(_)) {
-        // Clearing a huge page keeps a processor from a node on this machine, on a virtual one for milliseconds.
+        // Zeroing a huge page takes a CPU away from any node on this machine, for milliseconds in a VM.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
-    let mut runtime = match cli.command {
-        // One thread saves a backup two hand-overs for each page.
+    let mut builder = match cli.command {
+        // A single-threaded runtime avoids two cross-thread handoffs per page of a backup.
         Command::Backup(_) => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
-    let runtime = runtime
+    let runtime = builder
         .enable_all()
         .build()
         .map_err(|error| Failure::new(format!("can't start threads: {error}")))?;
-    let ended = match cli.command {
-        // A node outlives the panic of a connection, and its status says how it stopped.
+    let result = match cli.command {
+        // A node survives a panic in a connection task, so its exit status reflects only how it stopped.
         command @ Command::Serve(_) => runtime.block_on(execute(command)),
         command => panics::fail_on_panic(|| runtime.block_on(execute(command))),
     };
-    // A write to a disk that hangs must not keep the process.
+    // Don't let a write to a hung disk block the exit.
     runtime.shutdown_background();
-    ended
+    result
 }
 
-/// Where a command writes objects. `serve` learns that from its settings.
+/// The path under which a command writes object data. `serve` takes it from its settings instead.
 fn private_target(command: &Command) -> Option<PathBuf> {
     match command {
         Command::Backup(args) => match &args.command {

@@ -1,4 +1,4 @@
-//! Creates clients for the nodes that a command names.
+//! Creates clients from a command's connection flags.
 
 mod probe;
 
@@ -14,16 +14,16 @@ use stator_client::{
 
 pub(crate) use self::probe::choose;
 use crate::cli::{Certificates, Connection, Endpoints};
-use crate::config::{admin_token_of_environment, client_key_of_environment};
+use crate::config::{admin_token_from_env, client_key_from_env};
 use crate::failure::Failure;
 use crate::key_format::format_key;
 use crate::prompt;
 
-/// Whoever has the cluster's secret.
+/// The reserved user that authenticates with the cluster secret.
 const OPERATOR: &str = "operator";
 
-/// Such a space is hard to see. On Windows, `echo secret > file` writes one.
-pub(crate) fn warn_of_outer_spaces(password: &str) {
+/// Warns about leading or trailing spaces, which are easy to miss. On Windows, `echo secret > file` adds one.
+pub(crate) fn warn_if_padded(password: &str) {
     static WARNED: Once = Once::new();
     if password.trim() != password {
         WARNED.call_once(|| {
@@ -32,8 +32,9 @@ pub(crate) fn warn_of_outer_spaces(password: &str) {
     }
 }
 
-/// Otherwise whoever tries a new token in an administrator's shell would test the administrator's permissions.
-fn warn_of_ignored_token(user: &str) {
+/// Warns that `--user` overrides a token. Otherwise, testing a new token in an administrator's shell would
+/// silently use the administrator's permissions.
+fn warn_if_token_ignored(user: &str) {
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     if let Some(name) = ["STATOR_TOKEN", "STATOR_TOKEN_FILE"].into_iter().find(is_set) {
         eprintln!("warning: {name} is ignored, since --user or STATOR_USER names {user}");
@@ -51,39 +52,40 @@ impl Connection {
         Ok(client.with_failover(self.endpoints().await?))
     }
 
-    /// At least one endpoint, and one for each node behind a shared name.
+    /// The resolved endpoints, never empty. A DNS name shared by several nodes yields one endpoint per node.
     pub(crate) async fn endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
-        let resolve = async || Ok(probe::resolve(self.named_endpoints()?).await);
+        let resolve = async || Ok(probe::resolve(self.configured_endpoints()?).await);
         self.resolved.get_or_try_init(resolve).await.cloned()
     }
 
-    /// Without a user, the environment's secret or client key proves who the client is if a node asks.
-    fn named_endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
-        let named = self.endpoint.iter().flat_map(|Endpoints(list)| list);
-        let named = named.map(|endpoint| self.certificates.on(endpoint.clone()));
-        let named: Vec<Endpoint> = named.collect::<Result<_, _>>()?;
+    /// The endpoints from the flags, with TLS and credentials. Without a user, the secret or client key from
+    /// the environment is used if a node requires authentication.
+    fn configured_endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
+        let endpoints = self.endpoint.iter().flat_map(|Endpoints(list)| list);
+        let endpoints = endpoints.map(|endpoint| self.certificates.apply(endpoint.clone()));
+        let endpoints: Vec<Endpoint> = endpoints.collect::<Result<_, _>>()?;
         let credentials = self.credentials()?;
         if let Some(Credentials::Password { password, .. }) = &credentials {
-            warn_of_outer_spaces(password);
+            warn_if_padded(password);
         }
-        // Neither is needed where no node asks for it.
-        let token = admin_token_of_environment().ok().flatten();
-        let token = token.or_else(|| Some(client_key_of_environment().ok()??.token()));
-        let signed_in = |endpoint: Endpoint| match (&credentials, &token) {
+        // Ignore errors here, since the nodes may not require authentication at all.
+        let token = admin_token_from_env().ok().flatten();
+        let token = token.or_else(|| Some(client_key_from_env().ok()??.token()));
+        let with_auth = |endpoint: Endpoint| match (&credentials, &token) {
             (Some(credentials), _) => endpoint.signed_in(credentials.clone()),
             (None, Some(token)) => endpoint.or_token(token.clone()),
             (None, None) => endpoint,
         };
-        Ok(named.into_iter().map(signed_in).collect())
+        Ok(endpoints.into_iter().map(with_auth).collect())
     }
 
     fn credentials(&self) -> Result<Option<Credentials>, Failure> {
         let Some(user) = &self.user else {
             return Credentials::from_environment().map_err(Failure::usage);
         };
-        warn_of_ignored_token(user);
+        warn_if_token_ignored(user);
         if user == OPERATOR {
-            let token = admin_token_of_environment()?.ok_or_else(|| {
+            let token = admin_token_from_env()?.ok_or_else(|| {
                 Failure::usage("the operator signs in with the cluster's secret, which is not set")
                     .with_advice("set STATOR_SECRET_FILE to the name of the file that has it")
             })?;
@@ -97,14 +99,14 @@ impl Connection {
                 "set STATOR_PASSWORD, or STATOR_PASSWORD_FILE to the name of a file",
             ));
         }
-        let password = prompt::hidden(&format!("Password of {user}: "))
+        let password = prompt::read_hidden(&format!("Password of {user}: "))
             .map_err(|error| Failure::new(format!("can't read the password: {error}")))?;
         Ok(Some(Credentials::Password { user: user.clone(), password }))
     }
 
     /// A client for the cluster: native if the environment has the client key, otherwise over HTTP.
     pub(crate) async fn ring_client(&self) -> Result<RingClient, Failure> {
-        let key = client_key_of_environment()?;
+        let key = client_key_from_env()?;
         let endpoints = self.endpoints().await?;
         let first = choose(&endpoints).await?.endpoint().clone();
         let others = endpoints.into_iter().filter(|endpoint| *endpoint != first);
@@ -112,8 +114,8 @@ impl Connection {
         Ok(RingClient::new(options.with_key(key)))
     }
 
-    /// A strong bucket.
-    pub(crate) async fn strong(
+    /// A client for the strong bucket `name`.
+    pub(crate) async fn strong_bucket(
         &self,
         name: Bytes,
         timeout: Option<Duration>,
@@ -131,22 +133,23 @@ impl Connection {
         })
     }
 
-    /// A client with administration rights.
-    pub(crate) async fn administrator(&self) -> Result<Client, Failure> {
+    /// A client for administrative requests.
+    pub(crate) async fn admin_client(&self) -> Result<Client, Failure> {
         as_administrator(self.client().await?)
     }
 }
 
-/// Adds administration rights. These extend beyond loopback if the environment has the cluster's secret.
+/// Adds the admin token if the environment has the cluster secret. Without it, administration works only over
+/// loopback.
 pub(crate) fn as_administrator(client: Client) -> Result<Client, Failure> {
-    Ok(match admin_token_of_environment()? {
+    Ok(match admin_token_from_env()? {
         Some(token) => client.with_admin_token(token),
         None => client,
     })
 }
 
 impl Certificates {
-    /// What these files say about TLS; none if there are none.
+    /// Loads the TLS configuration, or returns `None` if no certificate was given.
     pub(crate) fn read(&self) -> Result<Option<Tls>, Failure> {
         if self.cacert.is_none() && self.cert.is_none() {
             return Ok(None);
@@ -156,8 +159,8 @@ impl Certificates {
         Tls::of_files(cacert, cert, key).map(Some).map_err(Failure::usage)
     }
 
-    /// The endpoint, with these certificates if it uses any.
-    pub(crate) fn on(&self, endpoint: Endpoint) -> Result<Endpoint, Failure> {
+    /// Applies these certificates to an endpoint, if it uses TLS.
+    pub(crate) fn apply(&self, endpoint: Endpoint) -> Result<Endpoint, Failure> {
         if !endpoint.is_encrypted() {
             return Ok(endpoint);
         }

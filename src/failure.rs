@@ -14,8 +14,8 @@ pub(crate) fn report(failure: &Failure) -> ExitCode {
     let red = Style::new().bold().fg_color(Some(AnsiColor::Red.into()));
     let green = Style::new().bold().fg_color(Some(AnsiColor::Green.into()));
     anstream::eprintln!("{red}error{red:#}: {}", failure.cause());
-    if let Some(next) = failure.advice() {
-        anstream::eprintln!("{green}try{green:#}: {next}");
+    if let Some(advice) = failure.advice() {
+        anstream::eprintln!("{green}try{green:#}: {advice}");
     }
     failure.exit().into()
 }

@@ -24,8 +24,8 @@ pub(crate) enum KeyFormat {
 }
 
 impl KeyFormat {
-    /// The bytes that an argument stands for.
-    pub(crate) fn read(self, argument: &OsStr) -> Result<Bytes, Failure> {
+    /// Decodes a key argument.
+    pub(crate) fn decode(self, argument: &OsStr) -> Result<Bytes, Failure> {
         match self {
             Self::Raw => Ok(Bytes::copy_from_slice(argument.as_bytes())),
             Self::Percent => from_percent(argument),

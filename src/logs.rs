@@ -1,4 +1,4 @@
-//! Logs on stderr: text for people, or JSON for machines.
+//! Logging to stderr, as text or JSON.
 
 use std::io::{IsTerminal, stderr};
 
@@ -10,28 +10,28 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 use crate::config::LogFormat;
 use crate::failure::Failure;
 
-/// The filter of the running log.
+/// A handle for changing the log filter at runtime.
 pub(crate) struct LogFilter(reload::Handle<EnvFilter, Registry>);
 
 impl LogFilter {
     pub(crate) fn set(&self, filter: &str) -> Result<(), Failure> {
-        let reloaded = self.0.reload(parsed(filter)?);
-        reloaded.map_err(|error| Failure::new(format!("can't change the log level: {error}")))
+        let result = self.0.reload(parse_filter(filter)?);
+        result.map_err(|error| Failure::new(format!("can't change the log level: {error}")))
     }
 }
 
 /// Starts logging for the whole process, with this filter.
 pub(crate) fn start(filter: &str, format: LogFormat) -> Result<LogFilter, Failure> {
-    let (filter, handle) = reload::Layer::new(parsed(filter)?);
+    let (filter, handle) = reload::Layer::new(parse_filter(filter)?);
     let registry = tracing_subscriber::registry().with(filter);
     let layer = tracing_subscriber::fmt::layer().with_writer(stderr);
-    let started = match format {
+    let result = match format {
         LogFormat::Text => {
             registry.with(layer.with_ansi(stderr().is_terminal()).with_target(false)).try_init()
         }
         LogFormat::Json => registry.with(layer.json()).try_init(),
     };
-    started.map_err(|error| Failure::new(format!("can't start logging: {error}")))?;
+    result.map_err(|error| Failure::new(format!("can't start logging: {error}")))?;
     Ok(LogFilter(handle))
 }
 
@@ -47,9 +47,9 @@ const ALIASES: [(&str, &str); 7] = [
     ("all", "trace"),
 ];
 
-fn parsed(filter: &str) -> Result<EnvFilter, Failure> {
-    let refused = |why: &str| {
-        Failure::usage(format!("log can't be {filter:?}: {why}"))
+fn parse_filter(filter: &str) -> Result<EnvFilter, Failure> {
+    let invalid = |reason: &str| {
+        Failure::usage(format!("log can't be {filter:?}: {reason}"))
             .with_advice("write a tracing filter, such as info or info,stator_node=debug")
     };
     let mut directives: Vec<&str> = filter.split(',').collect();
@@ -58,14 +58,14 @@ fn parsed(filter: &str) -> Result<EnvFilter, Failure> {
         if let Some((_, level)) = ALIASES.iter().find(|(alias, _)| *alias == word) {
             *directive = level;
         } else if !LEVELS.contains(&word.as_str()) {
-            // Any other word names a module, and would turn off the log of all others.
-            let meant = human::did_you_mean(&word, LEVELS);
-            if !meant.is_empty() {
-                return Err(refused(&format!("{word} is not a level{meant}")));
+            // A misspelt level would be parsed as a module name, and silence all other modules.
+            let suggestion = human::did_you_mean(&word, LEVELS);
+            if !suggestion.is_empty() {
+                return Err(invalid(&format!("{word} is not a level{suggestion}")));
             }
         }
     }
-    directives.join(",").parse().map_err(|error| refused(&format!("{error}")))
+    directives.join(",").parse().map_err(|error| invalid(&format!("{error}")))
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_level_does_not_turn_off_the_log() {
+    fn accepts_level_aliases_and_rejects_typos() {
         for (text, filter) in [
             ("info", "info"),
             ("WARN", "warn"),
@@ -82,11 +82,11 @@ mod tests {
             ("info,stator_node=debug", "stator_node=debug,info"),
             ("hyper", "hyper=trace"),
         ] {
-            let parsed = parsed(text).unwrap_or_else(|error| panic!("{text}: {error:?}"));
+            let parsed = parse_filter(text).unwrap_or_else(|error| panic!("{text}: {error:?}"));
             assert_eq!(parsed.to_string(), filter, "{text}");
         }
         for text in ["inf", "debugg", "warn,eror"] {
-            assert!(parsed(text).is_err(), "{text}");
+            assert!(parse_filter(text).is_err(), "{text}");
         }
     }
 }

@@ -20,7 +20,8 @@ mod verify;
 
 use std::process::ExitCode;
 
-/// Shards allocate what the store writer frees, which the C library's allocator does slowly.
+/// Memory allocated by shards is freed by the store writer, and libc's allocator is slow at cross-thread
+/// frees.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,29 +1,31 @@
-//! Raises the process's limit of open files. Each connection takes one, and so do the store's tables:
-//! the usual 1,024 would be used up long before the limit for connections.
+//! Raises the process's limit on open files. Each connection and each of the store's tables needs a
+//! descriptor, so the typical 1,024 would run out long before the connection limit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use stator_node::open_files;
 
-/// If there is room for fewer clients than this, the operator is warned.
-const FEW: u64 = 1000;
+/// A warning is logged if the limit allows fewer client connections than this.
+const MIN_CLIENT_CONNECTIONS: u64 = 1000;
 /// Limits to try if the hard limit is refused. The last is `OPEN_MAX` of macOS.
-const FALLBACKS: [u64; 3] = [65_536, 24_576, 10_240];
+const FALLBACK_LIMITS: [u64; 3] = [65_536, 24_576, 10_240];
 
 /// Raises the limit as far as the system allows.
-pub(crate) fn allow_as_many_as_may_be() {
+pub(crate) fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let set = |limit| setrlimit(Resource::Nofile, Rlimit { current: limit, maximum });
-    // macOS reports no hard limit, but refuses more than its kernel allows each process.
-    let mut lower =
-        FALLBACKS.into_iter().map(Some).filter(|limit| current.is_some() && *limit > current);
+    // macOS reports an unlimited hard limit, but rejects values above the kernel's per-process maximum.
+    let mut fallbacks =
+        FALLBACK_LIMITS.into_iter().map(Some).filter(|limit| current.is_some() && *limit > current);
     if let Err(error) = set(maximum)
-        && !lower.any(|limit| set(limit).is_ok())
+        && !fallbacks.any(|limit| set(limit).is_ok())
     {
         tracing::warn!("can't raise the limit of {current:?} open files: {error}");
     }
-    if let Some(room) = open_files::max_clients().filter(|&room| room < FEW) {
+    if let Some(capacity) =
+        open_files::max_clients().filter(|&capacity| capacity < MIN_CLIENT_CONNECTIONS)
+    {
         tracing::warn!(
-            "the limit on open files leaves room for only {room} client connections: raise the \
+            "the limit on open files leaves room for only {capacity} client connections: raise the \
              hard limit (`ulimit -Hn`, or LimitNOFILE in systemd)"
         );
     }

@@ -10,31 +10,31 @@ use crate::failure::Failure;
 
 pub(crate) use stator_tool::text::{ranges, size};
 
-static IS_ONLY_A_REPORT: AtomicBool = AtomicBool::new(false);
+static IGNORE_BROKEN_PIPE: AtomicBool = AtomicBool::new(false);
 
-/// Lets this command go on if nobody reads its output any more: its result is its exit status.
-pub(crate) fn is_only_a_report() {
-    IS_ONLY_A_REPORT.store(true, Ordering::Relaxed);
+/// Keeps the command running if stdout is closed. For commands whose result is their exit status.
+pub(crate) fn ignore_broken_pipe() {
+    IGNORE_BROKEN_PIPE.store(true, Ordering::Relaxed);
 }
 
-/// A table without lines, with these column headers.
-pub(crate) fn table(head: impl IntoIterator<Item = impl AsRef<str>>) -> Table {
+/// Creates a borderless table with the given column headers.
+pub(crate) fn table(headers: impl IntoIterator<Item = impl AsRef<str>>) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(head.into_iter().map(|word| word.as_ref().to_uppercase()));
+    table.set_header(headers.into_iter().map(|header| header.as_ref().to_uppercase()));
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
     table
 }
 
-/// Prints a table on stdout, without blanks at the ends of lines.
+/// Prints a table on stdout, without trailing whitespace.
 pub(crate) fn print_table(table: &Table) -> Result<(), Failure> {
     line(&table.trim_fmt())
 }
 
-/// Prints a line on stdout. (`println!` panics if the output is no longer read, for instance by `head`.)
+/// Prints a line on stdout. Unlike `println!`, this doesn't panic on a closed pipe, e.g. with `| head`.
 pub(crate) fn line(text: &str) -> Result<(), Failure> {
     bytes(format!("{text}\n").as_bytes())
 }
@@ -44,7 +44,7 @@ pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => {
-            if IS_ONLY_A_REPORT.load(Ordering::Relaxed) {
+            if IGNORE_BROKEN_PIPE.load(Ordering::Relaxed) {
                 Ok(())
             } else {
                 Err(Failure::broken_pipe())

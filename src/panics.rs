@@ -6,23 +6,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::failure::{CommandResult, Exit, Failure};
 
-/// Executes a command. It doesn't succeed if anything has panicked meanwhile.
+/// Runs a command, and turns its success into a failure if any thread panicked.
 pub(crate) fn fail_on_panic(command: impl FnOnce() -> CommandResult) -> CommandResult {
     let has_panicked = Arc::new(AtomicBool::new(false));
-    let (flag, print) = (Arc::clone(&has_panicked), panic::take_hook());
+    let (flag, default_hook) = (Arc::clone(&has_panicked), panic::take_hook());
     panic::set_hook(Box::new(move |panic| {
         flag.store(true, Ordering::SeqCst);
-        print(panic);
+        default_hook(panic);
     }));
-    let ended = command();
-    let exit = ended.as_ref().map_or_else(Failure::exit, |exit| *exit);
+    let result = command();
+    let exit = result.as_ref().map_or_else(Failure::exit, |exit| *exit);
     if exit == Exit::Success && has_panicked.load(Ordering::SeqCst) {
         return Err(Failure::new(
             "a part of the command has crashed, so its result may be incomplete",
         )
         .with_advice("this is a bug: please report it with the message above"));
     }
-    ended
+    result
 }
 
 #[cfg(test)]
@@ -30,11 +30,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_that_nobody_joins_fails_the_command() {
-        let ended = fail_on_panic(|| {
+    fn ignored_thread_panic_fails_command() {
+        let result = fail_on_panic(|| {
             let _ = std::thread::spawn(|| panic!("a worker has a bug")).join();
             Ok(Exit::Success)
         });
-        assert_eq!(ended.expect_err("no success").exit(), Exit::Failed);
+        assert_eq!(result.expect_err("no success").exit(), Exit::Failed);
     }
 }

@@ -1,6 +1,8 @@
-//! Keeps data directories, backups and exports from other accounts. They hold all objects, and the hashes of passwords.
+//! Protects data directories, backups and exports from other accounts, since they contain all objects and
+//! password hashes.
 //!
-//! The umask does this, so that it covers the files of every engine and library. It only ever gets stricter.
+//! This uses the umask, so that it covers files created by every engine and library. The umask is only ever
+//! tightened.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -12,11 +14,12 @@ use rustix::process::{getegid, umask};
 
 const GROUP: u32 = 0o070;
 const OTHERS: u32 = 0o007;
-const GROUP_ENTERS: u32 = 0o010;
+const GROUP_EXECUTE: u32 = 0o010;
 const SETGID: u32 = 0o2000;
 
-/// Makes every file private that this process creates from now on. `target` is where they go; it need not exist.
-pub(crate) fn create_in(target: &Path) {
+/// Makes all files that this process creates from now on private. `target` is their destination, which need
+/// not exist yet.
+pub(crate) fn restrict_umask(target: &Path) {
     let inherited = umask(Mode::RWXG | Mode::RWXO);
     // The type of raw modes differs between systems.
     let classes = [(GROUP, Mode::RWXG), (OTHERS, Mode::RWXO)];
@@ -25,19 +28,20 @@ pub(crate) fn create_in(target: &Path) {
     umask(denied.fold(inherited, |mask, (_, mode)| mask | mode));
 }
 
-/// The same for a node's data directory. Also closes the folders that an earlier release has left open there, but not
-/// the directory itself, which may hold more than the node's files.
-pub(crate) fn create_in_data_directory(data: &Path) -> io::Result<()> {
-    create_in(data);
+/// Like [`restrict_umask`], for a node's data directory. Also tightens the subdirectories that an earlier
+/// release left open, but not the directory itself, which may contain unrelated files.
+pub(crate) fn restrict_data_dir(data: &Path) -> io::Result<()> {
+    restrict_umask(data);
     if !data.join("identity").is_dir() {
         return Ok(());
     }
     let denied = denied_bits(data);
     for entry in fs::read_dir(data)? {
         let path = entry?.path();
-        // Stores that were set aside are `store.…`.
-        let is_ours = path.file_prefix().is_some_and(|name| name == "identity" || name == "store");
-        if is_ours && path.is_dir() {
+        // Quarantined stores are named `store.…`.
+        let is_node_dir =
+            path.file_prefix().is_some_and(|name| name == "identity" || name == "store");
+        if is_node_dir && path.is_dir() {
             let mode = path.metadata()?.mode();
             if mode & denied != 0 {
                 fs::set_permissions(&path, Permissions::from_mode(mode & !denied))?;
@@ -47,23 +51,25 @@ pub(crate) fn create_in_data_directory(data: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The permissions that files in `target` must not have. A group keeps its access if the folder was prepared for it.
+/// The permission bits that files in `target` must not have. A group keeps its access if the directory was
+/// set up for sharing with it.
 fn denied_bits(target: &Path) -> u32 {
     let target = std::path::absolute(target).unwrap_or_default();
     let nearest = target.ancestors().find(|path| path.is_dir());
     let Some(nearest) = nearest.and_then(|path| path.canonicalize().ok()) else {
         return GROUP | OTHERS;
     };
-    let folders: Vec<_> = nearest.ancestors().map_while(|path| path.metadata().ok()).collect();
-    let is_for_group = |mode: u32| mode & (GROUP_ENTERS | OTHERS) == GROUP_ENTERS;
-    let passes_group_on = |mode: u32| mode & (GROUP_ENTERS | SETGID) == GROUP_ENTERS | SETGID;
+    let dirs: Vec<_> = nearest.ancestors().map_while(|path| path.metadata().ok()).collect();
+    let is_group_only = |mode: u32| mode & (GROUP_EXECUTE | OTHERS) == GROUP_EXECUTE;
+    let is_setgid = |mode: u32| mode & (GROUP_EXECUTE | SETGID) == GROUP_EXECUTE | SETGID;
     let is_for_other_group =
-        |folder: &fs::Metadata| is_for_group(folder.mode()) && folder.gid() != getegid().as_raw();
-    match folders.first().map(MetadataExt::mode) {
-        Some(mode) if passes_group_on(mode) => OTHERS,
-        // New files don't get that group, so its members read them as others. The folder keeps everybody else out.
-        _ if folders.iter().any(is_for_other_group) => 0,
-        Some(mode) if is_for_group(mode) => OTHERS,
+        |dir: &fs::Metadata| is_group_only(dir.mode()) && dir.gid() != getegid().as_raw();
+    match dirs.first().map(MetadataExt::mode) {
+        Some(mode) if is_setgid(mode) => OTHERS,
+        // New files don't inherit that group, so its members need the bits for others. The directory itself
+        // keeps everyone else out.
+        _ if dirs.iter().any(is_for_other_group) => 0,
+        Some(mode) if is_group_only(mode) => OTHERS,
         _ => GROUP | OTHERS,
     }
 }

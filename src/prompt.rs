@@ -1,22 +1,22 @@
-//! Asks for passwords and passphrases without showing them.
+//! Prompts for passwords and passphrases without echo.
 
 use std::io::{self, stdin};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-/// Reads a line from the terminal without showing it. What is typed before the prompt appears counts, so that scripts can
-/// answer at once.
-pub(crate) fn hidden(prompt: &str) -> io::Result<String> {
+/// Reads a line from the terminal without echo. Input typed before the prompt appears is kept, so scripts
+/// needn't wait for it.
+pub(crate) fn read_hidden(prompt: &str) -> io::Result<String> {
     let terminal = stdin();
-    let shown = tcgetattr(&terminal)?;
-    let mut quiet = shown.clone();
-    quiet.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(&terminal, OptionalActions::Now, &quiet)?;
+    let original = tcgetattr(&terminal)?;
+    let mut no_echo = original.clone();
+    no_echo.local_modes.remove(LocalModes::ECHO);
+    tcsetattr(&terminal, OptionalActions::Now, &no_echo)?;
     anstream::eprint!("{prompt}");
     let mut line = String::new();
-    let read = terminal.read_line(&mut line);
-    tcsetattr(&terminal, OptionalActions::Now, &shown)?;
+    let result = terminal.read_line(&mut line);
+    tcsetattr(&terminal, OptionalActions::Now, &original)?;
     anstream::eprintln!();
-    read?;
+    result?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }

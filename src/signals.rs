@@ -1,4 +1,5 @@
-//! SIGTERM, SIGINT and SIGHUP: the first drains, the second stops at once.
+//! Handles SIGTERM, SIGINT and SIGHUP. The first signal starts a graceful shutdown; a second exits
+//! immediately.
 
 use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
@@ -9,11 +10,11 @@ use tokio::sync::oneshot;
 
 use crate::failure::{Exit, Failure};
 
-/// These signals, received from the moment this is created.
+/// Listens for stop signals from the moment it is created.
 pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// The terminal is gone. None if the process ignores that, as under `nohup`.
+    /// Sent when the terminal closes. `None` if the process ignores SIGHUP, as under `nohup`.
     hangup: Option<Signal>,
 }
 
@@ -22,7 +23,7 @@ impl StopSignals {
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
-            hangup: hears_hangup().then(|| listen(SignalKind::hangup())).transpose()?,
+            hangup: receives_sighup().then(|| listen(SignalKind::hangup())).transpose()?,
         })
     }
 
@@ -46,15 +47,15 @@ impl StopSignals {
         }
     }
 
-    /// Passes on the first signal. The second ends the process, whatever it is waiting for.
+    /// Returns a receiver for the first signal. A second signal exits the process immediately.
     pub(crate) fn first(mut self) -> oneshot::Receiver<&'static str> {
-        let (heard, first) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
-            let _ = heard.send(self.next().await);
+            let _ = sender.send(self.next().await);
             self.next().await;
             std::process::exit(Exit::Failed.status().into());
         });
-        first
+        receiver
     }
 }
 
@@ -62,8 +63,8 @@ pub(crate) fn listen(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::new(format!("can't listen for signals: {error}")))
 }
 
-/// The number of one of these signals.
-pub(crate) fn number_of(name: &str) -> u8 {
+/// The number of the stop signal called `name`.
+pub(crate) fn signal_number(name: &str) -> u8 {
     match name {
         "SIGHUP" => 1,
         "SIGINT" => 2,
@@ -71,16 +72,17 @@ pub(crate) fn number_of(name: &str) -> u8 {
     }
 }
 
-/// Whether SIGHUP is not ignored, as far as the system tells.
-fn hears_hangup() -> bool {
+/// Whether SIGHUP is delivered to this process, rather than ignored.
+fn receives_sighup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.map_or_else(ends_a_child, |mask| mask & 1 == 0)
+    ignored.map_or_else(sighup_kills_child, |mask| mask & 1 == 0)
 }
 
-/// The same without `/proc`: a child inherits that a signal is ignored, and then survives it.
-fn ends_a_child() -> bool {
+/// A fallback for systems without `/proc`: a child inherits ignored signals, so it survives SIGHUP only if we
+/// ignore it.
+fn sighup_kills_child() -> bool {
     let status = Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status();
     status.is_ok_and(|status| status.signal().is_some())
 }
@@ -90,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_shows_whether_sighup_is_ignored() {
-        assert_eq!(ends_a_child(), hears_hangup());
+    fn child_probe_agrees_with_proc() {
+        assert_eq!(sighup_kills_child(), receives_sighup());
     }
 }

@@ -23,7 +23,7 @@ mod off {
     use crate::config::Settings;
     use crate::failure::Failure;
 
-    /// Can't exist in this build.
+    /// Uninhabited, since this build can't export traces.
     pub(crate) enum Exporter {}
 
     impl Exporter {

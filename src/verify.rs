@@ -1,18 +1,17 @@
 //! Checks whether a cluster has converged: whether all replicas have everything that was written before
 //! the check began. That can be determined while clients continue to write.
 //!
-//! The paper, 4.6 and 4.7. States only grow: once all replicas of a partition were seen with the same
-//! Merkle root, each of them has everything that any of them had when the check began, and later writes
-//! take nothing of that away. So it is enough to see the replicas of each partition agree once, at any
-//! time. If a partition is written to so often that its roots never match, it passes once its owners
-//! report that they have compared it since.
+//! Sections 4.6 and 4.7 of the paper. States only grow: once all replicas of a partition have been seen with
+//! the same Merkle root, each has everything that any of them had when the check started, and later writes
+//! can't undo that. So it suffices to see each partition's replicas agree once. A partition that is written
+//! so often that its roots never match passes once its owners report an exchange since the check started.
 //!
-//! Data that exists only as a hint is on no replica. Nodes are asked one after the other, so a hint may
-//! be delivered between two answers and be seen at neither node. So observations count only after every
-//! node was once seen without hints.
+//! Data that exists only as a hint is on no replica. Nodes aren't queried at the same instant, so a hint
+//! delivered between two responses may be seen on neither node. Observations therefore count only after every
+//! node has been seen without hints.
 
 mod reason;
-mod stopping;
+mod safe_to_stop;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,13 +21,13 @@ use stator_tool::survey::{Survey, SurveyEntry, query_status};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use reason::Reason;
-pub(crate) use stopping::until_safe_to_stop;
+pub(crate) use safe_to_stop::until_safe_to_stop;
 
-/// The pause between two looks at the cluster.
-const AGAIN: Duration = Duration::from_millis(200);
+/// The delay between polls of the cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What nodes report about each partition, by node.
-type Told<'a> = BTreeMap<u32, Vec<(&'a str, &'a PartitionDocument)>>;
+/// For each partition, the name and report of every node with a replica.
+type PartitionReports<'a> = BTreeMap<u32, Vec<(&'a str, &'a PartitionDocument)>>;
 
 pub(crate) struct Verdict {
     /// What prevents convergence; empty once the cluster has converged.
@@ -37,153 +36,162 @@ pub(crate) struct Verdict {
     /// The newest ring that any node knows.
     pub(crate) ring_version: u64,
     pub(crate) partitions: u64,
-    pub(crate) waited: Duration,
+    pub(crate) elapsed: Duration,
 }
 
 impl Verdict {
-    pub(crate) fn converged(&self) -> bool {
+    pub(crate) fn is_converged(&self) -> bool {
         self.reasons.is_empty()
     }
 }
 
-/// Looks at the cluster repeatedly until it has converged or the time is up. Returns an error only if
-/// the node that lists the members does not answer at all.
-pub(crate) async fn until_converged(
-    first: &Client,
-    within: Duration,
+/// Polls the cluster until it converges or `timeout` expires. Fails only if the node that lists the members
+/// doesn't respond to the first request.
+pub(crate) async fn wait_for_convergence(
+    client: &Client,
+    timeout: Duration,
 ) -> Result<Verdict, ClientError> {
-    let begun = Instant::now();
-    let mut looks = Looks::default();
-    let mut asked = Instant::now();
-    let mut survey = query_status(first, Detail::Partitions).await?;
+    let started_at = Instant::now();
+    let mut tracker = ConvergenceTracker::default();
+    let mut requested_at = Instant::now();
+    let mut survey = query_status(client, Detail::Partitions).await?;
     loop {
-        let seen = looks.look(&survey, asked);
-        let is_over = begun.elapsed() >= within;
-        match seen {
-            Seen::Converged => return Ok(verdict(Vec::new(), survey, begun)),
-            Seen::Apart(reasons) if is_over => return Ok(verdict(reasons, survey, begun)),
-            // If a look found no problem, another one confirms it even after the time is up.
-            Seen::Alike | Seen::Apart(_) => sleep(AGAIN).await,
+        let status = tracker.observe(&survey, requested_at);
+        let timed_out = started_at.elapsed() >= timeout;
+        match status {
+            Convergence::Converged => return Ok(verdict(Vec::new(), survey, started_at)),
+            Convergence::Blocked(reasons) if timed_out => {
+                return Ok(verdict(reasons, survey, started_at));
+            }
+            // A clean poll is always followed by a confirming one, even after the timeout.
+            Convergence::Unconfirmed | Convergence::Blocked(_) => sleep(POLL_INTERVAL).await,
         }
         survey = loop {
-            asked = Instant::now();
-            match query_status(first, Detail::Partitions).await {
+            requested_at = Instant::now();
+            match query_status(client, Detail::Partitions).await {
                 Ok(next) => break next,
-                Err(error) if begun.elapsed() >= within => {
+                Err(error) if started_at.elapsed() >= timeout => {
                     let lost = Reason::Lost { cause: error.to_string() };
-                    return Ok(verdict(vec![lost], survey, begun));
+                    return Ok(verdict(vec![lost], survey, started_at));
                 }
-                Err(_) => sleep(AGAIN).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         };
     }
 }
 
-/// The result of one look, given the earlier ones.
+/// The status after a poll, taking earlier polls into account.
 #[derive(Debug, PartialEq, Eq)]
-enum Seen {
+enum Convergence {
     /// Something prevents convergence.
-    Apart(Vec<Reason>),
-    /// Nothing does, but the observations don't suffice yet.
-    Alike,
+    Blocked(Vec<Reason>),
+    /// No problem was found, but another poll is needed to confirm.
+    Unconfirmed,
     /// The replicas of every partition were seen to agree.
     Converged,
 }
 
-/// Consecutive looks at the cluster, and what they have shown.
+/// Accumulates evidence of convergence over successive polls.
 #[derive(Default)]
-struct Looks {
-    /// Nodes that were seen without hints. Their later hints are for later writes.
-    without_hints: BTreeSet<String>,
-    /// When the look ended that found the last node without hints.
-    counts_since: Option<Instant>,
-    /// Partitions whose replicas were seen to agree since then.
-    alike: BTreeSet<u32>,
-    /// The roots at the last look.
+struct ConvergenceTracker {
+    /// Nodes that have been seen without hints. Any hints that they store afterwards are for newer writes.
+    drained_nodes: BTreeSet<String>,
+    /// When every node had been seen without hints. Only later observations count.
+    drained_at: Option<Instant>,
+    /// Partitions whose replicas have been seen to agree since `drained_at`.
+    in_sync: BTreeSet<u32>,
+    /// The Merkle roots at the previous poll.
     roots: BTreeMap<u32, Vec<String>>,
 }
 
-impl Looks {
-    /// Evaluates the nodes' reports, which were requested at `asked`.
-    fn look(&mut self, survey: &Survey, asked: Instant) -> Seen {
-        let mut reasons = troubles(survey);
-        let told = told(survey);
+impl ConvergenceTracker {
+    /// Evaluates the reports from a poll that started at `requested_at`.
+    fn observe(&mut self, survey: &Survey, requested_at: Instant) -> Convergence {
+        let mut reasons = node_problems(survey);
+        let reports = partition_reports(survey);
         if !reasons.is_empty() {
-            // A node that is missing or being refilled may have lost what it was seen to have.
+            // Start over: a node that is unreachable or refilling may have lost data since it was observed.
             *self = Self::default();
-            reasons.extend(told.iter().filter_map(|(&of, said)| differs(of, said)));
-            return Seen::Apart(reasons);
+            reasons.extend(
+                reports.iter().filter_map(|(&partition, replicas)| divergence(partition, replicas)),
+            );
+            return Convergence::Blocked(reasons);
         }
-        let holding = self.hints(survey);
-        let counts = self.counts_since.is_some();
-        if holding.is_empty() && !counts {
-            self.counts_since = Some(Instant::now());
+        let hint_reasons = self.check_hints(survey);
+        let was_drained = self.drained_at.is_some();
+        if hint_reasons.is_empty() && !was_drained {
+            self.drained_at = Some(Instant::now());
         }
-        if let Some(since) = self.counts_since.filter(|_| counts) {
-            let age = asked.saturating_duration_since(since);
-            let alike = told.iter().filter(|(_, said)| are_alike(said) || compared(said, age));
-            self.alike.extend(alike.map(|(partition, _)| *partition));
+        if let Some(since) = self.drained_at.filter(|_| was_drained) {
+            let age = requested_at.saturating_duration_since(since);
+            let in_sync = reports
+                .iter()
+                .filter(|(_, replicas)| roots_match(replicas) || recently_compared(replicas, age));
+            self.in_sync.extend(in_sync.map(|(partition, _)| *partition));
         }
-        let before = std::mem::replace(&mut self.roots, roots(&told));
-        let missing = told.iter().filter(|(partition, _)| !self.alike.contains(*partition));
-        let differing: Vec<Reason> = missing.filter_map(|(&of, said)| differs(of, said)).collect();
-        let changing = differing.iter().any(|reason| match reason {
-            Reason::Differs { partition, .. } => before
+        let previous = std::mem::replace(&mut self.roots, roots(&reports));
+        let unconfirmed =
+            reports.iter().filter(|(partition, _)| !self.in_sync.contains(*partition));
+        let differing: Vec<Reason> = unconfirmed
+            .filter_map(|(&partition, replicas)| divergence(partition, replicas))
+            .collect();
+        let is_changing = differing.iter().any(|reason| match reason {
+            Reason::Differs { partition, .. } => previous
                 .get(partition)
-                .is_some_and(|before| self.roots.get(partition) != Some(before)),
+                .is_some_and(|previous| self.roots.get(partition) != Some(previous)),
             _ => false,
         });
-        reasons.extend(holding);
+        reasons.extend(hint_reasons);
         let change = survey.cluster.transition.as_ref();
         reasons.extend(change.map(|change| Reason::Moving { version: change.version }));
-        reasons.extend(changing.then_some(Reason::Changing));
+        reasons.extend(is_changing.then_some(Reason::Changing));
         reasons.extend(differing);
-        reasons.extend(unowned(survey, told.len()));
+        reasons.extend(unowned(survey, reports.len()));
         if !reasons.is_empty() {
-            return Seen::Apart(reasons);
+            return Convergence::Blocked(reasons);
         }
-        let all_counted = told.keys().all(|partition| self.alike.contains(partition));
-        if counts && all_counted { Seen::Converged } else { Seen::Alike }
+        let all_in_sync = reports.keys().all(|partition| self.in_sync.contains(partition));
+        if was_drained && all_in_sync { Convergence::Converged } else { Convergence::Unconfirmed }
     }
 
-    /// The hints of nodes that were never seen without hints.
-    fn hints(&mut self, survey: &Survey) -> Vec<Reason> {
+    /// Records which nodes have no hints, and returns the hints of those that haven't drained yet.
+    fn check_hints(&mut self, survey: &Survey) -> Vec<Reason> {
         let mut reasons = Vec::new();
-        for (name, said) in documents(&survey.nodes) {
-            if said.hints.is_empty() && !said.counting_hints {
-                self.without_hints.insert(name.to_owned());
+        for (name, report) in node_reports(&survey.nodes) {
+            if report.hints.is_empty() && !report.counting_hints {
+                self.drained_nodes.insert(name.to_owned());
             }
-            if !self.without_hints.contains(name) {
-                reasons.extend(hints_of(name, said));
+            if !self.drained_nodes.contains(name) {
+                reasons.extend(pending_hints(name, report));
             }
         }
         reasons
     }
 }
 
-fn hints_of(name: &str, said: &NodeDocument) -> Vec<Reason> {
-    let held = said.hints.iter().map(|held| Reason::Hints {
+fn pending_hints(name: &str, report: &NodeDocument) -> Vec<Reason> {
+    let hints = report.hints.iter().map(|hints| Reason::Hints {
         node: name.to_owned(),
-        owner: held.owner.clone(),
-        objects: held.objects,
-        bytes: held.bytes,
+        owner: hints.owner.clone(),
+        objects: hints.objects,
+        bytes: hints.bytes,
     });
-    let counting = said.counting_hints.then(|| Reason::CountingHints { node: name.to_owned() });
-    held.chain(counting).collect()
+    let counting = report.counting_hints.then(|| Reason::CountingHints { node: name.to_owned() });
+    hints.chain(counting).collect()
 }
 
-fn verdict(reasons: Vec<Reason>, survey: Survey, begun: Instant) -> Verdict {
+fn verdict(reasons: Vec<Reason>, survey: Survey, started_at: Instant) -> Verdict {
     Verdict {
         reasons,
         ring_version: newest_ring(&survey),
         partitions: ring_partitions(&survey),
         nodes: survey.nodes,
-        waited: begun.elapsed(),
+        elapsed: started_at.elapsed(),
     }
 }
 
 /// Problems that prevent convergence, whatever the partitions contain.
-fn troubles(survey: &Survey) -> Vec<Reason> {
+fn node_problems(survey: &Survey) -> Vec<Reason> {
     let newest = newest_ring(survey);
     if newest == 0 {
         return vec![Reason::NoRing];
@@ -194,91 +202,91 @@ fn troubles(survey: &Survey) -> Vec<Reason> {
         match &node.response {
             Err(cause) => reasons
                 .push(Reason::NotAsked { node: node.member.name.clone(), cause: cause.clone() }),
-            Ok(said) => of_node(&node.member.name, said, newest, &mut reasons),
+            Ok(report) => check_node(&node.member.name, report, newest, &mut reasons),
         }
     }
     reasons
 }
 
-fn of_node(name: &str, said: &NodeDocument, newest: u64, reasons: &mut Vec<Reason>) {
+fn check_node(name: &str, report: &NodeDocument, newest: u64, reasons: &mut Vec<Reason>) {
     let node = || name.to_owned();
-    if said.ring_version < newest {
-        reasons.push(Reason::OlderRing { node: node(), knows: said.ring_version, newest });
+    if report.ring_version < newest {
+        reasons.push(Reason::OlderRing { node: node(), knows: report.ring_version, newest });
     }
-    if said.silent_shards > 0 {
-        reasons.push(Reason::SilentShards { node: node(), shards: said.silent_shards });
+    if report.silent_shards > 0 {
+        reasons.push(Reason::SilentShards { node: node(), shards: report.silent_shards });
     }
-    if said.set_aside > 0 {
-        reasons.push(Reason::SetAside { node: node(), objects: said.set_aside });
+    if report.set_aside > 0 {
+        reasons.push(Reason::SetAside { node: node(), objects: report.set_aside });
     }
-    if said.trees_building > 0 {
-        reasons.push(Reason::BuildingTrees { node: node(), partitions: said.trees_building });
+    if report.trees_building > 0 {
+        reasons.push(Reason::BuildingTrees { node: node(), partitions: report.trees_building });
     }
-    if said.not_counting > 0 {
-        reasons.push(Reason::Filling { node: node(), partitions: said.not_counting });
+    if report.not_counting > 0 {
+        reasons.push(Reason::Filling { node: node(), partitions: report.not_counting });
     }
 }
 
 /// Whether all replicas of a partition have the same root.
-fn are_alike(said: &[(&str, &PartitionDocument)]) -> bool {
-    said.iter().all(|(_, replica)| replica.root.is_some() && replica.root == said[0].1.root)
+fn roots_match(replicas: &[(&str, &PartitionDocument)]) -> bool {
+    replicas.iter().all(|(_, replica)| replica.root.is_some() && replica.root == replicas[0].1.root)
 }
 
-/// Whether all owners of a partition have compared it with each other within this time. Of two owners,
-/// one makes the comparison and reports when that was.
-fn compared(said: &[(&str, &PartitionDocument)], within: Duration) -> bool {
-    let lately = |(_, replica): &(&str, &PartitionDocument)| {
-        let compared = replica.compared_ms.map(Duration::from_millis);
-        compared.is_some_and(|ago| ago < within)
+/// Whether all owners of a partition have compared it with each other within `max_age`. In each pair, one
+/// owner runs the exchange and reports its time.
+fn recently_compared(replicas: &[(&str, &PartitionDocument)], max_age: Duration) -> bool {
+    let is_recent = |(_, replica): &(&str, &PartitionDocument)| {
+        let age = replica.compared_ms.map(Duration::from_millis);
+        age.is_some_and(|age| age < max_age)
     };
-    said.len() as u64 >= said[0].1.wanted.max(1) && said.iter().all(lately)
+    replicas.len() as u64 >= replicas[0].1.wanted.max(1) && replicas.iter().all(is_recent)
 }
 
-fn differs(partition: u32, said: &[(&str, &PartitionDocument)]) -> Option<Reason> {
-    let known = said.iter().filter_map(|(name, replica)| {
+fn divergence(partition: u32, replicas: &[(&str, &PartitionDocument)]) -> Option<Reason> {
+    let entries = replicas.iter().filter_map(|(name, replica)| {
         let root = replica.root.clone()?;
         Some(((*name).to_owned(), root))
     });
-    let roots: BTreeMap<String, String> = known.collect();
+    let roots: BTreeMap<String, String> = entries.collect();
     let distinct: BTreeSet<&String> = roots.values().collect();
     (distinct.len() > 1).then_some(Reason::Differs { partition, roots })
 }
 
-/// Partitions that no node reports, although all were asked.
-fn unowned(survey: &Survey, told: usize) -> Option<Reason> {
-    let missing = ring_partitions(survey).saturating_sub(told as u64);
+/// Reports partitions that no node has, even though all nodes responded.
+fn unowned(survey: &Survey, reported: usize) -> Option<Reason> {
+    let missing = ring_partitions(survey).saturating_sub(reported as u64);
     (missing > 0).then_some(Reason::Unowned { partitions: missing })
 }
 
-fn roots(told: &Told<'_>) -> BTreeMap<u32, Vec<String>> {
-    let each = told.iter().map(|(&partition, said)| {
-        (partition, said.iter().filter_map(|(_, replica)| replica.root.clone()).collect())
+fn roots(reports: &PartitionReports<'_>) -> BTreeMap<u32, Vec<String>> {
+    let entries = reports.iter().map(|(&partition, replicas)| {
+        (partition, replicas.iter().filter_map(|(_, replica)| replica.root.clone()).collect())
     });
-    each.collect()
+    entries.collect()
 }
 
-fn told(survey: &Survey) -> Told<'_> {
-    let mut told = Told::new();
-    for (name, said) in documents(&survey.nodes) {
-        for each in &said.partitions {
-            told.entry(each.partition).or_default().push((name, each));
+fn partition_reports(survey: &Survey) -> PartitionReports<'_> {
+    let mut reports = PartitionReports::new();
+    for (name, report) in node_reports(&survey.nodes) {
+        for replica in &report.partitions {
+            reports.entry(replica.partition).or_default().push((name, replica));
         }
     }
-    told
+    reports
 }
 
-fn documents(nodes: &[SurveyEntry]) -> impl Iterator<Item = (&str, &NodeDocument)> {
+fn node_reports(nodes: &[SurveyEntry]) -> impl Iterator<Item = (&str, &NodeDocument)> {
     nodes.iter().filter_map(|node| Some((node.member.name.as_str(), node.response.as_ref().ok()?)))
 }
 
 fn newest_ring(survey: &Survey) -> u64 {
-    let told = documents(&survey.nodes).map(|(_, said)| said.ring_version);
-    told.fold(survey.cluster.ring_version, u64::max)
+    let versions = node_reports(&survey.nodes).map(|(_, report)| report.ring_version);
+    versions.fold(survey.cluster.ring_version, u64::max)
 }
 
 fn ring_partitions(survey: &Survey) -> u64 {
-    let told = documents(&survey.nodes).map(|(_, said)| said.ring_partitions);
-    told.max().unwrap_or_default()
+    let counts = node_reports(&survey.nodes).map(|(_, report)| report.ring_partitions);
+    counts.max().unwrap_or_default()
 }
 
 #[cfg(test)]

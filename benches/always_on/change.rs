@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use stator_client::{PlanDocument, StageRequest};
 
-use crate::Failed;
+use crate::BoxError;
 use crate::cluster::{bytes_sent, told, until, until_within};
 use crate::harness::Cluster;
 use crate::report::Report;
@@ -29,7 +29,7 @@ pub(crate) async fn plan(
     cluster: &Cluster,
     changes: &[StageRequest],
     staged: usize,
-) -> Result<PlanDocument, Failed> {
+) -> Result<PlanDocument, BoxError> {
     let first = cluster.nodes[0].api();
     for change in changes {
         first.stage(change).await?;
@@ -49,7 +49,7 @@ impl Change {
         weights: &BTreeMap<u32, Weight>,
         cluster: &Cluster,
         report: &mut Report,
-    ) -> Result<Self, Failed> {
+    ) -> Result<Self, BoxError> {
         let needed = sum(weights, plan.moves.iter().map(|moved| moved.partition));
         report.count(&format!("{name}_replicas_that_move"), plan.moves.len() as u64);
         report.count(&format!("{name}_objects_that_move"), needed.objects);
@@ -67,7 +67,7 @@ impl Change {
         lost: u64,
         cluster: &Cluster,
         report: &mut Report,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), BoxError> {
         let Self { name, plan, needed, sent, begun } = self;
         // Who has left takes part in nothing.
         let is_member = |name: &str| {

@@ -13,7 +13,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-use crate::Failed;
+use crate::BoxError;
 use crate::filling::fill;
 use crate::harness::Cluster;
 use crate::load::{Load, Mix, Work};
@@ -31,7 +31,7 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let values = Values::new(options.value_bytes(1024));
     let (objects, clients_at_once) =
         (options.objects.unwrap_or(20_000), options.clients.unwrap_or(16));
@@ -40,7 +40,7 @@ pub(crate) async fn measure(
     let key = ClientKey::derive(&Secret::new(*b""));
     let natively = |coordinators| {
         let ring = RingOptions::new(cluster.nodes[0].http.parse()?).with_key(Some(key.clone()));
-        Ok::<_, Failed>(Way::Ring(RingClient::new(ring.with_coordinators(coordinators))))
+        Ok::<_, BoxError>(Way::Ring(RingClient::new(ring.with_coordinators(coordinators))))
     };
     let balancer = RingOptions::new(balancer(cluster).await?.to_string().parse()?);
     let ways = [
@@ -80,7 +80,7 @@ pub(crate) async fn measure(
 }
 
 /// A load balancer that knows nothing of what it carries: each connection goes to the next node.
-async fn balancer(cluster: &Cluster) -> Result<SocketAddr, Failed> {
+async fn balancer(cluster: &Cluster) -> Result<SocketAddr, BoxError> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.http.clone()).collect();

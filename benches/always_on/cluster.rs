@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use stator_client::{Client, Detail, NodeDocument};
 use tokio::time::sleep;
 
-use crate::Failed;
-use crate::harness::{Cluster, DEFAULT_DEADLINE, Node};
+use crate::BoxError;
+use crate::harness::{Cluster, DEFAULT_TIMEOUT_FLAGS, Node};
 
 /// How long anything may take that has no time limit of its own.
 const PATIENCE: Duration = Duration::from_mins(5);
@@ -20,7 +20,7 @@ const SHARDS: [&str; 2] = ["--shards", "0"];
 
 /// Nodes that are not started yet, and always will be with these flags.
 pub(crate) fn to_be(count: usize, flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::to_be(0, &[]);
+    let mut cluster = Cluster::unstarted(0, &[]);
     add(&mut cluster, count, flags);
     cluster
 }
@@ -28,7 +28,8 @@ pub(crate) fn to_be(count: usize, flags: &[&str]) -> Cluster {
 /// More of them.
 pub(crate) fn add(cluster: &mut Cluster, count: usize, flags: &[&str]) {
     let parent = std::process::id().to_string();
-    let ours = [&SHARDS[..], &DEFAULT_DEADLINE, &["--stop-with-parent", &parent], flags].concat();
+    let ours =
+        [&SHARDS[..], &DEFAULT_TIMEOUT_FLAGS, &["--stop-with-parent", &parent], flags].concat();
     cluster.add(count, &ours);
 }
 
@@ -46,7 +47,7 @@ pub(crate) async fn survey(clients: &[Client]) -> Option<Vec<NodeDocument>> {
 }
 
 /// The same, as soon as all can be asked.
-pub(crate) async fn told(cluster: &Cluster) -> Result<Vec<NodeDocument>, Failed> {
+pub(crate) async fn told(cluster: &Cluster) -> Result<Vec<NodeDocument>, BoxError> {
     let clients = clients(cluster);
     until("every node says how it is", async || survey(&clients).await).await
 }
@@ -68,7 +69,10 @@ pub(crate) fn disk_bytes(node: &Node) -> u64 {
 }
 
 /// Asks again and again until there is an answer.
-pub(crate) async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Option<T>) -> Result<T, Failed> {
+pub(crate) async fn until<T>(
+    what: &str,
+    ask: impl AsyncFnMut() -> Option<T>,
+) -> Result<T, BoxError> {
     until_within(PATIENCE, what, ask).await
 }
 
@@ -77,7 +81,7 @@ pub(crate) async fn until_within<T>(
     within: Duration,
     what: &str,
     mut ask: impl AsyncFnMut() -> Option<T>,
-) -> Result<T, Failed> {
+) -> Result<T, BoxError> {
     let deadline = Instant::now() + within;
     loop {
         if let Some(answer) = ask().await {

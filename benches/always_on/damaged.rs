@@ -12,7 +12,7 @@ use stator_client::{Client, Detail, Fetched, ObjectName, RequestOptions};
 use stator_core::quorum::{Level, QuorumOptions};
 use tokio::time::sleep;
 
-use crate::Failed;
+use crate::BoxError;
 use crate::cluster::{AGREES_WITHIN, clients};
 use crate::filling::{BUCKET, fill, filled, key, read_back};
 use crate::harness::{Cluster, Node};
@@ -33,7 +33,7 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let (objects, values) =
         (options.objects.unwrap_or(60_000), Values::new(options.value_bytes(1024)));
     let way = fill(cluster, objects, values, report).await?;
@@ -107,11 +107,11 @@ async fn read_all(clients: Vec<Client>, objects: u64, values: Values) -> Read {
 /// Waits until as many objects as were damaged are found and healed, or what the node could not read
 /// is refilled. A node that stops by itself is started again with these flags, as by a supervisor; how
 /// often it was.
-async fn whole_again(node: &mut Node, objects: u64, flags: &[&str]) -> Result<u64, Failed> {
+async fn whole_again(node: &mut Node, objects: u64, flags: &[&str]) -> Result<u64, BoxError> {
     let (client, deadline) = (node.api(), Instant::now() + HEALS_WITHIN);
     let (mut whole_since, mut restarts) = (None, 0);
     while Instant::now() < deadline {
-        if node.ended().is_some() {
+        if node.exit_status().is_some() {
             restarts += 1;
             whole_since = None;
             node.start(flags);

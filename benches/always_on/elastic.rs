@@ -9,7 +9,7 @@ use std::time::Duration;
 use stator_client::{Detail, ObjectName, RequestOptions, StageRequest};
 use tokio::time::sleep;
 
-use crate::Failed;
+use crate::BoxError;
 use crate::change::{Change, plan};
 use crate::cluster::{AGREES_WITHIN, add, bytes_sent, clients, disk_bytes, told, until};
 use crate::filling::{BUCKET, fill, filled, key, read_back};
@@ -36,7 +36,7 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let values = Values::new(options.value_bytes(1024));
     let (objects, length) = (options.objects.unwrap_or(20_000), options.duration(30));
     let mix = Mix { work: Work::Updates, clients: options.clients.unwrap_or(32), objects, values };
@@ -53,7 +53,7 @@ pub(crate) async fn measure(
     report.progress("the load goes on; three nodes");
     sleep(length).await;
 
-    cluster.ask_to_join(FOUNDERS, &seed);
+    cluster.start_joining(FOUNDERS, &seed);
     let growing = plan(cluster, &[], JOINING).await?;
     let (struck, name) = (cluster.nodes[STRUCK].api(), &cluster.nodes[STRUCK].name);
     let gets = growing.moves.iter().filter(|moved| moved.to == *name);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stator_client::{ClientError, Fetched, NewObject, ObjectName};
 
-use crate::Failed;
+use crate::BoxError;
 use crate::cluster::{AGREES_WITHIN, clients};
 use crate::harness::Cluster;
 use crate::report::Report;
@@ -42,7 +42,7 @@ pub(crate) async fn fill(
     count: u64,
     values: Values,
     report: &mut Report,
-) -> Result<Way, Failed> {
+) -> Result<Way, BoxError> {
     let way = Way::balanced(clients(cluster));
     let begun = Instant::now();
     report.progress(&format!("storing {count} objects of {} bytes", values.len()));
@@ -74,7 +74,7 @@ pub(crate) async fn read_back(
     stored: impl Iterator<Item = Stored>,
     values: Values,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     report.progress("reading back what was acknowledged");
     let read = async |Stored { key, numbers }| {
         let name = ObjectName { bucket: BUCKET, key: key.as_bytes() };

@@ -8,7 +8,7 @@ use std::time::Instant;
 use stator_client::KeysQuery;
 use tokio::time::sleep;
 
-use crate::Failed;
+use crate::BoxError;
 use crate::filling::{BUCKET, fill, key};
 use crate::harness::{Cluster, Node};
 use crate::load::{Load, Mix, Work};
@@ -20,7 +20,7 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let values = Values::new(options.value_bytes(32));
     let (objects, length) = (options.objects.unwrap_or(1_000_000), options.duration(20));
     let way = fill(cluster, objects, values, report).await?;
@@ -53,7 +53,7 @@ async fn list(
     objects: u64,
     report: &mut Report,
     how: &str,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     report.progress(&format!("listing all keys, {how}"));
     for node in &cluster.nodes {
         // The most that is in memory is counted anew from now on.
@@ -88,7 +88,7 @@ fn number(listed: &[u8]) -> Option<usize> {
 }
 
 /// A line of what the system tells of each node's memory, in KiB.
-fn memory(cluster: &Cluster, line: &str) -> Result<Vec<u64>, Failed> {
+fn memory(cluster: &Cluster, line: &str) -> Result<Vec<u64>, BoxError> {
     let of = |node: &Node| {
         let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()))?;
         let found = status.lines().find_map(|it| it.strip_prefix(line)?.strip_prefix(':'));

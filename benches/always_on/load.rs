@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout_at};
 
-use crate::Failed;
+use crate::BoxError;
 use crate::filling::{BUCKET, Stored, key};
 use crate::options::Options;
 use crate::report::Report;
@@ -180,7 +180,7 @@ impl Load {
     }
 
     /// Ends it, and tells what became of the requests.
-    pub(crate) async fn stop(self, report: &mut Report) -> Result<Seen, Failed> {
+    pub(crate) async fn stop(self, report: &mut Report) -> Result<Seen, BoxError> {
         drop(self.course);
         let stored = try_join_all(self.clients).await?.into_iter().flatten().collect();
         let mut phases = std::mem::take(&mut self.shared.phases().all);

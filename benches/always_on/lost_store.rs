@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use stator_client::Detail;
 
-use crate::Failed;
+use crate::BoxError;
 use crate::cluster::{AGREES_WITHIN, bytes_sent, clients, survey, told, until_within};
 use crate::filling::{fill, filled, key, read_back};
 use crate::harness::Cluster;
@@ -26,7 +26,7 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let values = Values::new(options.value_bytes(1024));
     let (objects, length) = (options.objects.unwrap_or(200_000), options.duration(20));
     let way = fill(cluster, objects, values, report).await?;

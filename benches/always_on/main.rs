@@ -47,7 +47,7 @@ use report::Report;
 use stator::harness;
 
 /// Why a measurement could not be made.
-type Failed = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let options = Options::parse();
@@ -67,7 +67,11 @@ fn main() -> ExitCode {
 }
 
 /// Forms a cluster and measures it. Its data and logs are kept if something does not hold that must.
-async fn measure(scenario: Scenario, options: &Options, report: &mut Report) -> Result<(), Failed> {
+async fn measure(
+    scenario: Scenario,
+    options: &Options,
+    report: &mut Report,
+) -> Result<(), BoxError> {
     let (count, founding) = scenario.cluster(options);
     let mut cluster = cluster::to_be(count, &[]);
     cluster.form(founding);
@@ -84,7 +88,7 @@ async fn measure(scenario: Scenario, options: &Options, report: &mut Report) -> 
         Scenario::Staleness => staleness::measure(cluster, options, report).await,
     };
     if measured.is_err() || !report.holds() {
-        cluster.keep();
+        cluster.keep_data();
     }
     measured
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use stator_client::{Client, NewObject, NodeDocument, ObjectName, RequestOptions};
 use stator_core::quorum::{Level, QuorumOptions};
 
-use crate::Failed;
+use crate::BoxError;
 use crate::cluster::{AGREES_WITHIN, bytes_sent, clients, survey, told, until_within};
 use crate::filling::{BUCKET, fill};
 use crate::harness::Cluster;
@@ -25,7 +25,7 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let (objects, values) =
         (options.objects.unwrap_or(1_000_000), Values::new(options.value_bytes(32)));
     fill(cluster, objects, values, report).await?;
@@ -68,7 +68,7 @@ async fn nothing_differs(
     cluster: &Cluster,
     both: &[Client],
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let before = told(cluster).await?;
     let partitions = before[0].ring_partitions;
     report.progress("nothing differs: waiting for as many comparisons as there are partitions");
@@ -87,7 +87,7 @@ async fn nothing_differs(
 }
 
 /// Writes some keys through the one node that is left.
-async fn put_alone(client: &Client, values: Values) -> Result<(), Failed> {
+async fn put_alone(client: &Client, values: Values) -> Result<(), BoxError> {
     let quorum = QuorumOptions { w: Some(Level::Count(1)), ..QuorumOptions::default() };
     let options = RequestOptions { quorum, timeout: None };
     for number in 0..DIFFERING {

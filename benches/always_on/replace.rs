@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use stator_client::StageRequest;
 
-use crate::Failed;
+use crate::BoxError;
 use crate::change::{Change, plan};
 use crate::cluster::{AGREES_WITHIN, add, clients, told};
 use crate::filling::{fill, filled, key, read_back};
@@ -25,7 +25,7 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let (objects, values) =
         (options.objects.unwrap_or(200_000), Values::new(options.value_bytes(128)));
     fill(cluster, objects, values, report).await?;
@@ -38,7 +38,7 @@ pub(crate) async fn measure(
     std::fs::remove_dir_all(&dead.data)?;
     report.progress("one is dead for ever, and a new one starts");
     let (new, seed) = (cluster.nodes.len() - 1, cluster.nodes[0].peer.clone());
-    cluster.ask_to_join(new, &seed);
+    cluster.start_joining(new, &seed);
     plan(cluster, &[], 1).await?;
     let by = cluster.nodes[new].name.clone();
     let replaced = StageRequest::Replace { node: dead.name.clone(), by: by.clone() };

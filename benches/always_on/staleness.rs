@@ -19,7 +19,7 @@ use stator_client::{Client, EstimateDocument, StalenessQuery};
 
 use self::relay::ADVERTISED;
 use self::trial::{Cell, Estimated, Quorums, Tried};
-use crate::Failed;
+use crate::BoxError;
 use crate::cluster::{clients, to_be, until};
 use crate::harness::Cluster;
 use crate::options::Options;
@@ -48,11 +48,11 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     report.progress("loopback as it is");
     compare(cluster, LOOPBACK, options, report).await?;
     if !report.holds() {
-        cluster.keep();
+        cluster.keep_data();
     }
 
     report.progress("with relays between the nodes");
@@ -67,7 +67,7 @@ async fn compare(
     part: &str,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let clients = clients(cluster);
     until("all shards are connected", async || trial::all_reached(&clients).await.ok()).await?;
     trial::run(&clients, QUORUMS[4], options.clients.unwrap_or(4), WARM).await?;
@@ -104,7 +104,7 @@ async fn estimates(
     clients: &[Client],
     quorums: Quorums,
     tried: &Tried,
-) -> Result<Vec<Estimated>, Failed> {
+) -> Result<Vec<Estimated>, BoxError> {
     let mut estimates = Vec::new();
     for cell in &tried.cells {
         let query = StalenessQuery {
@@ -132,7 +132,7 @@ async fn tell_delays(
     name: &str,
     clients: &[Client],
     tried: &Tried,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let mut delays = Vec::new();
     for client in clients {
         let told =

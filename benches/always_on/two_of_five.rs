@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, sleep_until};
 
-use crate::Failed;
+use crate::BoxError;
 use crate::cluster::{AGREES_WITHIN, clients, survey, until_within};
 use crate::filling::read_back;
 use crate::harness::Cluster;
@@ -27,7 +27,7 @@ pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &Options,
     report: &mut Report,
-) -> Result<(), Failed> {
+) -> Result<(), BoxError> {
     let (length, values) = (options.duration(60), Values::new(options.value_bytes(1024)));
     let way = Way::balanced(clients(cluster));
     let mix = Mix { work: Work::Puts, clients: options.clients.unwrap_or(64), objects: 0, values };

@@ -11,7 +11,7 @@ use stator_core::time::Stamp;
 use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
 
-use crate::Failed;
+use crate::BoxError;
 use crate::filling::BUCKET;
 use crate::values::Values;
 
@@ -27,7 +27,7 @@ pub(crate) fn by_partition(
     partitions: u64,
     keys: impl Iterator<Item = String>,
     values: Values,
-) -> Result<BTreeMap<u32, Weight>, Failed> {
+) -> Result<BTreeMap<u32, Weight>, BoxError> {
     let partitions = PartitionCount::new(partitions as u32)?;
     let state = encoded_bytes(values);
     let mut weights = BTreeMap::<u32, Weight>::new();

@@ -1,13 +1,13 @@
-//! What the parts of a request take, each alone: the times that allocations, copies and look-ups
-//! are worth. `docs/performance.md` says what whole processes take.
+//! Microbenchmarks for each stage of a request, showing the cost of allocations, copies and lookups. See
+//! `docs/performance.md` for end-to-end numbers.
 //!
 //! ```text
 //! cargo bench --bench hot [-- FILTER]       shards, wire::, store::put ...
 //! ```
 //!
-//! Times depend on the machine and on what else it does: two of them compare if they are of one run.
-//! What must not get worse is therefore not timed but counted, by `crates/core/tests/cost`, whose
-//! cluster of shards is the one that is timed here. Parts are reached as other crates reach them.
+//! Timings depend on the machine and its load, so compare them only within one run. Regressions are caught by
+//! `crates/core/tests/cost` instead, which counts work on the same cluster of shards. The benchmarks use only
+//! public APIs.
 
 #[path = "../../crates/core/tests/cost/cluster.rs"]
 mod cluster;
@@ -22,9 +22,9 @@ use std::time::Duration;
 
 use divan::Divan;
 
-/// How long each is repeated at least: the first rounds meet cold caches.
-const AT_LEAST: Duration = Duration::from_millis(500);
+/// Minimum run time per benchmark, since the first iterations hit cold caches.
+const MIN_TIME: Duration = Duration::from_millis(500);
 
 fn main() {
-    Divan::default().min_time(AT_LEAST).config_with_args().main();
+    Divan::default().min_time(MIN_TIME).config_with_args().main();
 }

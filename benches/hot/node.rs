@@ -1,5 +1,5 @@
-//! The whole way through one node in this process, on disk: a thread of an API, the shard's,
-//! the store writer's, and back. A put is acknowledged once it is synced.
+//! The full path through one in-process node with a disk store: API thread, shard, store writer, and back. A
+//! put is acknowledged once it is synced.
 
 use std::time::Duration;
 
@@ -20,12 +20,12 @@ use stator_wire::secret::{Keyring, Secret};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::cluster::{LAST_WRITE_WINS, value};
+use crate::cluster::{LWW_BUCKET, value};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const OBJECTS: usize = 10_000;
-/// One client, and as many as the store writer gathers the puts of.
-const AT_ONCE: [usize; 2] = [1, 64];
+/// A single client, and enough clients for the store writer to batch their puts.
+const CONCURRENCY: [usize; 2] = [1, 64];
 
 fn config(dir: &TempDir) -> NodeConfig {
     NodeConfig {
@@ -60,17 +60,17 @@ fn config(dir: &TempDir) -> NodeConfig {
     }
 }
 
-/// A node that serves, and its runtime.
-struct Served {
+/// A running node and its runtime.
+struct BenchNode {
     runtime: Runtime,
     handle: NodeHandle,
-    next: usize,
-    // Before its directory goes.
+    next_key: usize,
+    // Must be dropped before its directory.
     node: Option<Node>,
     _dir: TempDir,
 }
 
-impl Served {
+impl BenchNode {
     fn new() -> Self {
         let runtime = Runtime::new().expect("threads");
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -79,28 +79,32 @@ impl Served {
         while handle.readiness() != Readiness::Ready {
             std::thread::sleep(Duration::from_millis(10));
         }
-        Self { runtime, handle, next: 0, node: Some(node), _dir: dir }
+        Self { runtime, handle, next_key: 0, node: Some(node), _dir: dir }
     }
 
-    fn filled() -> Self {
-        let mut served = Self::new();
+    fn populated() -> Self {
+        let mut node = Self::new();
         for _ in 0..OBJECTS / 100 {
-            served.requests(100, put);
+            node.run_requests(100, put);
         }
-        served.next = 0;
-        served
+        node.next_key = 0;
+        node
     }
 
-    /// So many clients ask for something each, and wait for the answer.
-    fn requests(&mut self, at_once: usize, make: fn(ObjectKey, usize) -> Operation) {
-        let first = self.next;
-        self.next = (self.next + at_once) % OBJECTS;
+    /// Sends `concurrency` requests at once and waits for all responses.
+    fn run_requests(
+        &mut self,
+        concurrency: usize,
+        make_operation: fn(ObjectKey, usize) -> Operation,
+    ) {
+        let first = self.next_key;
+        self.next_key = (self.next_key + concurrency) % OBJECTS;
         let request = |number: usize| {
             let handle = self.handle.clone();
-            let operation = make(key(number % OBJECTS), number);
+            let operation = make_operation(key(number % OBJECTS), number);
             self.runtime.spawn(async move { handle.request(operation, TIMEOUT).await })
         };
-        let clients: Vec<_> = (first..first + at_once).map(request).collect();
+        let clients: Vec<_> = (first..first + concurrency).map(request).collect();
         self.runtime.block_on(async {
             for client in clients {
                 client.await.expect("no panic").expect("carried out");
@@ -109,7 +113,7 @@ impl Served {
     }
 }
 
-impl Drop for Served {
+impl Drop for BenchNode {
     fn drop(&mut self) {
         if let Some(node) = self.node.take() {
             self.runtime.block_on(node.stop());
@@ -118,7 +122,7 @@ impl Drop for Served {
 }
 
 fn key(number: usize) -> ObjectKey {
-    let bucket = BucketName::new(LAST_WRITE_WINS.into()).expect("a name");
+    let bucket = BucketName::new(LWW_BUCKET.into()).expect("a name");
     ObjectKey::new(bucket, Key::new(format!("key-{number}").into()).expect("a name"))
 }
 
@@ -136,14 +140,18 @@ fn get(key: ObjectKey, _: usize) -> Operation {
     Operation::Get { key, quorum: QuorumOptions::default(), with_context: true }
 }
 
-#[divan::bench(args = AT_ONCE)]
-fn puts(bencher: Bencher<'_, '_>, at_once: usize) {
-    let mut served = Served::filled();
-    bencher.counter(ItemsCount::new(at_once)).bench_local(|| served.requests(at_once, put));
+#[divan::bench(args = CONCURRENCY)]
+fn puts(bencher: Bencher<'_, '_>, concurrency: usize) {
+    let mut node = BenchNode::populated();
+    bencher
+        .counter(ItemsCount::new(concurrency))
+        .bench_local(|| node.run_requests(concurrency, put));
 }
 
-#[divan::bench(args = AT_ONCE)]
-fn gets(bencher: Bencher<'_, '_>, at_once: usize) {
-    let mut served = Served::filled();
-    bencher.counter(ItemsCount::new(at_once)).bench_local(|| served.requests(at_once, get));
+#[divan::bench(args = CONCURRENCY)]
+fn gets(bencher: Bencher<'_, '_>, concurrency: usize) {
+    let mut node = BenchNode::populated();
+    bencher
+        .counter(ItemsCount::new(concurrency))
+        .bench_local(|| node.run_requests(concurrency, get));
 }

@@ -1,4 +1,4 @@
-//! What is done with one object of 1 KiB: encoding, merging, hashing, sealing its context.
+//! Operations on a 1 KiB object: encoding, merging, hashing, and sealing its context.
 
 use bytes::Bytes;
 use divan::{Bencher, black_box};
@@ -14,7 +14,7 @@ use stator_core::version::Dot;
 use crate::cluster::value;
 use crate::placement::key;
 
-/// A state that as many replicas have minted as there are, one value left.
+/// A state with one value and a version vector of three actors.
 pub(crate) fn state() -> ObjectState {
     let mut state = ObjectState::default();
     for actor in 1..=3 {
@@ -23,7 +23,7 @@ pub(crate) fn state() -> ObjectState {
     state
 }
 
-/// A write that has seen everything.
+/// Adds a write that supersedes the whole state.
 fn write(state: &mut ObjectState, actor: u64) {
     let actor = ActorId::new(actor);
     let content = Content::Value(Value { bytes: value(7), metadata: Metadata::default() });
@@ -57,9 +57,9 @@ fn digest(bencher: Bencher<'_, '_>) {
     bencher.bench(|| -> ObjectDigest { black_box(&encoded).digest() });
 }
 
-/// A replica has the state that the new one supersedes.
+/// Merges a state into the one that it supersedes.
 #[divan::bench]
-fn merge_what_supersedes(bencher: Bencher<'_, '_>) {
+fn merge_descendant(bencher: Bencher<'_, '_>) {
     let before = state();
     let mut after = before.clone();
     write(&mut after, 1);
@@ -68,15 +68,15 @@ fn merge_what_supersedes(bencher: Bencher<'_, '_>) {
         .bench_values(|(before, after)| before.merge(after));
 }
 
-/// Two replicas have minted at the same time.
+/// Merges two concurrent writes.
 #[divan::bench]
 fn merge_siblings(bencher: Bencher<'_, '_>) {
-    let (mut one, mut other) = (state(), state());
-    write(&mut one, 1);
-    write(&mut other, 2);
+    let (mut left, mut right) = (state(), state());
+    write(&mut left, 1);
+    write(&mut right, 2);
     bencher
-        .with_inputs(|| (one.clone(), other.clone()))
-        .bench_values(|(one, other)| one.merge(other));
+        .with_inputs(|| (left.clone(), right.clone()))
+        .bench_values(|(left, right)| left.merge(right));
 }
 
 #[divan::bench]
@@ -92,7 +92,7 @@ fn open_context(bencher: Bencher<'_, '_>) {
     bencher.bench(|| sealer.open(black_box(&key), black_box(&sealed)).expect("sealed here"));
 }
 
-/// What copying the value once would take.
+/// Baseline: one copy of the value.
 #[divan::bench]
 fn copy_value(bencher: Bencher<'_, '_>) {
     let value = value(7);

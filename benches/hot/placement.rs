@@ -1,4 +1,4 @@
-//! Where a key lives: its token, and the replicas and stand-ins of its partition.
+//! Key placement: the token, and the primaries and fallbacks of its partition.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::ring::{Member, Ring, Weight};
 use stator_core::token::{PartitionCount, Token};
 
-/// One of many keys.
+/// Builds the key with this number.
 pub(crate) fn key(number: usize) -> ObjectKey {
     let bucket = BucketName::new(Bytes::from_static(b"carts")).expect("a name");
     ObjectKey::new(bucket, Key::new(Bytes::from(format!("user:{number:08}"))).expect("a name"))
 }
 
-/// As many partitions as a node founds a cluster with, on nine nodes in three zones.
+/// A ring with the default partition count, on nine nodes in three zones.
 fn ring() -> Ring {
     let ids: Vec<NodeId> = (1..=9).map(NodeId::new).collect();
     let member = |id: NodeId| Member {
@@ -49,7 +49,7 @@ fn primaries(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// Who stands in for them, nine nodes.
+/// The fallbacks of a key, in a ring of nine nodes.
 #[divan::bench]
 fn fallbacks(bencher: Bencher<'_, '_>) {
     let (ring, token) = (ring(), key(1).token());

@@ -1,5 +1,4 @@
-//! A message that carries 1 KiB, on its way to a peer: encoded and framed, encrypted, decrypted,
-//! cut into frames, decoded.
+//! The stages of sending a 1 KiB message to a peer: encoding, framing, encryption, and the reverse.
 
 use std::cell::RefCell;
 
@@ -22,8 +21,8 @@ use stator_wire::transport::{Opener, Sealer};
 use crate::object::state;
 use crate::placement::key;
 
-/// How many messages of a turn go to one peer, where turns are busy.
-const PER_TURN: usize = 16;
+/// The number of messages per peer in one iteration of a busy event loop.
+const BATCH_SIZE: usize = 16;
 
 fn message() -> ShardMessage {
     ShardMessage::Replicate {
@@ -52,25 +51,25 @@ fn hello(node: u64, cipher: Cipher) -> Hello {
     }
 }
 
-fn taken(bytes: &[u8]) -> Bytes {
-    let taken = take_message(&mut BytesMut::from(bytes)).expect("a message");
-    taken.expect("all of it")
+fn handshake_message(bytes: &[u8]) -> Bytes {
+    let message = take_message(&mut BytesMut::from(bytes)).expect("a message");
+    message.expect("all of it")
 }
 
-/// Each cipher, for one message and for a busy turn's.
+/// Each cipher, with a single message and with a full batch.
 fn cases() -> Vec<(Cipher, usize)> {
-    let each = |cipher| [(cipher, 1), (cipher, PER_TURN)];
-    [Cipher::ChaChaPoly, Cipher::AesGcm].into_iter().flat_map(each).collect()
+    let batch_sizes = |cipher| [(cipher, 1), (cipher, BATCH_SIZE)];
+    [Cipher::ChaChaPoly, Cipher::AesGcm].into_iter().flat_map(batch_sizes).collect()
 }
 
-/// One direction of a connection.
-fn connected(cipher: Cipher) -> (Sealer, Opener) {
+/// Performs a handshake and returns both ends of one direction.
+fn connect(cipher: Cipher) -> (Sealer, Opener) {
     let keys = Keyring::new(&Secret::new(&b"secret"[..]), &[]);
     let (initiator, first) = Initiator::new(&keys, hello(1, cipher)).expect("random numbers");
-    let responder = Responder::accept(&keys, &taken(&first)).expect("the same secret");
+    let responder = Responder::accept(&keys, &handshake_message(&first)).expect("the same secret");
     let reply = responder.reply(&hello(2, cipher)).expect("random numbers");
-    let there = initiator.finish(&taken(&reply.message)).expect("the same secret");
-    (there.transport.sealer, reply.outcome.expect("they agree").transport.opener)
+    let session = initiator.finish(&handshake_message(&reply.message)).expect("the same secret");
+    (session.transport.sealer, reply.outcome.expect("they agree").transport.opener)
 }
 
 #[divan::bench]
@@ -91,45 +90,46 @@ fn decode(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| proto::decode_shard(encoded.clone()).expect("encoded here"));
 }
 
-/// The plaintext of one message and of a busy turn.
+/// Encrypts messages that are already framed.
 #[divan::bench(args = cases())]
 fn encrypt(bencher: Bencher<'_, '_>, &(cipher, messages): &(Cipher, usize)) {
-    let (mut sealer, _opener) = connected(cipher);
-    let plain = frames(messages);
+    let (mut sealer, _opener) = connect(cipher);
+    let plaintext = frames(messages);
     let mut out = BytesMut::with_capacity(64 << 10);
     bencher.counter(divan::counter::ItemsCount::new(messages)).bench_local(|| {
         out.clear();
-        sealer.seal(&plain, &mut out).expect("not exhausted");
+        sealer.seal(&plaintext, &mut out).expect("not exhausted");
     });
 }
 
-/// All of it, from the sender's message to the receiver's.
+/// All stages, from the sender's message to the receiver's.
 #[divan::bench(args = cases())]
-fn there(bencher: Bencher<'_, '_>, &(cipher, messages): &(Cipher, usize)) {
-    let (mut sealer, mut opener) = connected(cipher);
+fn end_to_end(bencher: Bencher<'_, '_>, &(cipher, messages): &(Cipher, usize)) {
+    let (mut sealer, mut opener) = connect(cipher);
     let message = message();
-    let (mut plain, mut raw) = (BytesMut::new(), BytesMut::new());
+    let (mut plaintext, mut ciphertext) = (BytesMut::new(), BytesMut::new());
     let mut reader = FrameReader::new();
     bencher.counter(divan::counter::ItemsCount::new(messages)).bench_local(|| {
         for _ in 0..messages {
-            append_frame(&mut plain, |out| proto::encode_shard(&message, out)).expect("it fits");
+            append_frame(&mut plaintext, |out| proto::encode_shard(&message, out))
+                .expect("it fits");
         }
-        sealer.seal(&plain, &mut raw).expect("not exhausted");
-        plain.clear();
-        opener.feed(&mut raw, reader.input()).expect("genuine");
-        let mut arrived = 0;
+        sealer.seal(&plaintext, &mut ciphertext).expect("not exhausted");
+        plaintext.clear();
+        opener.feed(&mut ciphertext, reader.input()).expect("genuine");
+        let mut received = 0;
         while let Some(frame) = reader.next_frame().expect("whole") {
             proto::decode_shard(frame).expect("encoded here");
-            arrived += 1;
+            received += 1;
         }
-        assert_eq!(arrived, messages);
+        assert_eq!(received, messages);
     });
 }
 
 fn frames(messages: usize) -> BytesMut {
-    let (message, mut plain) = (message(), BytesMut::new());
+    let (message, mut plaintext) = (message(), BytesMut::new());
     for _ in 0..messages {
-        append_frame(&mut plain, |out| proto::encode_shard(&message, out)).expect("it fits");
+        append_frame(&mut plaintext, |out| proto::encode_shard(&message, out)).expect("it fits");
     }
-    plain
+    plaintext
 }

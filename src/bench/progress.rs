@@ -9,8 +9,8 @@ use crate::output;
 pub(super) struct Progress(ProgressBar);
 
 impl Progress {
-    /// Shown only if stderr is a terminal.
-    pub(super) fn shown() -> Self {
+    /// Creates a bar that is visible only if stderr is a terminal.
+    pub(super) fn new() -> Self {
         if !output::shows_progress() {
             return Self(ProgressBar::hidden());
         }
@@ -20,10 +20,10 @@ impl Progress {
         Self(bar)
     }
 
-    pub(super) fn show(&self, LoadProgress { done, total: of, stage }: LoadProgress) {
+    pub(super) fn update(&self, LoadProgress { done, total, stage }: LoadProgress) {
         self.0.set_message(stage);
-        self.0.set_length(of.max(1));
-        self.0.set_position(done.min(of));
+        self.0.set_length(total.max(1));
+        self.0.set_position(done.min(total));
     }
 }
 

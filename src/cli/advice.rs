@@ -8,10 +8,10 @@ use std::ffi::OsString;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 
-use super::named;
+use super::find_subcommand;
 
 /// Words for subcommands: the command that they are typed after, the words, and what they mean here.
-const COMMANDS: &[(&str, &str, &str)] = &[
+const COMMAND_SYNONYMS: &[(&str, &str, &str)] = &[
     ("stator", "set mset create add write insert", "put"),
     ("stator", "read cat mget exists", "get"),
     ("stator", "del rm remove unlink", "delete"),
@@ -32,7 +32,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
 ];
 
 /// Words for flags, and what they may mean here, if the command has such flags.
-const FLAGS: &[(&str, &[&str])] = &[
+const FLAG_SYNONYMS: &[(&str, &[&str])] = &[
     ("redis redis-port", &["resp"]),
     (
         "port p host hostname bind listen address addr url server endpoints",
@@ -53,20 +53,20 @@ const FLAGS: &[(&str, &[&str])] = &[
 
 /// The error for these arguments, with better advice if there is any.
 pub(super) fn with_advice(mut error: Error, arguments: &[OsString]) -> Error {
-    let (mut command, _) = named(arguments);
+    let (mut command, _) = find_subcommand(arguments);
     if error.get(ContextKind::Usage).is_some() {
         // clap's shows flags that are set by variables as if they were required.
         let usage = command.render_usage();
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
     }
-    let has = |words: &str, word: &str| words.split(' ').any(|known| known == word);
+    let contains_word = |words: &str, word: &str| words.split(' ').any(|known| known == word);
     if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) {
-        let found = COMMANDS
+        let entry = COMMAND_SYNONYMS
             .iter()
-            .find(|(after, words, _)| *after == command.get_name() && has(words, word));
-        if let Some((.., meant)) = found {
-            let meant = ContextValue::Strings(vec![(*meant).to_owned()]);
-            error.insert(ContextKind::SuggestedSubcommand, meant);
+            .find(|(parent, words, _)| *parent == command.get_name() && contains_word(words, word));
+        if let Some((.., suggestion)) = entry {
+            let suggestion = ContextValue::Strings(vec![(*suggestion).to_owned()]);
+            error.insert(ContextKind::SuggestedSubcommand, suggestion);
         }
     }
     let tip = match error.kind() {
@@ -89,23 +89,26 @@ pub(super) fn with_advice(mut error: Error, arguments: &[OsString]) -> Error {
     if error.kind() != ErrorKind::UnknownArgument {
         return error;
     }
-    let Some(ContextValue::String(given)) = error.get(ContextKind::InvalidArg) else {
+    let Some(ContextValue::String(invalid_arg)) = error.get(ContextKind::InvalidArg) else {
         return error;
     };
-    let given = given.clone();
+    let invalid_arg = invalid_arg.clone();
     let is_flag = |name: &str| command.get_arguments().any(|flag| flag.get_long() == Some(name));
-    let word = given.trim_start_matches('-');
-    let meant = FLAGS.iter().filter(|(words, _)| has(words, word)).flat_map(|(_, meant)| *meant);
-    let meant: Vec<String> =
-        meant.filter(|name| is_flag(name)).map(|name| format!("--{name}")).collect();
-    if !meant.is_empty() {
-        error.insert(ContextKind::SuggestedArg, ContextValue::Strings(meant));
+    let word = invalid_arg.trim_start_matches('-');
+    let suggestions = FLAG_SYNONYMS
+        .iter()
+        .filter(|(words, _)| contains_word(words, word))
+        .flat_map(|(_, suggestions)| *suggestions);
+    let suggestions: Vec<String> =
+        suggestions.filter(|name| is_flag(name)).map(|name| format!("--{name}")).collect();
+    if !suggestions.is_empty() {
+        error.insert(ContextKind::SuggestedArg, ContextValue::Strings(suggestions));
         error.remove(ContextKind::Suggested);
     }
     if command.get_name() == "put" {
-        let tip = if given.starts_with('-') {
+        let tip = if invalid_arg.starts_with('-') {
             format!(
-                "to store '{given}' itself, write -- before it, or pipe it to `stator put BUCKET KEY -`"
+                "to store '{invalid_arg}' itself, write -- before it, or pipe it to `stator put BUCKET KEY -`"
             )
         } else {
             "put quotes around a value of several words".to_owned()
@@ -123,16 +126,16 @@ mod tests {
     use super::*;
     use crate::cli::{Cli, dashes};
 
-    fn told(line: &str) -> String {
-        let given = ["stator"].into_iter().chain(line.split(' ')).map(OsString::from);
-        let arguments = dashes::arguments(given.collect());
+    fn error_message(line: &str) -> String {
+        let args = ["stator"].into_iter().chain(line.split(' ')).map(OsString::from);
+        let arguments = dashes::normalize(args.collect());
         let error = Cli::try_parse_from(&arguments).expect_err(line);
         with_advice(error, &arguments).to_string()
     }
 
     #[test]
-    fn words_of_other_systems_find_the_right_command() {
-        for (line, meant) in [
+    fn suggests_command_for_synonym() {
+        for (line, suggestion) in [
             ("set b k v", "'put'"),
             ("list", "'keys'"),
             ("ls b", "'keys'"),
@@ -144,26 +147,26 @@ mod tests {
             ("cluster members", "'status'"),
             ("putt b k v", "'put'"),
         ] {
-            let told = told(line);
-            assert!(told.contains(&format!("exists: {meant}\n")), "{line}: {told}");
+            let message = error_message(line);
+            assert!(message.contains(&format!("exists: {suggestion}\n")), "{line}: {message}");
         }
     }
 
     #[test]
-    fn slips_with_backups_get_a_tip() {
+    fn backup_mistakes_get_tips() {
         for (line, tip) in [
             ("backup --key-file k list there", "subcommand first"),
             ("backup verfy there", "list, verify or prune"),
             ("backup restore there", "`stator restore TARGET`"),
             ("backup prune there --keep 0", "at least 1"),
         ] {
-            assert!(told(line).contains(tip), "{line}: {}", told(line));
+            assert!(error_message(line).contains(tip), "{line}: {}", error_message(line));
         }
     }
 
     #[test]
-    fn words_of_other_systems_find_the_right_flag() {
-        for (line, meant) in [
+    fn suggests_flag_for_synonym() {
+        for (line, suggestion) in [
             ("serve --redis :1", "'--resp'"),
             ("serve --port 1", "'--http', '--resp', '--peer'"),
             ("serve --host ::", "'--http', '--resp', '--peer'"),
@@ -173,27 +176,27 @@ mod tests {
             ("put b k v --ex 5", "'--ttl'"),
             ("put b k v --tll 5", "'--ttl'"),
         ] {
-            let told = told(line);
+            let message = error_message(line);
             assert!(
-                told.contains(&format!("exist: {meant}\n"))
-                    || told.contains(&format!("exists: {meant}\n")),
-                "{line}: {told}"
+                message.contains(&format!("exist: {suggestion}\n"))
+                    || message.contains(&format!("exists: {suggestion}\n")),
+                "{line}: {message}"
             );
         }
     }
 
     #[test]
-    fn a_value_that_looks_like_a_flag_is_refused_with_ways_to_store_it() {
-        assert!(told("put b k hello world").contains("put quotes around"));
-        let told = told("put b -k --dry-run");
+    fn flag_like_value_is_rejected_with_tip() {
+        assert!(error_message("put b k hello world").contains("put quotes around"));
+        let message = error_message("put b -k --dry-run");
         assert!(
-            told.contains("'--dry-run' found") && told.contains("write -- before it"),
-            "{told}"
+            message.contains("'--dry-run' found") && message.contains("write -- before it"),
+            "{message}"
         );
     }
 
     #[test]
-    fn the_value_of_a_flag_may_begin_with_a_dash() {
+    fn flag_value_may_start_with_dash() {
         for (line, flag) in [
             ("put b k v --ttl -1", "'-1' for '--ttl"),
             ("keys b --limit -1", "'-1' for '--limit"),
@@ -201,18 +204,18 @@ mod tests {
             ("get b k -r -1", "'-1' for '-r"),
             ("cluster safe-to-stop n1 --timeout -1s", "'-1s' for '--timeout"),
         ] {
-            let told = told(line);
-            assert!(told.contains(flag) && !told.contains("tip:"), "{line}: {told}");
+            let message = error_message(line);
+            assert!(message.contains(flag) && !message.contains("tip:"), "{line}: {message}");
         }
     }
 
     #[test]
-    fn usage_has_what_is_required() {
+    fn usage_lists_only_required_arguments() {
         for (line, usage) in [
             ("get b", "Usage: stator get [OPTIONS] <BUCKET> <KEY>\n"),
             ("bucket set b", "Usage: stator bucket set [OPTIONS] <BUCKET> <NAME=VALUE>...\n"),
         ] {
-            assert!(told(line).contains(usage), "{line}: {}", told(line));
+            assert!(error_message(line).contains(usage), "{line}: {}", error_message(line));
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct BackupArgs {
     #[command(flatten)]
     pub(crate) key: KeyArgs,
     /// How long to wait for nodes without which the backup would not be complete
-    #[arg(long, default_value = "5min", value_name = "TIME", value_parser = crate::cli::time)]
+    #[arg(long, default_value = "5min", value_name = "TIME", value_parser = crate::cli::parse_duration)]
     pub(crate) wait: Duration,
     #[command(flatten)]
     pub(crate) connection: Connection,
@@ -68,7 +68,7 @@ pub(crate) enum BackupCommand {
         #[arg(long, value_name = "N")]
         keep: NonZeroUsize,
         /// Keep also those that are younger than this, such as 30days
-        #[arg(long, value_name = "TIME", value_parser = crate::cli::time)]
+        #[arg(long, value_name = "TIME", value_parser = crate::cli::parse_duration)]
         keep_within: Option<Duration>,
         #[command(flatten)]
         key: KeyArgs,

@@ -101,7 +101,7 @@ pub(crate) struct BenchArgs {
     pub(crate) distribution: Distribution,
     /// The skew of zipfian: the k-th most popular key is used in proportion to 1 / k^THETA
     #[arg(long, default_value_t = 0.99, value_name = "THETA", help_heading = "Load")]
-    #[arg(value_parser = load::exponent)]
+    #[arg(value_parser = load::parse_exponent)]
     pub(crate) zipf_exponent: f64,
     /// The prefix of all keys [default: the value's size, or a random one if keys are only put]
     #[arg(long, value_name = "TEXT", help_heading = "Load")]
@@ -134,18 +134,18 @@ pub(crate) struct BenchArgs {
 
     /// How long to measure
     #[arg(long, default_value = "10s", value_name = "TIME", help_heading = "Measurement")]
-    #[arg(value_parser = crate::cli::time)]
+    #[arg(value_parser = crate::cli::parse_duration)]
     pub(crate) duration: Duration,
     /// How long to warm up first
     #[arg(long, default_value = "1s", value_name = "TIME", help_heading = "Measurement")]
-    #[arg(value_parser = crate::cli::time)]
+    #[arg(value_parser = crate::cli::parse_duration)]
     pub(crate) warm_up: Duration,
     /// Server processes whose CPU time, memory, disk traffic and context switches to report
     #[arg(long, value_name = "PID,…", value_delimiter = ',', help_heading = "Measurement")]
     pub(crate) pid: Vec<u32>,
     /// The interval between points in figures over time
     #[arg(long, default_value = "1s", value_name = "TIME", help_heading = "Measurement")]
-    #[arg(value_parser = load::slot)]
+    #[arg(value_parser = load::parse_slot)]
     pub(crate) slot: Duration,
     /// Draw latencies and throughput over time as an SVG
     #[arg(long, value_name = "FILE", help_heading = "Measurement")]

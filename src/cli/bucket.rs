@@ -50,7 +50,7 @@ pub(crate) enum BucketCommand {
     /// Make an empty Redis database strong, so that it has conditional commands and transactions
     MakeStrong {
         /// The database's bucket, from redis.0 to redis.15, or its number
-        #[arg(value_name = "BUCKET", value_parser = database)]
+        #[arg(value_name = "BUCKET", value_parser = parse_database)]
         database: u8,
         #[command(flatten)]
         connection: Connection,
@@ -77,7 +77,7 @@ pub(crate) struct CopyArgs {
     pub(crate) connection: Connection,
 }
 
-fn database(text: &str) -> Result<u8, &'static str> {
+fn parse_database(text: &str) -> Result<u8, &'static str> {
     let number = text.strip_prefix("redis.").unwrap_or(text).parse().ok();
     number.filter(|number| *number < Databases::COUNT).ok_or("name a Redis database from redis.0 to redis.15; any other bucket is strong if its name begins with strong.")
 }

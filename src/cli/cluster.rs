@@ -34,7 +34,7 @@ pub(crate) enum ClusterCommand {
         /// The node's name or id
         node: String,
         /// How long to wait until the node can be stopped
-        #[arg(long, default_value = "0s", value_name = "TIME", value_parser = crate::cli::time)]
+        #[arg(long, default_value = "0s", value_name = "TIME", value_parser = crate::cli::parse_duration)]
         timeout: Duration,
         #[command(flatten)]
         connection: Connection,
@@ -80,7 +80,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         wait: bool,
         /// Fail if that takes longer; the change goes on [default: no limit]
-        #[arg(long, value_name = "TIME", requires = "wait", value_parser = crate::cli::time)]
+        #[arg(long, value_name = "TIME", requires = "wait", value_parser = crate::cli::parse_duration)]
         timeout: Option<Duration>,
         #[command(flatten)]
         connection: Connection,

@@ -11,73 +11,74 @@ use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, Command};
 
-use super::named;
+use super::find_subcommand;
 
 /// The commands that take keys.
-const COMMANDS: [&str; 4] = ["get", "put", "delete", "locate"];
+const KEY_COMMANDS: [&str; 4] = ["get", "put", "delete", "locate"];
 
 /// What one argument is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ArgKind {
     Flag,
     /// Its value is the next argument.
     FlagBeforeValue,
     /// A bucket, a key or a value.
-    Plain,
+    Positional,
     /// `--`: there are no flags behind it.
-    End,
+    EndOfFlags,
 }
 
 /// The arguments of this process as clap takes them.
-pub(super) fn arguments(given: Vec<OsString>) -> Vec<OsString> {
-    let (command, words) = named(&given);
-    let (name, own) = given.split_at(words);
-    let joined = joined(own, &command);
-    let has_keys = words == 2 && COMMANDS.contains(&command.get_name());
-    let sorted = if has_keys { sorted(&joined, &command) } else { None };
-    [name, &sorted.unwrap_or(joined)].concat()
+pub(super) fn normalize(args: Vec<OsString>) -> Vec<OsString> {
+    let (command, depth) = find_subcommand(&args);
+    let (name, rest) = args.split_at(depth);
+    let joined = join_flag_values(rest, &command);
+    let has_keys = depth == 2 && KEY_COMMANDS.contains(&command.get_name());
+    let reordered = if has_keys { reorder(&joined, &command) } else { None };
+    [name, &reordered.unwrap_or(joined)].concat()
 }
 
 /// The same arguments, with each value that begins with a dash joined to its flag.
-fn joined(given: &[OsString], command: &Command) -> Vec<OsString> {
-    let mut joined: Vec<OsString> = Vec::with_capacity(given.len());
-    let mut last = Kind::Plain;
-    for (place, argument) in given.iter().enumerate() {
-        let kind = Kind::of(argument, command);
+fn join_flag_values(args: &[OsString], command: &Command) -> Vec<OsString> {
+    let mut joined: Vec<OsString> = Vec::with_capacity(args.len());
+    let mut previous = ArgKind::Positional;
+    for (index, argument) in args.iter().enumerate() {
+        let kind = ArgKind::classify(argument, command);
         match joined.last_mut() {
-            _ if kind == Kind::End => {
-                joined.extend_from_slice(&given[place..]);
+            _ if kind == ArgKind::EndOfFlags => {
+                joined.extend_from_slice(&args[index..]);
                 break;
             }
             Some(flag)
-                if (last, kind) == (Kind::FlagBeforeValue, Kind::Plain) && has_dash(argument) =>
+                if (previous, kind) == (ArgKind::FlagBeforeValue, ArgKind::Positional)
+                    && has_dash(argument) =>
             {
                 flag.push("=");
                 flag.push(argument);
             }
             _ => joined.push(argument.clone()),
         }
-        last = kind;
+        previous = kind;
     }
     joined
 }
 
 /// Flags, `--` and the rest, if that changes anything.
-fn sorted(given: &[OsString], command: &Command) -> Option<Vec<OsString>> {
-    let (mut sorted, mut plain) = (Vec::new(), Vec::new());
-    let mut left = given.iter().cloned();
-    while let Some(argument) = left.next() {
-        match Kind::of(&argument, command) {
-            Kind::Flag => sorted.push(argument),
-            Kind::FlagBeforeValue => sorted.extend([argument, left.next()?]),
-            Kind::Plain => plain.push(argument),
-            Kind::End => plain.extend(left.by_ref()),
+fn reorder(args: &[OsString], command: &Command) -> Option<Vec<OsString>> {
+    let (mut reordered, mut positionals) = (Vec::new(), Vec::new());
+    let mut rest = args.iter().cloned();
+    while let Some(argument) = rest.next() {
+        match ArgKind::classify(&argument, command) {
+            ArgKind::Flag => reordered.push(argument),
+            ArgKind::FlagBeforeValue => reordered.extend([argument, rest.next()?]),
+            ArgKind::Positional => positionals.push(argument),
+            ArgKind::EndOfFlags => positionals.extend(rest.by_ref()),
         }
     }
-    let has_dashes = plain.iter().any(|argument| has_dash(argument));
-    sorted.push("--".into());
-    sorted.extend(plain);
-    has_dashes.then_some(sorted)
+    let has_dashes = positionals.iter().any(|argument| has_dash(argument));
+    reordered.push("--".into());
+    reordered.extend(positionals);
+    has_dashes.then_some(reordered)
 }
 
 /// Whether an argument begins with a dash. A dash alone is no flag.
@@ -85,15 +86,15 @@ fn has_dash(argument: &OsStr) -> bool {
     argument.len() > 1 && argument.as_encoded_bytes().starts_with(b"-")
 }
 
-impl Kind {
-    fn of(argument: &OsStr, command: &Command) -> Self {
+impl ArgKind {
+    fn classify(argument: &OsStr, command: &Command) -> Self {
         let text = argument.to_str().unwrap_or_default();
         let Some(name) = text.strip_prefix('-').filter(|name| !name.is_empty()) else {
-            return Self::Plain;
+            return Self::Positional;
         };
-        let Some(name) = name.strip_prefix('-') else { return Self::of_short(name, command) };
+        let Some(name) = name.strip_prefix('-') else { return Self::classify_short(name, command) };
         if name.is_empty() {
-            return Self::End;
+            return Self::EndOfFlags;
         }
         let (name, has_value) =
             name.split_once('=').map_or((name, false), |(name, _)| (name, true));
@@ -101,17 +102,17 @@ impl Kind {
             Some(flag) if takes_value(flag) && !has_value => Self::FlagBeforeValue,
             Some(_) => Self::Flag,
             None if name.starts_with(char::is_alphabetic) => Self::Flag,
-            None => Self::Plain,
+            None => Self::Positional,
         }
     }
 
-    fn of_short(name: &str, command: &Command) -> Self {
-        let is_alone = name.chars().count() == 1;
+    fn classify_short(name: &str, command: &Command) -> Self {
+        let is_single_char = name.chars().count() == 1;
         let flag = command.get_arguments().find(|flag| flag.get_short() == name.chars().next());
         match flag {
-            Some(flag) if takes_value(flag) && is_alone => Self::FlagBeforeValue,
-            Some(flag) if takes_value(flag) || is_alone => Self::Flag,
-            _ => Self::Plain,
+            Some(flag) if takes_value(flag) && is_single_char => Self::FlagBeforeValue,
+            Some(flag) if takes_value(flag) || is_single_char => Self::Flag,
+            _ => Self::Positional,
         }
     }
 }
@@ -124,16 +125,16 @@ fn takes_value(flag: &Arg) -> bool {
 mod tests {
     use super::*;
 
-    fn sorted_text(line: &str) -> String {
-        let given = ["stator"].into_iter().chain(line.split(' ')).map(OsString::from);
-        let sorted = arguments(given.collect());
-        let words: Vec<_> = sorted[1..].iter().map(|word| word.to_string_lossy()).collect();
+    fn normalize_line(line: &str) -> String {
+        let args = ["stator"].into_iter().chain(line.split(' ')).map(OsString::from);
+        let normalized = normalize(args.collect());
+        let words: Vec<_> = normalized[1..].iter().map(|word| word.to_string_lossy()).collect();
         words.join(" ")
     }
 
     #[test]
-    fn what_begins_with_a_dash_and_is_no_flag_goes_behind_the_flags() {
-        for (line, sorted) in [
+    fn dashed_positionals_move_after_flags() {
+        for (line, expected) in [
             ("put t oslo -5", "put -- t oslo -5"),
             ("put t -oslo -5.5 -w3 --json", "put -w3 --json -- t -oslo -5.5"),
             ("put t -w 3 k --ttl 1h --- --meta=a=b", "put -w 3 --ttl 1h --meta=a=b -- t k ---"),
@@ -144,12 +145,12 @@ mod tests {
             ("put t k --5 --ttl -1", "put --ttl=-1 -- t k --5"),
             ("keys t --after -x", "keys t --after=-x"),
         ] {
-            assert_eq!(sorted_text(line), sorted, "{line}");
+            assert_eq!(normalize_line(line), expected, "{line}");
         }
     }
 
     #[test]
-    fn everything_else_stays_as_it_is() {
+    fn other_arguments_are_unchanged() {
         for line in [
             "put t k v -w3 --timeout 1s",
             "put t k -",
@@ -163,7 +164,7 @@ mod tests {
             "keys -x",
             "get --help",
         ] {
-            assert_eq!(sorted_text(line), line);
+            assert_eq!(normalize_line(line), line);
         }
     }
 }

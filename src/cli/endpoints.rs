@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commas_separate_endpoints_except_in_the_password_of_a_single_one() {
+    fn splits_on_commas_except_in_single_endpoint_password() {
         for (text, expected) in [
             ("http://a:1", "a:1"),
             ("http://a:1, https://b,:3", "a:1 b:443 127.0.0.1:3"),

@@ -35,7 +35,7 @@ impl ObjectArgs {
     /// The bytes of the bucket and of the key.
     pub(crate) fn name(&self) -> Result<(Bytes, Bytes), Failure> {
         let bucket = Bytes::copy_from_slice(self.bucket.as_bytes());
-        Ok((bucket, self.key_format.read(&self.key)?))
+        Ok((bucket, self.key_format.decode(&self.key)?))
     }
 }
 
@@ -50,17 +50,17 @@ pub(crate) enum ModeArg {
 
 /// How long and in which mode.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct PatienceArgs {
+pub(crate) struct RequestArgs {
     /// Which nodes may answer [default: the bucket's setting]
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) quorum: Option<ModeArg>,
     /// Time limit for the request, such as 500ms or 2s; at most 10s
-    #[arg(long, value_name = "TIME", value_parser = patience)]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Option<Duration>,
 }
 
-impl PatienceArgs {
-    fn with(&self, quorum: QuorumOptions) -> RequestOptions {
+impl RequestArgs {
+    fn to_options(&self, quorum: QuorumOptions) -> RequestOptions {
         let mode = self.quorum.map(|mode| match mode {
             ModeArg::Sloppy => QuorumMode::Sloppy,
             ModeArg::Strict => QuorumMode::Strict,
@@ -69,12 +69,12 @@ impl PatienceArgs {
     }
 }
 
-fn patience(text: &str) -> Result<Duration, String> {
-    let patience = crate::cli::time(text)?;
-    if patience > Deadline::MAX_TIMEOUT {
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = crate::cli::parse_duration(text)?;
+    if timeout > Deadline::MAX_TIMEOUT {
         return Err("the longest timeout is 10s; write milliseconds as 500ms".to_owned());
     }
-    Ok(patience)
+    Ok(timeout)
 }
 
 /// How many replicas must answer a read.
@@ -87,13 +87,17 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "N")]
     pub(crate) pr: Option<Level>,
     #[command(flatten)]
-    pub(crate) patience: PatienceArgs,
+    pub(crate) patience: RequestArgs,
 }
 
 impl ReadArgs {
     /// As the client takes it.
     pub(crate) fn options(&self) -> RequestOptions {
-        self.patience.with(QuorumOptions { r: self.r, pr: self.pr, ..QuorumOptions::default() })
+        self.patience.to_options(QuorumOptions {
+            r: self.r,
+            pr: self.pr,
+            ..QuorumOptions::default()
+        })
     }
 }
 
@@ -110,7 +114,7 @@ pub(crate) struct WriteArgs {
     #[arg(long, value_name = "N")]
     pub(crate) dw: Option<Level>,
     #[command(flatten)]
-    pub(crate) patience: PatienceArgs,
+    pub(crate) patience: RequestArgs,
     /// The context returned by the read of the versions that this write replaces
     #[arg(long, value_name = "CONTEXT")]
     pub(crate) context: Option<String>,
@@ -121,7 +125,7 @@ impl WriteArgs {
     pub(crate) fn options(&self) -> RequestOptions {
         let quorum =
             QuorumOptions { w: self.w, pw: self.pw, dw: self.dw, ..QuorumOptions::default() };
-        self.patience.with(quorum)
+        self.patience.to_options(quorum)
     }
 
     /// The context to send back.
@@ -132,9 +136,9 @@ impl WriteArgs {
 
 /// What a write to a strong bucket depends on.
 #[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Conditional {
+pub(crate) struct ConditionArgs {
     /// Write only if the key has this version (strong buckets)
-    #[arg(long, value_name = "N", conflicts_with = "context", value_parser = version)]
+    #[arg(long, value_name = "N", conflicts_with = "context", value_parser = parse_version)]
     pub(crate) if_version: Option<u64>,
     /// Write only if no earlier write has named a higher fencing token (strong buckets)
     #[arg(long, value_name = "TOKEN", conflicts_with = "context")]
@@ -142,11 +146,11 @@ pub(crate) struct Conditional {
 }
 
 /// Parses a version, which an entity tag has in quotes.
-fn version(text: &str) -> Result<u64, ParseIntError> {
+fn parse_version(text: &str) -> Result<u64, ParseIntError> {
     text.trim_matches('"').parse()
 }
 
-impl Conditional {
+impl ConditionArgs {
     /// As the client takes them, if a majority is to decide about the write.
     pub(crate) fn conditions(
         self,
@@ -158,8 +162,8 @@ impl Conditional {
         let conditions = Conditions { version, fence: self.fence };
         let has_quorum = write.options().quorum != QuorumOptions::default();
         let is_plain = write.context.is_none() && !has_quorum;
-        let decides = is_plain && bucket.starts_with(b"strong.");
-        (decides || conditions != Conditions::default()).then_some(conditions)
+        let is_strong = is_plain && bucket.starts_with(b"strong.");
+        (is_strong || conditions != Conditions::default()).then_some(conditions)
     }
 }
 
@@ -195,7 +199,7 @@ pub(crate) struct PutArgs {
     #[arg(long, conflicts_with_all = ["context", "if_version"])]
     pub(crate) if_absent: bool,
     #[command(flatten)]
-    pub(crate) conditional: Conditional,
+    pub(crate) conditional: ConditionArgs,
     #[command(flatten)]
     pub(crate) write: WriteArgs,
     #[command(flatten)]
@@ -211,7 +215,7 @@ pub(crate) struct DeleteArgs {
     #[arg(long, conflicts_with_all = ["context", "if_version", "fence", "w", "pw", "dw", "quorum", "timeout"])]
     pub(crate) prefix: bool,
     #[command(flatten)]
-    pub(crate) conditional: Conditional,
+    pub(crate) conditional: ConditionArgs,
     #[command(flatten)]
     pub(crate) write: WriteArgs,
     #[command(flatten)]
@@ -262,10 +266,10 @@ pub(crate) struct RangeArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
     /// The lowest score; write (5 to leave out 5 itself
-    #[arg(long, value_name = "SCORE", value_parser = bound, allow_hyphen_values = true)]
+    #[arg(long, value_name = "SCORE", value_parser = parse_score_bound, allow_hyphen_values = true)]
     pub(crate) min: Option<Bound<f64>>,
     /// The highest score; write (5 to leave out 5 itself
-    #[arg(long, value_name = "SCORE", value_parser = bound, allow_hyphen_values = true)]
+    #[arg(long, value_name = "SCORE", value_parser = parse_score_bound, allow_hyphen_values = true)]
     pub(crate) max: Option<Bound<f64>>,
     /// Begin with the highest score
     #[arg(long)]
@@ -277,7 +281,7 @@ pub(crate) struct RangeArgs {
     pub(crate) connection: Connection,
 }
 
-fn bound(text: &str) -> Result<Bound<f64>, &'static str> {
+fn parse_score_bound(text: &str) -> Result<Bound<f64>, &'static str> {
     parse_bound(text.as_bytes())
         .ok_or("write a score such as 2.5 or -inf, or (2.5 to leave that score out")
 }
@@ -322,7 +326,7 @@ pub(crate) struct DuArgs {
     #[arg(long, value_enum, default_value_t)]
     pub(crate) key_format: KeyFormat,
     /// How long to read keys, such as 500ms or 10s; at most 10s
-    #[arg(long, value_name = "TIME", value_parser = patience, requires = "bucket")]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, requires = "bucket")]
     pub(crate) timeout: Option<Duration>,
     #[command(flatten)]
     pub(crate) connection: Connection,

@@ -17,7 +17,7 @@ pub(crate) struct AddArgs {
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     pub(crate) number: i64,
     /// How long to try, such as 500ms or 30s
-    #[arg(long, value_name = "TIME", value_parser = crate::cli::time)]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::parse_duration)]
     pub(crate) timeout: Option<Duration>,
     #[command(flatten)]
     pub(crate) connection: Connection,
@@ -32,7 +32,7 @@ pub(crate) struct LockArgs {
     #[arg(long, value_name = "TIME", value_parser = stator_tool::text::ttl, default_value = "30s")]
     pub(crate) ttl: Duration,
     /// How long to wait for a lock that somebody else has [default: not at all]
-    #[arg(long, value_name = "TIME", value_parser = crate::cli::time)]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::parse_duration)]
     pub(crate) wait: Option<Duration>,
     /// The command and its arguments, after --
     #[arg(last = true, required = true, value_name = "COMMAND")]

@@ -40,7 +40,7 @@ pub(crate) struct ImportArgs {
     pub(crate) key_field: Option<String>,
     /// CSV: the character between cells, or `tab` [default: detected]
     #[arg(long, value_name = "CHAR", requires = "key_field", conflicts_with = "format")]
-    #[arg(value_parser = separator)]
+    #[arg(value_parser = parse_separator)]
     pub(crate) separator: Option<u8>,
     /// CSV or JSON: the file's encoding, such as windows-1251 or gbk [default: detected]
     #[arg(long, value_name = "NAME")]
@@ -62,7 +62,7 @@ pub(crate) struct ImportArgs {
     pub(crate) connection: Connection,
 }
 
-fn separator(text: &str) -> Result<u8, &'static str> {
+fn parse_separator(text: &str) -> Result<u8, &'static str> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [byte] if is_separator(*byte) => Ok(*byte),
@@ -100,7 +100,7 @@ pub(crate) struct ExportArgs {
 #[command(after_help = "Exit status: 0 if the cluster has converged; 1 if not, with the reasons.")]
 pub(crate) struct VerifyArgs {
     /// How long to wait for the cluster to converge
-    #[arg(long, default_value = "30s", value_name = "TIME", value_parser = crate::cli::time)]
+    #[arg(long, default_value = "30s", value_name = "TIME", value_parser = crate::cli::parse_duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) connection: Connection,

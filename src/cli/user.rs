@@ -88,10 +88,10 @@ pub(crate) struct UserSettings {
     #[arg(long, value_name = "N")]
     pub(crate) requests_per_second: Option<u32>,
     /// The largest value that the user may store, such as 64KiB; 0 for the nodes' own limit
-    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) max_object_bytes: Option<u64>,
 }
 
-fn bytes(text: &str) -> Result<u64, String> {
+fn parse_size(text: &str) -> Result<u64, String> {
     human::bytes(text).ok_or_else(|| "write bytes, or a size such as 64KiB".to_owned())
 }

@@ -7,20 +7,20 @@ use stator_node::{AcceptedLoss, accept_loss};
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
 
-/// Accepts the loss, and prints what was given up.
+/// Accepts the loss, and prints the dropped objects.
 pub(super) fn run(data: &Path) -> CommandResult {
-    let AcceptedLoss { quarantine_path: aside, dropped } =
+    let AcceptedLoss { quarantine_path, dropped } =
         accept_loss(data).map_err(|error| Failure::new(error.to_string()))?;
     for name in &dropped {
         line(&format!("dropped {name}"))?;
     }
-    if let Some(aside) = &aside {
+    if let Some(quarantine_dir) = &quarantine_path {
         line(&format!(
             "Kept all readable data. The damaged store is now {}: delete it once you no longer need it.",
-            aside.display()
+            quarantine_dir.display()
         ))?;
     }
-    if aside.is_none() && dropped.is_empty() {
+    if quarantine_path.is_none() && dropped.is_empty() {
         line("Nothing is known to be lost, so nothing was changed.")?;
     } else {
         line("The loss is accepted: start the node.")?;

@@ -11,8 +11,8 @@ use crate::output;
 pub(super) async fn run(args: AddArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     let is_strong = bucket.starts_with(b"strong.");
-    let added = if is_strong {
-        args.connection.strong(bucket, args.timeout).await?.add(key, args.number).await
+    let result = if is_strong {
+        args.connection.strong_bucket(bucket, args.timeout).await?.add(key, args.number).await
     } else {
         let mut object = args.connection.ring_client().await?.typed(bucket, key);
         if let Some(timeout) = args.timeout {
@@ -20,16 +20,16 @@ pub(super) async fn run(args: AddArgs) -> CommandResult {
         }
         Counter(object).add(args.number).await
     };
-    let sum = added.map_err(|error| {
-        let is_in_doubt = error.outcome() == Outcome::Indeterminate;
+    let sum = result.map_err(|error| {
+        let is_indeterminate = error.outcome() == Outcome::Indeterminate;
         let failure = Failure::from(error);
-        if !is_in_doubt {
+        if !is_indeterminate {
             return failure;
         }
         if !is_strong {
             return failure.with_advice("read the number to see whether this was added");
         }
-        // Another `stator add` would be another addition.
+        // Don't suggest a retry: running `stator add` again could add the amount twice.
         failure.with_advice(
             "read the number to see whether this was added. With a longer --timeout, the same addition is repeated \
              until a node answers, and counts once",

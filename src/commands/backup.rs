@@ -1,4 +1,4 @@
-//! `stator backup`: makes, lists, checks and deletes backups.
+//! `stator backup`: creates, lists, verifies and prunes backups.
 
 use std::time::Instant;
 
@@ -14,13 +14,13 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 use crate::signals::StopSignals;
 
-/// Words that are more likely meant as subcommands than as folders.
-const COMMAND_LIKE: [&str; 10] =
+/// Target names that are more likely mistaken subcommands than directories.
+const COMMAND_LIKE_NAMES: [&str; 10] =
     ["status", "show", "info", "create", "start", "run", "save", "check", "delete", "restore"];
 
-/// One backup, as it is listed.
+/// A backup's entry in the command's output.
 #[derive(Serialize)]
-struct Listed {
+struct BackupSummary {
     time: String,
     objects: u64,
     bytes: u64,
@@ -28,8 +28,8 @@ struct Listed {
     gaps: Vec<String>,
 }
 
-impl Listed {
-    fn of(backup: &Backup) -> Self {
+impl BackupSummary {
+    fn new(backup: &Backup) -> Self {
         let contents = backup.contents().unwrap_or_default();
         Self {
             time: backup.started_at().to_string(),
@@ -41,8 +41,11 @@ impl Listed {
     }
 }
 
-/// How a command reaches its target.
-pub(super) fn access<'a>(key: &'a KeyArgs, connection: &'a Connection) -> TargetOptions<'a> {
+/// Builds the options for opening a target from the flags.
+pub(super) fn target_options<'a>(
+    key: &'a KeyArgs,
+    connection: &'a Connection,
+) -> TargetOptions<'a> {
     TargetOptions {
         key_file: key.key_file.as_deref(),
         ca_file: connection.certificates.cacert.as_deref(),
@@ -51,7 +54,7 @@ pub(super) fn access<'a>(key: &'a KeyArgs, connection: &'a Connection) -> Target
 }
 
 pub(super) async fn run(args: BackupArgs) -> CommandResult {
-    let open = |place, key| Target::open(place, access(key, &args.connection));
+    let open = |location, key| Target::open(location, target_options(key, &args.connection));
     match &args.command {
         Some(BackupCommand::List { target, key, json }) => {
             list(&open(target, key).await?, *json).await
@@ -61,39 +64,39 @@ pub(super) async fn run(args: BackupArgs) -> CommandResult {
         }
         Some(BackupCommand::Prune { target, keep, keep_within, key, json }) => {
             let target = open(target, key).await?;
-            let pruned = prune(&target, keep.get(), *keep_within).await?;
+            let outcome = prune(&target, keep.get(), *keep_within).await?;
             if *json {
-                output::json(&pruned)?;
+                output::json(&outcome)?;
                 return Ok(Exit::Success);
             }
-            let (deleted, kept) = (counted(pruned.backups, "backup"), pruned.kept);
-            let freed = output::size(pruned.freed_bytes);
+            let (deleted, kept) = (counted(outcome.backups, "backup"), outcome.kept);
+            let freed = output::size(outcome.freed_bytes);
             output::line(&format!("deleted {deleted}, kept {kept}, freed {freed}"))?;
-            if pruned.later_bytes > 0 {
-                let later = output::size(pruned.later_bytes);
-                anstream::eprintln!("note: {later} more can be freed when it is a day old");
+            if outcome.later_bytes > 0 {
+                let deferred = output::size(outcome.later_bytes);
+                anstream::eprintln!("note: {deferred} more can be freed when it is a day old");
             }
             Ok(Exit::Success)
         }
-        None => make(&args).await,
+        None => create(&args).await,
     }
 }
 
-async fn make(args: &BackupArgs) -> CommandResult {
+async fn create(args: &BackupArgs) -> CommandResult {
     let started = Instant::now();
-    let place = args.target.clone().unwrap_or_default();
-    if COMMAND_LIKE.contains(&&*place) && !std::path::Path::new(&place).exists() {
-        return Err(Failure::usage(format!("`stator backup {place}` is no command")).with_advice(format!(
-            "see `stator backup --help` and `stator restore --help`; for a new folder of that name, write ./{place}"
+    let location = args.target.clone().unwrap_or_default();
+    if COMMAND_LIKE_NAMES.contains(&&*location) && !std::path::Path::new(&location).exists() {
+        return Err(Failure::usage(format!("`stator backup {location}` is no command")).with_advice(format!(
+            "see `stator backup --help` and `stator restore --help`; for a new folder of that name, write ./{location}"
         )));
     }
-    let client = args.connection.administrator().await?;
-    let target = Target::create(&place, access(&args.key, &args.connection)).await?;
+    let client = args.connection.admin_client().await?;
+    let target = Target::create(&location, target_options(&args.key, &args.connection)).await?;
     let stop = StopSignals::listen()?.first();
     let bar = files::progress_bar(Some(1));
-    let (shown, wait) = (bar.clone(), humantime::format_duration(args.wait));
+    let (report_bar, wait) = (bar.clone(), humantime::format_duration(args.wait));
     let report = move |outage: Outage<'_>| {
-        shown.suspend(|| match outage {
+        report_bar.suspend(|| match outage {
             Outage::Waiting(cause) => anstream::eprintln!("note: waiting up to {wait}: {cause}"),
             Outage::Resolved => anstream::eprintln!("note: the backup continues"),
             Outage::Conflict(cause) => anstream::eprintln!(
@@ -101,38 +104,38 @@ async fn make(args: &BackupArgs) -> CommandResult {
             ),
         });
     };
-    let saving = BackupJob::new(client, target, args.wait, report);
-    let progress = |done: u32, all: u32| {
-        bar.set_length(all.into());
+    let job = BackupJob::new(client, target, args.wait, report);
+    let progress = |done: u32, total: u32| {
+        bar.set_length(total.into());
         bar.set_position(done.into());
     };
-    let saved = tokio::select! {
-        saved = save(&saving, progress) => saved,
+    let result = tokio::select! {
+        result = save(&job, progress) => result,
         Ok(signal) = stop => Err(Failure::new(format!("{signal}: the backup is not complete"))
             .with_advice("run it again: what was copied is kept")),
     };
     bar.finish_and_clear();
-    let (backup, contents) = match saved {
-        Ok(saved) => saved,
+    let (backup, contents) = match result {
+        Ok(output) => output,
         Err(failure) => {
-            saving.stop().await;
+            job.stop().await;
             return Err(failure);
         }
     };
-    let told = Listed::of(&backup);
+    let summary = BackupSummary::new(&backup);
     if args.connection.json {
-        output::json(&told)?;
+        output::json(&summary)?;
     } else {
         output::line(&format!(
-            "backup of {}: {}, {}; {} written to {place} in {:.1} s",
-            told.time,
+            "backup of {}: {}, {}; {} written to {location} in {:.1} s",
+            summary.time,
             counted(contents.objects(), "object"),
             output::size(contents.bytes()),
             output::size(backup.added_bytes),
             started.elapsed().as_secs_f64(),
         ))?;
     }
-    for warning in backup.gaps.iter().chain(&saving.warnings().await) {
+    for warning in backup.gaps.iter().chain(&job.warnings().await) {
         anstream::eprintln!("warning: {warning}");
     }
     Ok(Exit::Success)
@@ -142,9 +145,9 @@ async fn list(target: &Target, json: bool) -> CommandResult {
     let mut table = output::table(["time", "objects", "size", "written", ""]);
     let (times, mut unreadable) = (target.backups().await?, None);
     for &time in &times {
-        let told = match target.find(time).await {
-            Ok(Some(backup)) => Listed::of(&backup),
-            // A prune has deleted it meanwhile.
+        let summary = match target.find(time).await {
+            Ok(Some(backup)) => BackupSummary::new(&backup),
+            // The backup was pruned after it was listed.
             Ok(None) => continue,
             Err(failure) => {
                 if let Some(earlier) = unreadable.replace(failure) {
@@ -154,13 +157,13 @@ async fn list(target: &Target, json: bool) -> CommandResult {
             }
         };
         if json {
-            output::json(&told)?;
+            output::json(&summary)?;
             continue;
         }
-        let gaps = if told.gaps.is_empty() { "" } else { "with gaps: see --json" };
-        let sizes = [told.bytes, told.added_bytes].map(output::size);
+        let gaps = if summary.gaps.is_empty() { "" } else { "with gaps: see --json" };
+        let sizes = [summary.bytes, summary.added_bytes].map(output::size);
         let [size, written] = sizes;
-        table.add_row([told.time, told.objects.to_string(), size, written, gaps.to_owned()]);
+        table.add_row([summary.time, summary.objects.to_string(), size, written, gaps.to_owned()]);
     }
     if !json {
         output::print_table(&table)?;
@@ -174,7 +177,7 @@ async fn list(target: &Target, json: bool) -> CommandResult {
     unreadable.map_or(Ok(Exit::Success), Err)
 }
 
-/// Reads all objects of some backups, and compares them with the sums that the nodes had.
+/// Verifies one backup, or all of them, against the Merkle sums that the nodes reported.
 async fn verify(target: &Target, only: Option<Time>) -> CommandResult {
     let mut times = target.backups().await?;
     if let Some(time) = only {
@@ -183,7 +186,7 @@ async fn verify(target: &Target, only: Option<Time>) -> CommandResult {
         }
         times = vec![time];
     }
-    let (mut intact, mut broken, mut found) = (0, 0, Damage::default());
+    let (mut intact, mut broken, mut damage) = (0, 0, Damage::default());
     for time in times {
         match stator_backup::verify(target, time).await? {
             Verdict::Pruned => {
@@ -198,20 +201,20 @@ async fn verify(target: &Target, only: Option<Time>) -> CommandResult {
             }
             Verdict::Broken(Damage { damaged, unreadable }) => {
                 broken += 1;
-                for why in damaged.iter().chain(&unreadable) {
-                    anstream::eprintln!("{time}: {why}");
+                for failure in damaged.iter().chain(&unreadable) {
+                    anstream::eprintln!("{time}: {failure}");
                 }
-                found.damaged.extend(damaged);
-                found.unreadable.extend(unreadable);
+                damage.damaged.extend(damaged);
+                damage.unreadable.extend(unreadable);
             }
         }
     }
     if broken == 0 {
         return if intact == 0 { Err(target.no_backup_error(only)) } else { Ok(Exit::Success) };
     }
-    let advice = match found.unreadable.iter().find_map(Failure::advice) {
+    let advice = match damage.unreadable.iter().find_map(Failure::advice) {
         Some(advice) => advice,
-        None if found.damaged.is_empty() => "correct what is named above, and verify again",
+        None if damage.damaged.is_empty() => "correct what is named above, and verify again",
         None => {
             "move the damaged files away and make a new backup, which copies their objects again; \
              use another folder if the disk fails"

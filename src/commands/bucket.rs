@@ -18,7 +18,7 @@ use crate::commands::du;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
-/// What `stator bucket set` sets.
+/// The properties that `stator bucket set` accepts.
 const PROPERTIES: [&str; 14] = [
     "n",
     "r",
@@ -51,9 +51,9 @@ pub(super) async fn run(command: BucketCommand) -> CommandResult {
         }
         BucketCommand::Set { bucket, settings, connection } => {
             let name = bucket.as_bytes();
-            is_a_name(&bucket.to_string_lossy())?;
-            let settings = parse(&settings);
-            let client = connection.administrator().await?;
+            check_bucket_name(&bucket.to_string_lossy())?;
+            let settings = parse_settings(&settings);
+            let client = connection.admin_client().await?;
             let document = match client.set_bucket(name, &settings).await? {
                 Some(document) => document,
                 None => client.bucket(name).await?,
@@ -69,12 +69,13 @@ pub(super) async fn run(command: BucketCommand) -> CommandResult {
     Ok(Exit::Success)
 }
 
-fn parse(settings: &[(String, String)]) -> BucketSettings {
-    settings.iter().map(|(name, text)| (name.clone(), value(name, text))).collect()
+fn parse_settings(settings: &[(String, String)]) -> BucketSettings {
+    settings.iter().map(|(name, text)| (name.clone(), parse_value(name, text))).collect()
 }
 
-/// Refuses a property where the bucket's name should be: a bucket would be created with that name.
-fn is_a_name(bucket: &str) -> Result<(), Failure> {
+/// Rejects a `name=value` property in the bucket position, which would otherwise create a bucket with that
+/// name.
+fn check_bucket_name(bucket: &str) -> Result<(), Failure> {
     match bucket.split_once('=') {
         Some((name, _)) if PROPERTIES.contains(&name) => {
             Err(Failure::usage(format!("the bucket is missing: {bucket} is a property"))
@@ -86,28 +87,32 @@ fn is_a_name(bucket: &str) -> Result<(), Failure> {
     }
 }
 
-/// Lists all buckets, with how much they have. Exit status 1 means that some may be missing.
+/// Lists all buckets with their storage usage. Exit status 1 means that the list may be incomplete.
 async fn list(connection: &Connection) -> CommandResult {
     let client = connection.client().await?;
     let mut list = client.buckets().await?;
-    let stored = client.stored().await.unwrap_or_else(|error| {
+    let storage = client.stored().await.unwrap_or_else(|error| {
         // Nodes of the first release don't count objects.
         if !matches!(&error, ClientError::Problem(problem) if problem.status == 404) {
             anstream::eprintln!("note: what is stored is not known: {error}");
         }
         StoredBucketsDocument::default()
     });
-    let counted: BTreeMap<&str, &StoredBucketDocument> =
-        stored.buckets.iter().map(|counted| (&*counted.bucket, counted)).collect();
-    let counted_of = |bucket: &BucketDocument| {
-        bucket.get("bucket").and_then(Value::as_str).and_then(|name| counted.get(name)).copied()
+    let usage_by_bucket: BTreeMap<&str, &StoredBucketDocument> =
+        storage.buckets.iter().map(|usage| (&*usage.bucket, usage)).collect();
+    let usage_of = |bucket: &BucketDocument| {
+        bucket
+            .get("bucket")
+            .and_then(Value::as_str)
+            .and_then(|name| usage_by_bucket.get(name))
+            .copied()
     };
     if connection.json {
         for bucket in &mut list.buckets {
-            if let Some(counted) = counted_of(bucket) {
-                let mut stored = json!(counted.stored);
-                stored["exact"] = counted.exact.into();
-                bucket.insert("stored".to_owned(), stored);
+            if let Some(usage) = usage_of(bucket) {
+                let mut usage_json = json!(usage.stored);
+                usage_json["exact"] = usage.exact.into();
+                bucket.insert("stored".to_owned(), usage_json);
             }
         }
         output::json(&list)?;
@@ -116,20 +121,20 @@ async fn list(connection: &Connection) -> CommandResult {
         let mut table = output::table(columns.into_iter().chain(du::COLUMNS));
         for bucket in &list.buckets {
             let properties = columns.map(|name| property(bucket, name));
-            let counted = counted_of(bucket);
-            let counted = counted.map(|counted| du::shown(&counted.stored, counted.exact));
-            table.add_row(properties.into_iter().chain(counted.unwrap_or_default()));
+            let usage = usage_of(bucket);
+            let usage = usage.map(|usage| du::format_usage(&usage.stored, usage.exact));
+            table.add_row(properties.into_iter().chain(usage.unwrap_or_default()));
         }
         output::print_table(&table)?;
-        du::note_missing(&stored);
+        du::note_missing(&storage);
     }
     if list.complete {
         return Ok(Exit::Success);
     }
-    Err(incomplete(&list.not_asked))
+    Err(incomplete_error(&list.not_asked))
 }
 
-/// Notes that a bucket is empty, which a misspelt one always is.
+/// Prints a note that a bucket is empty, in case its name was misspelt.
 pub(super) fn note_empty(bucket: &OsStr) {
     anstream::eprintln!(
         "note: nothing is stored in the bucket {}; `stator bucket list` shows all buckets",
@@ -137,16 +142,16 @@ pub(super) fn note_empty(bucket: &OsStr) {
     );
 }
 
-/// The error for a list that may lack buckets.
-pub(super) fn incomplete(not_asked: &[String]) -> Failure {
-    let names = name_list(not_asked);
+/// The error for a bucket list that may be incomplete.
+pub(super) fn incomplete_error(unreachable: &[String]) -> Failure {
+    let names = name_list(unreachable);
     Failure::new(format!("some buckets may be missing: {names} could not be queried"))
         .with_advice("try again when `stator cluster status` shows all members as up")
 }
 
 /// Converts a property's value to JSON: `null` for none, a number, or a string. A time to live becomes
 /// seconds, which nodes of every version accept.
-fn value(name: &str, text: &str) -> Value {
+fn parse_value(name: &str, text: &str) -> Value {
     if text.eq_ignore_ascii_case("none") || text.eq_ignore_ascii_case("null") {
         return Value::Null;
     }
@@ -167,7 +172,7 @@ fn print(document: &BucketDocument) -> Result<(), Failure> {
     output::print_table(&table)
 }
 
-/// A property as it applies. Strong buckets ignore those that are about quorums and conflicts.
+/// A property's effective value. Strong buckets ignore the quorum and conflict properties.
 fn property(bucket: &BucketDocument, name: &str) -> String {
     let is_strong = bucket
         .get("bucket")
@@ -178,12 +183,12 @@ fn property(bucket: &BucketDocument, name: &str) -> String {
         "quorum" | "r" | "w" | "dw" | "pr" | "pw" | "node_confirms" if is_strong => {
             "majority".to_owned()
         }
-        _ => bucket.get(name).map_or_else(String::new, shown),
+        _ => bucket.get(name).map_or_else(String::new, format_value),
     }
 }
 
-/// Formats a property's value for people.
-fn shown(value: &Value) -> String {
+/// Formats a property's value for display.
+fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => "none".to_owned(),

@@ -1,4 +1,4 @@
-//! `stator cert`: a certificate for nodes, signed by an authority that is created with it.
+//! `stator cert`: creates a node certificate, and a CA to sign it.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -17,17 +17,17 @@ use crate::cli::CertArgs;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
 
-const AUTHORITY: &str = "ca.pem";
-/// Apple's clients accept no certificate that is valid for longer than 825 days.
-const VALID_FOR: Duration = Duration::from_hours(24 * 820);
+const CA_FILE: &str = "ca.pem";
+/// Apple's clients reject certificates that are valid for more than 825 days.
+const VALIDITY: Duration = Duration::from_hours(24 * 820);
 
 pub(super) fn run(args: &CertArgs) -> CommandResult {
     let dir = &args.dir;
-    args.hosts.iter().try_for_each(|host| check(host))?;
+    args.hosts.iter().try_for_each(|host| validate_host(host))?;
     fs::create_dir_all(dir)
         .map_err(|error| Failure::new(format!("can't create {}: {error}", dir.display())))?;
-    let [path, key_path] = files(args);
-    if path == dir.join(AUTHORITY) {
+    let [path, key_path] = output_paths(args);
+    if path == dir.join(CA_FILE) {
         return Err(Failure::usage(format!("{} is the authority's", path.display()))
             .with_advice("name another host first, such as the node's whole name or its address"));
     }
@@ -42,29 +42,29 @@ pub(super) fn run(args: &CertArgs) -> CommandResult {
         Failure::usage(format!("{} can't be in a certificate: {error}", args.hosts.join(", ")))
     })?;
     params.distinguished_name.push(DnType::CommonName, &args.hosts[0]);
-    // A node shows its certificate to other nodes, too.
+    // Nodes also use it as a client certificate when connecting to each other.
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    params.not_after = (SystemTime::now() + VALID_FOR).into();
-    let authority = authority(dir)?;
+    params.not_after = (SystemTime::now() + VALIDITY).into();
+    let ca = load_or_create_ca(dir)?;
     let key = KeyPair::generate().map_err(Failure::new)?;
-    let certificate = params.signed_by(&key, &authority).map_err(Failure::new)?;
-    // Nodes check these files now and then. Without the key, the new certificate is of no use to them yet.
-    write(&path, 0o644, &certificate.pem())?;
-    write(&key_path, 0o600, &key.serialize_pem())?;
-    tell(args)?;
+    let certificate = params.signed_by(&key, &ca).map_err(Failure::new)?;
+    // Nodes poll these files, and ignore the new certificate until the matching key is written too.
+    write_atomically(&path, 0o644, &certificate.pem())?;
+    write_atomically(&key_path, 0o600, &key.serialize_pem())?;
+    print_usage(args)?;
     Ok(Exit::Success)
 }
 
-/// The certificate and its key, named after the first host.
-fn files(args: &CertArgs) -> [PathBuf; 2] {
+/// The paths of the certificate and its key, named after the first host.
+fn output_paths(args: &CertArgs) -> [PathBuf; 2] {
     let name = args.hosts[0].replace('*', "_");
     [args.dir.join(format!("{name}.pem")), args.dir.join(format!("{name}-key.pem"))]
 }
 
-/// Refuses what no client could look for in a certificate.
-fn check(host: &str) -> Result<(), Failure> {
+/// Rejects a host that is not a valid DNS name, wildcard or IP address.
+fn validate_host(host: &str) -> Result<(), Failure> {
     if ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_ok() {
         return Ok(());
     }
@@ -72,26 +72,26 @@ fn check(host: &str) -> Result<(), Failure> {
         .with_advice("write it without scheme and port, such as n1.example or 10.0.0.1"))
 }
 
-fn tell(args: &CertArgs) -> Result<(), Failure> {
-    let ([cert, key], ca) = (files(args), args.dir.join(AUTHORITY));
+fn print_usage(args: &CertArgs) -> Result<(), Failure> {
+    let ([cert, key], ca) = (output_paths(args), args.dir.join(CA_FILE));
     let [cert, key, ca] = [cert.display(), key.display(), ca.display()];
     let host = &args.hosts[0];
-    let authority = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+    let url_host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
     line(&format!(
         "{cert} is a certificate for {}. Use it like this:\n\n    \
          stator serve --tls-cert {cert} --tls-key {key} --tls-ca {ca}\n    \
-         stator status --endpoint https://{authority}:7411 --cacert {ca}\n    \
-         curl --cacert {ca} https://{authority}:7411/readyz\n    \
+         stator status --endpoint https://{url_host}:7411 --cacert {ca}\n    \
+         curl --cacert {ca} https://{url_host}:7411/readyz\n    \
          redis-cli --tls --cacert {ca} -h {host} -p 7412 ping",
         args.hosts.join(", "),
     ))
 }
 
-/// The folder's authority, which is created if there is none.
-fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
-    let (path, key_path) = (dir.join(AUTHORITY), dir.join("ca-key.pem"));
+/// Loads the CA from `dir`, creating it if necessary.
+fn load_or_create_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
+    let (path, key_path) = (dir.join(CA_FILE), dir.join("ca-key.pem"));
     if !path.exists() && !key_path.exists() {
-        return new_authority(&path, &key_path);
+        return create_ca(&path, &key_path);
     }
     let read = |path: &Path| {
         credential_file::read_pem(path).map_err(|error| {
@@ -111,30 +111,31 @@ fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     Issuer::from_ca_cert_pem(&pem, key).map_err(|error| unusable(error.to_string()))
 }
 
-fn new_authority(path: &Path, key_path: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
+fn create_ca(path: &Path, key_path: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     let key = KeyPair::generate().map_err(Failure::new)?;
-    // Clients tell authorities apart by their names.
-    let mark = blake3::hash(key.public_key_raw()).to_hex();
+    // Clients identify CAs by name, so make it unique.
+    let fingerprint = blake3::hash(key.public_key_raw()).to_hex();
     let mut params = CertificateParams::default();
     params
         .distinguished_name
-        .push(DnType::CommonName, format!("Stator development authority {}", &mark[..8]));
+        .push(DnType::CommonName, format!("Stator development authority {}", &fingerprint[..8]));
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    write(key_path, 0o600, &key.serialize_pem())?;
-    write(path, 0o644, &params.self_signed(&key).map_err(Failure::new)?.pem())?;
+    write_atomically(key_path, 0o600, &key.serialize_pem())?;
+    write_atomically(path, 0o644, &params.self_signed(&key).map_err(Failure::new)?.pem())?;
     Ok(Issuer::new(params, key))
 }
 
-/// Replaces a file, so that nobody reads a half-written one.
-fn write(path: &Path, mode: u32, text: &str) -> Result<(), Failure> {
-    let new = path.with_extension("pem.new");
-    let written = || -> io::Result<()> {
-        // One that an interrupted command has left may have other permissions.
-        let _ = fs::remove_file(&new);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
+/// Replaces a file atomically, so that readers never see a partial write.
+fn write_atomically(path: &Path, mode: u32, text: &str) -> Result<(), Failure> {
+    let temp_path = path.with_extension("pem.new");
+    let write = || -> io::Result<()> {
+        // A temporary file left by an interrupted run may have different permissions.
+        let _ = fs::remove_file(&temp_path);
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temp_path)?;
         file.write_all(text.as_bytes())?;
-        fs::rename(&new, path)
+        fs::rename(&temp_path, path)
     };
-    written().map_err(|error| Failure::new(format!("can't write {}: {error}", path.display())))
+    write().map_err(|error| Failure::new(format!("can't write {}: {error}", path.display())))
 }

@@ -1,4 +1,4 @@
-//! `stator cluster`: shows the members, and changes them in stages.
+//! `stator cluster`: shows the cluster, and stages and commits membership changes.
 
 mod legacy;
 mod machines;
@@ -21,7 +21,8 @@ use crate::connection::{as_administrator, choose};
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
-const STAGED: &str = "staged; review it with `stator cluster plan`, which shows how to commit it";
+const STAGED_MESSAGE: &str =
+    "staged; review it with `stator cluster plan`, which shows how to commit it";
 
 /// Runs a subcommand: shows the cluster, or stages or commits a change.
 pub(super) async fn run(command: ClusterCommand) -> CommandResult {
@@ -48,8 +49,8 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
         ClusterCommand::Remove { dead, give_up: None, connection } => {
             remove(dead, connection).await
         }
-        ClusterCommand::Remove { dead, give_up: Some(named), connection } => {
-            give_up(&dead, &named, connection).await
+        ClusterCommand::Remove { dead, give_up: Some(confirmation), connection } => {
+            give_up(&dead, &confirmation, connection).await
         }
         ClusterCommand::Rescue { data, with_doubtful, connection } => {
             rescue::run(&data, with_doubtful, connection).await
@@ -63,12 +64,12 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
             stage(StageRequest::Zone { node, zone }, connection).await
         }
         ClusterCommand::Replicas { replicas, connection } => {
-            connection.administrator().await?.stage_replicas(replicas).await?;
-            done(&connection, STAGED)
+            connection.admin_client().await?.stage_replicas(replicas).await?;
+            report_success(&connection, STAGED_MESSAGE)
         }
         ClusterCommand::Rebalance(connection) => {
-            connection.administrator().await?.stage_rebalance().await?;
-            done(&connection, STAGED)
+            connection.admin_client().await?.stage_rebalance().await?;
+            report_success(&connection, STAGED_MESSAGE)
         }
     }
 }
@@ -81,19 +82,20 @@ async fn commit(
 ) -> CommandResult {
     let endpoints = connection.endpoints().await?;
     let client = as_administrator(choose(&endpoints).await?)?;
-    let committed = match (digest, give_up) {
+    let response = match (digest, give_up) {
         (Some(digest), nodes) => client.commit_reviewed(version, &digest, nodes).await?,
         (None, []) => client.commit(version).await?,
         (None, nodes) => client.commit_giving_up(version, nodes).await?,
     };
     if connection.json {
-        output::json(&committed)?;
+        output::json(&response)?;
     } else {
-        output::line(&said(version, &committed))?;
+        output::line(&commit_message(version, &response))?;
     }
     if let Some(timeout) = wait {
-        // Then only the change in progress can be waited for.
-        let is_committed = !committed.document.contains_key("declared_dead");
+        // If the request only declared nodes dead, nothing was committed, so wait for the change already in
+        // progress.
+        let is_committed = !response.document.contains_key("declared_dead");
         let version = if is_committed { version } else { version.saturating_sub(1) };
         wait::until_settled(client, &endpoints, version, timeout).await?;
         if !connection.json {
@@ -108,10 +110,10 @@ async fn recover(connection: Connection) -> CommandResult {
         return Err(Failure::usage("recover keeps only the members that one node can reach, and several endpoints are named")
             .with_advice("name the node that is to continue with --endpoint"));
     }
-    let recovered = connection.administrator().await?.recover().await?;
+    let response = connection.admin_client().await?.recover().await?;
     if connection.json {
-        output::json(&recovered)?;
-    } else if let Some(version) = recovered.document.get("ring_version").and_then(Value::as_u64) {
+        output::json(&response)?;
+    } else if let Some(version) = response.document.get("ring_version").and_then(Value::as_u64) {
         output::line(&format!(
             "ring version {version} is in use, without the members that could not be reached: \
              never start them again with their present data"
@@ -125,14 +127,14 @@ async fn recover(connection: Connection) -> CommandResult {
     Ok(Exit::Success)
 }
 
-fn said(version: u64, committed: &Committed) -> String {
-    let declared = committed.document.get("declared_dead").and_then(Value::as_array);
-    let Some(declared) = declared else {
+fn commit_message(version: u64, response: &Committed) -> String {
+    let dead_nodes = response.document.get("declared_dead").and_then(Value::as_array);
+    let Some(dead_nodes) = dead_nodes else {
         return format!(
             "committed ring version {version}; `stator cluster status` shows the progress"
         );
     };
-    let names: Vec<&str> = declared.iter().filter_map(Value::as_str).collect();
+    let names: Vec<&str> = dead_nodes.iter().filter_map(Value::as_str).collect();
     format!(
         "the change in progress no longer waits for {}. Nothing else was committed: commit the \
          same version again once the change is settled",
@@ -141,50 +143,54 @@ fn said(version: u64, committed: &Committed) -> String {
 }
 
 async fn discard(connection: Connection) -> CommandResult {
-    let client = connection.administrator().await?;
+    let client = connection.admin_client().await?;
     // Changes that can't be planned must still be discarded.
     let staged = client.plan().await.map(|plan| plan.changes).unwrap_or_default();
     client.discard().await?;
     let joins = staged.into_iter().filter(|change| matches!(&*change.kind, "join" | "replace"));
-    let waiting: Vec<String> = joins.map(|change| change.node).collect();
-    if waiting.is_empty() {
-        return done(&connection, "discarded all staged changes");
+    let joining_nodes: Vec<String> = joins.map(|change| change.node).collect();
+    if joining_nodes.is_empty() {
+        return report_success(&connection, "discarded all staged changes");
     }
     let text = format!(
         "discarded all staged changes; nodes that were to join ask again when they are restarted: {}",
-        name_list(waiting)
+        name_list(joining_nodes)
     );
-    done(&connection, &text)
+    report_success(&connection, &text)
 }
 
-/// A dead member leaves the ring with the next commit. One that is leaving already is only no longer waited for.
+/// Stages the removal of a dead member. If it is already leaving, the change in progress just stops waiting
+/// for it.
 async fn remove(dead: String, connection: Connection) -> CommandResult {
-    let client = connection.administrator().await?;
+    let client = connection.admin_client().await?;
     client.stage(&StageRequest::Remove { node: dead.clone() }).await?;
     if client.plan().await.is_ok_and(|plan| plan.changes.is_empty()) {
-        return done(&connection, &format!("the change in progress no longer waits for {dead}"));
+        return report_success(
+            &connection,
+            &format!("the change in progress no longer waits for {dead}"),
+        );
     }
-    done(&connection, STAGED)
+    report_success(&connection, STAGED_MESSAGE)
 }
 
 async fn stage(change: StageRequest, connection: Connection) -> CommandResult {
-    connection.administrator().await?.stage(&change).await?;
-    done(&connection, STAGED)
+    connection.admin_client().await?.stage(&change).await?;
+    report_success(&connection, STAGED_MESSAGE)
 }
 
-async fn give_up(dead: &str, named: &str, connection: Connection) -> CommandResult {
-    if dead != named {
-        let text = format!("--give-up {named} and --dead {dead} must name the same node");
+async fn give_up(dead: &str, confirmation: &str, connection: Connection) -> CommandResult {
+    if dead != confirmation {
+        let text = format!("--give-up {confirmation} and --dead {dead} must name the same node");
         return Err(Failure::usage(text));
     }
-    connection.administrator().await?.give_up(dead).await?;
-    done(
+    connection.admin_client().await?.give_up(dead).await?;
+    report_success(
         &connection,
         "staged; if the node was leaving, it is no longer waited for. See `stator cluster plan`",
     )
 }
 
-fn done(connection: &Connection, text: &str) -> CommandResult {
+fn report_success(connection: &Connection, text: &str) -> CommandResult {
     if connection.json {
         output::json(&json!({ "ok": true }))?;
     } else {

@@ -7,7 +7,7 @@ use stator_node::{RestoreOutcome, RestoreScope, declare_restore};
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
 
-/// Declares the restore of one node, or with the highest known version that of the whole cluster.
+/// Declares that one node was restored, or the whole cluster if `highest_version` is set.
 pub(super) fn run(data: &Path, highest_version: Option<u64>) -> CommandResult {
     let restore = highest_version
         .map_or(RestoreScope::Node, |highest_version| RestoreScope::Cluster { highest_version });
@@ -15,9 +15,9 @@ pub(super) fn run(data: &Path, highest_version: Option<u64>) -> CommandResult {
         RestoreOutcome::Accepted => line(
             "The restored store is kept. Once this is done for every node of the cluster, start them.",
         )?,
-        RestoreOutcome::Quarantined(aside) => line(&format!(
+        RestoreOutcome::Quarantined(quarantine_dir) => line(&format!(
             "The restored store is now {}. Start the node: the other replicas refill it. Then delete that directory.",
-            aside.display()
+            quarantine_dir.display()
         ))?,
     }
     Ok(Exit::Success)

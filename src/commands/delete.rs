@@ -10,52 +10,54 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 
-/// Deletes the versions that the context covers, or without a context those that the coordinator reads.
+/// Deletes the versions that the context covers. Without a context, deletes all versions that the coordinator
+/// reads.
 pub(super) async fn run(args: DeleteArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     if args.prefix {
-        return by_prefix(&bucket, &key, &args.connection).await;
+        return delete_by_prefix(&bucket, &key, &args.connection).await;
     }
     if let Some(conditions) = args.conditional.conditions(false, &args.write, &bucket) {
-        let strong = args.connection.strong(bucket.clone(), args.write.patience.timeout).await?;
-        let decided = strong.delete_if(&key, conditions).await?;
-        return put::told(decided, "deleted", (&bucket, &key), args.connection.json);
+        let strong =
+            args.connection.strong_bucket(bucket.clone(), args.write.patience.timeout).await?;
+        let outcome = strong.delete_if(&key, conditions).await?;
+        return put::report_conditional(outcome, "deleted", (&bucket, &key), args.connection.json);
     }
     let name = ObjectName { bucket: &bucket, key: &key };
     let (context, options) = (args.write.context(), args.write.options());
     let client = args.connection.ring_client().await?;
-    let (written, versions) =
+    let (response, versions) =
         client.write(name, Change::Delete, context.as_ref(), &options).await?;
     if args.connection.json {
-        return put::print_json(&written, versions);
+        return put::print_json(&response, versions);
     }
-    let replicas = put::replicas(&written);
+    let replicas = put::describe_replicas(&response);
     output::line(&format!("deleted {}/{}: {replicas}", format_key(&bucket), format_key(&key)))?;
-    put::print_context(&written)?;
+    put::print_context(&response)?;
     if let Some(versions) = versions.filter(|versions| versions.values > 0) {
-        let left = match versions.values {
+        let survivors = match versions.values {
             1 => "a value that the context doesn't cover is".to_owned(),
             values => format!("{values} values that the context doesn't cover are"),
         };
-        put::note(&format!("{left} still there; to delete everything, omit --context"));
+        put::note(&format!("{survivors} still there; to delete everything, omit --context"));
     }
     Ok(Exit::Success)
 }
 
-async fn by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> CommandResult {
+async fn delete_by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> CommandResult {
     if prefix.is_empty() {
         return Err(Failure::usage("the prefix is empty, so nothing was deleted").with_advice(
             format!("to delete all keys, run `stator bucket drop {}`", format_key(bucket)),
         ));
     }
     let bar = files::progress_bar(None);
-    let deleted = connection
+    let result = connection
         .client()
         .await?
         .delete_prefix(bucket, prefix, |deleted| bar.set_position(deleted))
         .await;
     bar.finish_and_clear();
-    let deleted = deleted.map_err(|error| {
+    let deleted = result.map_err(|error| {
         let is_partial = error.outcome() == Outcome::Indeterminate;
         let failure = Failure::from(error);
         if is_partial {

@@ -18,8 +18,10 @@ pub(super) const COLUMNS: [&str; 4] = ["objects", "size", "in conflict", "delete
 
 pub(super) async fn run(args: DuArgs) -> CommandResult {
     let client = args.connection.client().await?;
-    let Some(bucket) = &args.bucket else { return buckets(&client, args.connection.json).await };
-    let prefix = args.prefix.as_deref().map(|prefix| args.key_format.read(prefix)).transpose()?;
+    let Some(bucket) = &args.bucket else {
+        return print_buckets(&client, args.connection.json).await;
+    };
+    let prefix = args.prefix.as_deref().map(|prefix| args.key_format.decode(prefix)).transpose()?;
     let prefix = prefix.unwrap_or_default();
     let delimiter = args.delimiter.as_deref();
     let level = client.stored_below(bucket.as_bytes(), &prefix, delimiter, args.timeout).await?;
@@ -47,15 +49,15 @@ pub(super) async fn run(args: DuArgs) -> CommandResult {
     Ok(Exit::Success)
 }
 
-async fn buckets(client: &Client, json: bool) -> CommandResult {
-    let all = client.stored().await?;
+async fn print_buckets(client: &Client, json: bool) -> CommandResult {
+    let usage = client.stored().await?;
     if json {
-        output::json(&all)?;
+        output::json(&usage)?;
         return Ok(Exit::Success);
     }
     let mut table = table("bucket");
     let (mut sum, mut is_exact) = (StoredDocument::default(), true);
-    for bucket in &all.buckets {
+    for bucket in &usage.buckets {
         table.add_row(row(&bucket.bucket, &bucket.stored, bucket.exact));
         sum.objects += bucket.stored.objects;
         sum.conflicts += bucket.stored.conflicts;
@@ -63,45 +65,45 @@ async fn buckets(client: &Client, json: bool) -> CommandResult {
         sum.bytes += bucket.stored.bytes;
         is_exact &= bucket.exact;
     }
-    if all.buckets.len() > 1 {
+    if usage.buckets.len() > 1 {
         table.add_row(row("(all)", &sum, is_exact));
     }
     output::print_table(&table)?;
-    note_missing(&all);
+    note_missing(&usage);
     Ok(Exit::Success)
 }
 
-/// Says which buckets have no figures, and why others have only estimates.
-pub(super) fn note_missing(all: &StoredBucketsDocument) {
-    if let [first, ..] = &all.not_counted[..] {
+/// Prints which buckets have no usage data, and why others have only estimates.
+pub(super) fn note_missing(usage: &StoredBucketsDocument) {
+    if let [first, ..] = &usage.not_counted[..] {
         let (count, more) =
-            (all.not_counted.len(), if all.not_counted.len() > 1 { ", …" } else { "" });
+            (usage.not_counted.len(), if usage.not_counted.len() > 1 { ", …" } else { "" });
         anstream::eprintln!(
             "note: not counted yet, or one of too many buckets: {first}{more} ({count}); `stator du BUCKET` reads \
              the keys of one"
         );
     }
-    if all.buckets.iter().any(|bucket| !bucket.exact) {
-        let silent = match &all.not_asked[..] {
+    if usage.buckets.iter().any(|bucket| !bucket.exact) {
+        let unreachable = match &usage.not_asked[..] {
             [] => String::new(),
             names => format!("; no answer from {}", name_list(names)),
         };
         anstream::eprintln!(
-            "note: figures with a ~ are estimated from the partitions that were counted{silent}"
+            "note: figures with a ~ are estimated from the partitions that were counted{unreachable}"
         );
     }
 }
 
 fn print_level(level: &StoredLevelDocument) -> Result<(), Failure> {
     let mut table = table("prefix");
-    let nothing = StoredDocument::default();
-    let prefixes = level.prefixes.iter().map(|below| {
-        let prefix = KeyFormat::Percent.read(OsStr::new(&below.prefix));
-        let shown = prefix.map_or_else(|_| below.prefix.clone(), |prefix| format_key(&prefix));
-        (shown, &below.stored)
+    let empty = StoredDocument::default();
+    let prefixes = level.prefixes.iter().map(|child| {
+        let prefix = KeyFormat::Percent.decode(OsStr::new(&child.prefix));
+        let label = prefix.map_or_else(|_| child.prefix.clone(), |prefix| format_key(&prefix));
+        (label, &child.stored)
     });
     let others = [("(other prefixes)", &level.other_prefixes), ("(keys)", &level.keys)];
-    let others = others.into_iter().filter(|(_, stored)| **stored != nothing);
+    let others = others.into_iter().filter(|(_, stored)| **stored != empty);
     let rows = prefixes.chain(others.map(|(name, stored)| (name.to_owned(), stored)));
     for (name, stored) in rows.chain([("(all)".to_owned(), &level.stored)]) {
         table.add_row(row(&name, stored, level.exact));
@@ -121,8 +123,8 @@ fn print_level(level: &StoredLevelDocument) -> Result<(), Failure> {
     Ok(())
 }
 
-fn table(what: &str) -> Table {
-    let mut table = output::table([what].into_iter().chain(COLUMNS));
+fn table(first_column: &str) -> Table {
+    let mut table = output::table([first_column].into_iter().chain(COLUMNS));
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
@@ -130,13 +132,18 @@ fn table(what: &str) -> Table {
 }
 
 fn row(name: &str, stored: &StoredDocument, is_exact: bool) -> Vec<Cell> {
-    [name.to_owned()].into_iter().chain(shown(stored, is_exact)).map(Cell::new).collect()
+    [name.to_owned()].into_iter().chain(format_usage(stored, is_exact)).map(Cell::new).collect()
 }
 
-/// The figures of the columns. An estimate begins with `~`.
-pub(super) fn shown(stored: &StoredDocument, is_exact: bool) -> [String; 4] {
-    let about = if is_exact { "" } else { "~" };
-    let figure = |count: u64| format!("{about}{count}");
-    let size = format!("{about}{}", output::size(stored.bytes));
-    [figure(stored.objects), size, figure(stored.conflicts), figure(stored.deletions)]
+/// Formats the values for the usage columns. Estimates are prefixed with `~`.
+pub(super) fn format_usage(stored: &StoredDocument, is_exact: bool) -> [String; 4] {
+    let prefix = if is_exact { "" } else { "~" };
+    let format_count = |count: u64| format!("{prefix}{count}");
+    let size = format!("{prefix}{}", output::size(stored.bytes));
+    [
+        format_count(stored.objects),
+        size,
+        format_count(stored.conflicts),
+        format_count(stored.deletions),
+    ]
 }

@@ -15,7 +15,7 @@ use stator_client::human::counted;
 use stator_tool::owners::Owners;
 
 use crate::cli::ExportArgs;
-use crate::commands::bucket::{incomplete, note_empty};
+use crate::commands::bucket::{incomplete_error, note_empty};
 use crate::commands::files::{self, Bar};
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::KeyFormat;
@@ -24,10 +24,10 @@ use crate::signals::StopSignals;
 
 /// Writes every object of the bucket, or of all buckets, below the folder or to a file.
 pub(super) async fn run(args: ExportArgs) -> CommandResult {
-    if lines::are_wanted(&args) {
+    if lines::is_selected(&args) {
         return lines::run(args).await;
     }
-    note_if_named_like_a_file(&args);
+    note_file_like_target(&args);
     let started = Instant::now();
     let client = args.connection.client().await?;
     let owners = Arc::new(Owners::discover(&client).await?);
@@ -38,7 +38,8 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
         owners,
         defaults,
         jobs: args.jobs.get(),
-        // Until now there was nothing to save, and a signal ended the process.
+        // Handle signals only from here on: before this there is nothing to save, so they may kill the
+        // process.
         stop: StopSignals::listen()?.first(),
         progress: Box::new(Bar::new(None)),
         totals: Totals::default(),
@@ -46,20 +47,22 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
         notes: Vec::new(),
         is_interrupted: false,
     };
-    let mut left_out = Vec::new();
+    let mut failed_buckets = Vec::new();
     if let Some(bucket) = &args.bucket {
         let bucket = Bytes::copy_from_slice(bucket.as_bytes());
         let properties = export.client.bucket(&bucket).await?;
         export.export_bucket(&bucket, &properties, &args.target, "").await?;
     }
     for properties in list.iter().flat_map(|list| &list.buckets) {
-        let Some(shown) = properties.get("bucket").and_then(Value::as_str) else { continue };
-        let bucket = KeyFormat::Percent.read(OsStr::new(shown))?;
+        let Some(name) = properties.get("bucket").and_then(Value::as_str) else { continue };
+        let bucket = KeyFormat::Percent.decode(OsStr::new(name))?;
         let dir = args.target.join(bucket_dir_name(&bucket));
-        let done = export.export_bucket(&bucket, properties, &dir, &format!("{shown}/")).await;
-        match done {
-            Err(failure) if !export.is_interrupted => left_out.push((shown.to_owned(), failure)),
-            done => done?,
+        let result = export.export_bucket(&bucket, properties, &dir, &format!("{name}/")).await;
+        match result {
+            Err(failure) if !export.is_interrupted => {
+                failed_buckets.push((name.to_owned(), failure))
+            }
+            result => result?,
         }
     }
     drop(export.progress);
@@ -70,19 +73,20 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     for note in &export.notes {
         anstream::eprintln!("note: {note}");
     }
-    let ended = report(&export.totals, &export.failures, args.connection.json);
-    if !left_out.is_empty() {
-        return Err(without(&left_out));
+    let result = report(&export.totals, &export.failures, args.connection.json);
+    if !failed_buckets.is_empty() {
+        return Err(failed_buckets_error(&failed_buckets));
     }
     match list.filter(|list| !list.complete) {
-        Some(list) if ended.is_ok() => Err(incomplete(&list.not_asked)),
-        _ => ended,
+        Some(list) if result.is_ok() => Err(incomplete_error(&list.not_asked)),
+        _ => result,
     }
 }
 
-fn note_if_named_like_a_file(args: &ExportArgs) {
+fn note_file_like_target(args: &ExportArgs) {
     let extension = args.target.extension().unwrap_or_default();
-    let is_file_like = ["json", "csv", "gz", "zst", "zip", "tar"].iter().any(|it| extension == *it);
+    let is_file_like =
+        ["json", "csv", "gz", "zst", "zip", "tar"].iter().any(|known| extension == *known);
     if is_file_like && args.format.is_none() && !args.target.exists() {
         let target = args.target.display();
         anstream::eprintln!(
@@ -91,9 +95,10 @@ fn note_if_named_like_a_file(args: &ExportArgs) {
     }
 }
 
-/// The failure for buckets that are not exported, or not as a whole.
-fn without(buckets: &[(String, Failure)]) -> Failure {
-    let reasons = buckets.iter().map(|(bucket, why)| (bucket.clone(), why.cause().to_owned()));
+/// The error for buckets whose export failed, wholly or partly.
+fn failed_buckets_error(buckets: &[(String, Failure)]) -> Failure {
+    let reasons =
+        buckets.iter().map(|(bucket, failure)| (bucket.clone(), failure.cause().to_owned()));
     files::report_failures(&reasons.collect::<Vec<_>>());
     let count = counted(buckets.len() as u64, "bucket");
     Failure::new(format!("{count} could not be exported as a whole"))
@@ -106,7 +111,7 @@ fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Command
         output::json(totals)?;
     } else {
         let Totals { objects, bytes, seconds, skipped, .. } = *totals;
-        output::line(&files::copied(objects, bytes, seconds, skipped))?;
+        output::line(&files::copy_summary(objects, bytes, seconds, skipped))?;
     }
     if totals.deleted > 0 {
         anstream::eprintln!(

@@ -1,4 +1,4 @@
-//! What backup, restore, import and export print alike: progress, totals and failures.
+//! Output shared by backup, restore, import and export: progress, totals and failures.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::output;
 
 /// How many failures are listed at the end; further ones are only counted.
-const NAMED: usize = 20;
+const MAX_LISTED_FAILURES: usize = 20;
 
 /// Shows progress on stderr, until it is dropped.
 pub(super) struct Bar(ProgressBar);
@@ -27,8 +27,8 @@ impl Progress for Bar {
         self.0.inc(objects);
     }
 
-    fn failed(&self, name: &str, why: &str) {
-        self.0.suspend(|| anstream::eprintln!("failed: {name}: {why}"));
+    fn failed(&self, name: &str, reason: &str) {
+        self.0.suspend(|| anstream::eprintln!("failed: {name}: {reason}"));
     }
 
     fn note(&self, text: &str) {
@@ -63,8 +63,8 @@ pub(super) fn progress_bar(total: Option<u64>) -> ProgressBar {
     bar
 }
 
-/// Whether a file's name says that it has JSON Lines.
-pub(super) fn is_lines(path: &Path) -> bool {
+/// Whether the path has a JSON Lines extension.
+pub(super) fn is_jsonl(path: &Path) -> bool {
     let extension = path.extension().unwrap_or_default();
     ["jsonl", "ndjson"].iter().any(|known| extension.eq_ignore_ascii_case(known))
 }
@@ -74,24 +74,24 @@ pub(super) fn report_newest_only(objects: u64) -> Result<(), Failure> {
     if objects == 0 {
         return Ok(());
     }
-    let several = counted(objects, "object");
+    let count = counted(objects, "object");
     output::line(&format!(
-        "{several} with several values: the bucket keeps one, so the newest was stored"
+        "{count} with several values: the bucket keeps one, so the newest was stored"
     ))
 }
 
-/// Describes the objects that were copied, and the files that were not.
-pub(super) fn copied(objects: u64, bytes: u64, seconds: f64, skipped: u64) -> String {
+/// Summarises how much was copied and skipped.
+pub(super) fn copy_summary(objects: u64, bytes: u64, seconds: f64, skipped: u64) -> String {
     let (objects, bytes) = (counted(objects, "object"), output::size(bytes));
     format!("{objects}, {bytes} in {seconds:.1} s; {skipped} skipped as unchanged")
 }
 
-/// Lists failures on stderr, one a line.
+/// Lists failures on stderr, one per line.
 pub(super) fn report_failures(failures: &[(String, String)]) {
-    for (key, why) in failures.iter().take(NAMED) {
-        anstream::eprintln!("failed: {key}: {why}");
+    for (key, reason) in failures.iter().take(MAX_LISTED_FAILURES) {
+        anstream::eprintln!("failed: {key}: {reason}");
     }
-    if failures.len() > NAMED {
-        anstream::eprintln!("failed: {} more", failures.len() - NAMED);
+    if failures.len() > MAX_LISTED_FAILURES {
+        anstream::eprintln!("failed: {} more", failures.len() - MAX_LISTED_FAILURES);
     }
 }

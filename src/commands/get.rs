@@ -12,33 +12,33 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 
-/// How many bytes of a binary sibling are shown to people.
-const SHOWN: usize = 64;
+/// How many bytes of a binary sibling to preview.
+const MAX_PREVIEW_BYTES: usize = 64;
 
 pub(super) async fn run(args: GetArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     let name = ObjectName { bucket: &bucket, key: &key };
-    let fetched = args.connection.ring_client().await?.get(name, &args.read.options()).await?;
-    let shown = format!("{}/{}", format_key(&bucket), format_key(&key));
+    let response = args.connection.ring_client().await?.get(name, &args.read.options()).await?;
+    let display_name = format!("{}/{}", format_key(&bucket), format_key(&key));
     if args.connection.json {
-        return print_json(&fetched);
+        return print_json(&response);
     }
-    match fetched {
+    match response {
         Fetched::Object(object) => {
             output::bytes(&object.value)?;
             Ok(Exit::Success)
         }
         Fetched::Siblings(siblings) => {
-            output::line(&readable(&shown, &siblings))?;
-            Err(unmerged(&shown))
+            output::line(&format_siblings(&display_name, &siblings))?;
+            Err(siblings_error(&display_name))
         }
         Fetched::NotFound { context } => {
-            let what = match context {
+            let detail = match context {
                 _ if bucket.starts_with(b"strong.") => "",
                 Some(_) => ": it was deleted or has expired",
                 None => ": it was never written",
             };
-            let failure = Failure::new(format!("{shown} does not exist{what}"));
+            let failure = Failure::new(format!("{display_name} does not exist{detail}"));
             Err(failure
                 .with_advice(format!(
                     "list the keys with `stator keys {}`",
@@ -49,24 +49,24 @@ pub(super) async fn run(args: GetArgs) -> CommandResult {
     }
 }
 
-fn unmerged(shown: &str) -> Failure {
-    Failure::new(format!("{shown} has several conflicting values (siblings)"))
+fn siblings_error(display_name: &str) -> Failure {
+    Failure::new(format!("{display_name} has several conflicting values (siblings)"))
         .with_advice("merge them, and put the result with --context and the context shown above")
         .with_exit(Exit::Siblings)
 }
 
-/// Prints one value, several or none in the same JSON format, which is the server's format for siblings.
-fn print_json(fetched: &Fetched) -> CommandResult {
-    let (document, exit) = match fetched {
+/// Prints the result in the server's JSON format for siblings, whether it has zero, one or several values.
+fn print_json(response: &Fetched) -> CommandResult {
+    let (document, exit) = match response {
         Fetched::Object(object) => {
-            let mut told = document(object.head.context.as_ref(), vec![of_object(object)]);
+            let mut body = document(object.head.context.as_ref(), vec![object_json(object)]);
             if object.head.deletions > 0 {
-                told["deletions"] = object.head.deletions.into();
+                body["deletions"] = object.head.deletions.into();
             }
-            (told, Exit::Success)
+            (body, Exit::Success)
         }
         Fetched::Siblings(siblings) => {
-            let values = siblings.siblings.iter().map(of_sibling).collect();
+            let values = siblings.siblings.iter().map(sibling_json).collect();
             (document(siblings.context.as_ref(), values), Exit::Siblings)
         }
         Fetched::NotFound { context } => (document(context.as_ref(), Vec::new()), Exit::NotFound),
@@ -79,7 +79,7 @@ fn document(context: Option<&Context>, siblings: Vec<Value>) -> Value {
     json!({ "context": context, "siblings": siblings })
 }
 
-fn of_object(object: &Object) -> Value {
+fn object_json(object: &Object) -> Value {
     let meta: serde_json::Map<_, _> =
         object.head.meta.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
     json!({
@@ -92,7 +92,7 @@ fn of_object(object: &Object) -> Value {
     })
 }
 
-fn of_sibling(sibling: &Sibling) -> Value {
+fn sibling_json(sibling: &Sibling) -> Value {
     json!({
         "value": STANDARD.encode(&sibling.value),
         "content_type": sibling.content_type,
@@ -103,29 +103,36 @@ fn of_sibling(sibling: &Sibling) -> Value {
     })
 }
 
-fn readable(shown: &str, siblings: &Siblings) -> String {
-    let mut text = format!("{} siblings of {shown}\n", siblings.siblings.len());
+fn format_siblings(display_name: &str, siblings: &Siblings) -> String {
+    let mut text = format!("{} siblings of {display_name}\n", siblings.siblings.len());
     for (number, sibling) in (1..).zip(&siblings.siblings) {
-        let at = sibling.written_at.as_deref().unwrap_or("at an unknown time");
+        let written_at = sibling.written_at.as_deref().unwrap_or("at an unknown time");
         if sibling.deleted {
-            let _ = writeln!(text, "--- {number}: deleted or expired, {at}");
+            let _ = writeln!(text, "--- {number}: deleted or expired, {written_at}");
             continue;
         }
-        let kind = sibling.content_type.as_deref().unwrap_or("no type");
+        let content_type = sibling.content_type.as_deref().unwrap_or("no type");
         let size = output::size(sibling.value.len() as u64);
-        let _ = writeln!(text, "--- {number}: {size}, {kind}, {at}\n{}", preview(&sibling.value));
+        let _ = writeln!(
+            text,
+            "--- {number}: {size}, {content_type}, {written_at}\n{}",
+            preview(&sibling.value)
+        );
     }
     let context = siblings.context.as_ref().map_or("none", |context| &context.0);
     let _ = write!(text, "--- context: {context}");
     text
 }
 
-/// Text as it is; of other bytes only the first, escaped.
+/// Returns printable text unchanged, and anything else escaped and truncated.
 fn preview(value: &[u8]) -> String {
-    let plain = |text: &&str| !text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\t'));
-    match std::str::from_utf8(value).ok().filter(plain) {
+    let is_printable =
+        |text: &&str| !text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\t'));
+    match std::str::from_utf8(value).ok().filter(is_printable) {
         Some(text) => text.to_owned(),
-        None if value.len() > SHOWN => format!("{}…", value[..SHOWN].escape_ascii()),
+        None if value.len() > MAX_PREVIEW_BYTES => {
+            format!("{}…", value[..MAX_PREVIEW_BYTES].escape_ascii())
+        }
         None => value.escape_ascii().to_string(),
     }
 }

@@ -17,7 +17,7 @@ use crate::cli::{Format, ImportArgs};
 use crate::commands::files::{self, Bar};
 use crate::failure::{CommandResult, Failure};
 
-/// What is imported.
+/// The source of an import.
 enum Source {
     Folder,
     /// JSON or CSV.
@@ -27,11 +27,11 @@ enum Source {
 }
 
 pub(super) async fn run(args: ImportArgs) -> CommandResult {
-    let source = Source::of(&args)?;
+    let source = Source::detect(&args)?;
     check_flags(&source, &args)?;
     let bucket = args.bucket.as_ref().map(|bucket| Bytes::copy_from_slice(bucket.as_bytes()));
     if let (Source::Rdb(_) | Source::Redis(_), Some(bucket)) = (&source, &bucket)
-        && !is_a_database(bucket)
+        && !is_redis_database(bucket)
     {
         anstream::eprintln!(
             "note: Redis clients don't see this bucket. Databases 0 to 15 are redis.0 to redis.15, and 16 to 31 are \
@@ -51,8 +51,8 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
             Stream::Text { input, path, encoding, layout: layout(&args, bucket) }
         }
         (Source::Rdb(input), Some(bucket)) => {
-            let wanted = RdbOptions { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
-            Stream::Rdb { input, path, options: wanted }
+            let options = RdbOptions { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
+            Stream::Rdb { input, path, options }
         }
         (Source::Redis(address), Some(bucket)) => {
             Stream::Redis(Redis { address, tls, bucket, as_json: args.as_json })
@@ -60,12 +60,12 @@ pub(super) async fn run(args: ImportArgs) -> CommandResult {
         _ => return Err(Failure::usage("the bucket is missing")),
     };
     let client = args.connection.with_failover(client).await?;
-    let (totals, read) = import::run(client, args.jobs.get(), stream, Bar::new(None)).await;
-    if read.is_ok() || totals.read > 0 {
+    let (totals, read_result) = import::run(client, args.jobs.get(), stream, Bar::new(None)).await;
+    if read_result.is_ok() || totals.read > 0 {
         totals::report(&totals, args.connection.json)?;
     }
-    read?;
-    totals::ended(&totals)
+    read_result?;
+    totals::exit_status(&totals)
 }
 
 fn layout(args: &ImportArgs, bucket: Option<Bytes>) -> Layout {
@@ -77,10 +77,10 @@ fn layout(args: &ImportArgs, bucket: Option<Bytes>) -> Layout {
     }
 }
 
-/// The syntax that the flags or the file's name state.
+/// The syntax implied by the flags or the file extension.
 fn syntax(args: &ImportArgs) -> Option<Syntax> {
     let extension = args.source.extension().unwrap_or_default().to_ascii_lowercase();
-    let is_json = extension == "json" || files::is_lines(&args.source);
+    let is_json = extension == "json" || files::is_jsonl(&args.source);
     if args.format == Some(Format::Jsonl) || is_json && args.separator.is_none() {
         return Some(Syntax::Json);
     }
@@ -89,13 +89,13 @@ fn syntax(args: &ImportArgs) -> Option<Syntax> {
 }
 
 impl Source {
-    fn of(args: &ImportArgs) -> Result<Self, Failure> {
+    fn detect(args: &ImportArgs) -> Result<Self, Failure> {
         let path = &args.source;
         if let Some(address) = path.to_str().and_then(|text| Address::parse(text, args.db)) {
             return address.map(Self::Redis);
         }
         if args.format.is_none() {
-            check_meant(path)?;
+            reject_mistaken_source(path)?;
         }
         let is_text = syntax(args).is_some() || args.key_field.is_some();
         let is_known = is_text || path.extension() == Some(OsStr::new("rdb"));
@@ -105,23 +105,23 @@ impl Source {
         {
             return Ok(Self::Folder);
         }
-        let unreadable = |error| Failure::new(format!("can't read {}: {error}", path.display()));
+        let read_error = |error| Failure::new(format!("can't read {}: {error}", path.display()));
         let mut file: Box<dyn Read + Send> = if is_stdin {
             Box::new(std::io::stdin())
         } else {
-            Box::new(File::open(path).map_err(unreadable)?)
+            Box::new(File::open(path).map_err(read_error)?)
         };
-        let mut start = Vec::new();
-        file.by_ref().take(16).read_to_end(&mut start).map_err(unreadable)?;
-        if let Some(program) = unpacks(&start) {
-            let shown = path.display();
-            return Err(Failure::usage(format!("{shown} is compressed")).with_advice(format!(
-                "unpack it on the way: `{program} -c {shown} | stator import BUCKET -`"
+        let mut header = Vec::new();
+        file.by_ref().take(16).read_to_end(&mut header).map_err(read_error)?;
+        if let Some(program) = decompressor(&header) {
+            let name = path.display();
+            return Err(Failure::usage(format!("{name} is compressed")).with_advice(format!(
+                "unpack it on the way: `{program} -c {name} | stator import BUCKET -`"
             )));
         }
-        import::refuse_commands(path, &start)?;
-        let is_rdb = is_rdb(&start);
-        let input = BufReader::new(Box::new(Cursor::new(start).chain(file)) as Box<_>);
+        import::refuse_commands(path, &header)?;
+        let is_rdb = is_rdb(&header);
+        let input = BufReader::new(Box::new(Cursor::new(header).chain(file)) as Box<_>);
         if is_rdb && args.format.is_none() {
             return Ok(Self::Rdb(input));
         }
@@ -132,7 +132,7 @@ impl Source {
             ))
             .with_advice("add --key-field NAME, with a name from its header"));
         }
-        // Any other file may be meant to be one object.
+        // For any other regular file, the user may have meant to store it as a single object.
         if is_text || is_stdin || !path.is_file() {
             Ok(Self::Text(input))
         } else {
@@ -150,42 +150,42 @@ impl Source {
     }
 }
 
-fn is_a_database(bucket: &[u8]) -> bool {
+fn is_redis_database(bucket: &[u8]) -> bool {
     let name = bucket.strip_prefix(b"strong.").unwrap_or(bucket);
     (0..16).any(|number| name == format!("redis.{number}").as_bytes())
 }
 
-/// Refuses a path that is meant as something else than a folder of files.
-fn check_meant(path: &Path) -> Result<(), Failure> {
-    let shown = path.display().to_string();
+/// Rejects paths that look like a backup target, a Redis AOF or a server address.
+fn reject_mistaken_source(path: &Path) -> Result<(), Failure> {
+    let name = path.display().to_string();
     if path.join(MARKER_FILE).exists() {
-        return Err(Failure::usage(format!("{shown} holds backups")).with_advice(format!(
-            "use `stator restore {shown}`, or add --format files to store its files as objects"
+        return Err(Failure::usage(format!("{name} holds backups")).with_advice(format!(
+            "use `stator restore {name}`, or add --format files to store its files as objects"
         )));
     }
     import::refuse_aof(path)?;
-    let has_port = shown.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let has_port = name.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if has_port && !path.exists() {
-        return Err(Failure::usage(format!("the folder {shown} does not exist"))
-            .with_advice(format!("for a Redis, write redis://{shown}")));
+        return Err(Failure::usage(format!("the folder {name} does not exist"))
+            .with_advice(format!("for a Redis, write redis://{name}")));
     }
     Ok(())
 }
 
-/// The program that unpacks a file which begins like this, if it is compressed.
-fn unpacks(start: &[u8]) -> Option<&'static str> {
-    match start {
+/// The program that decompresses a file with this header, if it is compressed.
+fn decompressor(header: &[u8]) -> Option<&'static str> {
+    match header {
         [0x1F, 0x8B, ..] => Some("gunzip"),
         [0x28, 0xB5, 0x2F, 0xFD, ..] => Some("unzstd"),
         _ => None,
     }
 }
 
-/// Refuses flags that have no meaning for the source, so that nobody believes they had an effect.
+/// Rejects flags that don't apply to the source, rather than silently ignoring them.
 fn check_flags(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
     let (is_folder, is_text) =
         (matches!(source, Source::Folder), matches!(source, Source::Text(_)));
-    let given = [
+    let checks = [
         ("--exclude", !args.exclude.is_empty() && !is_folder),
         ("--all", args.all && !is_text),
         ("--key-field", args.key_field.is_some() && !is_text),
@@ -193,7 +193,9 @@ fn check_flags(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
         ("--db", args.db.is_some() && (is_folder || is_text)),
         ("--as-json", args.as_json && (is_folder || is_text)),
     ];
-    let Some((flag, _)) = given.into_iter().find(|(_, is_wrong)| *is_wrong) else { return Ok(()) };
+    let Some((flag, _)) = checks.into_iter().find(|(_, is_inapplicable)| *is_inapplicable) else {
+        return Ok(());
+    };
     let failure = Failure::usage(format!("{flag} has no meaning for {}", source.name()));
     Err(match flag {
         "--all" => failure.with_advice("name the bucket: `stator import BUCKET SOURCE`"),

@@ -16,8 +16,8 @@ use crate::failure::{CommandResult, Exit};
 use crate::key_format::format_key;
 use crate::output;
 
-/// A longer wait for a limit is reported instead.
-const MAX_WAIT: Duration = Duration::from_mins(1);
+/// The longest rate-limit delay to wait out. A longer one is reported as an error.
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(1);
 
 enum Listing {
     Keys(KeyStream),
@@ -26,9 +26,9 @@ enum Listing {
 
 pub(super) async fn run(args: KeysArgs) -> CommandResult {
     let prefix =
-        args.prefix.or(args.prefix_flag).map(|text| args.key_format.read(&text)).transpose()?;
-    // Only a listing of everything says that a bucket is empty.
-    let is_whole = args.limit != Some(0)
+        args.prefix.or(args.prefix_flag).map(|text| args.key_format.decode(&text)).transpose()?;
+    // Only an unfiltered listing proves that a bucket is empty.
+    let is_unfiltered = args.limit != Some(0)
         && args.after.is_none()
         && args.include.is_none()
         && prefix.as_ref().is_none_or(Bytes::is_empty);
@@ -39,9 +39,9 @@ pub(super) async fn run(args: KeysArgs) -> CommandResult {
     }
     let mut keys =
         if args.values { Listing::Objects(keys.with_values()) } else { Listing::Keys(keys) };
-    let (mut listed, mut encoded) = (0_u64, 0_u64);
+    let (mut key_count, mut encoded_count) = (0_u64, 0_u64);
     while let Some((entry, object)) = next(&mut keys).await? {
-        listed += 1;
+        key_count += 1;
         if args.connection.json {
             let mut line = json!({
             "key": format_key(&entry.key),
@@ -56,27 +56,28 @@ pub(super) async fn run(args: KeysArgs) -> CommandResult {
             }
             output::json(&line)?;
         } else {
-            let shown = format_key(&entry.key);
-            encoded += u64::from(shown.as_bytes() != entry.key);
+            let display_key = format_key(&entry.key);
+            encoded_count += u64::from(display_key.as_bytes() != entry.key);
             output::line(&object.map_or_else(
-                || shown.clone(),
-                |object| format!("{shown}\t{}", watch::values(&object)),
+                || display_key.clone(),
+                |object| format!("{display_key}\t{}", watch::format_values(&object)),
             ))?;
         }
     }
-    if listed == 0 && is_whole {
+    if key_count == 0 && is_unfiltered {
         note_empty(&args.bucket);
     }
-    if encoded > 0 {
+    if encoded_count > 0 {
         anstream::eprintln!(
-            "note: keys shown with a % are percent-encoded ({encoded} here): to use them in a \
+            "note: keys shown with a % are percent-encoded ({encoded_count} here): to use them in a \
              command, add --key-format percent"
         );
     }
     Ok(Exit::Success)
 }
 
-/// The next key. Each page is a request, so a long listing waits for a limit of requests a second.
+/// Returns the next key, waiting if rate-limited: each page is a request, so a long listing may hit the
+/// limit.
 async fn next(keys: &mut Listing) -> Result<Option<(KeyEntry, Option<StoredObject>)>, ClientError> {
     loop {
         let next = match keys {
@@ -88,7 +89,8 @@ async fn next(keys: &mut Listing) -> Result<Option<(KeyEntry, Option<StoredObjec
         match next {
             Err(ClientError::Problem(problem))
                 if problem.slug == "too-fast"
-                    && let Some(wait) = problem.retry_after.filter(|wait| *wait <= MAX_WAIT) =>
+                    && let Some(wait) =
+                        problem.retry_after.filter(|wait| *wait <= MAX_RETRY_AFTER) =>
             {
                 tokio::time::sleep(wait).await;
             }

@@ -9,20 +9,20 @@ use crate::output;
 pub(super) async fn run(args: LocateArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     let name = ObjectName { bucket: &bucket, key: &key };
-    let found = args.connection.client().await?.locate(name).await?;
+    let location = args.connection.client().await?.locate(name).await?;
     if args.connection.json {
-        output::json(&found)?;
+        output::json(&location)?;
         return Ok(Exit::Success);
     }
-    output::line(&format!("token      {}", found.token))?;
-    output::line(&format!("partition  {}", found.partition))?;
-    output::line(&format!("ring       version {}", found.ring_version))?;
-    output::line(&format!("primaries  {}", list(&found.primaries)))?;
-    output::line(&format!("fallbacks  {}", list(&found.fallbacks)))?;
+    output::line(&format!("token      {}", location.token))?;
+    output::line(&format!("partition  {}", location.partition))?;
+    output::line(&format!("ring       version {}", location.ring_version))?;
+    output::line(&format!("primaries  {}", format_nodes(&location.primaries)))?;
+    output::line(&format!("fallbacks  {}", format_nodes(&location.fallbacks)))?;
     Ok(Exit::Success)
 }
 
-fn list(nodes: &[LocatedNode]) -> String {
+fn format_nodes(nodes: &[LocatedNode]) -> String {
     if nodes.is_empty() {
         return "none".to_owned();
     }

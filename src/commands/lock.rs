@@ -15,94 +15,96 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cli::LockArgs;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
-use crate::signals::{StopSignals, number_of};
+use crate::signals::{StopSignals, signal_number};
 
-/// How often a lock is tried that somebody else has.
-const EVERY: Duration = Duration::from_millis(250);
-/// How much of a lock's value is shown, which may be anything.
-const SHOWN: usize = 100;
-/// How long to try to release a lock that has probably ended.
-const LATE: Duration = Duration::from_secs(1);
-/// How long the command may take to end after it was asked to.
-const GRACE: Duration = Duration::from_secs(5);
+/// How often to retry a lock that is held elsewhere.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The limit on how much of a lock's value is printed, since it can be arbitrary data.
+const MAX_HOLDER_BYTES: usize = 100;
+/// How long to try releasing a lock that has probably expired.
+const EXPIRED_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the command has to exit after SIGTERM, before it is killed.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(args: LockArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
-    let shown = format!("{}/{}", format_key(&bucket), format_key(&key));
-    let bucket = args.connection.strong(bucket, args.wait.filter(|wait| !wait.is_zero())).await?;
+    let display_name = format!("{}/{}", format_key(&bucket), format_key(&key));
+    let bucket =
+        args.connection.strong_bucket(bucket, args.wait.filter(|wait| !wait.is_zero())).await?;
     let mut signals = StopSignals::listen()?;
     let lock = tokio::select! {
-        lock = take(&bucket, &key, &shown, &args) => lock?,
+        lock = acquire(&bucket, &key, &display_name, &args) => lock?,
         name = signals.next() => {
-            let text = format!("{name} came before {shown} was locked: the command was not run");
-            let failure = Failure::new(text).with_exit(Exit::Child(128 + number_of(name)));
+            let text = format!("{name} came before {display_name} was locked: the command was not run");
+            let failure = Failure::new(text).with_exit(Exit::Child(128 + signal_number(name)));
             let ttl = args.ttl;
             return Err(failure.with_advice(format!("try again: if the lock was taken, it ends within {ttl:?}")));
         }
     };
-    let (ended, was_stopped) = match Running::start(&args.command, lock.token()) {
-        Ok(running) => running.wait(&lock, &mut signals).await,
+    let (result, was_stopped) = match ChildProcess::start(&args.command, lock.token()) {
+        Ok(child) => child.wait(&lock, &mut signals).await,
         Err(failure) => (Err(failure), false),
     };
     let may_be_lost = was_stopped || !lock.is_surely_held();
-    let patience = if may_be_lost { LATE } else { args.ttl };
-    match timeout(patience, lock.release()).await {
-        Ok(Ok(true)) if !was_stopped => ended,
+    let release_timeout = if may_be_lost { EXPIRED_RELEASE_TIMEOUT } else { args.ttl };
+    match timeout(release_timeout, lock.release()).await {
+        Ok(Ok(true)) if !was_stopped => result,
         Ok(Err(_)) | Err(_) if !may_be_lost => {
-            // A lock that nobody could release ends by itself.
+            // An unreleased lock expires on its own.
             anstream::eprintln!(
-                "warning: no node could release {shown}: it stays locked for up to {:?}",
+                "warning: no node could release {display_name}: it stays locked for up to {:?}",
                 args.ttl
             );
-            ended
+            result
         }
         _ => {
-            let stopped = if was_stopped { ", so the command was stopped" } else { "" };
+            let detail = if was_stopped { ", so the command was stopped" } else { "" };
             let text = format!(
-                "the lock on {shown} was lost while the command ran{stopped}: somebody else may have run at the same time"
+                "the lock on {display_name} was lost while the command ran{detail}: somebody else may have run at the same time"
             );
             Err(Failure::new(text).with_exit(Exit::ConditionFailed))
         }
     }
 }
 
-/// Takes the lock, and waits for it if it should.
-async fn take(
+/// Acquires the lock, retrying for up to `--wait`.
+async fn acquire(
     bucket: &StrongBucket,
     key: &[u8],
-    shown: &str,
+    display_name: &str,
     args: &LockArgs,
 ) -> Result<Lock, Failure> {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let me = format!("process {} on {host}", std::process::id());
-    let until = Instant::now() + clamp_duration(args.wait.unwrap_or_default());
+    let holder_name = format!("process {} on {host}", std::process::id());
+    let deadline = Instant::now() + clamp_duration(args.wait.unwrap_or_default());
     loop {
-        match bucket.lease(key, me.clone(), args.ttl).await {
+        match bucket.lease(key, holder_name.clone(), args.ttl).await {
             Ok(Some(lock)) => return Ok(lock),
             Ok(None) => {}
-            Err(error) => return Err(not_taken(error, shown, args.ttl)),
+            Err(error) => return Err(acquire_error(error, display_name, args.ttl)),
         }
-        if Instant::now() + EVERY > until {
+        if Instant::now() + RETRY_INTERVAL > deadline {
             break;
         }
-        sleep(EVERY).await;
+        sleep(RETRY_INTERVAL).await;
     }
-    let found = bucket.get(key).await?.map(|found| found.value).unwrap_or_default();
-    let holder = String::from_utf8_lossy(&found[..found.len().min(SHOWN)]);
+    let current = bucket.get(key).await?.map(|current| current.value).unwrap_or_default();
+    let holder = String::from_utf8_lossy(&current[..current.len().min(MAX_HOLDER_BYTES)]);
     let failure =
-        Failure::new(format!("{shown} is locked by {holder:?}, so the command was not run"));
-    let longer = if args.wait.is_some() { "a longer --wait" } else { "--wait 10min" };
+        Failure::new(format!("{display_name} is locked by {holder:?}, so the command was not run"));
+    let suggestion = if args.wait.is_some() { "a longer --wait" } else { "--wait 10min" };
     Err(failure
-        .with_advice(format!("wait for the lock with {longer}"))
+        .with_advice(format!("wait for the lock with {suggestion}"))
         .with_exit(Exit::ConditionFailed))
 }
 
-/// Why a lock was not taken, and what that leaves behind.
-fn not_taken(error: ClientError, shown: &str, ttl: Duration) -> Failure {
-    let is_in_doubt = error.outcome() == Outcome::Indeterminate;
-    let text = format!("the command was not run, since {shown} could not be locked: {error}");
+/// The error for a failed acquisition. After an indeterminate outcome, the lock may still have been taken.
+fn acquire_error(error: ClientError, display_name: &str, ttl: Duration) -> Failure {
+    let is_indeterminate = error.outcome() == Outcome::Indeterminate;
+    let text =
+        format!("the command was not run, since {display_name} could not be locked: {error}");
     let failure = Failure::new(text).with_exit(Failure::from(error).exit());
-    if !is_in_doubt {
+    if !is_indeterminate {
         return failure.with_advice("see which nodes are down with `stator cluster status`");
     }
     failure.with_advice(format!(
@@ -110,15 +112,15 @@ fn not_taken(error: ClientError, shown: &str, ttl: Duration) -> Failure {
     ))
 }
 
-/// The command under way.
-struct Running {
+/// The running child process.
+struct ChildProcess {
     child: Child,
-    /// Whether it has a process group of its own, which ends as a whole. At a terminal it needs to be in ours, to read
-    /// from it, and the terminal interrupts it by itself.
+    /// Whether the child has its own process group, which is signalled as a whole. On a terminal it must stay
+    /// in our group to read input, and then receives SIGINT directly.
     has_group: bool,
 }
 
-impl Running {
+impl ChildProcess {
     fn start(command: &[OsString], token: u64) -> Result<Self, Failure> {
         let (program, arguments) = command.split_first().expect("the command line requires one");
         let has_group = !stdin().is_terminal();
@@ -136,12 +138,13 @@ impl Running {
         Ok(Self { child, has_group })
     }
 
-    /// Waits until the command ends, and returns whether it had to, because the lock was lost.
+    /// Waits for the command to exit. Also returns whether it was stopped because the lock was lost.
     async fn wait(mut self, lock: &Lock, signals: &mut StopSignals) -> (CommandResult, bool) {
-        let ended = |status: io::Result<ExitStatus>| status.map(exit).map_err(Failure::new);
+        let to_result =
+            |status: io::Result<ExitStatus>| status.map(exit_code).map_err(Failure::new);
         loop {
             tokio::select! {
-                status = self.child.wait() => return (ended(status), false),
+                status = self.child.wait() => return (to_result(status), false),
                 () = lock.lost() => break,
                 name = signals.next() => {
                     if self.has_group || name != "SIGINT" {
@@ -151,17 +154,17 @@ impl Running {
             }
         }
         self.signal(Signal::TERM);
-        if timeout(GRACE, self.child.wait()).await.is_err() {
+        if timeout(GRACE_PERIOD, self.child.wait()).await.is_err() {
             self.signal(Signal::KILL);
         }
-        (ended(self.child.wait().await), true)
+        (to_result(self.child.wait().await), true)
     }
 
     fn signal(&self, signal: Signal) {
         let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else {
             return;
         };
-        // It may have ended meanwhile.
+        // The process may already have exited.
         let _ = if self.has_group {
             kill_process_group(pid, signal)
         } else {
@@ -170,8 +173,8 @@ impl Running {
     }
 }
 
-/// The command's own exit status, or 128 and the number of the signal that ended it, as in shells.
-fn exit(status: ExitStatus) -> Exit {
+/// The command's exit code, or 128 plus the number of the signal that killed it, as in shells.
+fn exit_code(status: ExitStatus) -> Exit {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     Exit::Child(u8::try_from(code.unwrap_or(1)).unwrap_or(1))
 }

@@ -17,31 +17,32 @@ use crate::output;
 pub(super) async fn run(args: PutArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     let object = NewObject {
-        value: value(&args.value)?,
+        value: read_value(&args.value)?,
         content_type: args.content_type,
         meta: args.meta,
         ttl: args.ttl,
     };
     if let Some(conditions) = args.conditional.conditions(args.if_absent, &args.write, &bucket) {
-        let strong = args.connection.strong(bucket.clone(), args.write.patience.timeout).await?;
-        let decided = strong.put_if(&key, object, conditions).await?;
-        return told(decided, "stored", (&bucket, &key), args.connection.json);
+        let strong =
+            args.connection.strong_bucket(bucket.clone(), args.write.patience.timeout).await?;
+        let outcome = strong.put_if(&key, object, conditions).await?;
+        return report_conditional(outcome, "stored", (&bucket, &key), args.connection.json);
     }
     let name = ObjectName { bucket: &bucket, key: &key };
     let client = args.connection.ring_client().await?;
     let (context, options) = (args.write.context(), args.write.options());
-    let (written, versions) =
+    let (response, versions) =
         client.write(name, Change::Put(object), context.as_ref(), &options).await?;
     if args.connection.json {
-        return print_json(&written, versions);
+        return print_json(&response, versions);
     }
     output::line(&format!(
         "stored {}/{}: {}",
         format_key(&bucket),
         format_key(&key),
-        replicas(&written)
+        describe_replicas(&response)
     ))?;
-    print_context(&written)?;
+    print_context(&response)?;
     match versions {
         Some(Versions { values: 0 | 1, .. }) => {
             note(
@@ -58,20 +59,22 @@ pub(super) async fn run(args: PutArgs) -> CommandResult {
     Ok(Exit::Success)
 }
 
-/// Reports a write that depended on a condition.
-pub(super) fn told(
-    decided: Decided,
-    what: &str,
+/// Reports the outcome of a conditional write.
+pub(super) fn report_conditional(
+    outcome: Decided,
+    verb: &str,
     (bucket, key): (&[u8], &[u8]),
     json: bool,
 ) -> CommandResult {
-    let shown = format!("{}/{}", format_key(bucket), format_key(key));
-    match decided {
+    let display_name = format!("{}/{}", format_key(bucket), format_key(key));
+    match outcome {
         Decided::Done { version } if json => output::json(&json!({ "version": version }))?,
-        Decided::Done { version: 0 } => output::line(&format!("{what} {shown}"))?,
-        Decided::Done { version } => output::line(&format!("{what} {shown}: version {version}"))?,
-        Decided::Refused { why, .. } => {
-            let text = format!("nothing was written to {shown}: {why}");
+        Decided::Done { version: 0 } => output::line(&format!("{verb} {display_name}"))?,
+        Decided::Done { version } => {
+            output::line(&format!("{verb} {display_name}: version {version}"))?
+        }
+        Decided::Refused { why: reason, .. } => {
+            let text = format!("nothing was written to {display_name}: {reason}");
             return Err(Failure::new(text).with_exit(Exit::ConditionFailed));
         }
     }
@@ -82,17 +85,17 @@ pub(super) fn note(text: &str) {
     anstream::eprintln!("note: {text}");
 }
 
-/// The argument's own bytes, the content of stdin, or a file's content.
-fn value(argument: &OsStr) -> Result<Bytes, Failure> {
-    let given = argument.as_bytes();
-    if given == b"-" {
+/// Reads the value from stdin (`-`), a file (`@FILE`) or the argument itself.
+fn read_value(argument: &OsStr) -> Result<Bytes, Failure> {
+    let bytes = argument.as_bytes();
+    if bytes == b"-" {
         let mut value = Vec::new();
         std::io::stdin()
             .read_to_end(&mut value)
             .map_err(|error| Failure::new(format!("can't read stdin: {error}")))?;
         return Ok(value.into());
     }
-    let Some(path) = given.strip_prefix(b"@") else { return Ok(Bytes::copy_from_slice(given)) };
+    let Some(path) = bytes.strip_prefix(b"@") else { return Ok(Bytes::copy_from_slice(bytes)) };
     let path = Path::new(OsStr::from_bytes(path));
     let content = std::fs::read(path).map_err(|error| {
         Failure::new(format!("can't read {}: {error}", path.display()))
@@ -102,11 +105,11 @@ fn value(argument: &OsStr) -> Result<Bytes, Failure> {
 }
 
 /// Describes which replicas have a write.
-pub(super) fn replicas(written: &Written) -> String {
-    let counts = written.replicas;
-    let count = |number: u32, one: &str, more: &str| match number {
-        1 => format!("1 {one}"),
-        _ => format!("{number} {more}"),
+pub(super) fn describe_replicas(response: &Written) -> String {
+    let counts = response.replicas;
+    let count = |number: u32, singular: &str, plural: &str| match number {
+        1 => format!("1 {singular}"),
+        _ => format!("{number} {plural}"),
     };
     format!(
         "{} ({}, {}), {} on disk",
@@ -118,15 +121,15 @@ pub(super) fn replicas(written: &Written) -> String {
 }
 
 /// Prints the result of a write for scripts.
-pub(super) fn print_json(written: &Written, versions: Option<Versions>) -> CommandResult {
-    let Written { context, replicas } = written;
+pub(super) fn print_json(response: &Written, versions: Option<Versions>) -> CommandResult {
+    let Written { context, replicas } = response;
     output::json(&json!({ "context": context, "replicas": replicas, "versions": versions }))?;
     Ok(Exit::Success)
 }
 
 /// Prints the context that covers the write.
-pub(super) fn print_context(written: &Written) -> CommandResult {
-    if let Some(context) = &written.context {
+pub(super) fn print_context(response: &Written) -> CommandResult {
+    if let Some(context) = &response.context {
         output::line(&format!("context {}", context.0))?;
     }
     Ok(Exit::Success)

@@ -11,7 +11,7 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 
-const PAGE: u64 = 1000;
+const PAGE_SIZE: u64 = 1000;
 
 pub(super) async fn run(args: RangeArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
@@ -19,9 +19,9 @@ pub(super) async fn run(args: RangeArgs) -> CommandResult {
     let (min, max) = (args.min.unwrap_or(Bound::Unbounded), args.max.unwrap_or(Bound::Unbounded));
     let mut query = ScoreQuery::between((min, max));
     query.is_descending = args.desc;
-    let mut left = args.limit.unwrap_or(u64::MAX);
-    while left > 0 {
-        query.limit = left.min(PAGE) as u32;
+    let mut remaining = args.limit.unwrap_or(u64::MAX);
+    while remaining > 0 {
+        query.limit = remaining.min(PAGE_SIZE) as u32;
         let page = stator_backup::retry(|| set.by_score(&query)).await.map_err(failure)?;
         if page.members.is_empty() && query.after.is_none() {
             anstream::eprintln!("note: the key doesn't exist, or has no member in this range");
@@ -34,7 +34,11 @@ pub(super) async fn run(args: RangeArgs) -> CommandResult {
                 output::line(&format!("{score}\t{}", format_key(member)))?;
             }
         }
-        left = if page.next.is_some() { left.saturating_sub(page.members.len() as u64) } else { 0 };
+        remaining = if page.next.is_some() {
+            remaining.saturating_sub(page.members.len() as u64)
+        } else {
+            0
+        };
         query.after = page.next;
     }
     Ok(Exit::Success)

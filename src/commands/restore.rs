@@ -1,4 +1,4 @@
-//! `stator restore`: stores the objects of a backup, in an empty cluster or in one that is used.
+//! `stator restore`: restores a backup into an empty or live cluster.
 
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -14,34 +14,34 @@ use stator_client::human::counted;
 use stator_client::{BackupSettings, ObjectName};
 
 use crate::cli::RestoreArgs;
-use crate::commands::backup::access;
+use crate::commands::backup::target_options;
 use crate::commands::files::{self, Bar};
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 use crate::signals::StopSignals;
 
-const AGAIN: &str = "run it again: what was restored is kept";
+const RETRY_ADVICE: &str = "run it again: what was restored is kept";
 
 pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     let started = Instant::now();
-    let target = Target::open(&args.target, access(&args.key, &args.connection)).await?;
+    let target = Target::open(&args.target, target_options(&args.key, &args.connection)).await?;
     let backup = target.backup(args.at).await?;
     let time = backup.started_at();
     let parts: Vec<Selector> = args.only.iter().map(|text| Selector::parse(text)).collect();
     check_buckets(&backup, &parts)?;
     let into = args.into.as_ref().map(|name| Bytes::copy_from_slice(name.as_bytes()));
     check_options(&backup, &parts, into.as_ref(), args.delete)?;
-    let client = args.connection.administrator().await?;
+    let client = args.connection.admin_client().await?;
     client.ready().await?;
     let client = args.connection.with_failover(client).await?;
-    let mut renamed = strong_replacements(&client, &backup, &parts).await?;
-    renamed.extend(parts.first().map(|part| part.bucket().clone()).zip(into));
+    let mut bucket_renames = strong_replacements(&client, &backup, &parts).await?;
+    bucket_renames.extend(parts.first().map(|part| part.bucket().clone()).zip(into));
     let restore = Arc::new(Restore {
         client: client.clone(),
         ring: args.connection.ring_client().await?,
         overwrite: args.replace || args.delete,
-        bucket_renames: renamed,
+        bucket_renames,
         dry_run: args.dry_run.then_some(if args.connection.json {
             print_json
         } else {
@@ -53,12 +53,20 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     let mut totals =
         Totals { contained: args.delete.then(BackupKeys::default), ..Totals::default() };
     let mut failures = Vec::new();
-    let from = (&target, &backup);
+    let source = (&target, &backup);
     let bar = |total| Bar::new(Some(total));
     let work = async {
-        restore_objects(from, &parts, (&restore, args.jobs.get()), &mut totals, &mut failures, bar)
-            .await?;
-        // A key in a damaged file would look like a new one, and so would all keys of a misspelt prefix.
+        restore_objects(
+            source,
+            &parts,
+            (&restore, args.jobs.get()),
+            &mut totals,
+            &mut failures,
+            bar,
+        )
+        .await?;
+        // Keys in a damaged file would be mistaken for new keys and deleted, as would all keys under a
+        // misspelt prefix.
         if args.delete && (totals.damaged > 0 || !parts.iter().all(Selector::has_matched)) {
             anstream::eprintln!(
                 "warning: no key was deleted, since not all of the backup was found"
@@ -68,19 +76,19 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
         delete_newer(&backup, &parts, (&restore, args.jobs.get()), &mut totals).await
     };
     tokio::select! {
-        done = work => done?,
+        result = work => result?,
         Ok(signal) = stop => {
-            return Err(Failure::new(format!("{signal}: the restore is not complete")).with_advice(AGAIN));
+            return Err(Failure::new(format!("{signal}: the restore is not complete")).with_advice(RETRY_ADVICE));
         }
     }
-    // From then on, this client may have no rights any more.
+    // Restore users last, because this client may lose its permissions.
     let restores_users = !args.dry_run && parts.is_empty() && !backup.users.is_empty();
     if restores_users {
         let settings = BackupSettings { users: Some(backup.users.clone()), versions_above: None };
         client.set_backup_settings(&settings).await?;
     }
     totals.seconds = started.elapsed().as_secs_f64();
-    let ended = report(&totals, &failures, &time.to_string(), &args);
+    let result = report(&totals, &failures, &time.to_string(), &args);
     if restores_users {
         anstream::eprintln!(
             "note: the users, rights and limits of the backup count from now on, unless they were changed \
@@ -89,24 +97,23 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     }
     let is_absent = |part: &&Selector| !part.has_matched();
     let absent: Vec<String> = parts.iter().filter(is_absent).map(Selector::to_string).collect();
-    if !absent.is_empty() && ended.is_ok() {
-        let what = format!("the backup of {time} has nothing of {}", absent.join(", "));
+    if !absent.is_empty() && result.is_ok() {
+        let message = format!("the backup of {time} has nothing of {}", absent.join(", "));
         let has_star = parts.iter().any(|part| part.to_string().ends_with('*'));
         let hint = if has_star { "write a prefix without *; " } else { "" };
-        return Err(
-            Failure::usage(what).with_advice(format!("{hint}it has {}", describe_buckets(&backup)))
-        );
+        return Err(Failure::usage(message)
+            .with_advice(format!("{hint}it has {}", describe_buckets(&backup))));
     }
-    ended
+    result
 }
 
 fn check_options(
     backup: &Backup,
     parts: &[Selector],
     into: Option<&Bytes>,
-    deletes: bool,
+    delete: bool,
 ) -> Result<(), Failure> {
-    if let (true, Some(gap)) = (deletes, backup.gaps.first()) {
+    if let (true, Some(gap)) = (delete, backup.gaps.first()) {
         return Err(Failure::usage(format!(
             "--delete needs a complete backup, but in that of {}, {gap}",
             backup.started_at()
@@ -139,7 +146,7 @@ const fn verb(action: Action) -> &'static str {
     }
 }
 
-// If stdout is gone, the totals report that.
+// Write errors are ignored here: printing the totals will report a closed stdout.
 fn print_action(action: Action, name: ObjectName<'_>) {
     let _ = output::line(&format!(
         "{:8}{}/{}",
@@ -168,13 +175,13 @@ fn report(
         let Totals { objects, bytes, kept, expired, seconds, .. } = *totals;
         let (objects, size) = (counted(objects, "object"), output::size(bytes));
         let would_be = if args.dry_run { "would be " } else { "" };
-        let end = if args.dry_run {
+        let suffix = if args.dry_run {
             "; nothing was changed".to_owned()
         } else {
             format!(" in {seconds:.1} s")
         };
         output::line(&format!(
-            "{objects}, {size} {would_be}restored from the backup of {time}{end}"
+            "{objects}, {size} {would_be}restored from the backup of {time}{suffix}"
         ))?;
         if args.delete {
             output::line(&format!(
@@ -204,18 +211,18 @@ fn report(
     let count = counted(totals.failed + totals.damaged, "object");
     if failures.len() as u64 == totals.failed {
         return Err(Failure::new(format!("{count} could not be restored"))
-            .with_advice(format!("correct what is named above, and {AGAIN}")));
+            .with_advice(format!("correct what is named above, and {RETRY_ADVICE}")));
     }
-    // Only a file's contents say which buckets it has.
-    let at_most = if args.only.is_empty() { "" } else { "up to " };
+    // An unreadable pack's buckets are unknown, so for a partial restore the count is an upper bound.
+    let qualifier = if args.only.is_empty() { "" } else { "up to " };
     if let Some(failure) = &totals.unreadable {
         let advice = failure.advice().unwrap_or("correct what is named above");
         return Err(Failure::new(format!(
-            "{at_most}{count} could not be restored: packs can't be read"
+            "{qualifier}{count} could not be restored: packs can't be read"
         ))
-        .with_advice(format!("{advice}; then {AGAIN}")));
+        .with_advice(format!("{advice}; then {RETRY_ADVICE}")));
     }
-    Err(Failure::new(format!("{at_most}{count} could not be restored: the backup is damaged"))
+    Err(Failure::new(format!("{qualifier}{count} could not be restored: the backup is damaged"))
         .with_advice(
             "find a whole one with `stator backup verify`, and restore the rest with --at",
         ))

@@ -7,8 +7,8 @@ use stator_wire::secret::{ClientKey, Secret};
 
 use crate::cli::SecretArgs;
 use crate::config::{
-    GUESSABLE, admin_token_of_environment, generate, is_guessable, of_passphrase,
-    secret_of_environment,
+    WEAK_SECRET_WARNING, admin_token_from_env, derive_from_passphrase, generate, is_guessable,
+    secret_from_env,
 };
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
@@ -17,11 +17,11 @@ use crate::prompt;
 /// Prints a new cluster secret, or the client key for the current one, and nothing else.
 pub(super) fn run(args: &SecretArgs) -> CommandResult {
     if args.passphrase {
-        line(&of_passphrase(&passphrase()?)?)?;
+        line(&derive_from_passphrase(&read_passphrase()?)?)?;
         return Ok(Exit::Success);
     }
     if args.admin {
-        let token = admin_token_of_environment()?.ok_or_else(|| {
+        let token = admin_token_from_env()?.ok_or_else(|| {
             Failure::usage("there is no cluster secret")
                 .with_advice("set STATOR_SECRET, or STATOR_SECRET_FILE to the name of its file")
         })?;
@@ -32,7 +32,7 @@ pub(super) fn run(args: &SecretArgs) -> CommandResult {
         line(&generate()?)?;
         return Ok(Exit::Success);
     }
-    let secret = secret_of_environment()?;
+    let secret = secret_from_env()?;
     if secret.is_none() {
         anstream::eprintln!(
             "warning: neither STATOR_SECRET nor STATOR_SECRET_FILE is set: this is the key for \
@@ -40,22 +40,22 @@ pub(super) fn run(args: &SecretArgs) -> CommandResult {
         );
     }
     if secret.as_deref().is_some_and(is_guessable) {
-        anstream::eprintln!("warning: {GUESSABLE}");
+        anstream::eprintln!("warning: {WEAK_SECRET_WARNING}");
     }
     let secret = Secret::new(secret.unwrap_or_default().into_bytes());
     line(&ClientKey::derive(&secret).expose())?;
     Ok(Exit::Success)
 }
 
-/// Asks for a passphrase without showing it, or reads the first line of stdin.
-fn passphrase() -> Result<String, Failure> {
-    let unreadable =
+/// Prompts for a passphrase without echo, or reads the first line of stdin.
+fn read_passphrase() -> Result<String, Failure> {
+    let read_error =
         |error: std::io::Error| Failure::new(format!("can't read the passphrase: {error}"));
     if std::io::stdin().is_terminal() {
-        return prompt::hidden("Passphrase: ").map_err(unreadable);
+        return prompt::read_hidden("Passphrase: ").map_err(read_error);
     }
-    // The writer may keep the pipe open.
+    // Don't read to EOF: the writer may keep the pipe open.
     let mut line = String::new();
-    std::io::stdin().read_line(&mut line).map_err(unreadable)?;
-    credential_file::decode(line.as_bytes()).map_err(unreadable)
+    std::io::stdin().read_line(&mut line).map_err(read_error)?;
+    credential_file::decode(line.as_bytes()).map_err(read_error)
 }

@@ -1,4 +1,4 @@
-//! `stator serve`: runs one node, from its settings to its end.
+//! `stator serve`: configures, runs and shuts down a node.
 
 mod reload;
 
@@ -25,8 +25,8 @@ use tokio::task::JoinSet;
 use self::reload::Reloader;
 use crate::cli::ServeArgs;
 use crate::config::{
-    EngineChoice, GUESSABLE, Layers, OTLP_VARIABLE, RespListener, SecretSource, Settings,
-    TlsSettings, admin_token, is_guessable, print,
+    EngineChoice, Layers, OTLP_VARIABLE, RespListener, SecretSource, Settings, TlsSettings,
+    WEAK_SECRET_WARNING, admin_token, is_guessable, render,
 };
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::signals::StopSignals;
@@ -41,15 +41,18 @@ pub(super) async fn run(args: ServeArgs) -> CommandResult {
     let settings = Settings::parse(&layers)?;
     let secret = SecretSource::read(&layers)?;
     if args.print_config {
-        for (name, meant) in &layers.unknown_variables {
-            anstream::eprintln!("warning: {}", unknown(name, meant.as_deref()));
+        for (name, suggestion) in &layers.unknown_variables {
+            anstream::eprintln!(
+                "warning: {}",
+                unknown_variable_warning(name, suggestion.as_deref())
+            );
         }
-        output::bytes(print(&layers, &secret).as_bytes())?;
+        output::bytes(render(&layers, &secret).as_bytes())?;
         return Ok(Exit::Success);
     }
     let log_filter = logs::start(&settings.log, settings.log_format)?;
-    for (name, meant) in &layers.unknown_variables {
-        tracing::warn!("{}", unknown(name, meant.as_deref()));
+    for (name, suggestion) in &layers.unknown_variables {
+        tracing::warn!("{}", unknown_variable_warning(name, suggestion.as_deref()));
     }
     if !cfg!(feature = "otlp") && layers.variable(OTLP_VARIABLE).is_some() {
         tracing::warn!(
@@ -58,46 +61,49 @@ pub(super) async fn run(args: ServeArgs) -> CommandResult {
         );
     }
     if secret.current.iter().chain(&secret.older).any(|secret| is_guessable(secret)) {
-        tracing::warn!("{GUESSABLE}; see \"Changing the cluster secret\" in docs/security.md");
+        tracing::warn!(
+            "{WEAK_SECRET_WARNING}; see \"Changing the cluster secret\" in docs/security.md"
+        );
     }
-    open_files::allow_as_many_as_may_be();
-    if let Err(error) = private_files::create_in_data_directory(&settings.data) {
+    open_files::raise_limit();
+    if let Err(error) = private_files::restrict_data_dir(&settings.data) {
         tracing::warn!(
             "other accounts may be able to read {0}: {error}; close it with `chmod -R go-rwx {0}`",
             settings.data.display()
         );
     }
     if let Some(parent) = args.stop_with_parent {
-        stop_with(parent)?;
+        stop_with_parent(parent)?;
     }
     let is_empty = !file_system::exists(&settings.data.join("identity"));
-    settings.safe(&secret, is_empty)?;
-    have_own_addresses(&settings)?;
-    let tls = tls(settings.tls.as_ref())?;
+    settings.check_exposure(&secret, is_empty)?;
+    check_distinct_addresses(&settings)?;
+    let tls = load_tls(settings.tls.as_ref())?;
     let audit_log = settings.audit_log.clone();
     Reloader { layers, log_filter, tls: tls.clone(), audit_log }.spawn()?;
     let mut signals = StopSignals::listen()?.without_hangup();
-    while serve(&settings, (&secret, &tls), &mut signals, is_empty).await? == Served::RolledBack {
-        set_store_aside(&settings)?;
+    while serve(&settings, (&secret, &tls), &mut signals, is_empty).await? == StopReason::RolledBack
+    {
+        quarantine_store(&settings)?;
     }
     Ok(Exit::Success)
 }
 
-/// Why a node has stopped without a failure.
+/// The reason for a node's orderly stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Served {
+enum StopReason {
     Signalled,
-    /// Its store went back in time, and counts as lost (rule 19).
+    /// The store was rolled back to an older state, and counts as lost (rule 19).
     RolledBack,
 }
 
-fn set_store_aside(settings: &Settings) -> Result<(), Failure> {
-    let restored = declare_restore(&settings.data, RestoreScope::Node).map_err(|error| {
+fn quarantine_store(settings: &Settings) -> Result<(), Failure> {
+    let outcome = declare_restore(&settings.data, RestoreScope::Node).map_err(|error| {
         Failure::new(format!("the store is older than its peers remember, and {error}"))
     })?;
-    if let RestoreOutcome::Quarantined(aside) = restored {
+    if let RestoreOutcome::Quarantined(quarantine_dir) = outcome {
         tracing::error!(
-            aside = %aside.display(),
+            aside = %quarantine_dir.display(),
             "the store was set aside, not deleted; the node starts again with an empty one, which the other \
              replicas refill. If all nodes were restored, stop them and see \"Snapshots\" in docs/recovery.md"
         );
@@ -105,20 +111,21 @@ fn set_store_aside(settings: &Settings) -> Result<(), Failure> {
     Ok(())
 }
 
-fn unknown(variable: &str, meant: Option<&str>) -> String {
-    let meant = meant.map_or_else(String::new, |name| format!(" (did you mean {name}?)"));
-    format!("unknown variable {variable} in the environment{meant}")
+fn unknown_variable_warning(variable: &str, suggestion: Option<&str>) -> String {
+    let suggestion = suggestion.map_or_else(String::new, |name| format!(" (did you mean {name}?)"));
+    format!("unknown variable {variable} in the environment{suggestion}")
 }
 
-/// Two listeners of one node can't share a port, and the system would blame another process.
-fn have_own_addresses(settings: &Settings) -> Result<(), Failure> {
+/// Rejects two listeners with the same address. The bind error would wrongly suggest that another process has
+/// the port.
+fn check_distinct_addresses(settings: &Settings) -> Result<(), Failure> {
     let mut listeners = vec![("--peer", settings.peer), ("--http", settings.http)];
-    if let RespListener::At(address) = settings.resp {
+    if let RespListener::Explicit(address) = settings.resp {
         listeners.push(("--resp", address));
     }
-    for (place, (flag, address)) in listeners.iter().enumerate() {
-        let same = |(_, other): &&(&str, SocketAddr)| address.port() != 0 && other == address;
-        if let Some((other, _)) = listeners[..place].iter().find(same) {
+    for (index, (flag, address)) in listeners.iter().enumerate() {
+        let conflicts = |(_, other): &&(&str, SocketAddr)| address.port() != 0 && other == address;
+        if let Some((other, _)) = listeners[..index].iter().find(conflicts) {
             let text = format!("{other} and {flag} have the same address, {address}");
             return Err(Failure::new(text).with_advice("give each its own port"));
         }
@@ -131,7 +138,7 @@ async fn serve(
     (secret, tls): (&SecretSource, &Tls),
     signals: &mut StopSignals,
     is_empty: bool,
-) -> Result<Served, Failure> {
+) -> Result<StopReason, Failure> {
     let exporter = Exporter::start(settings)?;
     let listener = TcpListener::bind(settings.http).await.map_err(|error| {
         Failure::new(format!("can't listen on {} for HTTP: {error}", settings.http)).with_advice(
@@ -142,16 +149,17 @@ async fn serve(
     let bound_at = std::time::Instant::now();
     let mut config = node_config(settings, secret);
     if let Some((address, _)) = &resp_listener {
-        config.advertise.resp = settings.advertised(*address);
+        config.advertise.resp = settings.advertised_address(*address);
     }
-    config.traces = exporter.as_ref().map(|to| to.traces(settings)).unwrap_or_default();
-    let alone = config.join.is_empty() && config.founding == FoundingMode::IfEmpty && is_empty;
+    config.traces = exporter.as_ref().map(|exporter| exporter.traces(settings)).unwrap_or_default();
+    let founds_cluster =
+        config.join.is_empty() && config.founding == FoundingMode::IfEmpty && is_empty;
     let node = tokio::select! {
-        started = Node::start(config) => started.map_err(Failure::new)?,
-        // To salvage a damaged store may take hours. The next start begins that again.
+        result = Node::start(config) => result.map_err(Failure::new)?,
+        // Salvaging a damaged store can take hours, so allow an interrupt. The next start redoes it.
         signal = signals.next() => {
             tracing::info!("{signal}: stopped before the node had started");
-            return Ok(Served::Signalled);
+            return Ok(StopReason::Signalled);
         }
     };
     let access = access_control(settings, secret, node.handle().name())?;
@@ -159,16 +167,16 @@ async fn serve(
         Failure::new(format!("can't start a thread: {error}"))
             .with_advice("raise the limit of processes (`ulimit -u`, or TasksMax in systemd)")
     })?;
-    // The ports were open during the start, so to their clients it looked like a freeze.
+    // The ports were already open during startup, so to connected clients it looked like a freeze.
     freezes.record(bound_at.elapsed());
     let http = HttpConfig { freezes, ..http_config(settings, secret, (tls, &access)) };
-    let (stop_apis, apis_stop) = watch::channel(());
+    let (shutdown_tx, shutdown_rx) = watch::channel(());
     let mut apis = JoinSet::new();
     apis.spawn(stator_server::serve(
         listener,
         node.handle().for_api(Api::Http),
         http.clone(),
-        stopped(apis_stop.clone()),
+        wait_for_shutdown(shutdown_rx.clone()),
     ));
     let resp = resp_listener.map(|(address, listener)| {
         let config = RespConfig {
@@ -176,9 +184,9 @@ async fn serve(
             freezes: http.freezes.clone(),
             ..resp_config(settings, tls, &access)
         };
-        let until = stopped(apis_stop.clone());
+        let shutdown = wait_for_shutdown(shutdown_rx.clone());
         let node = node.handle().for_api(Api::Resp);
-        apis.spawn(stator_server::resp::serve(listener, node, config, until));
+        apis.spawn(stator_server::resp::serve(listener, node, config, shutdown));
         address
     });
     let resp = resp.map_or_else(|| "nowhere".to_owned(), |address| address.to_string());
@@ -188,25 +196,25 @@ async fn serve(
             freezes: http.freezes.clone(),
             ..native_config(settings, &access)
         };
-        let until = stopped(apis_stop);
+        let shutdown = wait_for_shutdown(shutdown_rx);
         let node = node.handle().for_api(Api::Native);
-        apis.spawn(stator_server::native::serve(clients, node, config, until));
+        apis.spawn(stator_server::native::serve(clients, node, config, shutdown));
     }
     tracing::info!(
         name = node.handle().name(), http = %settings.http, peer = %settings.peer, %resp,
-        tls = settings.tls_in_words(), "serving"
+        tls = settings.tls_mode(), "serving"
     );
-    if alone {
-        tracing::warn!("{}", founded_alone(settings));
+    if founds_cluster {
+        tracing::warn!("{}", new_cluster_warning(settings));
     }
-    let (view, exposed) = (node.handle().view(), settings.exposed().join(", "));
+    let (view, exposed) = (node.handle().view(), settings.exposed_addresses().join(", "));
     // A node that joins doesn't know the users yet.
     if view.ring.is_some() && !view.access.is_enforced() && !exposed.is_empty() {
         tracing::warn!(
             "anybody who can connect to {exposed} may do everything, since the cluster has no users: see \"Users\" in docs/security.md"
         );
     }
-    let unencrypted = settings.unencrypted().join(", ");
+    let unencrypted = settings.unencrypted_addresses().join(", ");
     if !unencrypted.is_empty() {
         tracing::warn!(
             "clients on other machines can connect without encryption to {unencrypted}: see \"TLS\" in docs/security.md"
@@ -214,27 +222,27 @@ async fn serve(
     }
     notify_ready();
 
-    let ended = tokio::select! {
+    let result = tokio::select! {
         signal = signals.next() => {
             tracing::info!("{signal}: finishing requests; a second signal stops the node at once");
-            Ok(Served::Signalled)
+            Ok(StopReason::Signalled)
         }
-        why = node.failed() => {
+        reason = node.failed() => {
             if node.is_rolled_back() {
-                Ok(Served::RolledBack)
+                Ok(StopReason::RolledBack)
             } else {
-                Err(Failure::new(format!("the node has stopped: {why}")))
+                Err(Failure::new(format!("the node has stopped: {reason}")))
             }
         }
     };
-    let drained = async {
+    let drain = async {
         node.announce_stop();
-        if matches!(ended, Ok(Served::Signalled)) && !settings.shutdown_delay.is_zero() {
+        if matches!(result, Ok(StopReason::Signalled)) && !settings.shutdown_delay.is_zero() {
             let seconds = settings.shutdown_delay.as_secs_f64();
             tracing::info!("/readyz fails from now on; the ports close in {seconds} s");
             tokio::time::sleep(settings.shutdown_delay).await;
         }
-        drop(stop_apis);
+        drop(shutdown_tx);
         while apis.join_next().await.is_some() {}
         node.stop().await;
         if let Some(exporter) = exporter {
@@ -242,7 +250,7 @@ async fn serve(
         }
     };
     tokio::select! {
-        () = drained => ended,
+        () = drain => result,
         signal = signals.next() => {
             Err(Failure::new(format!("second {signal}: stopped before all requests were finished")))
         }
@@ -250,9 +258,9 @@ async fn serve(
 }
 
 /// Resolves when the client APIs must close.
-async fn stopped(mut apis_stop: watch::Receiver<()>) {
-    // Nothing is ever sent: the end comes when the sender is dropped.
-    let _ = apis_stop.changed().await;
+async fn wait_for_shutdown(mut shutdown_rx: watch::Receiver<()>) {
+    // No value is ever sent: dropping the sender signals the shutdown.
+    let _ = shutdown_rx.changed().await;
 }
 
 /// The listener for the Redis protocol, if that is enabled and its port is available.
@@ -260,7 +268,7 @@ async fn listen_for_resp(resp: RespListener) -> Result<Option<(SocketAddr, TcpLi
     let Some(address) = resp.address() else { return Ok(None) };
     match (TcpListener::bind(address).await, resp) {
         (Ok(listener), _) => Ok(Some((address, listener))),
-        (Err(error), RespListener::Usual(_)) => {
+        (Err(error), RespListener::Default(_)) => {
             tracing::warn!(
                 "the Redis protocol is not served: can't listen on {address} ({error}); \
                  choose another address with --resp"
@@ -276,20 +284,21 @@ async fn listen_for_resp(resp: RespListener) -> Result<Option<(SocketAddr, TcpLi
     }
 }
 
-/// How clients are served over TLS. From now on, the certificate is followed in its files.
-fn tls(settings: Option<&TlsSettings>) -> Result<Tls, Failure> {
+/// Loads the TLS configuration for clients, and spawns a task that reloads the certificate when its files
+/// change.
+fn load_tls(settings: Option<&TlsSettings>) -> Result<Tls, Failure> {
     let Some(TlsSettings { files, is_required }) = settings else { return Ok(Tls::Off) };
     let identity =
         Identity::read(files.clone()).map_err(|error| Failure::usage(error.to_string()))?;
-    if let Some(why) = identity.rejection_reason() {
-        tracing::warn!("clients refuse the certificate {}: {why}", files.certificate.display());
+    if let Some(reason) = identity.rejection_reason() {
+        tracing::warn!("clients refuse the certificate {}: {reason}", files.certificate.display());
     }
-    let renewed = Arc::clone(&identity);
-    tokio::spawn(async move { renewed.watch_files().await });
+    let watched_identity = Arc::clone(&identity);
+    tokio::spawn(async move { watched_identity.watch_files().await });
     Ok(if *is_required { Tls::Required(identity) } else { Tls::Optional(identity) })
 }
 
-/// What tells the users of the cluster apart, shared by all APIs.
+/// Builds the authentication and audit state shared by all APIs.
 fn access_control(
     settings: &Settings,
     secret: &SecretSource,
@@ -322,15 +331,15 @@ fn native_config(settings: &Settings, access: &AccessControl) -> NativeConfig {
         access: access.clone(),
         max_key_bytes: settings.max_key_bytes,
         max_object_bytes: settings.max_object_bytes,
-        // The same as for the Redis protocol.
+        // Half of a shard's limit, as for the Redis protocol.
         max_in_flight: (settings.max_requests / 2).max(1),
         ..NativeConfig::default()
     }
 }
 
-/// Sends this process SIGTERM when its parent has ended. It polls, since only Linux can send a signal for that.
-fn stop_with(parent: i32) -> Result<(), Failure> {
-    let is_alive = move || getppid().is_some_and(|found| found.as_raw_nonzero().get() == parent);
+/// Sends SIGTERM to this process when its parent exits. Polls, because only Linux has a parent-death signal.
+fn stop_with_parent(parent: i32) -> Result<(), Failure> {
+    let is_alive = move || getppid().is_some_and(|pid| pid.as_raw_nonzero().get() == parent);
     if !is_alive() {
         return Err(Failure::new(format!("the parent process, {parent}, has already ended")));
     }
@@ -345,7 +354,7 @@ fn stop_with(parent: i32) -> Result<(), Failure> {
 }
 
 fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
-    let found = match (settings.init, settings.join.is_empty()) {
+    let founding = match (settings.init, settings.join.is_empty()) {
         (true, _) => FoundingMode::Init,
         (false, true) => FoundingMode::IfEmpty,
         (false, false) => FoundingMode::Never,
@@ -354,12 +363,12 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
     NodeConfig {
         name: settings.name.clone(),
         data_dir: settings.data.clone(),
-        founding: found,
+        founding,
         join: settings.join.clone(),
         peer_listen: settings.peer,
         advertise: Addresses {
-            peer: settings.advertised_to_peers(),
-            http: settings.advertised(settings.http),
+            peer: settings.advertised_peer_address(),
+            http: settings.advertised_address(settings.http),
             resp: String::new(),
         },
         zone: settings.zone.clone(),
@@ -379,18 +388,18 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
         cache_bytes,
         scrub_interval: settings.scrub_interval,
         change_retention: settings.change_retention,
-        background_rate: settings.background,
+        background_rate: settings.background_rate,
         disk_reserve: settings.disk_reserve,
-        slow_threshold: settings.slow_after,
+        slow_threshold: settings.slow_threshold,
         traces: Traces::default(),
     }
 }
 
-/// The least and the most of `cache_bytes` that the engine on disk may use for blocks, in bytes.
-const LEAST_BLOCK_BYTES: u64 = 4 << 20;
-const MOST_BLOCK_BYTES: u64 = 256 << 20;
-/// The largest cache for objects if the engine stores them in memory anyway, in bytes.
-const MOST_BESIDE_MEMORY: u64 = 32 << 20;
+/// Bounds on the share of `cache_bytes` used for the disk engine's block cache.
+const MIN_BLOCK_CACHE_BYTES: u64 = 4 << 20;
+const MAX_BLOCK_CACHE_BYTES: u64 = 256 << 20;
+/// The object cache limit with the memory engine, which already holds all objects in memory.
+const MAX_MEMORY_ENGINE_CACHE_BYTES: u64 = 32 << 20;
 
 /// The engine, and the cache memory that remains for the replicas.
 fn engine(settings: &Settings) -> (Engine, u64) {
@@ -398,22 +407,26 @@ fn engine(settings: &Settings) -> (Engine, u64) {
         EngineChoice::Disk => {
             // Replicas cache objects that are requested individually. Cached blocks serve scans, and
             // objects too large for the replicas' cache.
-            let blocks = (settings.cache_bytes / 16).clamp(LEAST_BLOCK_BYTES, MOST_BLOCK_BYTES);
-            let fjall = FjallSettings { cache_bytes: blocks, ..FjallSettings::default() };
+            let block_cache_bytes =
+                (settings.cache_bytes / 16).clamp(MIN_BLOCK_CACHE_BYTES, MAX_BLOCK_CACHE_BYTES);
+            let fjall =
+                FjallSettings { cache_bytes: block_cache_bytes, ..FjallSettings::default() };
             (
                 Engine::Disk(DiskSettings { fjall, ..DiskSettings::default() }),
-                settings.cache_bytes.saturating_sub(blocks),
+                settings.cache_bytes.saturating_sub(block_cache_bytes),
             )
         }
         // Everything is in memory already.
-        EngineChoice::Memory => (Engine::Memory, settings.cache_bytes.min(MOST_BESIDE_MEMORY)),
+        EngineChoice::Memory => {
+            (Engine::Memory, settings.cache_bytes.min(MAX_MEMORY_ENGINE_CACHE_BYTES))
+        }
     }
 }
 
 /// The node's secrets. On loopback a cluster may have none.
 fn keyring(secret: &SecretSource) -> Keyring {
-    let all = secrets(secret);
-    Keyring::new(&all[0], &all[1..])
+    let all_secrets = secrets(secret);
+    Keyring::new(&all_secrets[0], &all_secrets[1..])
 }
 
 /// The current secret, which may be empty, and the older ones.
@@ -431,8 +444,8 @@ fn http_config(
     HttpConfig {
         tls: tls.clone(),
         access: access.clone(),
-        unencrypted: settings.unencrypted(),
-        exposed: settings.exposed(),
+        unencrypted: settings.unencrypted_addresses(),
+        exposed: settings.exposed_addresses(),
         max_key_bytes: settings.max_key_bytes,
         max_object_bytes: settings.max_object_bytes,
         request_timeout: settings.request_timeout,
@@ -443,8 +456,8 @@ fn http_config(
 }
 
 /// Explains that the node founded a cluster, since a mistyped `--data` looks just like a first start.
-fn founded_alone(settings: &Settings) -> String {
-    let beside = |address: SocketAddr| {
+fn new_cluster_warning(settings: &Settings) -> String {
+    let next_address = |address: SocketAddr| {
         SocketAddr::new(address.ip(), address.port().wrapping_add(10)).to_string()
     };
     format!(
@@ -453,12 +466,12 @@ fn founded_alone(settings: &Settings) -> String {
          DIR --join {} --peer {} --http {}{}`, then `stator cluster plan`",
         settings.data.display(),
         settings.peer,
-        beside(settings.peer),
-        beside(settings.http),
+        next_address(settings.peer),
+        next_address(settings.http),
         settings
             .resp
             .address()
-            .map_or_else(String::new, |address| format!(" --resp {}", beside(address))),
+            .map_or_else(String::new, |address| format!(" --resp {}", next_address(address))),
     )
 }
 

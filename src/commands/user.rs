@@ -8,14 +8,14 @@ use stator_client::{
 };
 
 use crate::cli::{UserCommand, UserSettings};
-use crate::connection::warn_of_outer_spaces;
+use crate::connection::warn_if_padded;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::{output, prompt};
 
 pub(super) async fn run(command: UserCommand) -> CommandResult {
     let (document, json) = match command {
         UserCommand::List(connection) => {
-            let document = connection.administrator().await?.users().await?;
+            let document = connection.admin_client().await?.users().await?;
             if connection.json {
                 output::json(&document)?;
             } else {
@@ -27,10 +27,10 @@ pub(super) async fn run(command: UserCommand) -> CommandResult {
             return Ok(Exit::Success);
         }
         UserCommand::Remove { name, connection, .. } => {
-            let client = connection.administrator().await?;
+            let client = connection.admin_client().await?;
             if let Some(name) = name {
                 client.remove_user(&name).await?;
-                warn_without_administrator(&client, None).await;
+                warn_if_no_administrator(&client, None).await;
             } else {
                 client.remove_all_users().await?;
                 anstream::eprintln!("there are no users any more: everybody may do everything");
@@ -41,11 +41,11 @@ pub(super) async fn run(command: UserCommand) -> CommandResult {
             let mut changes = changes(settings)?;
             let is_reserved = matches!(&*name, "native" | "anonymous");
             if changes.password.is_none() && !changes.token && !is_reserved {
-                changes.password = Some(asked_for(&name)?);
+                changes.password = Some(prompt_new_password(&name)?);
             }
-            let client = connection.administrator().await?;
+            let client = connection.admin_client().await?;
             let user = client.add_user(&name, &changes).await?;
-            warn_without_administrator(&client, Some(&user)).await;
+            warn_if_no_administrator(&client, Some(&user)).await;
             (user, connection.json)
         }
         UserCommand::Set { name, settings, revoke, keep_passwords, remove_secret, connection } => {
@@ -60,9 +60,9 @@ pub(super) async fn run(command: UserCommand) -> CommandResult {
                     "name it, such as --grant read:carts; `stator user set --help` lists all",
                 ));
             }
-            let client = connection.administrator().await?;
+            let client = connection.admin_client().await?;
             let user = client.set_user(&name, &changes).await?;
-            warn_without_administrator(&client, Some(&user)).await;
+            warn_if_no_administrator(&client, Some(&user)).await;
             (user, connection.json)
         }
     };
@@ -71,7 +71,7 @@ pub(super) async fn run(command: UserCommand) -> CommandResult {
         return Ok(Exit::Success);
     }
     match &document.token {
-        // Alone on stdout, so that it can go to a file.
+        // Print only the token on stdout, so that it can be redirected to a file.
         Some(token) => {
             let id = document.secrets.last().map(|secret| &*secret.id).unwrap_or_default();
             anstream::eprintln!("Token {id} of {}, which is shown only now:", document.name);
@@ -82,15 +82,15 @@ pub(super) async fn run(command: UserCommand) -> CommandResult {
     Ok(Exit::Success)
 }
 
-/// Warns if only the cluster's secret lets somebody in who can change users.
-async fn warn_without_administrator(client: &Client, changed: Option<&UserDocument>) {
-    let can = |user: &UserDocument| user.grants.iter().any(|grant| grant == "cluster");
-    if changed.is_some_and(can) {
+/// Warns if no user can manage users, which leaves the cluster secret as the only way to do so.
+async fn warn_if_no_administrator(client: &Client, changed: Option<&UserDocument>) {
+    let is_admin = |user: &UserDocument| user.grants.iter().any(|grant| grant == "cluster");
+    if changed.is_some_and(is_admin) {
         return;
     }
     let is_missing = match client.users().await {
-        Ok(all) => all.enforced && !all.users.iter().any(can),
-        // This was the first user, and whoever has created it is nobody now.
+        Ok(response) => response.enforced && !response.users.iter().any(is_admin),
+        // Creating the first user turned on authentication, so this anonymous client is now rejected.
         Err(ClientError::Problem(problem)) => problem.status == 401,
         Err(_) => false,
     };
@@ -104,7 +104,7 @@ async fn warn_without_administrator(client: &Client, changed: Option<&UserDocume
 fn changes(settings: UserSettings) -> Result<UserChanges, Failure> {
     Ok(UserChanges {
         grant: settings.grant,
-        password: settings.password_file.as_deref().map(password).transpose()?,
+        password: settings.password_file.as_deref().map(read_password).transpose()?,
         token: settings.token,
         requests_per_second: settings.requests_per_second,
         max_object_bytes: settings.max_object_bytes,
@@ -113,73 +113,73 @@ fn changes(settings: UserSettings) -> Result<UserChanges, Failure> {
 }
 
 /// The first line of a file, or of stdin.
-fn password(path: &Path) -> Result<String, Failure> {
+fn read_password(path: &Path) -> Result<String, Failure> {
     let text = if path == Path::new("-") {
         credential_file::read_from(io::stdin())
     } else {
         credential_file::read(path)
     };
     let line = text.and_then(|text| credential_file::first_line(&text).map(str::to_owned));
-    line.inspect(|password| warn_of_outer_spaces(password)).map_err(|error| {
+    line.inspect(|password| warn_if_padded(password)).map_err(|error| {
         Failure::usage(format!("can't read the password file {}: {error}", path.display()))
             .with_advice("name a file that has the password on its first line")
     })
 }
 
-/// Asks for the password of a new user, twice, without showing it.
-fn asked_for(name: &str) -> Result<String, Failure> {
+/// Prompts twice for a new user's password, without echo.
+fn prompt_new_password(name: &str) -> Result<String, Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(format!("{name} needs a password or a token"))
             .with_advice("name a file with --password-file FILE, or create a token with --token"));
     }
-    let ask = |text: &str| {
-        prompt::hidden(text)
+    let read_hidden = |text: &str| {
+        prompt::read_hidden(text)
             .map_err(|error| Failure::new(format!("can't read the password: {error}")))
     };
-    let password = ask(&format!("New password of {name}: "))?;
+    let password = read_hidden(&format!("New password of {name}: "))?;
     if password.is_empty() {
         return Err(Failure::usage("the password is empty"));
     }
-    if password != ask("The same again: ")? {
+    if password != read_hidden("The same again: ")? {
         return Err(Failure::usage("the two passwords differ"));
     }
     Ok(password)
 }
 
-/// Rights as `--grant` takes them, those on the same keys together.
-fn rights(grants: &[String]) -> String {
+/// Formats permissions in `--grant` syntax, grouped by key scope.
+fn format_grants(grants: &[String]) -> String {
     const ALL: [&str; 5] = ["read", "write", "delete", "list", "admin"];
     let mut groups: Vec<(Option<&str>, Vec<&str>)> = Vec::new();
     for grant in grants {
-        let (right, keys) = match grant.split_once(':') {
-            Some((right, keys)) => (right, Some(keys)),
+        let (permission, keys) = match grant.split_once(':') {
+            Some((permission, keys)) => (permission, Some(keys)),
             None => (grant.as_str(), None),
         };
-        match groups.iter_mut().find(|(known, _)| keys.is_some() && *known == keys) {
-            Some((_, rights)) => rights.push(right),
-            None => groups.push((keys, vec![right])),
+        match groups.iter_mut().find(|(group_keys, _)| keys.is_some() && *group_keys == keys) {
+            Some((_, permissions)) => permissions.push(permission),
+            None => groups.push((keys, vec![permission])),
         }
     }
-    let shown = groups.into_iter().map(|(keys, rights)| {
-        let has_all = ALL.iter().all(|right| rights.contains(right));
-        let rights = if has_all { "all".to_owned() } else { rights.join(",") };
-        keys.map_or(rights.clone(), |keys| format!("{rights}:{keys}"))
+    let formatted = groups.into_iter().map(|(keys, permissions)| {
+        let has_all = ALL.iter().all(|permission| permissions.contains(permission));
+        let permissions = if has_all { "all".to_owned() } else { permissions.join(",") };
+        keys.map_or(permissions.clone(), |keys| format!("{permissions}:{keys}"))
     });
-    shown.collect::<Vec<_>>().join(" ")
+    formatted.collect::<Vec<_>>().join(" ")
 }
 
 fn list(users: &[UserDocument]) -> Result<(), Failure> {
     let mut table =
         output::table(["user", "rights", "passwords and tokens", "requests/s", "largest value"]);
     for user in users {
-        let shown =
+        let describe =
             |secret: &SecretDocument| format!("{} {} ({})", secret.kind, secret.id, secret.created);
-        let secrets = user.secrets.iter().map(shown);
+        let secrets = user.secrets.iter().map(describe);
         table.add_row([
             user.name.clone(),
-            rights(&user.grants),
+            format_grants(&user.grants),
             secrets.collect::<Vec<_>>().join(", "),
-            user.requests_per_second.map_or_else(String::new, |most| most.to_string()),
+            user.requests_per_second.map_or_else(String::new, |limit| limit.to_string()),
             user.max_object_bytes.map_or_else(String::new, output::size),
         ]);
     }
@@ -191,11 +191,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rights_on_the_same_keys_are_shown_together() {
+    fn grants_are_grouped_by_scope() {
         let grants = ["read:a/b:c", "read:*", "write:a/b:c", "monitor", "cluster"];
         let grants = grants.map(str::to_owned);
-        assert_eq!(rights(&grants), "read,write:a/b:c read:* monitor cluster");
+        assert_eq!(format_grants(&grants), "read,write:a/b:c read:* monitor cluster");
         let all = ["read:x", "write:x", "delete:x", "list:x", "admin:x"].map(str::to_owned);
-        assert_eq!(rights(&all), "all:x");
+        assert_eq!(format_grants(&all), "all:x");
     }
 }

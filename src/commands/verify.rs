@@ -7,33 +7,33 @@ use stator_tool::survey::SurveyEntry;
 use crate::cli::VerifyArgs;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
-use crate::verify::{Reason, Verdict, until_converged};
+use crate::verify::{Reason, Verdict, wait_for_convergence};
 
-/// How many partitions are listed for people; scripts get them all.
-const NAMED: usize = 8;
+/// The maximum number of partitions in the text output. `--json` lists them all.
+const MAX_LISTED_PARTITIONS: usize = 8;
 
-/// Asks every node until the cluster has converged or the time is up.
+/// Polls all nodes until the cluster converges or the timeout expires.
 pub(super) async fn run(args: VerifyArgs) -> CommandResult {
-    let verdict = until_converged(&args.connection.client().await?, args.timeout).await?;
+    let verdict = wait_for_convergence(&args.connection.client().await?, args.timeout).await?;
     if args.connection.json {
-        output::json(&document(&verdict))?;
+        output::json(&to_json(&verdict))?;
     } else {
         print(&verdict)?;
     }
-    Ok(if verdict.converged() { Exit::Success } else { Exit::Failed })
+    Ok(if verdict.is_converged() { Exit::Success } else { Exit::Failed })
 }
 
-fn document(verdict: &Verdict) -> Value {
+fn to_json(verdict: &Verdict) -> Value {
     let nodes: Vec<Value> = verdict.nodes.iter().map(node).collect();
-    let told: Vec<String> = verdict.reasons.iter().map(Reason::to_string).collect();
+    let messages: Vec<String> = verdict.reasons.iter().map(Reason::to_string).collect();
     json!({
-        "converged": verdict.converged(),
-        "waited_ms": verdict.waited.as_millis() as u64,
+        "converged": verdict.is_converged(),
+        "waited_ms": verdict.elapsed.as_millis() as u64,
         "ring_version": verdict.ring_version,
         "partitions": verdict.partitions,
         "nodes": nodes,
         "reasons": verdict.reasons,
-        "told": told,
+        "told": messages,
     })
 }
 
@@ -44,13 +44,13 @@ fn node(node: &SurveyEntry) -> Value {
             "name": member.name, "id": member.id, "state": member.state, "asked": false,
             "cause": cause,
         }),
-        Ok(said) => json!({
+        Ok(report) => json!({
             "name": member.name, "id": member.id, "state": member.state, "asked": true,
-            "replicas": said.replicas,
-            "hints": said.hints,
-            "trees_building": said.trees_building,
-            "not_counting": said.not_counting,
-            "set_aside": said.set_aside,
+            "replicas": report.replicas,
+            "hints": report.hints,
+            "trees_building": report.trees_building,
+            "not_counting": report.not_counting,
+            "set_aside": report.set_aside,
         }),
     }
 }
@@ -59,14 +59,14 @@ fn print(verdict: &Verdict) -> Result<(), Failure> {
     let mut table =
         output::table(["name", "state", "replicas", "hints", "trees", "damaged", "in reads"]);
     let mut nodes: Vec<&SurveyEntry> = verdict.nodes.iter().collect();
-    nodes.sort_by(|one, other| natural_order(&one.member.name, &other.member.name));
+    nodes.sort_by(|a, b| natural_order(&a.member.name, &b.member.name));
     for node in nodes {
         table.add_row(row(node));
     }
     output::print_table(&table)?;
     output::line("")?;
-    let waited = verdict.waited.as_secs_f64();
-    if verdict.converged() {
+    let waited = verdict.elapsed.as_secs_f64();
+    if verdict.is_converged() {
         return output::line(&format!(
             "converged after {waited:.1} s: everything written before is on all replicas of all {} \
              partitions",
@@ -74,16 +74,16 @@ fn print(verdict: &Verdict) -> Result<(), Failure> {
         ));
     }
     output::line(&format!("not converged after {waited:.1} s:"))?;
-    let differing =
+    let is_divergence =
         |reason: &&Reason| matches!(reason, Reason::Differs { .. } | Reason::Unowned { .. });
-    for reason in verdict.reasons.iter().filter(|reason| !differing(reason)) {
+    for reason in verdict.reasons.iter().filter(|reason| !is_divergence(reason)) {
         output::line(&format!("  {reason}"))?;
     }
-    let differing: Vec<&Reason> = verdict.reasons.iter().filter(differing).collect();
-    for reason in differing.iter().take(NAMED) {
+    let divergences: Vec<&Reason> = verdict.reasons.iter().filter(is_divergence).collect();
+    for reason in divergences.iter().take(MAX_LISTED_PARTITIONS) {
         output::line(&format!("  {reason}"))?;
     }
-    if let Some(more @ 1..) = differing.len().checked_sub(NAMED) {
+    if let Some(more @ 1..) = divergences.len().checked_sub(MAX_LISTED_PARTITIONS) {
         let more = counted(more as u64, "more partition");
         output::line(&format!("  and {more}; --json lists them all"))?;
     }
@@ -92,26 +92,26 @@ fn print(verdict: &Verdict) -> Result<(), Failure> {
 
 fn row(node: &SurveyEntry) -> [String; 7] {
     let (name, state) = (node.member.name.clone(), node.member.state.clone());
-    let Ok(said) = &node.response else {
+    let Ok(report) = &node.response else {
         let unknown = || "?".to_owned();
         return [name, state, unknown(), unknown(), unknown(), unknown(), unknown()];
     };
-    let hints: u64 = said.hints.iter().map(|held| held.objects).sum();
-    let trees = match said.trees_building {
+    let hints: u64 = report.hints.iter().map(|hints| hints.objects).sum();
+    let trees = match report.trees_building {
         0 => "ready".to_owned(),
         building => format!("{building} to build"),
     };
-    let counting = match said.not_counting {
+    let readable = match report.not_counting {
         0 => "all".to_owned(),
         missing => format!("{missing} not yet"),
     };
     [
         name,
         state,
-        said.replicas.to_string(),
+        report.replicas.to_string(),
         hints.to_string(),
         trees,
-        said.set_aside.to_string(),
-        counting,
+        report.set_aside.to_string(),
+        readable,
     ]
 }

@@ -21,10 +21,10 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 
-/// Of longer values, people see only the size.
-const LONGEST_SHOWN: usize = 200;
+/// For longer values, the text output shows only the size.
+const MAX_PREVIEW_BYTES: usize = 200;
 
-/// A line of `--json`. Objects look as they do in an export.
+/// A line of `--json` output. Objects have the same format as in an export.
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 enum Line<'a> {
@@ -62,8 +62,8 @@ impl Feed {
 
 pub(super) async fn run(args: WatchArgs) -> CommandResult {
     let file = args.position_file.as_deref();
-    let saved = file.map(load).transpose()?.flatten();
-    let since = match saved.as_deref().or(args.since.as_deref()) {
+    let saved_position = file.map(load_position).transpose()?.flatten();
+    let since = match saved_position.as_deref().or(args.since.as_deref()) {
         None => Since::Beginning,
         Some("now") => Since::Now,
         Some(position) => Since::Position(position.to_owned()),
@@ -80,32 +80,36 @@ pub(super) async fn run(args: WatchArgs) -> CommandResult {
     let changes = args.connection.client().await?.changes(bucket, query);
     let mut changes =
         if args.members { Feed::Members(changes.by_member()) } else { Feed::Objects(changes) };
-    let (mut has_begun, mut notices) = (false, Notices::default());
+    let (mut has_started, mut notices) = (false, Notices::default());
     loop {
         let event = match changes.next().await {
             Ok(Some(event)) => event,
             Ok(None) => return Ok(Exit::Success),
-            Err(error) if has_begun && !args.once && error.is_retryable() => {
-                notices.interrupted(&error);
+            Err(error) if has_started && !args.once && error.is_retryable() => {
+                notices.on_interrupted(&error);
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 continue;
             }
             Err(error) => {
-                return Err(failure(error, file.filter(|_| has_begun || saved.is_some())));
+                return Err(failure(
+                    error,
+                    file.filter(|_| has_started || saved_position.is_some()),
+                ));
             }
         };
-        has_begun = true;
+        has_started = true;
         if args.connection.json { print_json(bucket, &event) } else { print(&event) }?;
         if let MemberEvent::Change(ChangeEvent::Position { position, unreachable, .. }) = event {
-            notices.continues_without(unreachable);
+            notices.on_position(unreachable);
             if let Some(file) = file {
-                save(file, &position).map_err(|error| file_failure("write", file, &error))?;
+                save_position(file, &position)
+                    .map_err(|error| file_failure("write", file, &error))?;
             }
         }
     }
 }
 
-/// What standard error has last said about the cluster.
+/// The cluster state last reported on stderr, to avoid repeating notices.
 #[derive(Default)]
 struct Notices {
     is_interrupted: bool,
@@ -113,7 +117,7 @@ struct Notices {
 }
 
 impl Notices {
-    fn interrupted(&mut self, error: &ClientError) {
+    fn on_interrupted(&mut self, error: &ClientError) {
         if !std::mem::replace(&mut self.is_interrupted, true) {
             anstream::eprintln!(
                 "warning: the feed is interrupted, and will continue by itself: {error}"
@@ -121,7 +125,7 @@ impl Notices {
         }
     }
 
-    fn continues_without(&mut self, unreachable: Vec<String>) {
+    fn on_position(&mut self, unreachable: Vec<String>) {
         let was_interrupted = std::mem::take(&mut self.is_interrupted);
         if was_interrupted || unreachable != self.unreachable {
             match &name_list(&unreachable)[..] {
@@ -135,10 +139,12 @@ impl Notices {
     }
 }
 
-/// A value on one line.
-fn shown(value: &[u8]) -> String {
+/// Formats a value for a single line, or just its size if it is long or binary.
+fn preview(value: &[u8]) -> String {
     match std::str::from_utf8(value) {
-        Ok(text) if text.len() <= LONGEST_SHOWN && !text.trim_end().contains(char::is_control) => {
+        Ok(text)
+            if text.len() <= MAX_PREVIEW_BYTES && !text.trim_end().contains(char::is_control) =>
+        {
             text.trim_end().to_owned()
         }
         _ => format!("({})", output::size(value.len() as u64)),
@@ -146,8 +152,8 @@ fn shown(value: &[u8]) -> String {
 }
 
 /// All values of an object on one line.
-pub(super) fn values(object: &StoredObject) -> String {
-    let values: Vec<String> = object.values.iter().map(|value| shown(&value.value)).collect();
+pub(super) fn format_values(object: &StoredObject) -> String {
+    let values: Vec<String> = object.values.iter().map(|value| preview(&value.value)).collect();
     let count =
         if values.len() > 1 { format!("({} siblings) ", values.len()) } else { String::new() };
     format!("{count}{}", values.join(" | "))
@@ -156,7 +162,7 @@ pub(super) fn values(object: &StoredObject) -> String {
 fn print(event: &MemberEvent) -> Result<(), Failure> {
     match event {
         MemberEvent::Change(ChangeEvent::Put { key, object }) => {
-            output::line(&format!("put     {}  {}", format_key(key), values(object)))
+            output::line(&format!("put     {}  {}", format_key(key), format_values(object)))
         }
         MemberEvent::Change(ChangeEvent::Delete { key }) => {
             output::line(&format!("delete  {}", format_key(key)))
@@ -171,11 +177,11 @@ fn print(event: &MemberEvent) -> Result<(), Failure> {
                 output::line(&format!(
                     "insert  {}  {}",
                     format_key(key),
-                    shown(json::write(members).as_bytes())
+                    preview(json::write(members).as_bytes())
                 ))?;
             }
             removed.iter().try_for_each(|name| {
-                output::line(&format!("remove  {}  {}", format_key(key), shown(name)))
+                output::line(&format!("remove  {}  {}", format_key(key), preview(name)))
             })
         }
         _ => Ok(()),
@@ -183,13 +189,13 @@ fn print(event: &MemberEvent) -> Result<(), Failure> {
 }
 
 fn print_json(bucket: &[u8], event: &MemberEvent) -> Result<(), Failure> {
-    let nothing = StoredObject::default();
+    let empty = StoredObject::default();
     output::json(&match event {
         MemberEvent::Change(ChangeEvent::Put { key, object }) => {
             Line::Put(line::document(ObjectName { bucket, key }, object, false))
         }
         MemberEvent::Change(ChangeEvent::Delete { key }) => {
-            Line::Delete(line::document(ObjectName { bucket, key }, &nothing, false))
+            Line::Delete(line::document(ObjectName { bucket, key }, &empty, false))
         }
         MemberEvent::Change(ChangeEvent::Position { position, caught_up, .. }) => {
             Line::Position { position, caught_up: *caught_up }
@@ -207,28 +213,26 @@ fn print_json(bucket: &[u8], event: &MemberEvent) -> Result<(), Failure> {
     })
 }
 
-fn load(file: &Path) -> Result<Option<String>, Failure> {
+fn load_position(file: &Path) -> Result<Option<String>, Failure> {
     match std::fs::read_to_string(file) {
-        Ok(text) => {
-            Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned())
-                .filter(|it| !it.is_empty()))
-        }
+        Ok(text) => Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned())
+            .filter(|position| !position.is_empty())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(file_failure("read", file, &error)),
     }
 }
 
-/// Replaces the file as a whole, so that a kill leaves one position or the other.
-fn save(file: &Path, position: &str) -> io::Result<()> {
+/// Replaces the file atomically, so that a crash leaves either the old or the new position.
+fn save_position(file: &Path, position: &str) -> io::Result<()> {
     let file = std::fs::canonicalize(file).or_else(|_| std::path::absolute(file))?;
     if file.exists() && !file.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))
+    let mut temp = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))
         .map_err(|error| error.kind())?;
-    writeln!(new, "{position}")?;
-    new.as_file().sync_data()?;
-    new.persist(file).map(drop).map_err(|error| error.error)
+    writeln!(temp, "{position}")?;
+    temp.as_file().sync_data()?;
+    temp.persist(file).map(drop).map_err(|error| error.error)
 }
 
 fn file_failure(verb: &str, file: &Path, error: &io::Error) -> Failure {
@@ -237,10 +241,10 @@ fn file_failure(verb: &str, file: &Path, error: &io::Error) -> Failure {
 }
 
 fn failure(error: ClientError, file: Option<&Path>) -> Failure {
-    let is_position =
-        matches!(&error, ClientError::Problem(it) if it.slug.starts_with("position-"));
+    let is_position_error =
+        matches!(&error, ClientError::Problem(problem) if problem.slug.starts_with("position-"));
     match (Failure::from(error), file) {
-        (failure, Some(file)) if is_position => failure.with_advice(format!(
+        (failure, Some(file)) if is_position_error => failure.with_advice(format!(
             "to begin again with all objects, delete {} or name another file",
             file.display()
         )),

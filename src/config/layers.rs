@@ -9,7 +9,7 @@ use serde_json::Value;
 use stator_client::{credential_file, human};
 
 use crate::cli::ServeArgs;
-use crate::config::{KNOWN, SECRET_FILE, flag, variable};
+use crate::config::{SECRET_FILE, SETTINGS, flag_name, variable_name};
 use crate::failure::Failure;
 
 /// Variables that are not settings but are read elsewhere.
@@ -60,14 +60,14 @@ impl fmt::Display for Source {
 }
 
 /// The texts of one layer, by setting.
-type Texts = BTreeMap<String, String>;
+type RawValues = BTreeMap<String, String>;
 
 /// All layers, not yet parsed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Layers {
-    flags: Texts,
-    environment: Texts,
-    file: Option<(PathBuf, Texts)>,
+    flags: RawValues,
+    environment: RawValues,
+    file: Option<(PathBuf, RawValues)>,
     /// Variables that start like Stator's but are unknown, each with the one that was probably meant.
     pub(crate) unknown_variables: Vec<(String, Option<String>)>,
 }
@@ -78,29 +78,29 @@ impl Layers {
         flags: &ServeArgs,
         environment: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Self, Failure> {
-        let mut layers = Self { flags: of_flags(flags), ..Self::default() };
+        let mut layers = Self { flags: flag_values(flags), ..Self::default() };
         let mut path = None;
         for (name, value) in environment {
-            let is_ours = |name: &&str| name.starts_with("STATOR_") || *name == OTLP_VARIABLE;
-            let Some(name) = name.to_str().filter(is_ours) else { continue };
+            let is_relevant = |name: &&str| name.starts_with("STATOR_") || *name == OTLP_VARIABLE;
+            let Some(name) = name.to_str().filter(is_relevant) else { continue };
             let value = value.into_string().map_err(|_| {
                 Failure::usage(format!("the variable {name} is not UTF-8"))
                     .with_advice("set it to UTF-8 text, or unset it")
             })?;
-            match KNOWN.iter().find(|known| variable(known.name) == name) {
-                Some(known) => {
-                    layers.environment.insert(known.name.to_owned(), value);
+            match SETTINGS.iter().find(|spec| variable_name(spec.name) == name) {
+                Some(spec) => {
+                    layers.environment.insert(spec.name.to_owned(), value);
                 }
                 None if name == "STATOR_CONFIG" => path = Some(PathBuf::from(value)),
                 None if OTHER_VARIABLES.contains(&name) => {
                     layers.environment.insert(name.to_owned(), value);
                 }
-                None => layers.unknown_variables.push((name.to_owned(), meant(name))),
+                None => layers.unknown_variables.push((name.to_owned(), suggest_variable(name))),
             }
         }
         if let Some(path) = flags.config.clone().or(path) {
-            let texts = of_file(&path)?;
-            layers.file = Some((path, texts));
+            let values = read_file(&path)?;
+            layers.file = Some((path, values));
         }
         Ok(layers)
     }
@@ -109,29 +109,31 @@ impl Layers {
     pub(crate) fn reload(&self) -> Result<Self, Failure> {
         let mut layers = self.clone();
         // A pipe can be read only once.
-        let is_pipe = |path: &Path| path.metadata().is_ok_and(|found| !found.is_file());
-        if let Some((path, texts)) = layers.file.as_mut().filter(|(path, _)| !is_pipe(path)) {
-            *texts = of_file(path)?;
+        let is_pipe = |path: &Path| path.metadata().is_ok_and(|metadata| !metadata.is_file());
+        if let Some((path, values)) = layers.file.as_mut().filter(|(path, _)| !is_pipe(path)) {
+            *values = read_file(path)?;
         }
         Ok(layers)
     }
 
     /// The settings that have another text in `other`.
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
-        let all = KNOWN.iter().map(|known| (known.name, known.default)).chain([(SECRET_FILE, "")]);
-        let differs = |name, default| self.text(name, default).0 != other.text(name, default).0;
-        all.filter(|(name, default)| differs(name, default)).map(|(name, _)| name).collect()
+        let settings =
+            SETTINGS.iter().map(|spec| (spec.name, spec.default)).chain([(SECRET_FILE, "")]);
+        let differs =
+            |name, default| self.resolve(name, default).0 != other.resolve(name, default).0;
+        settings.filter(|(name, default)| differs(name, default)).map(|(name, _)| name).collect()
     }
 
     /// The text of a setting that takes effect, and where it came from.
-    pub(crate) fn text(&self, name: &str, default: &str) -> (String, Source) {
+    pub(crate) fn resolve(&self, name: &str, default: &str) -> (String, Source) {
         if let Some(text) = self.flags.get(name) {
-            return (text.clone(), Source::Flag(flag(name)));
+            return (text.clone(), Source::Flag(flag_name(name)));
         }
         if let Some(text) = self.environment.get(name) {
-            return (text.clone(), Source::Variable(variable(name)));
+            return (text.clone(), Source::Variable(variable_name(name)));
         }
-        if let Some((path, text)) = self.of_settings_file(name) {
+        if let Some((path, text)) = self.file_entry(name) {
             return (text.to_owned(), Source::File(path.to_owned()));
         }
         if name == "otlp_endpoint"
@@ -149,9 +151,9 @@ impl Layers {
     }
 
     /// An entry of the settings file, with the file's path.
-    pub(crate) fn of_settings_file(&self, name: &str) -> Option<(&Path, &str)> {
-        let (path, texts) = self.file.as_ref()?;
-        Some((path, texts.get(name)?))
+    pub(crate) fn file_entry(&self, name: &str) -> Option<(&Path, &str)> {
+        let (path, values) = self.file.as_ref()?;
+        Some((path, values.get(name)?))
     }
 }
 
@@ -160,38 +162,38 @@ pub(crate) fn misspelt_variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, _)| {
         let name = name.into_string().ok().filter(|name| name.starts_with("STATOR_"))?;
         let is_known = OTHER_VARIABLES.contains(&name.as_str())
-            || KNOWN.iter().any(|known| variable(known.name) == name);
-        let meant = if is_known { None } else { meant(&name) }?;
-        Some((name, meant))
+            || SETTINGS.iter().any(|spec| variable_name(spec.name) == name);
+        let suggestion = if is_known { None } else { suggest_variable(&name) }?;
+        Some((name, suggestion))
     })
 }
 
 /// The variable that a misspelt one probably stands for.
-fn meant(name: &str) -> Option<String> {
-    let settings: Vec<String> = KNOWN.iter().map(|known| variable(known.name)).collect();
-    let known = settings.iter().map(String::as_str).chain(OTHER_VARIABLES.iter().copied());
+fn suggest_variable(name: &str) -> Option<String> {
+    let settings: Vec<String> = SETTINGS.iter().map(|spec| variable_name(spec.name)).collect();
+    let candidates = settings.iter().map(String::as_str).chain(OTHER_VARIABLES.iter().copied());
     // Compare without the common prefix, which would make all names look similar.
-    let bare = |name: &str| name.trim_start_matches("STATOR_").to_owned();
-    let bare_known: Vec<String> = known.map(bare).collect();
-    let found = human::closest(&bare(name), bare_known.iter().map(String::as_str))?;
-    Some(variable(found))
+    let strip_prefix = |name: &str| name.trim_start_matches("STATOR_").to_owned();
+    let suffixes: Vec<String> = candidates.map(strip_prefix).collect();
+    let closest = human::closest(&strip_prefix(name), suffixes.iter().map(String::as_str))?;
+    Some(variable_name(closest))
 }
 
 /// The flags that were given, by the settings whose names their fields have.
-fn of_flags(flags: &ServeArgs) -> Texts {
+fn flag_values(flags: &ServeArgs) -> RawValues {
     let fields = serde_json::json!(flags);
-    let given = KNOWN.iter().filter_map(|known| {
-        let text = match fields.get(known.name).expect("each setting has a flag") {
+    let values = SETTINGS.iter().filter_map(|spec| {
+        let text = match fields.get(spec.name).expect("each setting has a flag") {
             Value::String(text) => text.clone(),
             Value::Bool(true) => "true".to_owned(),
             _ => return None,
         };
-        Some((known.name.to_owned(), text))
+        Some((spec.name.to_owned(), text))
     });
-    given.collect()
+    values.collect()
 }
 
-fn of_file(path: &Path) -> Result<Texts, Failure> {
+fn read_file(path: &Path) -> Result<RawValues, Failure> {
     let text = credential_file::read(path).map_err(|error| {
         Failure::usage(format!("can't read the settings file {}: {error}", path.display()))
             .with_advice("choose another file with --config")
@@ -200,33 +202,33 @@ fn of_file(path: &Path) -> Result<Texts, Failure> {
         Failure::usage(format!("the settings file {} is not TOML: {error}", path.display()))
             .with_advice("write each setting as NAME = VALUE, with strings in quotes")
     })?;
-    let mut texts = Texts::new();
+    let mut values = RawValues::new();
     for (name, value) in table {
-        let (name, text) = entry(path, &name, value)?;
-        if texts.contains_key(&name) {
-            let twice = format!("the settings file {} sets {name} twice", path.display());
-            return Err(Failure::usage(twice).with_advice("remove one of the two lines"));
+        let (name, text) = parse_entry(path, &name, value)?;
+        if values.contains_key(&name) {
+            let message = format!("the settings file {} sets {name} twice", path.display());
+            return Err(Failure::usage(message).with_advice("remove one of the two lines"));
         }
-        texts.insert(name, text);
+        values.insert(name, text);
     }
-    Ok(texts)
+    Ok(values)
 }
 
-fn entry(path: &Path, given: &str, value: toml::Value) -> Result<(String, String), Failure> {
+fn parse_entry(path: &Path, key: &str, value: toml::Value) -> Result<(String, String), Failure> {
     // Accept names as flags spell them.
-    let name = given.replace('-', "_");
-    let names = || KNOWN.iter().map(|known| known.name).chain([SECRET_FILE]);
-    if !names().any(|known| known == name) {
-        let meant = human::did_you_mean(&name, names());
-        let next =
+    let name = key.replace('-', "_");
+    let names = || SETTINGS.iter().map(|spec| spec.name).chain([SECRET_FILE]);
+    if !names().any(|candidate| candidate == name) {
+        let suggestion = human::did_you_mean(&name, names());
+        let advice =
             format!("fix or remove it; valid keys: {}", names().collect::<Vec<_>>().join(", "));
         return Err(Failure::usage(format!(
-            "the settings file {} has the unknown key {given:?}{meant}",
+            "the settings file {} has the unknown key {key:?}{suggestion}",
             path.display()
         ))
-        .with_advice(next));
+        .with_advice(advice));
     }
-    match plain(value) {
+    match to_raw_value(value) {
         Some(text) => Ok((name, text)),
         None => Err(Failure::usage(format!(
             "in the settings file {}, {name} must be a string, a number, true, false, or a list of \
@@ -236,14 +238,14 @@ fn entry(path: &Path, given: &str, value: toml::Value) -> Result<(String, String
     }
 }
 
-fn plain(value: toml::Value) -> Option<String> {
+fn to_raw_value(value: toml::Value) -> Option<String> {
     match value {
         toml::Value::String(text) => Some(text),
         toml::Value::Integer(number) => Some(number.to_string()),
         toml::Value::Float(number) => Some(number.to_string()),
-        toml::Value::Boolean(truth) => Some(truth.to_string()),
+        toml::Value::Boolean(boolean) => Some(boolean.to_string()),
         toml::Value::Array(items) => {
-            let items: Option<Vec<String>> = items.into_iter().map(plain).collect();
+            let items: Option<Vec<String>> = items.into_iter().map(to_raw_value).collect();
             Some(items?.join(","))
         }
         toml::Value::Datetime(_) | toml::Value::Table(_) => None,

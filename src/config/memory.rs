@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 const MIB: u64 = 1 << 20;
 
 /// The assumed memory if the system does not report it.
-const UNTOLD: u64 = 1024 * MIB;
+const FALLBACK_MEMORY_BYTES: u64 = 1024 * MIB;
 
 /// The default caches take one part in this many, so that three nodes and other programs still fit on a
 /// machine.
-const PART: u64 = 8;
+const CACHE_DIVISOR: u64 = 8;
 
 /// The default size of a node's caches in bytes.
 pub(super) fn default_cache_bytes() -> u64 {
-    (of_machine(Path::new("/"), of_kernel) / PART).max(32 * MIB)
+    (available_memory(Path::new("/"), of_kernel) / CACHE_DIVISOR).max(32 * MIB)
 }
 
 /// The machine's memory as the kernel reports it to every process, in bytes.
@@ -33,16 +33,16 @@ fn of_kernel() -> Option<u64> {
 
 /// The memory of the system whose files are below `root`, in bytes. A sandbox, such as that of the packaged
 /// service, may hide `/proc/meminfo`: then the kernel is asked.
-fn of_machine(root: &Path, kernel: fn() -> Option<u64>) -> u64 {
+fn available_memory(root: &Path, kernel: fn() -> Option<u64>) -> u64 {
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
-    let machine = read("proc/meminfo").and_then(|text| total(&text)).or_else(kernel);
+    let machine = read("proc/meminfo").and_then(|text| parse_mem_total(&text)).or_else(kernel);
     let groups = read("proc/self/cgroup").unwrap_or_default();
     let mounts = read("proc/self/mountinfo").unwrap_or_default();
     let files = HIERARCHIES.iter().flat_map(|hierarchy| hierarchy.limit_files(&groups, &mounts));
     // Without a limit, version 1 has a number above all memory, and version 2 has a word.
     let limits =
         files.filter_map(|path| fs::read_to_string(root.join(path)).ok()?.trim().parse().ok());
-    machine.into_iter().chain(limits).min().unwrap_or(UNTOLD)
+    machine.into_iter().chain(limits).min().unwrap_or(FALLBACK_MEMORY_BYTES)
 }
 
 /// A tree of control groups that can limit memory.
@@ -72,36 +72,42 @@ const HIERARCHIES: [Hierarchy; 2] = [
 impl Hierarchy {
     /// The files with the limits of this process's group and of its visible ancestors, relative to `/`.
     fn limit_files(&self, groups: &str, mounts: &str) -> Vec<PathBuf> {
-        let group = groups.lines().find_map(|line| self.group(line)).unwrap_or("/");
+        let group = groups.lines().find_map(|line| self.parse_group(line)).unwrap_or("/");
         // A container may have mounted only its own part of the tree.
-        let below = |(top, mount)| Some((mount, Path::new(group).strip_prefix(top).ok()?));
-        let found = mounts.lines().filter_map(|line| self.mount(line)).rev().find_map(below);
+        let relative_to_mount =
+            |(mount_root, mount)| Some((mount, Path::new(group).strip_prefix(mount_root).ok()?));
+        let location = mounts
+            .lines()
+            .filter_map(|line| self.parse_mount(line))
+            .rev()
+            .find_map(relative_to_mount);
         let (mount, group) =
-            found.unwrap_or((self.default_mount, Path::new(group.trim_start_matches('/'))));
+            location.unwrap_or((self.default_mount, Path::new(group.trim_start_matches('/'))));
         let groups = group.ancestors().map(|group| Path::new(mount).join(group));
         groups.flat_map(|group| self.limits.iter().map(move |name| group.join(name))).collect()
     }
 
     /// `4:memory:/system.slice/stator.service`
-    fn group<'a>(&self, line: &'a str) -> Option<&'a str> {
+    fn parse_group<'a>(&self, line: &'a str) -> Option<&'a str> {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         controllers.split(',').any(|name| name == self.controller).then_some(group)
     }
 
     /// The topmost group and the mount point in `40 36 0:36 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory`.
-    fn mount<'a>(&self, line: &'a str) -> Option<(&'a str, &'a str)> {
-        let (place, kind) = line.split_once(" - ")?;
-        let (mut place, mut kind) = (place.split(' ').skip(3), kind.split(' '));
-        let (file_system, options) = (kind.next()?, kind.nth(1)?);
+    fn parse_mount<'a>(&self, line: &'a str) -> Option<(&'a str, &'a str)> {
+        let (mount_fields, fs_fields) = line.split_once(" - ")?;
+        let (mut mount_fields, mut fs_fields) =
+            (mount_fields.split(' ').skip(3), fs_fields.split(' '));
+        let (file_system, options) = (fs_fields.next()?, fs_fields.nth(1)?);
         let has_controller =
             self.controller.is_empty() || options.split(',').any(|name| name == self.controller);
-        let found = (place.next()?, place.next()?.trim_start_matches('/'));
-        (file_system == self.file_system && has_controller).then_some(found)
+        let root_and_mount = (mount_fields.next()?, mount_fields.next()?.trim_start_matches('/'));
+        (file_system == self.file_system && has_controller).then_some(root_and_mount)
     }
 }
 
 /// `MemTotal:       24036404 kB`
-fn total(meminfo: &str) -> Option<u64> {
+fn parse_mem_total(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
@@ -121,48 +127,48 @@ mod tests {
             fs::create_dir_all(path.parent().expect("below the root")).expect("made");
             fs::write(path, text).expect("written");
         }
-        of_machine(root.path(), kernel)
+        available_memory(root.path(), kernel)
     }
 
     const MEMINFO: (&str, &str) =
         ("proc/meminfo", "MemTotal:        4194304 kB\nMemFree:          262144 kB\n");
 
     #[test]
-    fn a_container_has_what_its_limit_leaves_of_the_machine() {
-        let second = "sys/fs/cgroup/memory.max";
-        let first = "sys/fs/cgroup/memory/memory.limit_in_bytes";
+    fn cgroup_limit_caps_machine_memory() {
+        let v2 = "sys/fs/cgroup/memory.max";
+        let v1 = "sys/fs/cgroup/memory/memory.limit_in_bytes";
         assert_eq!(machine(&[MEMINFO]), 4096 * MIB);
-        assert_eq!(machine(&[MEMINFO, (second, "max\n")]), 4096 * MIB);
-        assert_eq!(machine(&[MEMINFO, (second, "1073741824\n")]), 1024 * MIB);
-        assert_eq!(machine(&[MEMINFO, (first, "536870912\n")]), 512 * MIB);
-        assert_eq!(machine(&[MEMINFO, (first, "9223372036854771712\n")]), 4096 * MIB);
+        assert_eq!(machine(&[MEMINFO, (v2, "max\n")]), 4096 * MIB);
+        assert_eq!(machine(&[MEMINFO, (v2, "1073741824\n")]), 1024 * MIB);
+        assert_eq!(machine(&[MEMINFO, (v1, "536870912\n")]), 512 * MIB);
+        assert_eq!(machine(&[MEMINFO, (v1, "9223372036854771712\n")]), 4096 * MIB);
     }
 
     #[test]
-    fn the_lowest_limit_of_the_own_group_and_its_ancestors_counts() {
+    fn uses_lowest_limit_of_group_and_ancestors() {
         for (line, mount, name) in [
             ("0::", "sys/fs/cgroup", "memory.max"),
             ("0::", "sys/fs/cgroup", "memory.high"),
             ("5:cpu:/other\n4:hugetlb,memory:", "sys/fs/cgroup/memory", "memory.limit_in_bytes"),
         ] {
-            let with = |limits: [u64; 2]| {
-                let [slice, own] = limits.map(|limit| (limit * MIB).to_string());
+            let effective_mib = |limits: [u64; 2]| {
+                let [slice, service] = limits.map(|limit| (limit * MIB).to_string());
                 let size = machine(&[
                     MEMINFO,
                     ("proc/self/cgroup", &format!("{line}/system.slice/stator.service\n")),
                     (&format!("{mount}/system.slice/{name}"), &slice),
-                    (&format!("{mount}/system.slice/stator.service/{name}"), &own),
+                    (&format!("{mount}/system.slice/stator.service/{name}"), &service),
                     (&format!("{mount}/other/{name}"), "1"),
                 ]);
                 size / MIB
             };
-            let found = [[2048, 512], [1024, 2048], [8192, 8192]].map(with);
-            assert_eq!(found, [512, 1024, 4096], "{name}");
+            let actual = [[2048, 512], [1024, 2048], [8192, 8192]].map(effective_mib);
+            assert_eq!(actual, [512, 1024, 4096], "{name}");
         }
     }
 
     #[test]
-    fn a_group_is_found_where_its_part_of_the_tree_is_mounted() {
+    fn finds_group_under_subtree_mount() {
         let mounts = "37 36 0:33 /docker/ab /cg/cpu rw - cgroup cgroup rw,cpu\n\
                       40 36 0:36 /docker/ab /cg/memory rw shared:7 - cgroup cgroup rw,memory\n\
                       41 36 0:36 /docker/cd /other rw - cgroup cgroup rw,memory\n";
@@ -176,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_sandbox_the_kernel_is_asked() {
+    fn falls_back_to_kernel_without_meminfo() {
         let kernel = || Some(8192 * MIB);
         assert_eq!(with_kernel(kernel, &[]), 8192 * MIB);
         assert_eq!(with_kernel(kernel, &[MEMINFO]), 4096 * MIB);
@@ -185,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_is_told_little_is_taken() {
-        assert_eq!(machine(&[]), UNTOLD);
-        assert_eq!(machine(&[("proc/meminfo", "MemTotal: much\n")]), UNTOLD);
+    fn uses_fallback_when_memory_is_unknown() {
+        assert_eq!(machine(&[]), FALLBACK_MEMORY_BYTES);
+        assert_eq!(machine(&[("proc/meminfo", "MemTotal: much\n")]), FALLBACK_MEMORY_BYTES);
     }
 }

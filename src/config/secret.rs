@@ -18,20 +18,20 @@ use crate::config::{Layers, SECRET_FILE, Source};
 use crate::failure::Failure;
 
 /// Separates secrets derived from passphrases from every other use of the same words.
-const PASSPHRASE: &[u8] = b"stator 2026-12-18 secret of a passphrase";
+const PASSPHRASE_SALT: &[u8] = b"stator 2026-12-18 secret of a passphrase";
 /// The cost of a guess at a passphrase: memory in KiB, and the number of passes over it.
-const GUESS: (u32, u32) = (64 << 10, 10);
+const KDF_COST: (u32, u32) = (64 << 10, 10);
 /// A secret of 16 random bytes takes more than ten to the power of this many guesses. Secrets that
 /// people make up mostly take fewer.
-const GUESSES_LOG10: f64 = 20.5;
+const MIN_GUESSES_LOG10: f64 = 20.5;
 
 /// The warning about a secret that can be guessed.
-pub(crate) const GUESSABLE: &str = "the cluster secret can be guessed: anyone who has a client \
+pub(crate) const WEAK_SECRET_WARNING: &str = "the cluster secret can be guessed: anyone who has a client \
      key, or just a context, can test guesses on their own machine, and becomes an administrator \
      with the right one. Use a secret from `stator secret`, or from `stator secret --passphrase`";
 
 /// A secret file has a few lines. A longer file is a mistake.
-const FILE_MAX: u64 = 64 * 1024;
+const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 /// The cluster's secrets, and where they came from.
 pub(crate) struct SecretSource {
@@ -46,19 +46,22 @@ impl SecretSource {
     /// Reads the secret from the first layer that has one.
     pub(crate) fn read(layers: &Layers) -> Result<Self, Failure> {
         let text = layers.variable("STATOR_SECRET");
-        let named = layers.variable("STATOR_SECRET_FILE");
-        if text.is_some() && named.is_some() {
+        let secret_file = layers.variable("STATOR_SECRET_FILE");
+        if text.is_some() && secret_file.is_some() {
             return Err(Failure::usage("STATOR_SECRET and STATOR_SECRET_FILE are both set")
                 .with_advice("unset one of them"));
         }
         if let Some(text) = text {
             return parse(text, Source::Variable("STATOR_SECRET".into()));
         }
-        if let Some(path) = named {
-            return of_file(Path::new(path), Source::Variable("STATOR_SECRET_FILE".into()));
+        if let Some(path) = secret_file {
+            return read_secret_file(
+                Path::new(path),
+                Source::Variable("STATOR_SECRET_FILE".into()),
+            );
         }
-        if let Some((file, path)) = layers.of_settings_file(SECRET_FILE) {
-            return of_file(&relative_to(file, path), Source::File(file.to_owned()));
+        if let Some((file, path)) = layers.file_entry(SECRET_FILE) {
+            return read_secret_file(&relative_to(file, path), Source::File(file.to_owned()));
         }
         Ok(Self { current: None, older: Vec::new(), source: Source::Default })
     }
@@ -69,44 +72,44 @@ pub(super) fn relative_to(file: &Path, path: &str) -> PathBuf {
     file.parent().unwrap_or(Path::new("")).join(path)
 }
 
-fn of_file(path: &Path, source: Source) -> Result<SecretSource, Failure> {
-    parse(&private_text(path, "secret")?, source)
+fn read_secret_file(path: &Path, source: Source) -> Result<SecretSource, Failure> {
+    parse(&read_private_file(path, "secret")?, source)
 }
 
 /// The text of a file that only its owner can read.
-fn private_text(path: &Path, what: &str) -> Result<String, Failure> {
-    let unreadable = |error: Error| {
+fn read_private_file(path: &Path, label: &str) -> Result<String, Failure> {
+    let read_error = |error: Error| {
         let failure =
-            Failure::usage(format!("can't read the {what} file {}: {error}", path.display()));
-        match advice(path, what, error.kind()) {
-            Some(next) => failure.with_advice(next),
+            Failure::usage(format!("can't read the {label} file {}: {error}", path.display()));
+        match advice(path, label, error.kind()) {
+            Some(tip) => failure.with_advice(tip),
             None => failure,
         }
     };
-    let metadata = std::fs::metadata(path).map_err(unreadable)?;
+    let metadata = std::fs::metadata(path).map_err(read_error)?;
     let mode = metadata.permissions().mode();
     if mode & 0o077 != 0 {
         return Err(Failure::usage(format!(
-            "the {what} file {} can be read by other users (mode {:03o})",
+            "the {label} file {} can be read by other users (mode {:03o})",
             path.display(),
             mode & 0o777
         ))
         .with_advice(format!("chmod 600 {}", path.display())));
     }
-    if metadata.len() > FILE_MAX {
+    if metadata.len() > MAX_FILE_BYTES {
         return Err(Failure::usage(format!(
-            "{} has {} bytes, which is too much for a {what} file",
+            "{} has {} bytes, which is too much for a {label} file",
             path.display(),
             metadata.len()
         )));
     }
-    credential_file::read(path).map_err(unreadable)
+    credential_file::read(path).map_err(read_error)
 }
 
 /// What to do about a file that can't be read. The command that creates one would overwrite a file that
 /// exists.
-fn advice(path: &Path, what: &str, error: ErrorKind) -> Option<String> {
-    let flag = if what == "secret" { "" } else { "--client " };
+fn advice(path: &Path, label: &str, error: ErrorKind) -> Option<String> {
+    let flag = if label == "secret" { "" } else { "--client " };
     match error {
         ErrorKind::NotFound => Some(format!(
             "copy it from another node; for a new cluster, create one with: (umask 077; stator \
@@ -145,31 +148,31 @@ pub(crate) fn admin_token(secret: &str) -> String {
 }
 
 /// The admin token, if the command's environment has the cluster's secret.
-pub(crate) fn admin_token_of_environment() -> Result<Option<String>, Failure> {
-    Ok(secret_of_environment()?.as_deref().map(admin_token))
+pub(crate) fn admin_token_from_env() -> Result<Option<String>, Failure> {
+    Ok(secret_from_env()?.as_deref().map(admin_token))
 }
 
 /// The cluster's secret, if the command's environment has it.
-pub(crate) fn secret_of_environment() -> Result<Option<String>, Failure> {
+pub(crate) fn secret_from_env() -> Result<Option<String>, Failure> {
     let layers = Layers::read(&ServeArgs::default(), std::env::vars_os())?;
     Ok(SecretSource::read(&layers)?.current)
 }
 
 /// The key for native connections, if the command's environment has one (`STATOR_CLIENT_KEY`, or a file
 /// that `STATOR_CLIENT_KEY_FILE` names).
-pub(crate) fn client_key_of_environment() -> Result<Option<ClientKey>, Failure> {
-    let (text, file) = ("STATOR_CLIENT_KEY", "STATOR_CLIENT_KEY_FILE");
+pub(crate) fn client_key_from_env() -> Result<Option<ClientKey>, Failure> {
+    let (key_variable, file_variable) = ("STATOR_CLIENT_KEY", "STATOR_CLIENT_KEY_FILE");
     let layers = Layers::read(&ServeArgs::default(), std::env::vars_os())?;
-    let (named, given) = match (layers.variable(text), layers.variable(file)) {
+    let (source, value) = match (layers.variable(key_variable), layers.variable(file_variable)) {
         (Some(_), Some(_)) => {
-            return Err(Failure::usage(format!("{text} and {file} are both set"))
+            return Err(Failure::usage(format!("{key_variable} and {file_variable} are both set"))
                 .with_advice("unset one of them"));
         }
-        (Some(given), None) => (text, given.to_owned()),
-        (None, Some(path)) => (file, private_text(Path::new(path), "client key")?),
+        (Some(value), None) => (key_variable, value.to_owned()),
+        (None, Some(path)) => (file_variable, read_private_file(Path::new(path), "client key")?),
         (None, None) => return Ok(None),
     };
-    let key = given.parse().map_err(|error| Failure::usage(format!("{named}: {error}")))?;
+    let key = value.parse().map_err(|error| Failure::usage(format!("{source}: {error}")))?;
     Ok(Some(key))
 }
 
@@ -187,23 +190,23 @@ pub(crate) fn is_guessable(secret: &str) -> bool {
     let guesses = |text: &str| zxcvbn(text, &["stator"]).guesses_log10();
     // The estimate is limited to 2^64 guesses, so long secrets are judged in two halves.
     let (first, second) = secret.split_at(secret.floor_char_boundary(secret.len() / 2));
-    guesses(secret) < 19.0 || guesses(first) + guesses(second) < GUESSES_LOG10
+    guesses(secret) < 19.0 || guesses(first) + guesses(second) < MIN_GUESSES_LOG10
 }
 
 /// Derives a secret from a passphrase. The result is text like any other secret, so that nodes, clients
 /// and commands of every version derive the same keys from it. The expensive part is done only once,
 /// here.
-pub(crate) fn of_passphrase(passphrase: &str) -> Result<String, Failure> {
+pub(crate) fn derive_from_passphrase(passphrase: &str) -> Result<String, Failure> {
     let passphrase = passphrase.trim();
     if zxcvbn(passphrase, &["stator"]).score() < Score::Four {
         return Err(Failure::usage("the passphrase can be guessed")
             .with_advice("use at least five randomly chosen words, or run `stator secret` alone"));
     }
-    let (memory, passes) = GUESS;
+    let (memory, passes) = KDF_COST;
     let params = Params::new(memory, passes, 1, Some(32)).expect("they are within Argon2's bounds");
     let mut secret = [0; 32];
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-        .hash_password_into(passphrase.as_bytes(), PASSPHRASE, &mut secret)
+        .hash_password_into(passphrase.as_bytes(), PASSPHRASE_SALT, &mut secret)
         .map_err(|error| Failure::new(format!("no secret could be derived: {error}")))?;
     Ok(URL_SAFE_NO_PAD.encode(secret))
 }

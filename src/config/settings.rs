@@ -10,14 +10,16 @@ use stator_core::time::Deadline;
 use stator_core::token::PartitionCount;
 use stator_node::{BytesPerSecond, DiskReserve};
 
-use crate::config::tls::file;
-use crate::config::{KNOWN, Layers, SecretSource, Source, TlsSettings, flag, memory, variable};
+use crate::config::tls::path_setting;
+use crate::config::{
+    Layers, SETTINGS, SecretSource, Source, TlsSettings, flag_name, memory, variable_name,
+};
 use crate::failure::Failure;
 
 /// The advice for an invalid size.
-const SIZE: &str = "write bytes, or a size such as 64MB or 64MiB";
+const SIZE_ADVICE: &str = "write bytes, or a size such as 64MB or 64MiB";
 /// The port for an address like `--join n1.example`.
-const USUAL_PEER_PORT: u16 = 7410;
+const DEFAULT_PEER_PORT: u16 = 7410;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogFormat {
@@ -41,9 +43,9 @@ pub(crate) enum EngineChoice {
 pub(crate) enum RespListener {
     Off,
     /// The default address. If another node on this machine uses it already, this node does without.
-    Usual(SocketAddr),
+    Default(SocketAddr),
     /// The address that the operator chose; if it is taken, the node does not start.
-    At(SocketAddr),
+    Explicit(SocketAddr),
 }
 
 impl RespListener {
@@ -51,7 +53,7 @@ impl RespListener {
     pub(crate) const fn address(self) -> Option<SocketAddr> {
         match self {
             Self::Off => None,
-            Self::Usual(address) | Self::At(address) => Some(address),
+            Self::Default(address) | Self::Explicit(address) => Some(address),
         }
     }
 }
@@ -95,10 +97,10 @@ pub(crate) struct Settings {
     pub(crate) scrub_interval: Duration,
     pub(crate) change_retention: Duration,
     /// For the whole node.
-    pub(crate) background: BytesPerSecond,
+    pub(crate) background_rate: BytesPerSecond,
     pub(crate) disk_reserve: DiskReserve,
     /// None logs no slow requests.
-    pub(crate) slow_after: Option<Duration>,
+    pub(crate) slow_threshold: Option<Duration>,
     /// How long the node continues to serve after it has announced that it will stop.
     pub(crate) shutdown_delay: Duration,
     /// The collector for spans; none if traces are off.
@@ -112,53 +114,68 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) fn parse(layers: &Layers) -> Result<Self, Failure> {
         let settings = Self {
-            name: checked(
+            name: parse_setting(
                 layers,
                 "name",
                 "write 1 to 64 letters, digits, dots, dashes or underscores",
                 |text| {
-                    if text.is_empty() { Some(String::new()) } else { name(text) }
+                    if text.is_empty() { Some(String::new()) } else { parse_name(text) }
                 },
             )?,
-            data: data(layers)?,
-            init: checked(layers, "init", "write true or false", truth)?,
-            join: checked(
+            data: parse_data_dir(layers)?,
+            init: parse_setting(layers, "init", "write true or false", parse_bool)?,
+            join: parse_setting(
                 layers,
                 "join",
                 "write HOST:PORT of peers, separated by commas, such as n1.example:7410",
-                seeds,
+                parse_seeds,
             )?,
-            advertise: text(layers, "advertise"),
+            advertise: raw_value(layers, "advertise"),
             advertise_peer_port: None,
-            zone: checked(
+            zone: parse_setting(
                 layers,
                 "zone",
                 "write 1 to 64 letters, digits, dots, dashes or underscores",
-                name,
+                parse_name,
             )?,
-            weight: checked(layers, "weight", "write a number from 1 to 10000", |text| {
+            weight: parse_setting(layers, "weight", "write a number from 1 to 10000", |text| {
                 text.parse().ok().and_then(Weight::new)
             })?,
-            peer: checked(layers, "peer", "write HOST:PORT, such as 127.0.0.1:7410", listener)?,
-            http: checked(layers, "http", "write HOST:PORT, such as 127.0.0.1:7411", listener)?,
-            resp: resp(layers)?,
+            peer: parse_setting(
+                layers,
+                "peer",
+                "write HOST:PORT, such as 127.0.0.1:7410",
+                parse_listen_address,
+            )?,
+            http: parse_setting(
+                layers,
+                "http",
+                "write HOST:PORT, such as 127.0.0.1:7411",
+                parse_listen_address,
+            )?,
+            resp: parse_resp_listener(layers)?,
             tls: TlsSettings::parse(layers)?,
-            audit_log: file(layers, "audit_log")?,
-            audit_writes: checked(layers, "audit_writes", "write true or false", truth)?,
-            partitions: checked(
+            audit_log: path_setting(layers, "audit_log")?,
+            audit_writes: parse_setting(layers, "audit_writes", "write true or false", parse_bool)?,
+            partitions: parse_setting(
                 layers,
                 "partitions",
                 "write a power of two up to 1048576",
                 |text| PartitionCount::new(text.parse().ok()?).ok(),
             )?,
-            replicas: checked(layers, "replicas", "write a number from 1 to 16", |text| {
+            replicas: parse_setting(layers, "replicas", "write a number from 1 to 16", |text| {
                 text.parse()
                     .ok()
                     .filter(|replicas| (1..=stator_core::ring::MAX_REPLICAS).contains(replicas))
             })?,
-            strong_databases: checked(layers, "strong_databases", "write true or false", truth)?,
-            shards: checked(layers, "shards", "write a number from 0 to 255", shards)?,
-            engine: checked(layers, "engine", "write disk or memory", |text| {
+            strong_databases: parse_setting(
+                layers,
+                "strong_databases",
+                "write true or false",
+                parse_bool,
+            )?,
+            shards: parse_setting(layers, "shards", "write a number from 0 to 255", parse_shards)?,
+            engine: parse_setting(layers, "engine", "write disk or memory", |text| {
                 match text.to_ascii_lowercase().as_str() {
                     // `fjall` is the name of an engine that `disk` has replaced.
                     "disk" | "fjall" => Some(EngineChoice::Disk),
@@ -166,9 +183,14 @@ impl Settings {
                     _ => None,
                 }
             })?,
-            max_requests: checked(layers, "max_requests", "write a number above 0", positive)?
-                .min(tokio::sync::Semaphore::MAX_PERMITS),
-            request_timeout: checked(
+            max_requests: parse_setting(
+                layers,
+                "max_requests",
+                "write a number above 0",
+                parse_positive,
+            )?
+            .min(tokio::sync::Semaphore::MAX_PERMITS),
+            request_timeout: parse_setting(
                 layers,
                 "request_timeout",
                 "write a time from 1ms to 10s",
@@ -178,24 +200,29 @@ impl Settings {
                     })
                 },
             )?,
-            max_key_bytes: checked(
+            max_key_bytes: parse_setting(
                 layers,
                 "max_key_bytes",
                 "write 1 to 65536 bytes, or a size such as 4KiB",
-                |text| size(text).filter(|&bytes| bytes <= 65536),
+                |text| parse_size(text).filter(|&bytes| bytes <= 65536),
             )?,
-            max_object_bytes: checked(layers, "max_object_bytes", SIZE, size)?,
-            max_buckets: checked(layers, "max_buckets", "write a number above 0", positive)?,
-            max_hint_bytes: checked(layers, "max_hint_bytes", SIZE, human::bytes)?,
-            cache_bytes: checked(layers, "cache_bytes", SIZE, |text| {
+            max_object_bytes: parse_setting(layers, "max_object_bytes", SIZE_ADVICE, parse_size)?,
+            max_buckets: parse_setting(
+                layers,
+                "max_buckets",
+                "write a number above 0",
+                parse_positive,
+            )?,
+            max_hint_bytes: parse_setting(layers, "max_hint_bytes", SIZE_ADVICE, human::bytes)?,
+            cache_bytes: parse_setting(layers, "cache_bytes", SIZE_ADVICE, |text| {
                 if text.is_empty() {
                     return Some(memory::default_cache_bytes());
                 }
                 human::bytes(text)
             })?,
-            scrub_interval: long_time(layers, "scrub_interval")?,
-            change_retention: long_time(layers, "change_retention")?,
-            background: checked(
+            scrub_interval: parse_interval(layers, "scrub_interval")?,
+            change_retention: parse_interval(layers, "change_retention")?,
+            background_rate: parse_setting(
                 layers,
                 "background_bytes_per_second",
                 "write bytes above 0, or a size such as 64MB",
@@ -204,56 +231,62 @@ impl Settings {
                     human::bytes(text).and_then(BytesPerSecond::new)
                 },
             )?,
-            disk_reserve: checked(layers, "disk_reserve", SIZE, |text| {
+            disk_reserve: parse_setting(layers, "disk_reserve", SIZE_ADVICE, |text| {
                 if text.is_empty() {
                     return Some(DiskReserve::Default);
                 }
                 human::bytes(text).map(DiskReserve::Bytes)
             })?,
-            slow_after: checked(
+            slow_threshold: parse_setting(
                 layers,
                 "slow_request_ms",
                 "write milliseconds, or a time such as 2s; 0 disables the log",
                 |text| {
-                    let after = human::duration(text, Duration::from_millis)?;
-                    Some((!after.is_zero()).then_some(after))
+                    let threshold = human::duration(text, Duration::from_millis)?;
+                    Some((!threshold.is_zero()).then_some(threshold))
                 },
             )?,
-            shutdown_delay: checked(
+            shutdown_delay: parse_setting(
                 layers,
                 "shutdown_delay",
                 "write seconds, or a time such as 15s; 0 for none",
                 |text| human::duration(text, Duration::from_secs),
             )?,
-            otlp_endpoint: checked(
+            otlp_endpoint: parse_setting(
                 layers,
                 "otlp_endpoint",
                 "write http://HOST:PORT, such as http://127.0.0.1:4318: a collector near the node, \
                  without TLS",
-                otlp_endpoint,
+                parse_otlp_endpoint,
             )?,
-            trace_ratio: checked(layers, "trace_ratio", "write a number from 0 to 1", |text| {
-                text.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio))
-            })?,
-            log: text(layers, "log"),
-            log_format: checked(layers, "log_format", "write text or json", |text| {
-                match text.to_ascii_lowercase().as_str() {
+            trace_ratio: parse_setting(
+                layers,
+                "trace_ratio",
+                "write a number from 0 to 1",
+                |text| text.parse().ok().filter(|ratio| (0.0..=1.0).contains(ratio)),
+            )?,
+            log: raw_value(layers, "log"),
+            log_format: parse_setting(
+                layers,
+                "log_format",
+                "write text or json",
+                |text| match text.to_ascii_lowercase().as_str() {
                     "text" => Some(LogFormat::Text),
                     "json" => Some(LogFormat::Json),
                     _ => None,
-                }
-            })?,
+                },
+            )?,
         };
-        settings.reachable(layers)
+        settings.resolve_advertise(layers)
     }
 
     /// Requires an advertised host if a listener accepts connections on every address, since others need
     /// an address to dial.
-    fn reachable(mut self, layers: &Layers) -> Result<Self, Failure> {
+    fn resolve_advertise(mut self, layers: &Layers) -> Result<Self, Failure> {
         if !self.advertise.is_empty() {
-            let rule = "write HOST, or HOST:PORT if peers use another port than that of --peer";
-            let (host, port) =
-                host_and_port(&self.advertise).ok_or_else(|| wrong(layers, "advertise", rule))?;
+            let advice = "write HOST, or HOST:PORT if peers use another port than that of --peer";
+            let (host, port) = parse_host_and_port(&self.advertise)
+                .ok_or_else(|| invalid_setting(layers, "advertise", advice))?;
             (self.advertise, self.advertise_peer_port) = (host, port);
             return Ok(self);
         }
@@ -264,18 +297,22 @@ impl Settings {
             ))
             .with_advice("set this node's host name or address with --advertise HOST"));
         }
-        self.advertise = bracketed(self.peer);
+        self.advertise = format_host(self.peer);
         Ok(self)
     }
 
     /// Requires a secret if other machines can reach the node, and an explicit choice of its cluster.
-    pub(crate) fn safe(&self, secret: &SecretSource, data_is_empty: bool) -> Result<(), Failure> {
+    pub(crate) fn check_exposure(
+        &self,
+        secret: &SecretSource,
+        data_is_empty: bool,
+    ) -> Result<(), Failure> {
         let listeners = [Some(self.peer), Some(self.http), self.resp.address()];
-        let open = listeners.into_iter().flatten().find(|address| !address.ip().is_loopback());
-        let Some(open) = open else { return Ok(()) };
+        let exposed = listeners.into_iter().flatten().find(|address| !address.ip().is_loopback());
+        let Some(exposed) = exposed else { return Ok(()) };
         if secret.current.is_none() {
             return Err(Failure::usage(format!(
-                "{open} can be reached from other machines, but there is no cluster secret"
+                "{exposed} can be reached from other machines, but there is no cluster secret"
             ))
             .with_advice(
                 "create one with `(umask 077; stator secret > secret)`, copy it to every node, and \
@@ -295,23 +332,23 @@ impl Settings {
     }
 
     /// Where clients on other machines can connect without encryption.
-    pub(crate) fn unencrypted(&self) -> Vec<String> {
+    pub(crate) fn unencrypted_addresses(&self) -> Vec<String> {
         let listeners = [Some(self.http), self.resp.address()].into_iter().flatten();
         let is_open = |address: &SocketAddr| !address.ip().is_loopback() && !self.requires_tls();
         listeners.filter(is_open).map(|address| address.to_string()).collect()
     }
 
     /// Where anybody on other machines can connect, with or without encryption.
-    pub(crate) fn exposed(&self) -> Vec<String> {
-        let asks_for_certificates =
+    pub(crate) fn exposed_addresses(&self) -> Vec<String> {
+        let requires_client_cert =
             self.tls.as_ref().is_some_and(|tls| tls.files.client_ca.is_some());
         let listeners = [Some(self.http), self.resp.address()].into_iter().flatten();
-        let is_open = |address: &SocketAddr| !address.ip().is_loopback() && !asks_for_certificates;
+        let is_open = |address: &SocketAddr| !address.ip().is_loopback() && !requires_client_cert;
         listeners.filter(is_open).map(|address| address.to_string()).collect()
     }
 
     /// Whether clients are served over TLS, for the log.
-    pub(crate) const fn tls_in_words(&self) -> &'static str {
+    pub(crate) const fn tls_mode(&self) -> &'static str {
         match &self.tls {
             None => "off",
             Some(tls) if tls.is_required => "required",
@@ -324,73 +361,73 @@ impl Settings {
     }
 
     /// The address, as `host:port`, under which other machines reach a listener.
-    pub(crate) fn advertised(&self, listener: SocketAddr) -> String {
+    pub(crate) fn advertised_address(&self, listener: SocketAddr) -> String {
         format!("{}:{}", self.advertise, listener.port())
     }
 
     /// The address, as `host:port`, under which peers reach the node.
-    pub(crate) fn advertised_to_peers(&self) -> String {
+    pub(crate) fn advertised_peer_address(&self) -> String {
         let port = self.advertise_peer_port.unwrap_or(self.peer.port());
         format!("{}:{port}", self.advertise)
     }
 }
 
 /// Parses a host, in brackets if it is an IPv6 address, and an optional port.
-fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
+fn parse_host_and_port(text: &str) -> Option<(String, Option<u16>)> {
     if let Ok(address) = text.parse::<IpAddr>() {
-        return Some((bracketed(SocketAddr::new(address, 0)), None));
+        return Some((format_host(SocketAddr::new(address, 0)), None));
     }
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) => (host, Some(port.parse().ok().filter(|&port| port != 0)?)),
         None => (text, None),
     };
-    let is_v6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let is_host = match is_v6 {
+    let ipv6_literal = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let is_host = match ipv6_literal {
         Some(address) => address.parse::<Ipv6Addr>().is_ok(),
         None => !host.is_empty() && !host.contains([':', '/', ' ', '[', ']', '@']),
     };
     is_host.then(|| (host.to_owned(), port))
 }
 
-fn bracketed(address: SocketAddr) -> String {
+fn format_host(address: SocketAddr) -> String {
     if address.is_ipv6() { format!("[{}]", address.ip()) } else { address.ip().to_string() }
 }
 
-pub(super) fn default_of(name: &str) -> &'static str {
-    KNOWN.iter().find(|known| known.name == name).map_or("", |known| known.default)
+pub(super) fn default_value(name: &str) -> &'static str {
+    SETTINGS.iter().find(|spec| spec.name == name).map_or("", |spec| spec.default)
 }
 
-fn text(layers: &Layers, name: &str) -> String {
-    layers.text(name, default_of(name)).0
+fn raw_value(layers: &Layers, name: &str) -> String {
+    layers.resolve(name, default_value(name)).0
 }
 
-fn wrong(layers: &Layers, name: &str, rule: &str) -> Failure {
-    let (text, source) = layers.text(name, default_of(name));
+fn invalid_setting(layers: &Layers, name: &str, advice: &str) -> Failure {
+    let (text, source) = layers.resolve(name, default_value(name));
     Failure::usage(format!("{name} can't be {text:?} ({source})")).with_advice(format!(
-        "{rule} ({}, {}, or {name} in the file)",
-        flag(name),
-        variable(name)
+        "{advice} ({}, {}, or {name} in the file)",
+        flag_name(name),
+        variable_name(name)
     ))
 }
 
-pub(super) fn checked<T>(
+pub(super) fn parse_setting<T>(
     layers: &Layers,
     name: &str,
-    rule: &str,
+    advice: &str,
     parse: impl FnOnce(&str) -> Option<T>,
 ) -> Result<T, Failure> {
-    parse(text(layers, name).trim()).ok_or_else(|| wrong(layers, name, rule))
+    parse(raw_value(layers, name).trim()).ok_or_else(|| invalid_setting(layers, name, advice))
 }
 
-fn name(text: &str) -> Option<String> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let fits = (1..=64).contains(&text.len()) && text.bytes().all(plain);
-    fits.then(|| text.to_owned())
+fn parse_name(text: &str) -> Option<String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    let is_valid = (1..=64).contains(&text.len()) && text.bytes().all(is_allowed);
+    is_valid.then(|| text.to_owned())
 }
 
 /// Parses a listener's address: `IP:PORT`, `localhost:PORT`, a name of this machine, or `:PORT` for
 /// every address.
-fn listener(text: &str) -> Option<SocketAddr> {
+fn parse_listen_address(text: &str) -> Option<SocketAddr> {
     if let Ok(address) = text.parse() {
         return Some(address);
     }
@@ -406,29 +443,29 @@ fn listener(text: &str) -> Option<SocketAddr> {
 
 /// Parses addresses of peers: `:PORT` is on this machine, and a host without a port gets the default
 /// port.
-fn seeds(text: &str) -> Option<Vec<String>> {
+fn parse_seeds(text: &str) -> Option<Vec<String>> {
     let seeds = text.split([',', ' ']).map(str::trim).filter(|seed| !seed.is_empty());
     seeds
         .map(|seed| {
             if let Some(port) = seed.strip_prefix(':').filter(|port| !port.starts_with(':')) {
                 return port.parse::<u16>().ok().map(|port| format!("127.0.0.1:{port}"));
             }
-            let (host, port) = host_and_port(seed)?;
-            Some(format!("{host}:{}", port.unwrap_or(USUAL_PEER_PORT)))
+            let (host, port) = parse_host_and_port(seed)?;
+            Some(format!("{host}:{}", port.unwrap_or(DEFAULT_PEER_PORT)))
         })
         .collect()
 }
 
-fn data(layers: &Layers) -> Result<PathBuf, Failure> {
-    let text = text(layers, "data");
+fn parse_data_dir(layers: &Layers) -> Result<PathBuf, Failure> {
+    let text = raw_value(layers, "data");
     // An unset variable of a script, for instance.
     if text.trim().is_empty() {
-        return Err(wrong(layers, "data", "name a folder, such as stator-data"));
+        return Err(invalid_setting(layers, "data", "name a folder, such as stator-data"));
     }
     Ok(PathBuf::from(text))
 }
 
-fn truth(text: &str) -> Option<bool> {
+fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Some(true),
         "false" | "no" | "off" | "0" => Some(false),
@@ -436,24 +473,25 @@ fn truth(text: &str) -> Option<bool> {
     }
 }
 
-fn resp(layers: &Layers) -> Result<RespListener, Failure> {
-    let (text, source) = layers.text("resp", default_of("resp"));
+fn parse_resp_listener(layers: &Layers) -> Result<RespListener, Failure> {
+    let (text, source) = layers.resolve("resp", default_value("resp"));
     let text = text.trim();
     if text.is_empty() {
         return Ok(RespListener::Off);
     }
-    let rule = "write HOST:PORT, such as 127.0.0.1:7412, or nothing to disable it";
-    let address = listener(text).ok_or_else(|| wrong(layers, "resp", rule))?;
+    let advice = "write HOST:PORT, such as 127.0.0.1:7412, or nothing to disable it";
+    let address =
+        parse_listen_address(text).ok_or_else(|| invalid_setting(layers, "resp", advice))?;
     Ok(match source {
-        Source::Default => RespListener::Usual(address),
-        _ => RespListener::At(address),
+        Source::Default => RespListener::Default(address),
+        _ => RespListener::Explicit(address),
     })
 }
 
 /// Parses the address for spans, if there is one. The standard path is appended to a collector's address
 /// unless it is there already.
 #[expect(clippy::option_option, reason = "a wrong text, no text, an address")]
-fn otlp_endpoint(text: &str) -> Option<Option<String>> {
+fn parse_otlp_endpoint(text: &str) -> Option<Option<String>> {
     const PATH: &str = "/v1/traces";
     if text.is_empty() {
         return Some(None);
@@ -466,32 +504,32 @@ fn otlp_endpoint(text: &str) -> Option<Option<String>> {
     Some(Some(if base.ends_with(PATH) { base.to_owned() } else { format!("{base}{PATH}") }))
 }
 
-fn positive(text: &str) -> Option<usize> {
+fn parse_positive(text: &str) -> Option<usize> {
     text.parse().ok().filter(|&number| number > 0)
 }
 
 /// Parses a number of bytes above 0.
-fn size(text: &str) -> Option<usize> {
+fn parse_size(text: &str) -> Option<usize> {
     human::bytes(text)?.try_into().ok().filter(|&bytes| bytes > 0)
 }
 
 /// Parses a number of shards; 0 is one for each core but one, which is left to the store's threads.
-fn shards(text: &str) -> Option<u8> {
+fn parse_shards(text: &str) -> Option<u8> {
     let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     Some(match text.parse().ok()? {
         0 => u8::try_from(cores().max(2) - 1).unwrap_or(u8::MAX),
-        asked => asked,
+        count => count,
     })
 }
 
 /// Prints every setting with its origin, one a line, as TOML with comments.
-pub(crate) fn print(layers: &Layers, secret: &SecretSource) -> String {
-    let mut lines: Vec<String> = KNOWN
+pub(crate) fn render(layers: &Layers, secret: &SecretSource) -> String {
+    let mut lines: Vec<String> = SETTINGS
         .iter()
-        .map(|known| {
-            let (text, source) = layers.text(known.name, known.default);
-            let line = format!("{:<40} # {source}", format!("{} = {text:?}", known.name));
-            if known.name == "cache_bytes" && text.is_empty() {
+        .map(|spec| {
+            let (text, source) = layers.resolve(spec.name, spec.default);
+            let line = format!("{:<40} # {source}", format!("{} = {text:?}", spec.name));
+            if spec.name == "cache_bytes" && text.is_empty() {
                 return format!("{line}: {} MiB", memory::default_cache_bytes() >> 20);
             }
             line
@@ -505,10 +543,16 @@ pub(crate) fn print(layers: &Layers, secret: &SecretSource) -> String {
     lines.join("\n") + "\n"
 }
 
-fn long_time(layers: &Layers, name: &'static str) -> Result<Duration, Failure> {
-    checked(layers, name, "write seconds, or a time such as 30m or 12h; at least 1 s", |text| {
-        human::duration(text, Duration::from_secs).filter(|&time| time >= Duration::from_secs(1))
-    })
+fn parse_interval(layers: &Layers, name: &'static str) -> Result<Duration, Failure> {
+    parse_setting(
+        layers,
+        name,
+        "write seconds, or a time such as 30m or 12h; at least 1 s",
+        |text| {
+            human::duration(text, Duration::from_secs)
+                .filter(|&time| time >= Duration::from_secs(1))
+        },
+    )
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use stator_server::tls::TlsFiles;
 
 use super::secret::relative_to;
-use super::settings::{checked, default_of};
+use super::settings::{default_value, parse_setting};
 use super::{Layers, Source};
 use crate::failure::Failure;
 
@@ -21,12 +21,12 @@ impl TlsSettings {
     /// None if there is no certificate.
     pub(super) fn parse(layers: &Layers) -> Result<Option<Self>, Failure> {
         let is_required =
-            checked(layers, "tls", "write optional or required", |text| match text {
+            parse_setting(layers, "tls", "write optional or required", |text| match text {
                 "optional" => Some(false),
                 "required" => Some(true),
                 _ => None,
             })?;
-        let file = |name| file(layers, name);
+        let file = |name| path_setting(layers, name);
         let (client_ca, ca) = (file("tls_client_ca")?, file("tls_ca")?);
         let (certificate, key) = match (file("tls_cert")?, file("tls_key")?) {
             (Some(certificate), Some(key)) => (certificate, key),
@@ -51,8 +51,8 @@ impl TlsSettings {
 }
 
 /// The file that a setting names; none if it names none.
-pub(super) fn file(layers: &Layers, name: &str) -> Result<Option<PathBuf>, Failure> {
-    Ok(match layers.text(name, default_of(name)) {
+pub(super) fn path_setting(layers: &Layers, name: &str) -> Result<Option<PathBuf>, Failure> {
+    Ok(match layers.resolve(name, default_value(name)) {
         // Such as that of a variable of the shell that is not set.
         (path, Source::Flag(flag)) if path.is_empty() => {
             return Err(Failure::usage(format!("{flag} is empty")).with_advice("name a file"));

@@ -12,23 +12,24 @@ use tokio::time::{sleep, timeout};
 
 use crate::failure::Failure;
 
-/// The head start of each node over the next, so that the first is usually the only one asked.
+/// The delay between probes, so that usually only the first node is contacted.
 const STAGGER: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_secs(1);
 
-/// Replaces each name of several nodes by their addresses. A frozen node still accepts connections, so it would hide the others.
+/// Expands each DNS name shared by several nodes into their addresses. Otherwise a frozen node, which still
+/// accepts connections, could hide the others.
 pub(super) async fn resolve(endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
     let resolve = async |endpoint: Endpoint| {
         // If this fails, the connection's own lookup reports the error.
-        let found = timeout(MAX_DELAY, lookup_host(endpoint.authority().to_owned())).await;
-        let addresses = found.ok().and_then(Result::ok).into_iter().flatten().collect();
-        by_address(endpoint, addresses)
+        let lookup = timeout(MAX_DELAY, lookup_host(endpoint.authority().to_owned())).await;
+        let addresses = lookup.ok().and_then(Result::ok).into_iter().flatten().collect();
+        split_by_address(endpoint, addresses)
     };
     join_all(endpoints.into_iter().map(resolve)).await.concat()
 }
 
-fn by_address(endpoint: Endpoint, addresses: Vec<SocketAddr>) -> Vec<Endpoint> {
-    // One of each IP version, as `localhost` has them, is a single node.
+fn split_by_address(endpoint: Endpoint, addresses: Vec<SocketAddr>) -> Vec<Endpoint> {
+    // One IPv4 and one IPv6 address, as for `localhost`, count as a single node.
     let ipv4 = addresses.iter().filter(|address| address.is_ipv4()).count();
     if ipv4.max(addresses.len() - ipv4) <= 1 {
         return vec![endpoint];
@@ -36,11 +37,12 @@ fn by_address(endpoint: Endpoint, addresses: Vec<SocketAddr>) -> Vec<Endpoint> {
     addresses.into_iter().map(|address| endpoint.clone().at_address(address)).collect()
 }
 
-/// A client for the first node to say that it is ready. If none is, one that answers at all will do: it can still show
-/// the cluster's state, or say what is wrong. A single node is not probed.
+/// Returns a client for the first node that reports ready. Falls back to a node that responds but isn't
+/// ready, since it can still show the cluster's state or explain the problem. A single endpoint is not
+/// probed.
 pub(crate) async fn choose(endpoints: &[Endpoint]) -> Result<Client, Failure> {
-    if let [only] = endpoints {
-        return Ok(Client::new(only.clone()));
+    if let [endpoint] = endpoints {
+        return Ok(Client::new(endpoint.clone()));
     }
     let probe = async |(index, endpoint): (u32, &Endpoint)| {
         sleep((STAGGER * index).min(MAX_DELAY)).await;
@@ -49,25 +51,25 @@ pub(crate) async fn choose(endpoints: &[Endpoint]) -> Result<Client, Failure> {
         (index, client, result)
     };
     let mut probes: FuturesUnordered<_> = (0..).zip(endpoints).map(probe).collect();
-    let mut failed = Vec::new();
+    let mut failures = Vec::new();
     while let Some((index, client, result)) = probes.next().await {
         match result {
             Ok(()) => return Ok(client),
-            Err(error) => failed.push((index, client, error)),
+            Err(error) => failures.push((index, client, error)),
         }
     }
-    failed.sort_by_key(|(index, ..)| *index);
-    if let Some((_, client, _)) = failed.iter().find(|(.., error)| is_not_ready(error)) {
+    failures.sort_by_key(|(index, ..)| *index);
+    if let Some((_, client, _)) = failures.iter().find(|(.., error)| is_not_ready(error)) {
         return Ok(client.clone());
     }
     let cause = |(_, client, error): &(u32, Client, ClientError)| match error {
         ClientError::Problem(_) => format!("\n  {}: {error}", client.endpoint()),
         _ => format!("\n  {error}"),
     };
-    let causes: String = failed.iter().map(cause).collect();
+    let causes: String = failures.iter().map(cause).collect();
     let failure =
-        Failure::new(format!("none of the {} endpoints can be used:{causes}", failed.len()));
-    Err(match failed.iter().find_map(|(.., error)| error.advice()) {
+        Failure::new(format!("none of the {} endpoints can be used:{causes}", failures.len()));
+    Err(match failures.iter().find_map(|(.., error)| error.advice()) {
         Some(advice) => failure.with_advice(advice),
         None => failure,
     })
@@ -82,10 +84,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_name_of_several_nodes_is_split() {
+    fn splits_only_names_shared_by_several_nodes() {
         let split = |addresses: &[&str]| -> Vec<String> {
             let addresses = addresses.iter().map(|text| text.parse().expect("valid")).collect();
-            let endpoints = by_address("db:1".parse().expect("valid"), addresses);
+            let endpoints = split_by_address("db:1".parse().expect("valid"), addresses);
             endpoints.iter().map(Endpoint::to_string).collect()
         };
         assert_eq!(split(&[]), ["http://db:1"]);

@@ -33,26 +33,26 @@ pub(super) async fn put(
     Ok(client.put(CART, new(value), context, &options()).await?)
 }
 
-pub(super) fn context_of(fetched: &Fetched) -> Option<Context> {
-    match fetched {
+pub(super) fn context_of(response: &Fetched) -> Option<Context> {
+    match response {
         Fetched::Object(object) => object.head.context.clone(),
         Fetched::Siblings(siblings) => siblings.context.clone(),
         Fetched::NotFound { context } => context.clone(),
     }
 }
 
-pub(super) fn one(fetched: Fetched) -> Result<Object, Failure> {
-    match fetched {
+pub(super) fn expect_value(response: Fetched) -> Result<Object, Failure> {
+    match response {
         Fetched::Object(object) => Ok(object),
-        Fetched::Siblings(found) => {
-            Err(Failure::new(format!("found {} siblings, not one value", found.siblings.len())))
+        Fetched::Siblings(conflict) => {
+            Err(Failure::new(format!("found {} siblings, not one value", conflict.siblings.len())))
         }
         Fetched::NotFound { .. } => Err(Failure::new("the cart does not exist")),
     }
 }
 
-pub(super) fn several(fetched: Fetched) -> Result<Siblings, Failure> {
-    match fetched {
+pub(super) fn expect_siblings(response: Fetched) -> Result<Siblings, Failure> {
+    match response {
         Fetched::Siblings(siblings) => Ok(siblings),
         Fetched::Object(_) => Err(Failure::new("found one value, not siblings")),
         Fetched::NotFound { .. } => Err(Failure::new("the cart does not exist")),
@@ -63,6 +63,6 @@ pub(super) fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }
 
-pub(super) fn expect(held: bool, otherwise: &str) -> Result<(), Failure> {
-    if held { Ok(()) } else { Err(Failure::new(otherwise)) }
+pub(super) fn ensure(condition: bool, message: &str) -> Result<(), Failure> {
+    if condition { Ok(()) } else { Err(Failure::new(message)) }
 }

@@ -1,7 +1,7 @@
-//! The tour's change of the ring: another node joins while a writer continues.
+//! The tour's ring change: a node joins while writes continue.
 //!
-//! The paper, 4.9 and 6.2. An operator reviews the plan and commits it, and stored data moves to its new
-//! owners. At the end, no write that was acknowledged in the meantime may be missing.
+//! Sections 4.9 and 6.2 of the paper. An operator reviews and commits the plan, and the data moves to its new
+//! owners. No write acknowledged during the move may be lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,21 +11,21 @@ use stator_client::human::natural_order;
 use stator_client::{Client, Detail, PlanDocument, TransitionDocument};
 use tokio::time::Instant;
 
-use crate::demo::cart::expect;
-use crate::demo::failures::{converged, millis, seconds};
+use crate::demo::cart::ensure;
+use crate::demo::failures::{ensure_converged, millis, seconds};
 use crate::demo::narrator::Narrator;
 use crate::demo::ports::NodePorts;
 use crate::demo::processes::Cluster;
 use crate::demo::ring::{check_balance, draw};
-use crate::demo::waiting::{until, until_within};
-use crate::demo::writer::{Counted, Writer};
+use crate::demo::wait::{poll_until, poll_with_timeout};
+use crate::demo::writer::{WriteStats, Writer};
 use crate::failure::Failure;
 use crate::output;
 
 /// How long moving the data may take.
-const MOVES_WITHIN: Duration = Duration::from_mins(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_mins(3);
 /// How often progress is reported.
-const TOLD_EVERY: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Adds a node to the cluster, and then to the clients.
 pub(super) async fn grow(
@@ -34,151 +34,157 @@ pub(super) async fn grow(
     clients: &mut Vec<Client>,
     newcomer: &NodePorts,
 ) -> Result<Value, Failure> {
-    let (first, name) = (clients[0].clone(), newcomer.name.as_str());
+    let (founder, name) = (clients[0].clone(), newcomer.name.as_str());
     cluster.add(newcomer)?;
-    let plan = until(cluster, "the join is not staged", async || {
-        let plan = first.plan().await.ok()?;
+    let plan = poll_until(cluster, "the join is not staged", async || {
+        let plan = founder.plan().await.ok()?;
         let is_staged = plan.changes.iter().any(|change| change.node == name);
-        let is_settled = first.cluster().await.ok()?.transition.is_none();
+        let is_settled = founder.cluster().await.ok()?.transition.is_none();
         (is_staged && is_settled).then_some(plan)
     })
     .await?;
-    let partitions = plan.moves.iter().map(|moved| moved.partition).collect::<BTreeSet<_>>().len();
-    narrator.say(&format!(
+    let partitions =
+        plan.moves.iter().map(|transfer| transfer.partition).collect::<BTreeSet<_>>().len();
+    narrator.print(&format!(
         "  {name} starts with --join. `stator cluster plan` shows the shares before and after:"
     ))?;
-    draw(narrator, &before(&plan))?;
-    narrator.say("")?;
-    draw(narrator, &after(&plan))?;
-    narrator.say(&format!(
+    draw(narrator, &shares_before(&plan))?;
+    narrator.print("")?;
+    draw(narrator, &shares_after(&plan))?;
+    narrator.print(&format!(
         "  {} replicas of {partitions} partitions will move. Start a writer, then run \
          `stator cluster commit --version {}`.",
         plan.moves.len(),
         plan.version
     ))?;
 
-    let joined = Client::new(newcomer.endpoint());
-    let mut all = clients.clone();
-    all.push(joined.clone());
-    let writer = Writer::start(all.clone());
-    until(cluster, "no write is acknowledged", async || (writer.acknowledged() > 0).then_some(()))
-        .await?;
-    let begun = Instant::now();
-    first.commit(plan.version).await?;
-    let mut progress = Progress { narrator, begun, told: begun };
-    until_within(MOVES_WITHIN, cluster, "the change is not settled", async || {
-        if joined.ready().await.is_ok() {
-            writer.admit_the_last();
-        }
-        if let Some(transition) = first.cluster().await.ok()?.transition {
-            progress.tell(&transition, &writer);
-            return None;
-        }
-        settled(&all, plan.version).await
+    let new_client = Client::new(newcomer.endpoint());
+    let mut all_clients = clients.clone();
+    all_clients.push(new_client.clone());
+    let writer = Writer::start(all_clients.clone());
+    poll_until(cluster, "no write is acknowledged", async || {
+        (writer.acknowledged() > 0).then_some(())
     })
     .await?;
-    let took = begun.elapsed();
-    let counted = writer.stop().await?;
-    let moved = joined.node(Detail::Sums).await?.since_start;
-    let (objects, bytes) = (moved.exchanged_objects, output::size(moved.exchanged_bytes));
-    narrator.say(&format!(
+    let started_at = Instant::now();
+    founder.commit(plan.version).await?;
+    let mut progress = Progress { narrator, started_at, last_report: started_at };
+    poll_with_timeout(TRANSFER_TIMEOUT, cluster, "the change is not settled", async || {
+        if new_client.ready().await.is_ok() {
+            writer.enable_last_node();
+        }
+        if let Some(transition) = founder.cluster().await.ok()?.transition {
+            progress.report(&transition, &writer);
+            return None;
+        }
+        check_settled(&all_clients, plan.version).await
+    })
+    .await?;
+    let elapsed = started_at.elapsed();
+    let stats = writer.stop().await?;
+    let counters = new_client.node(Detail::Sums).await?.since_start;
+    let (objects, bytes) = (counters.exchanged_objects, output::size(counters.exchanged_bytes));
+    narrator.print(&format!(
         "  Settled after {}: {name} has fetched {objects} objects ({bytes}), and the previous \
          owners have dropped their copies.",
-        seconds(took)
+        seconds(elapsed)
     ))?;
-    let lost = judge(narrator, &counted, &all).await?;
-    as_planned(&all, &plan).await?;
-    let verdict = converged(&first).await?;
-    narrator.say(&format!(
+    let lost = check_writes(narrator, &stats, &all_clients).await?;
+    check_shares(&all_clients, &plan).await?;
+    let verdict = ensure_converged(&founder).await?;
+    narrator.print(&format!(
         "  `stator verify`: the replicas of all {} partitions agree.",
         verdict.partitions
     ))?;
-    *clients = all;
+    *clients = all_clients;
     Ok(json!({
         "joined": name,
         "ring_version": plan.version,
         "replicas_moved": plan.moves.len(),
         "partitions_moved": partitions,
         "shares": plan.members,
-        "seconds": took.as_secs_f64(),
-        "pulled_objects": moved.exchanged_objects,
-        "pulled_bytes": moved.exchanged_bytes,
+        "seconds": elapsed.as_secs_f64(),
+        "pulled_objects": counters.exchanged_objects,
+        "pulled_bytes": counters.exchanged_bytes,
         "puts": {
-            "acknowledged": counted.acknowledged(),
-            "refused": counted.refused,
-            "indeterminate": counted.indeterminate,
+            "acknowledged": stats.acknowledged(),
+            "refused": stats.refused,
+            "indeterminate": stats.indeterminate,
             "lost": lost,
-            "slowest_ms": counted.slowest.as_millis() as u64,
+            "slowest_ms": stats.max_latency.as_millis() as u64,
         },
     }))
 }
 
-/// Reports now and then how much data has moved.
+/// Periodically reports the progress of the transfer.
 struct Progress<'a> {
     narrator: &'a Narrator,
-    begun: Instant,
-    told: Instant,
+    started_at: Instant,
+    last_report: Instant,
 }
 
 impl Progress<'_> {
-    fn tell(&mut self, transition: &TransitionDocument, writer: &Writer) {
-        if self.told.elapsed() < TOLD_EVERY {
+    fn report(&mut self, transition: &TransitionDocument, writer: &Writer) {
+        if self.last_report.elapsed() < REPORT_INTERVAL {
             return;
         }
-        self.told = Instant::now();
+        self.last_report = Instant::now();
         let text = format!(
             "  after {}: {} of {} partitions are still moving; {} puts acknowledged so far",
-            seconds(self.begun.elapsed()),
+            seconds(self.started_at.elapsed()),
             transition.partitions_left,
             transition.partitions,
             writer.acknowledged()
         );
-        // If the output is closed, the end of the step notices it.
-        let _ = self.narrator.say(&text);
+        // A closed stdout is detected at the end of the step.
+        let _ = self.narrator.print(&text);
     }
 }
 
-/// Whether every node reports that the ring is in use and no partition moves any more.
-async fn settled(clients: &[Client], version: u64) -> Option<()> {
+/// Returns `Some` once every node has ring `version` and no transfer is in progress.
+async fn check_settled(clients: &[Client], version: u64) -> Option<()> {
     for client in clients {
-        let seen = client.cluster().await.ok()?;
-        if seen.ring_version < version || seen.transition.is_some() {
+        let view = client.cluster().await.ok()?;
+        if view.ring_version < version || view.transition.is_some() {
             return None;
         }
     }
     Some(())
 }
 
-/// Reads back all acknowledged writes; an error if any are missing or any were refused.
-async fn judge(
+/// Reads back all acknowledged writes. Fails if any write was lost or refused.
+async fn check_writes(
     narrator: &Narrator,
-    counted: &Counted,
+    stats: &WriteStats,
     clients: &[Client],
 ) -> Result<usize, Failure> {
-    let lost = counted.lost(clients).await?;
-    let Counted { refused, indeterminate, slowest, said, .. } = counted;
-    narrator.say(&format!(
+    let lost = stats.count_lost(clients).await?;
+    let WriteStats { refused, indeterminate, max_latency, first_error, .. } = stats;
+    narrator.print(&format!(
         "  Meanwhile, {} puts were acknowledged, {refused} refused, {indeterminate} indeterminate; \
          the slowest took {}. After reading them back through other nodes: {lost} lost.",
-        counted.acknowledged(),
-        millis(*slowest)
+        stats.acknowledged(),
+        millis(*max_latency)
     ))?;
-    expect(lost == 0, &format!("{lost} acknowledged puts are lost"))?;
-    let said = said.as_deref().unwrap_or_default();
-    expect(*refused == 0, &format!("{refused} puts were refused; the first error was: {said}"))?;
+    ensure(lost == 0, &format!("{lost} acknowledged puts are lost"))?;
+    let first_error = first_error.as_deref().unwrap_or_default();
+    ensure(
+        *refused == 0,
+        &format!("{refused} puts were refused; the first error was: {first_error}"),
+    )?;
     Ok(lost)
 }
 
-/// Whether every node owns the share that the plan gave it.
-async fn as_planned(clients: &[Client], plan: &PlanDocument) -> Result<(), Failure> {
-    let planned = after(plan);
+/// Checks that every node reports the planned shares.
+async fn check_shares(clients: &[Client], plan: &PlanDocument) -> Result<(), Failure> {
+    let planned = shares_after(plan);
     for client in clients {
         let members = client.cluster().await?.members;
         for (name, share) in &planned {
-            let has = members.iter().find(|member| member.name == *name);
-            let is_so = has.is_some_and(|member| (member.share - share).abs() < 1e-6);
-            expect(
-                is_so,
+            let member = members.iter().find(|member| member.name == *name);
+            let matches_plan = member.is_some_and(|member| (member.share - share).abs() < 1e-6);
+            ensure(
+                matches_plan,
                 &format!("{} does not report the planned share of {name}", client.endpoint()),
             )?;
         }
@@ -186,17 +192,19 @@ async fn as_planned(clients: &[Client], plan: &PlanDocument) -> Result<(), Failu
     check_balance(&planned.iter().map(|(_, share)| *share).collect::<Vec<_>>())
 }
 
-fn before(plan: &PlanDocument) -> Vec<(String, f64)> {
-    let owns = plan.members.iter().filter(|member| member.share_before > 0.0);
-    in_order(owns.map(|member| (member.name.clone(), member.share_before)).collect())
+fn shares_before(plan: &PlanDocument) -> Vec<(String, f64)> {
+    let owners = plan.members.iter().filter(|member| member.share_before > 0.0);
+    sort_by_name(owners.map(|member| (member.name.clone(), member.share_before)).collect())
 }
 
-fn after(plan: &PlanDocument) -> Vec<(String, f64)> {
-    in_order(plan.members.iter().map(|member| (member.name.clone(), member.share_after)).collect())
+fn shares_after(plan: &PlanDocument) -> Vec<(String, f64)> {
+    sort_by_name(
+        plan.members.iter().map(|member| (member.name.clone(), member.share_after)).collect(),
+    )
 }
 
-/// Sorts the shares by name from n1 on, since a plan lists members by id.
-fn in_order(mut shares: Vec<(String, f64)>) -> Vec<(String, f64)> {
-    shares.sort_by(|(one, _), (other, _)| natural_order(one, other));
+/// Sorts the shares by node name, since a plan lists members by id.
+fn sort_by_name(mut shares: Vec<(String, f64)>) -> Vec<(String, f64)> {
+    shares.sort_by(|(a, _), (b, _)| natural_order(a, b));
     shares
 }

@@ -1,4 +1,4 @@
-//! The tour's output: text for people as it happens, or one JSON line for each step.
+//! The tour's output: a running commentary, or one JSON line per step.
 
 use anstyle::{AnsiColor, Style};
 use serde_json::{Value, json};
@@ -7,12 +7,12 @@ use crate::failure::Failure;
 use crate::output;
 
 pub(super) struct Narrator {
-    /// Prints JSON instead of text for people.
+    /// Whether to print JSON instead of text.
     pub(super) json: bool,
 }
 
 impl Narrator {
-    /// Takes a step, and tells its result or the reason why it failed. Returns whether it succeeded.
+    /// Runs a step and prints its result or error. Returns whether it succeeded.
     pub(super) async fn step(
         &self,
         step: u8,
@@ -20,25 +20,25 @@ impl Narrator {
         work: impl Future<Output = Result<Value, Failure>>,
     ) -> Result<bool, Failure> {
         let bold = Style::new().bold();
-        self.say(&format!("\n{bold}{step}. {title}{bold:#}"))?;
+        self.print(&format!("\n{bold}{step}. {title}{bold:#}"))?;
         let result = work.await;
         let ok = result.is_ok();
-        let (text, figures) = match result {
-            Ok(figures) => (mark(AnsiColor::Green, "passed"), figures),
+        let (text, metrics) = match result {
+            Ok(metrics) => (highlight(AnsiColor::Green, "passed"), metrics),
             Err(failure) => {
-                let text = mark(AnsiColor::Red, "failed");
+                let text = highlight(AnsiColor::Red, "failed");
                 (format!("{text}: {failure}"), json!({ "error": failure.to_string() }))
             }
         };
         if self.json {
-            output::json(&json!({ "step": step, "title": title, "ok": ok, "figures": figures }))?;
+            output::json(&json!({ "step": step, "title": title, "ok": ok, "figures": metrics }))?;
         }
-        self.say(&format!("  {text}"))?;
+        self.print(&format!("  {text}"))?;
         Ok(ok)
     }
 
-    /// Prints an explanation for people, in colours only if the output supports them.
-    pub(super) fn say(&self, text: &str) -> Result<(), Failure> {
+    /// Prints a line of commentary, with colours only if stdout supports them.
+    pub(super) fn print(&self, text: &str) -> Result<(), Failure> {
         if self.json {
             return Ok(());
         }
@@ -50,7 +50,7 @@ impl Narrator {
     }
 }
 
-fn mark(color: AnsiColor, text: &str) -> String {
+fn highlight(color: AnsiColor, text: &str) -> String {
     let style = Style::new().bold().fg_color(Some(color.into()));
     format!("{style}{text}{style:#}")
 }

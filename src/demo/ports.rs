@@ -1,4 +1,4 @@
-//! The ports of the demo's nodes: fixed, so that printed commands can be typed again.
+//! The ports of the demo's nodes. They are fixed, so that the printed commands work on every run.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
@@ -18,14 +18,14 @@ pub(super) struct NodePorts {
 
 impl NodePorts {
     /// The name and ports of node `number`, counted from 1.
-    pub(super) fn of(base: u16, number: u16) -> Self {
-        let first = base + 10 * number;
+    pub(super) fn new(base: u16, number: u16) -> Self {
+        let peer_port = base + 10 * number;
         let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
             name: format!("n{number}"),
-            peer: address(first),
-            http: address(first + 1),
-            resp: address(first + 2),
+            peer: address(peer_port),
+            http: address(peer_port + 1),
+            resp: address(peer_port + 2),
         }
     }
 
@@ -38,10 +38,10 @@ impl NodePorts {
 pub(super) fn check_free(nodes: &[NodePorts]) -> Result<(), Failure> {
     for node in nodes {
         let ports = [(node.peer, "peers"), (node.http, "HTTP"), (node.resp, "the Redis protocol")];
-        for (address, what) in ports {
+        for (address, purpose) in ports {
             let Err(error) = TcpListener::bind(address) else { continue };
             return Err(Failure::new(format!(
-                "port {} is taken ({error}), but {} needs it for {what}",
+                "port {} is taken ({error}), but {} needs it for {purpose}",
                 address.port(),
                 node.name
             ))
@@ -56,18 +56,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ports_are_those_that_the_manual_names() {
-        let node = NodePorts::of(7400, 1);
+    fn ports_match_documentation() {
+        let node = NodePorts::new(7400, 1);
         let ports = [node.peer, node.http, node.resp].map(|address| address.port());
         assert_eq!(ports, [7410, 7411, 7412]);
-        assert_eq!(NodePorts::of(7400, 5).http.port(), 7451);
+        assert_eq!(NodePorts::new(7400, 5).http.port(), 7451);
         assert_eq!(node.endpoint().to_string(), "http://127.0.0.1:7411");
     }
 
     #[test]
-    fn a_port_in_use_is_named_with_what_to_do() {
-        let taken = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
-        let http = taken.local_addr().expect("it is bound");
+    fn error_names_port_in_use() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
+        let http = listener.local_addr().expect("it is bound");
         let free = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
         let peer = free.local_addr().expect("it is bound");
         drop(free);

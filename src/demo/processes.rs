@@ -16,9 +16,9 @@ use crate::demo::ports::NodePorts;
 use crate::failure::{CommandResult, Failure};
 
 /// How long a node may take to stop before it is killed.
-const STOPS_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the demo checks that all nodes still run.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Several nodes share this machine, and should not use most of its memory for caches.
 const CACHE_BYTES: &str = "67108864";
 
@@ -53,19 +53,19 @@ impl Cluster {
 
     /// Starts a node. The first founds a cluster, and any other asks to join.
     pub(super) fn add(&mut self, node: &NodePorts) -> Result<(), Failure> {
-        let founding = match self.nodes.first() {
+        let cluster_args = match self.nodes.first() {
             None => vec!["--init".to_owned()],
             Some(founder) => vec!["--join".to_owned(), founder.ports.peer.to_string()],
         };
-        let child = Some(self.spawn(node, &founding)?);
+        let child = Some(self.spawn(node, &cluster_args)?);
         let log = self.data.join(format!("{}.log", node.name));
         self.nodes.push(NodeProcess { ports: node.clone(), child, log });
         Ok(())
     }
 
-    pub(super) fn place_of(&self, name: &str) -> Result<usize, Failure> {
-        let found = self.nodes.iter().position(|node| node.ports.name == name);
-        found.ok_or_else(|| Failure::new(format!("{name} is not a node of this demo")))
+    pub(super) fn index_of(&self, name: &str) -> Result<usize, Failure> {
+        let index = self.nodes.iter().position(|node| node.ports.name == name);
+        index.ok_or_else(|| Failure::new(format!("{name} is not a node of this demo")))
     }
 
     pub(super) fn name(&self, node: usize) -> &str {
@@ -80,8 +80,8 @@ impl Cluster {
         child.kill().await.map_err(|error| Failure::new(format!("can't kill {name}: {error}")))
     }
 
-    /// Restarts a dead node. It needs only its addresses.
-    pub(super) fn start_again(&mut self, node: usize) -> Result<(), Failure> {
+    /// Restarts a dead node, which needs neither `--init` nor `--join`.
+    pub(super) fn restart(&mut self, node: usize) -> Result<(), Failure> {
         if self.nodes[node].child.is_none() {
             let child = self.spawn(&self.nodes[node].ports, &[])?;
             self.nodes[node].child = Some(child);
@@ -90,7 +90,7 @@ impl Cluster {
     }
 
     /// Deletes everything that a dead node has stored, except its identity.
-    pub(super) fn lose_store(&self, node: usize) -> Result<PathBuf, Failure> {
+    pub(super) fn delete_store(&self, node: usize) -> Result<PathBuf, Failure> {
         let store = self.data.join(&self.nodes[node].ports.name).join("store");
         std::fs::remove_dir_all(&store)
             .map_err(|error| Failure::new(format!("can't delete {}: {error}", store.display())))?;
@@ -101,16 +101,16 @@ impl Cluster {
         self.nodes.iter().filter_map(|node| node.child.as_ref()?.id()).collect()
     }
 
-    pub(super) fn log(&self, node: &NodePorts) -> String {
+    pub(super) fn log_path(&self, node: &NodePorts) -> String {
         self.data.join(format!("{}.log", node.name)).display().to_string()
     }
 
-    /// Returns an error if a node has ended by itself, rather than been killed by the demo.
-    pub(super) fn check(&mut self) -> Result<(), Failure> {
+    /// Fails if a node has exited without being killed by the demo.
+    pub(super) fn check_alive(&mut self) -> Result<(), Failure> {
         for node in &mut self.nodes {
-            let ended = node.child.as_mut().map(Child::try_wait);
-            if let Some(Ok(Some(status))) = ended {
-                return Err(node.ended(status));
+            let exit = node.child.as_mut().map(Child::try_wait);
+            if let Some(Ok(Some(status))) = exit {
+                return Err(node.exit_error(status));
             }
         }
         Ok(())
@@ -121,16 +121,17 @@ impl Cluster {
     pub(super) async fn watch(&mut self, narrator: &Narrator) -> CommandResult {
         loop {
             for node in &mut self.nodes {
-                let ended = node.child.as_mut().map(Child::try_wait);
-                let Some(Ok(Some(status))) = ended else { continue };
+                let exit = node.child.as_mut().map(Child::try_wait);
+                let Some(Ok(Some(status))) = exit else { continue };
                 node.child = None;
-                narrator.say(&format!("\n{}", node.ended(status)))?;
-                narrator.say(&format!("  restart it with: {}", node.command(&self.data)))?;
+                narrator.print(&format!("\n{}", node.exit_error(status)))?;
+                narrator
+                    .print(&format!("  restart it with: {}", node.restart_command(&self.data)))?;
             }
             if self.nodes.iter().all(|node| node.child.is_none()) {
                 return Err(Failure::new("no node is running any more"));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -145,7 +146,7 @@ impl Cluster {
             // A process that has already ended needs no signal.
             let _ = pid.map(|pid| kill_process(pid, Signal::TERM));
         }
-        let deadline = tokio::time::Instant::now() + STOPS_WITHIN;
+        let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
             if tokio::time::timeout_at(deadline, child.wait()).await.is_err() {
                 let _ = child.kill().await;
@@ -153,14 +154,14 @@ impl Cluster {
         }
     }
 
-    fn spawn(&self, node: &NodePorts, founding: &[String]) -> Result<Child, Failure> {
-        let failed = |what: &str, error: std::io::Error| {
-            Failure::new(format!("can't start {}: {what}: {error}", node.name))
+    fn spawn(&self, node: &NodePorts, cluster_args: &[String]) -> Result<Child, Failure> {
+        let spawn_error = |stage: &str, error: std::io::Error| {
+            Failure::new(format!("can't start {}: {stage}: {error}", node.name))
         };
         let log = self.data.join(format!("{}.log", node.name));
-        let written = File::options().create(true).append(true).open(&log);
-        let written = written.map_err(|error| failed("its log", error))?;
-        let binary = std::env::current_exe().map_err(|error| failed("its binary", error))?;
+        let log_file = File::options().create(true).append(true).open(&log);
+        let log_file = log_file.map_err(|error| spawn_error("its log", error))?;
+        let binary = std::env::current_exe().map_err(|error| spawn_error("its binary", error))?;
         let mut command = Command::new(binary);
         command.arg("serve").args(["--name", &node.name, "--data"]);
         command.arg(self.data.join(&node.name));
@@ -169,25 +170,25 @@ impl Cluster {
         // The nodes end with the demo, even if it is killed with SIGKILL.
         command.args(["--shards", "1", "--cache-bytes", CACHE_BYTES]);
         command.args(["--stop-with-parent", &std::process::id().to_string()]);
-        command.args(founding);
-        // Variables that the shell sets for another node are not meant for these.
+        command.args(cluster_args);
+        // Don't inherit `STATOR_*` variables, which may be meant for another node.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("STATOR_") {
                 command.env_remove(name);
             }
         }
         command.env("STATOR_SECRET_FILE", &self.secret);
-        // In their own process group, the nodes don't get a Ctrl-C. The demo does, and stops them in
-        // order.
+        // A separate process group shields the nodes from Ctrl-C, so that the demo can shut them down
+        // cleanly.
         command.process_group(0).kill_on_drop(true);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(written);
-        command.spawn().map_err(|error| failed("its process", error))
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log_file);
+        command.spawn().map_err(|error| spawn_error("its process", error))
     }
 }
 
 impl NodeProcess {
     /// The command that starts the node by hand.
-    fn command(&self, data: &Path) -> String {
+    fn restart_command(&self, data: &Path) -> String {
         let NodePorts { name, peer, http, resp } = &self.ports;
         let (secret, data) = (data.join("secret"), data.join(name));
         format!(
@@ -198,12 +199,12 @@ impl NodeProcess {
         )
     }
 
-    fn ended(&self, status: ExitStatus) -> Failure {
+    fn exit_error(&self, status: ExitStatus) -> Failure {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().rev().take(5).collect();
-        let last = lines.into_iter().rev().collect::<Vec<_>>().join("\n  ");
+        let tail = lines.into_iter().rev().collect::<Vec<_>>().join("\n  ");
         Failure::new(format!(
-            "{} has exited ({status}); the end of its log:\n  {last}",
+            "{} has exited ({status}); the end of its log:\n  {tail}",
             self.ports.name
         ))
         .with_advice(format!("see {}", self.log.display()))

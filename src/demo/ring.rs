@@ -6,12 +6,12 @@ use tokio::time::Instant;
 
 use crate::demo::narrator::Narrator;
 use crate::demo::processes::Cluster;
-use crate::demo::waiting::until;
+use crate::demo::wait::poll_until;
 use crate::failure::Failure;
 use crate::output;
 
 /// The length of the longest bar in characters.
-const BAR: f64 = 40.0;
+const MAX_BAR_WIDTH: f64 = 40.0;
 
 /// Starts all nodes, adds them with one commit, and draws the ring.
 pub(super) async fn form(
@@ -19,55 +19,60 @@ pub(super) async fn form(
     cluster: &mut Cluster,
     clients: &[Client],
 ) -> Result<Value, Failure> {
-    let begun = Instant::now();
-    let first = &clients[0];
-    narrator.say("  n1 founds the cluster; the others start with --join, which stages them.")?;
-    let known = until(cluster, "n1 does not know all nodes", async || {
-        let cluster = first.cluster().await.ok()?;
+    let started_at = Instant::now();
+    let founder = &clients[0];
+    narrator.print("  n1 founds the cluster; the others start with --join, which stages them.")?;
+    let view = poll_until(cluster, "n1 does not know all nodes", async || {
+        let cluster = founder.cluster().await.ok()?;
         (cluster.members.len() == clients.len()).then_some(cluster)
     })
     .await?;
-    if known.members.iter().any(|member| member.state == "joining") {
-        let plan = first.plan().await?;
-        first.commit(plan.version).await?;
-        narrator.say(&format!(
+    if view.members.iter().any(|member| member.state == "joining") {
+        let plan = founder.plan().await?;
+        founder.commit(plan.version).await?;
+        narrator.print(&format!(
             "  A single `stator cluster commit --version {}` adds them all. n1 answers until they \
              have its data:",
             plan.version
         ))?;
     }
-    let mut newest = None;
+    let mut ring_version = None;
     for client in clients {
-        let settled = until(cluster, "not all nodes have the same settled ring", async || {
+        let settled = poll_until(cluster, "not all nodes have the same settled ring", async || {
             let cluster = client.cluster().await.ok()?;
-            let all = cluster.members.len() == clients.len();
-            let up = cluster.members.iter().all(|member| member.state == "up");
-            let same = newest.is_none_or(|version| version == cluster.ring_version);
-            // Until then only the founder, the only owner in the previous ring, answers reads.
+            let has_all_members = cluster.members.len() == clients.len();
+            let all_up = cluster.members.iter().all(|member| member.state == "up");
+            let same_version = ring_version.is_none_or(|version| version == cluster.ring_version);
+            // Until the ring settles, only the founder serves reads, as the sole owner in the previous ring.
             let is_settled = cluster.transition.is_none();
-            (all && up && same && is_settled && client.ready().await.is_ok()).then_some(cluster)
+            (has_all_members
+                && all_up
+                && same_version
+                && is_settled
+                && client.ready().await.is_ok())
+            .then_some(cluster)
         });
-        newest = Some(settled.await?.ring_version);
+        ring_version = Some(settled.await?.ring_version);
     }
-    let document = first.cluster().await?;
-    let named = |member: &MemberDocument| (member.name.clone(), member.share);
-    draw(narrator, &document.members.iter().map(named).collect::<Vec<_>>())?;
+    let document = founder.cluster().await?;
+    let name_and_share = |member: &MemberDocument| (member.name.clone(), member.share);
+    draw(narrator, &document.members.iter().map(name_and_share).collect::<Vec<_>>())?;
     let shares: Vec<f64> = document.members.iter().map(|member| member.share).collect();
     check_balance(&shares)?;
     Ok(json!({
         "nodes": clients.len(),
         "ring_version": document.ring_version,
         "shares": shares,
-        "seconds": begun.elapsed().as_secs_f64(),
+        "seconds": started_at.elapsed().as_secs_f64(),
     }))
 }
 
 pub(super) fn draw(narrator: &Narrator, shares: &[(String, f64)]) -> Result<(), Failure> {
     let largest = shares.iter().map(|(_, share)| *share).fold(0.0, f64::max);
     for (name, share) in shares {
-        let length = (share / largest.max(f64::MIN_POSITIVE) * BAR).round() as usize;
+        let length = (share / largest.max(f64::MIN_POSITIVE) * MAX_BAR_WIDTH).round() as usize;
         let (bar, share) = ("█".repeat(length), output::percent(*share));
-        narrator.say(&format!("  {name:>4} {bar:<40} {share} of all replicas"))?;
+        narrator.print(&format!("  {name:>4} {bar:<40} {share} of all replicas"))?;
     }
     Ok(())
 }
@@ -75,13 +80,15 @@ pub(super) fn draw(narrator: &Narrator, shares: &[(String, f64)]) -> Result<(), 
 /// Checks that nodes of equal weight own nearly equal shares.
 pub(super) fn check_balance(shares: &[f64]) -> Result<(), Failure> {
     let total: f64 = shares.iter().sum();
-    let even = 1.0 / shares.len() as f64;
-    let off = shares.iter().map(|share| (share - even).abs()).fold(0.0, f64::max);
+    let even_share = 1.0 / shares.len() as f64;
+    let max_deviation = shares.iter().map(|share| (share - even_share).abs()).fold(0.0, f64::max);
     if (total - 1.0).abs() > 1e-6 {
         return Err(Failure::new(format!("the shares add up to {total}, not to 1")));
     }
-    if off > even * 0.1 {
-        return Err(Failure::new(format!("a share is {off:.3} away from the even {even:.3}")));
+    if max_deviation > even_share * 0.1 {
+        return Err(Failure::new(format!(
+            "a share is {max_deviation:.3} away from the even {even_share:.3}"
+        )));
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The tour's writer. While the ring changes, it puts its own objects through all nodes in turn and
-//! counts the outcomes. At the end, every acknowledged put is read back.
+//! The tour's background writer. During the ring change, it puts objects through all nodes round-robin and
+//! counts the outcomes. Afterwards, every acknowledged put is read back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -14,59 +14,59 @@ use crate::demo::cart::options;
 use crate::failure::Failure;
 
 const BUCKET: &[u8] = b"counted";
-/// How many puts are in progress at a time.
-const AT_ONCE: u64 = 2;
-/// How many gets are in progress at a time when the puts are read back.
-const READ_AT_ONCE: usize = 16;
+/// The number of concurrent puts.
+const WRITE_CONCURRENCY: u64 = 2;
+/// The number of concurrent gets when reading back.
+const READ_CONCURRENCY: usize = 16;
 
-/// A running series of puts, which ends when this is dropped.
+/// Writes continuously until stopped or dropped.
 pub(super) struct Writer {
     shared: Arc<Shared>,
-    tasks: Vec<JoinHandle<Counted>>,
+    tasks: Vec<JoinHandle<WriteStats>>,
 }
 
 struct Shared {
     clients: Vec<Client>,
-    /// How many of the clients are used, from the first on.
-    used: AtomicUsize,
+    /// Writes go through `clients[..active_clients]`.
+    active_clients: AtomicUsize,
     acknowledged: AtomicU64,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 /// The outcomes of the puts.
 #[derive(Default)]
-pub(super) struct Counted {
-    acknowledged: Vec<Put>,
+pub(super) struct WriteStats {
+    acknowledged: Vec<AckedPut>,
     pub(super) refused: u64,
     pub(super) indeterminate: u64,
-    pub(super) said: Option<String>,
-    pub(super) slowest: Duration,
+    pub(super) first_error: Option<String>,
+    pub(super) max_latency: Duration,
 }
 
-struct Put {
+struct AckedPut {
     key: String,
-    /// The index of the node through which it was put.
-    through: usize,
+    /// The index of the node that the put was sent to.
+    node: usize,
 }
 
 impl Writer {
     /// Starts to write through all of these nodes but the last, which is not a member yet.
     pub(super) fn start(clients: Vec<Client>) -> Self {
-        let used = AtomicUsize::new(clients.len() - 1);
-        let (acknowledged, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
-        let shared = Arc::new(Shared { clients, used, acknowledged, is_over });
-        // If an earlier demo has left its data here, these keys differ from its keys.
-        let begun = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-        let tasks = (0..AT_ONCE).map(|task| {
+        let active_clients = AtomicUsize::new(clients.len() - 1);
+        let (acknowledged, is_stopped) = (AtomicU64::new(0), AtomicBool::new(false));
+        let shared = Arc::new(Shared { clients, active_clients, acknowledged, is_stopped });
+        // A timestamp prefix keeps these keys distinct from those of an earlier demo in the same directory.
+        let run_id = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+        let tasks = (0..WRITE_CONCURRENCY).map(|task| {
             let shared = Arc::clone(&shared);
-            tokio::spawn(async move { shared.write(&format!("{begun}/{task}")).await })
+            tokio::spawn(async move { shared.write(&format!("{run_id}/{task}")).await })
         });
         Self { tasks: tasks.collect(), shared }
     }
 
     /// Starts to write through the last node too.
-    pub(super) fn admit_the_last(&self) {
-        self.shared.used.store(self.shared.clients.len(), Ordering::Relaxed);
+    pub(super) fn enable_last_node(&self) {
+        self.shared.active_clients.store(self.shared.clients.len(), Ordering::Relaxed);
     }
 
     pub(super) fn acknowledged(&self) -> u64 {
@@ -74,85 +74,85 @@ impl Writer {
     }
 
     /// Stops writing and returns the outcomes.
-    pub(super) async fn stop(mut self) -> Result<Counted, Failure> {
-        self.shared.is_over.store(true, Ordering::Relaxed);
-        let mut all = Counted::default();
+    pub(super) async fn stop(mut self) -> Result<WriteStats, Failure> {
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
+        let mut total = WriteStats::default();
         for task in std::mem::take(&mut self.tasks) {
-            let counted =
+            let stats =
                 task.await.map_err(|error| Failure::new(format!("the writer failed: {error}")))?;
-            all.absorb(counted);
+            total.merge(stats);
         }
-        Ok(all)
+        Ok(total)
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
     }
 }
 
 impl Shared {
-    /// Makes one put after the other, each through the next node.
-    async fn write(&self, prefix: &str) -> Counted {
-        let mut counted = Counted::default();
+    /// Sends puts sequentially, rotating through the nodes.
+    async fn write(&self, prefix: &str) -> WriteStats {
+        let mut stats = WriteStats::default();
         for number in 0.. {
-            if self.is_over.load(Ordering::Relaxed) {
+            if self.is_stopped.load(Ordering::Relaxed) {
                 break;
             }
-            let through = number % self.used.load(Ordering::Relaxed);
+            let node = number % self.active_clients.load(Ordering::Relaxed);
             let key = format!("{prefix}/{number}");
             let name = ObjectName { bucket: BUCKET, key: key.as_bytes() };
             let object = NewObject { value: key.clone().into(), ..NewObject::default() };
-            let begun = Instant::now();
-            match self.clients[through].put(name, object, None, &options()).await {
+            let started_at = Instant::now();
+            match self.clients[node].put(name, object, None, &options()).await {
                 Ok(_) => {
-                    counted.slowest = counted.slowest.max(begun.elapsed());
-                    counted.acknowledged.push(Put { key, through });
+                    stats.max_latency = stats.max_latency.max(started_at.elapsed());
+                    stats.acknowledged.push(AckedPut { key, node });
                     self.acknowledged.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) => {
                     match error.outcome() {
-                        Outcome::Refused => counted.refused += 1,
-                        Outcome::Indeterminate => counted.indeterminate += 1,
+                        Outcome::Refused => stats.refused += 1,
+                        Outcome::Indeterminate => stats.indeterminate += 1,
                     }
-                    counted.said.get_or_insert_with(|| error.to_string());
+                    stats.first_error.get_or_insert_with(|| error.to_string());
                 }
             }
         }
-        counted
+        stats
     }
 }
 
-impl Counted {
+impl WriteStats {
     pub(super) fn acknowledged(&self) -> usize {
         self.acknowledged.len()
     }
 
-    /// Reads back every acknowledged put, each through another node than it was written through. Returns
-    /// how many are missing.
-    pub(super) async fn lost(&self, clients: &[Client]) -> Result<usize, Failure> {
+    /// Reads back each acknowledged put through a different node than it was sent to. Returns how many are
+    /// missing.
+    pub(super) async fn count_lost(&self, clients: &[Client]) -> Result<usize, Failure> {
         let others = clients.len() - 1;
-        let is_there = stream::iter(self.acknowledged.iter().enumerate())
+        let checks = stream::iter(self.acknowledged.iter().enumerate())
             .map(async |(number, put)| {
-                let reader = (put.through + 1 + number % others) % clients.len();
-                put.is_there(&clients[reader]).await
+                let reader = (put.node + 1 + number % others) % clients.len();
+                put.exists(&clients[reader]).await
             })
-            .buffer_unordered(READ_AT_ONCE);
-        is_there.try_fold(0, async |lost, is_there| Ok(lost + usize::from(!is_there))).await
+            .buffer_unordered(READ_CONCURRENCY);
+        checks.try_fold(0, async |lost, exists| Ok(lost + usize::from(!exists))).await
     }
 
-    fn absorb(&mut self, other: Self) {
+    fn merge(&mut self, other: Self) {
         self.acknowledged.extend(other.acknowledged);
         self.refused += other.refused;
         self.indeterminate += other.indeterminate;
-        self.said = self.said.take().or(other.said);
-        self.slowest = self.slowest.max(other.slowest);
+        self.first_error = self.first_error.take().or(other.first_error);
+        self.max_latency = self.max_latency.max(other.max_latency);
     }
 }
 
-impl Put {
-    async fn is_there(&self, client: &Client) -> Result<bool, Failure> {
+impl AckedPut {
+    async fn exists(&self, client: &Client) -> Result<bool, Failure> {
         let name = ObjectName { bucket: BUCKET, key: self.key.as_bytes() };
         Ok(match client.get(name, &options()).await? {
             Fetched::Object(object) => object.value == self.key,

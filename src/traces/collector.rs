@@ -17,30 +17,31 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 /// How long sending one batch may take.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The most that is read of an answer, in bytes.
-const LONGEST_ANSWER: usize = 64 * 1024;
-/// The most log lines per second about lost spans.
-const LINES: u32 = 1;
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// The limit on the size of a response body.
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
+/// The rate limit for warnings about lost spans.
+const MAX_WARNINGS_PER_SECOND: u32 = 1;
 
-/// A collector. The SDK's sending thread has no runtime, so requests run on this one.
+/// An HTTP client for the collector. The SDK's export thread has no async runtime, so requests are spawned on
+/// `runtime`.
 #[derive(Debug)]
 pub(super) struct Collector {
     runtime: Handle,
     client: Client<HttpConnector, Full<Bytes>>,
-    lines: LogLimit,
+    log_limit: LogLimit,
 }
 
 impl Collector {
     pub(super) fn new(runtime: Handle) -> Self {
         let client = Client::builder(TokioExecutor::new()).build_http();
-        Self { runtime, client, lines: LogLimit::new(LINES) }
+        Self { runtime, client, log_limit: LogLimit::new(MAX_WARNINGS_PER_SECOND) }
     }
 
     /// Logs that spans were lost. Nothing else is affected, and the node continues.
-    fn not_sent(&self, why: &dyn std::fmt::Display) {
-        if let Some(left_out) = self.lines.try_acquire(Instant::now()) {
-            tracing::warn!(%why, left_out, "the collector did not accept spans, which are lost");
+    fn warn_spans_lost(&self, reason: &dyn std::fmt::Display) {
+        if let Some(suppressed) = self.log_limit.try_acquire(Instant::now()) {
+            tracing::warn!(why = %reason, left_out = suppressed, "the collector did not accept spans, which are lost");
         }
     }
 }
@@ -48,20 +49,20 @@ impl Collector {
 #[async_trait]
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let sending = send(self.client.clone(), request.map(Full::new));
+        let future = send(self.client.clone(), request.map(Full::new));
         // The timer needs the runtime too, so it must be created there.
-        let sending = async { timeout(PATIENCE, sending).await };
-        let sent: Result<Response<Bytes>, HttpError> = match self.runtime.spawn(sending).await {
-            Ok(Ok(answered)) => answered,
-            Ok(Err(late)) => Err(late.into()),
-            Err(ended) => Err(ended.into()),
+        let future = async { timeout(SEND_TIMEOUT, future).await };
+        let result: Result<Response<Bytes>, HttpError> = match self.runtime.spawn(future).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(elapsed)) => Err(elapsed.into()),
+            Err(join_error) => Err(join_error.into()),
         };
-        match &sent {
-            Ok(answer) if answer.status().is_success() => {}
-            Ok(answer) => self.not_sent(&format!("it answered {}", answer.status())),
-            Err(error) => self.not_sent(&with_causes(&**error)),
+        match &result {
+            Ok(response) if response.status().is_success() => {}
+            Ok(response) => self.warn_spans_lost(&format!("it answered {}", response.status())),
+            Err(error) => self.warn_spans_lost(&with_causes(&**error)),
         }
-        sent
+        result
     }
 }
 
@@ -70,7 +71,7 @@ async fn send(
     request: Request<Full<Bytes>>,
 ) -> Result<Response<Bytes>, HttpError> {
     let (parts, body) = client.request(request).await?.into_parts();
-    let body = Limited::new(body, LONGEST_ANSWER).collect().await?.to_bytes();
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
     Ok(Response::from_parts(parts, body))
 }
 

@@ -1,5 +1,4 @@
-//! Converts the node's spans to those of OpenTelemetry, whose SDK gathers and sends them on its own
-//! thread.
+//! Converts the node's spans for the OpenTelemetry SDK, which batches and sends them on its own thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +20,8 @@ use crate::config::Settings;
 use crate::failure::Failure;
 
 /// How long sending the last spans may take when the node stops.
-const LAST: Duration = Duration::from_secs(3);
-/// The standard variable that gives all nodes together another service name.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The standard variable that overrides the service name shared by all nodes.
 const SERVICE_NAME: &str = "OTEL_SERVICE_NAME";
 
 pub(crate) struct Exporter {
@@ -55,8 +54,8 @@ impl Exporter {
     }
 
     pub(crate) async fn finish(self) {
-        let sending = move || self.queue.shutdown_with_timeout(LAST);
-        match tokio::task::spawn_blocking(sending).await {
+        let shutdown = move || self.queue.shutdown_with_timeout(SHUTDOWN_TIMEOUT);
+        match tokio::task::spawn_blocking(shutdown).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the last spans were not sent"),
             Err(error) => tracing::warn!(%error, "the last spans were not sent"),
@@ -71,17 +70,17 @@ fn scope() -> InstrumentationScope {
 /// The attributes of the node, which are sent once for all its spans.
 fn resource(settings: &Settings) -> Resource {
     let name = if settings.name.is_empty() {
-        settings.advertised_to_peers()
+        settings.advertised_peer_address()
     } else {
         settings.name.clone()
     };
-    let known = Resource::builder().with_attributes([
+    let builder = Resource::builder().with_attributes([
         KeyValue::new("service.instance.id", name),
         KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
     ]);
     match std::env::var_os(SERVICE_NAME) {
-        Some(_) => known.build(),
-        None => known.with_service_name("stator").build(),
+        Some(_) => builder.build(),
+        None => builder.with_service_name("stator").build(),
     }
 }
 
@@ -92,14 +91,16 @@ struct Sink {
 }
 
 impl SpanSink for Sink {
-    fn ended(&self, span: Span) {
-        self.queue.on_end(translated(span, self.scope.clone()));
+    fn on_end(&self, span: Span) {
+        self.queue.on_end(to_span_data(span, self.scope.clone()));
     }
 }
 
-fn translated(span: Span, instrumentation_scope: InstrumentationScope) -> SpanData {
+fn to_span_data(span: Span, instrumentation_scope: InstrumentationScope) -> SpanData {
     let mut links = SpanLinks::default();
-    links.links.extend(span.links.into_iter().map(|to| Link::with_context(context(to, true))));
+    links
+        .links
+        .extend(span.links.into_iter().map(|target| Link::with_context(context(target, true))));
     let attributes = span.attributes.into_iter().map(|(name, value)| match value {
         Attribute::Text(text) => KeyValue::new(name, text),
         Attribute::Number(number) => KeyValue::new(name, number),
@@ -113,7 +114,7 @@ fn translated(span: Span, instrumentation_scope: InstrumentationScope) -> SpanDa
         parent_span_id: span
             .parent
             .map_or(SpanId::INVALID, |parent| SpanId::from(parent.span.get())),
-        // The parent of a span for a client or another node is a span of that client or node.
+        // A server span's parent belongs to the calling client or node.
         parent_span_is_remote: span.parent.is_some() && span_kind == SpanKind::Server,
         span_kind,
         name: span.title.into(),

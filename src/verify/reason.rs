@@ -12,9 +12,9 @@ use stator_client::human::{counted, name_list};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub(crate) enum Reason {
-    /// The node that was asked first knows no ring.
+    /// The initially contacted node has no ring.
     NoRing,
-    /// A member could not be asked.
+    /// A member could not be queried.
     NotAsked { node: String, cause: String },
     /// A node does not know the newest ring.
     OlderRing {
@@ -40,24 +40,24 @@ pub(crate) enum Reason {
     SetAside { node: String, objects: u64 },
     /// A node has not built all its Merkle trees yet.
     BuildingTrees { node: String, partitions: u64 },
-    /// A node is being filled, after the loss of its store or with partitions that move to it.
+    /// A node is still receiving data, after losing its store or gaining partitions.
     Filling {
         node: String,
         /// The number of partitions that can't be read there yet.
         partitions: u64,
     },
-    /// A change of the ring is not settled. Old owners may still have data that the new ones lack.
+    /// A ring change is in progress. Old owners may still have data that the new ones are missing.
     Moving { version: u64 },
     Differs {
         partition: u32,
         /// The roots of the replicas, by node.
         roots: BTreeMap<String, String>,
     },
-    /// No node reports these partitions, although all were asked.
+    /// No node has these partitions, even though all nodes responded.
     Unowned { partitions: u64 },
     /// Some partitions are written to so often that their roots were never seen to match.
     Changing,
-    /// The node that lists the members could not be asked again.
+    /// The node that lists the members stopped responding.
     Lost { cause: String },
 }
 
@@ -95,7 +95,7 @@ impl fmt::Display for Reason {
                 )
             }
             Self::Differs { partition, roots } => {
-                write!(f, "partition {partition} differs: {}", alike(roots))
+                write!(f, "partition {partition} differs: {}", format_roots(roots))
             }
             Self::Unowned { partitions } => {
                 write!(f, "there is no replica of {}", counted(*partitions, "partition"))
@@ -109,15 +109,15 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Groups nodes with equal roots, by the beginnings of the roots: `n1, n2 at 0a1b2c3d; n3 at 00000000`.
-fn alike(roots: &BTreeMap<String, String>) -> String {
+/// Groups the nodes by root, abbreviating each root: `n1, n2 at 0a1b2c3d; n3 at 00000000`.
+fn format_roots(roots: &BTreeMap<String, String>) -> String {
     let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (node, root) in roots {
         nodes.entry(root).or_default().push(node);
     }
     let groups = nodes.into_iter().map(|(root, nodes)| {
-        let beginning: String = root.chars().take(8).collect();
-        format!("{} at {beginning}", name_list(nodes))
+        let prefix: String = root.chars().take(8).collect();
+        format!("{} at {prefix}", name_list(nodes))
     });
     groups.collect::<Vec<_>>().join("; ")
 }

@@ -2,8 +2,8 @@ use stator_client::{ClusterDocument, HintsDocument, MemberDocument, PartitionDoc
 
 use super::*;
 
-/// A node's report on two partitions, of which both nodes are replicas.
-fn said(roots: [Option<&str>; 2]) -> NodeDocument {
+/// The report of a node with replicas of two partitions, which have the given roots.
+fn node_report(roots: [Option<&str>; 2]) -> NodeDocument {
     let partitions = roots.iter().zip(0..).map(|(root, partition)| PartitionDocument {
         partition,
         root: root.map(str::to_owned),
@@ -21,13 +21,13 @@ fn said(roots: [Option<&str>; 2]) -> NodeDocument {
     }
 }
 
-fn survey(said: impl IntoIterator<Item = Result<NodeDocument, String>>) -> Survey {
-    let nodes: Vec<SurveyEntry> = said
+fn survey(reports: impl IntoIterator<Item = Result<NodeDocument, String>>) -> Survey {
+    let nodes: Vec<SurveyEntry> = reports
         .into_iter()
         .zip(1..)
-        .map(|(said, number)| SurveyEntry {
+        .map(|(report, number)| SurveyEntry {
             member: member(&format!("n{number}"), "up"),
-            response: said,
+            response: report,
         })
         .collect();
     let members = nodes.iter().map(|node| node.member.clone()).collect();
@@ -48,74 +48,75 @@ fn member(name: &str, state: &str) -> MemberDocument {
         .expect("a member needs no more")
 }
 
-/// The problems that the first look finds.
-fn judge(survey: &Survey) -> Vec<Reason> {
-    match Looks::default().look(survey, Instant::now()) {
-        Seen::Apart(reasons) => reasons,
-        Seen::Alike => Vec::new(),
-        Seen::Converged => panic!("one look is not believed"),
+/// The problems found by a single poll.
+fn check(survey: &Survey) -> Vec<Reason> {
+    match ConvergenceTracker::default().observe(survey, Instant::now()) {
+        Convergence::Blocked(reasons) => reasons,
+        Convergence::Unconfirmed => Vec::new(),
+        Convergence::Converged => panic!("one look is not believed"),
     }
 }
 
-const ALIKE: [Option<&str>; 2] = [Some("a0"), Some("b0")];
+const ROOTS: [Option<&str>; 2] = [Some("a0"), Some("b0")];
 
 #[test]
-fn nodes_that_are_alike_and_hold_no_hints_have_converged() {
-    assert_eq!(judge(&survey([Ok(said(ALIKE)), Ok(said(ALIKE))])), []);
+fn equal_roots_without_hints_pass() {
+    assert_eq!(check(&survey([Ok(node_report(ROOTS)), Ok(node_report(ROOTS))])), []);
 }
 
 #[test]
-fn a_ring_change_that_is_not_settled_may_still_move_data() {
-    let mut moving = survey([Ok(said(ALIKE)), Ok(said(ALIKE))]);
+fn unsettled_ring_change_blocks_convergence() {
+    let mut moving = survey([Ok(node_report(ROOTS)), Ok(node_report(ROOTS))]);
     moving.cluster.transition = serde_json::from_str(r#"{"version": 2}"#).expect("a change");
-    assert_eq!(judge(&moving), [Reason::Moving { version: 2 }]);
+    assert_eq!(check(&moving), [Reason::Moving { version: 2 }]);
 }
 
 #[test]
-fn a_node_that_can_not_be_asked_is_named() {
-    let reasons = judge(&survey([Ok(said(ALIKE)), Err("it is down".to_owned())]));
+fn reports_unreachable_node() {
+    let reasons = check(&survey([Ok(node_report(ROOTS)), Err("it is down".to_owned())]));
     let expected = Reason::NotAsked { node: "n2".to_owned(), cause: "it is down".to_owned() };
     assert_eq!(reasons, [expected]);
 }
 
 #[test]
-fn hints_are_told_with_who_holds_them_for_whom() {
-    let mut holding = said(ALIKE);
-    let held = HintsDocument {
+fn reports_hint_holder_and_owner() {
+    let mut with_hints = node_report(ROOTS);
+    let hints = HintsDocument {
         owner: "n2".to_owned(),
         objects: 3,
         bytes: 2048,
         ..HintsDocument::default()
     };
-    holding.hints.push(held);
-    let reasons = judge(&survey([Ok(holding), Ok(said(ALIKE))]));
+    with_hints.hints.push(hints);
+    let reasons = check(&survey([Ok(with_hints), Ok(node_report(ROOTS))]));
     assert_eq!(reasons.len(), 1);
     assert_eq!(reasons[0].to_string(), "n1 holds 3 hints for n2 (2.0 KiB)");
 }
 
 #[test]
-fn a_partition_that_differs_is_told_with_who_is_alike() {
+fn divergence_groups_nodes_by_root() {
     let other = [Some("a0"), Some("ffffffffffff")];
-    let reasons = judge(&survey([Ok(said(ALIKE)), Ok(said(other)), Ok(said(ALIKE))]));
+    let reasons =
+        check(&survey([Ok(node_report(ROOTS)), Ok(node_report(other)), Ok(node_report(ROOTS))]));
     assert_eq!(reasons.len(), 1);
     assert_eq!(reasons[0].to_string(), "partition 1 differs: n1, n3 at b0; n2 at ffffffff");
 }
 
 #[test]
-fn what_is_not_known_yet_is_no_agreement() {
-    let not_yet = |change: fn(&mut NodeDocument)| {
-        let mut node = said(ALIKE);
+fn incomplete_node_state_blocks_convergence() {
+    let reason_for = |change: fn(&mut NodeDocument)| {
+        let mut node = node_report(ROOTS);
         change(&mut node);
-        let reasons = judge(&survey([Ok(said(ALIKE)), Ok(node)]));
+        let reasons = check(&survey([Ok(node_report(ROOTS)), Ok(node)]));
         assert_eq!(reasons.len(), 1, "{reasons:?}");
         reasons[0].to_string()
     };
-    assert!(not_yet(|node| node.ring_version = 1).contains("n2 has ring version 1"));
-    assert!(not_yet(|node| node.silent_shards = 1).contains("1 shard of n2"));
-    assert!(not_yet(|node| node.counting_hints = true).contains("n2 is still counting"));
-    assert!(not_yet(|node| node.set_aside = 4).contains("n2 has 4 damaged objects"));
-    assert!(not_yet(|node| node.not_counting = 3).ends_with("count in reads of 3 partitions"));
-    let building = judge(&survey([Ok(said(ALIKE)), Ok(said([Some("a0"), None]))]));
+    assert!(reason_for(|node| node.ring_version = 1).contains("n2 has ring version 1"));
+    assert!(reason_for(|node| node.silent_shards = 1).contains("1 shard of n2"));
+    assert!(reason_for(|node| node.counting_hints = true).contains("n2 is still counting"));
+    assert!(reason_for(|node| node.set_aside = 4).contains("n2 has 4 damaged objects"));
+    assert!(reason_for(|node| node.not_counting = 3).ends_with("count in reads of 3 partitions"));
+    let building = check(&survey([Ok(node_report(ROOTS)), Ok(node_report([Some("a0"), None]))]));
     assert_eq!(
         building,
         [Reason::BuildingTrees { node: "n2".to_owned(), partitions: 1 }],
@@ -124,84 +125,101 @@ fn what_is_not_known_yet_is_no_agreement() {
 }
 
 #[test]
-fn a_partition_that_nobody_tells_of_is_missed() {
-    let mut node = said(ALIKE);
+fn reports_unowned_partition() {
+    let mut node = node_report(ROOTS);
     node.partitions.pop();
-    assert_eq!(judge(&survey([Ok(node)])), [Reason::Unowned { partitions: 1 }]);
+    assert_eq!(check(&survey([Ok(node)])), [Reason::Unowned { partitions: 1 }]);
 }
 
 #[test]
-fn a_node_that_only_wants_to_join_is_not_waited_for() {
-    let mut found = survey([Ok(said(ALIKE)), Err("not started".to_owned())]);
-    found.nodes[1].member = member("n2", "joining");
-    assert_eq!(judge(&found), []);
+fn ignores_joining_node() {
+    let mut input = survey([Ok(node_report(ROOTS)), Err("not started".to_owned())]);
+    input.nodes[1].member = member("n2", "joining");
+    assert_eq!(check(&input), []);
 }
 
 #[test]
-fn without_a_ring_nothing_has_converged() {
-    let mut found = survey([Ok(NodeDocument::default())]);
-    found.cluster.ring_version = 0;
-    assert_eq!(judge(&found), [Reason::NoRing]);
+fn missing_ring_blocks_convergence() {
+    let mut input = survey([Ok(NodeDocument::default())]);
+    input.cluster.ring_version = 0;
+    assert_eq!(check(&input), [Reason::NoRing]);
 }
 
-/// Looks at the cluster once a second, with these reports.
-fn looks(surveys: &[Survey]) -> Vec<Seen> {
-    let begun = Instant::now();
-    let mut looks = Looks::default();
-    let seconds = |second: usize| begun + Duration::from_secs(second as u64);
-    surveys.iter().enumerate().map(|(second, said)| looks.look(said, seconds(second))).collect()
-}
-
-#[test]
-fn one_look_is_not_believed_since_a_hint_may_be_on_its_way_between_two_answers() {
-    let alike = || survey([Ok(said(ALIKE)), Ok(said(ALIKE))]);
-    assert_eq!(looks(&[alike(), alike()]), [Seen::Alike, Seen::Converged]);
-    let mut holding = said(ALIKE);
-    holding.hints.push(HintsDocument { owner: "n2".to_owned(), ..HintsDocument::default() });
-    let holding = survey([Ok(holding), Ok(said(ALIKE))]);
-    let seen = looks(&[holding, alike(), alike()]);
-    assert!(matches!(seen[0], Seen::Apart(_)), "{seen:?}");
-    assert_eq!(seen[1..], [Seen::Alike, Seen::Converged], "what was alike before does not count");
+/// Feeds the surveys to a tracker, one second apart, and returns the status after each.
+fn observe_all(surveys: &[Survey]) -> Vec<Convergence> {
+    let start = Instant::now();
+    let mut tracker = ConvergenceTracker::default();
+    let seconds = |second: usize| start + Duration::from_secs(second as u64);
+    surveys
+        .iter()
+        .enumerate()
+        .map(|(second, survey)| tracker.observe(survey, seconds(second)))
+        .collect()
 }
 
 #[test]
-fn under_load_each_partition_has_to_be_seen_alike_once() {
-    let at = |first, second| survey([Ok(said(first)), Ok(said(second))]);
-    let seen = looks(&[
-        at(ALIKE, ALIKE),
-        at([Some("a1"), Some("b1")], [Some("a1"), Some("b0")]),
-        at([Some("a2"), Some("b2")], [Some("a1"), Some("b2")]),
+fn convergence_requires_poll_after_hints_drain() {
+    let in_sync = || survey([Ok(node_report(ROOTS)), Ok(node_report(ROOTS))]);
+    assert_eq!(
+        observe_all(&[in_sync(), in_sync()]),
+        [Convergence::Unconfirmed, Convergence::Converged]
+    );
+    let mut with_hints = node_report(ROOTS);
+    with_hints.hints.push(HintsDocument { owner: "n2".to_owned(), ..HintsDocument::default() });
+    let with_hints = survey([Ok(with_hints), Ok(node_report(ROOTS))]);
+    let statuses = observe_all(&[with_hints, in_sync(), in_sync()]);
+    assert!(matches!(statuses[0], Convergence::Blocked(_)), "{statuses:?}");
+    assert_eq!(
+        statuses[1..],
+        [Convergence::Unconfirmed, Convergence::Converged],
+        "what was alike before does not count"
+    );
+}
+
+#[test]
+fn partitions_may_match_in_different_polls() {
+    let with_roots = |first, second| survey([Ok(node_report(first)), Ok(node_report(second))]);
+    let statuses = observe_all(&[
+        with_roots(ROOTS, ROOTS),
+        with_roots([Some("a1"), Some("b1")], [Some("a1"), Some("b0")]),
+        with_roots([Some("a2"), Some("b2")], [Some("a1"), Some("b2")]),
     ]);
-    let busy = match &seen[1] {
-        Seen::Apart(reasons) => reasons.iter().map(Reason::to_string).collect::<String>(),
+    let message = match &statuses[1] {
+        Convergence::Blocked(reasons) => reasons.iter().map(Reason::to_string).collect::<String>(),
         other => panic!("{other:?}"),
     };
-    assert!(busy.contains("written to so often") && busy.contains("partition 1 differs"), "{busy}");
-    assert_eq!(seen[2], Seen::Converged);
-    // Agreement from before a node was missing says nothing about that node's present data.
-    let seen = looks(&[
-        at(ALIKE, ALIKE),
-        at([Some("a1"), Some("b1")], [Some("a1"), Some("b0")]),
-        survey([Ok(said(ALIKE)), Err("it is down".to_owned())]),
-        at(ALIKE, ALIKE),
-        at([Some("a2"), Some("b2")], [Some("a1"), Some("b2")]),
+    assert!(
+        message.contains("written to so often") && message.contains("partition 1 differs"),
+        "{message}"
+    );
+    assert_eq!(statuses[2], Convergence::Converged);
+    // Agreement observed before a node became unreachable says nothing about its current data.
+    let statuses = observe_all(&[
+        with_roots(ROOTS, ROOTS),
+        with_roots([Some("a1"), Some("b1")], [Some("a1"), Some("b0")]),
+        survey([Ok(node_report(ROOTS)), Err("it is down".to_owned())]),
+        with_roots(ROOTS, ROOTS),
+        with_roots([Some("a2"), Some("b2")], [Some("a1"), Some("b2")]),
     ]);
-    assert!(matches!(seen[4], Seen::Apart(_)), "{seen:?}");
+    assert!(matches!(statuses[4], Convergence::Blocked(_)), "{statuses:?}");
 }
 
 #[test]
-fn a_partition_that_never_looks_alike_counts_once_its_owners_have_compared_it_since() {
-    let busy = |first: &str, ago: u64| {
-        let node = |root: &str, ago| {
-            let mut node = said([Some(root), Some("b0")]);
-            node.partitions[0].compared_ms = Some(ago);
+fn busy_partition_converges_after_recent_exchange() {
+    let busy = |first: &str, age_ms: u64| {
+        let node = |root: &str, age_ms| {
+            let mut node = node_report([Some(root), Some("b0")]);
+            node.partitions[0].compared_ms = Some(age_ms);
             node.partitions[0].wanted = 2;
             node
         };
         // The second node makes no comparisons itself.
-        survey([Ok(node(first, ago)), Ok(node("a0", 0))])
+        survey([Ok(node(first, age_ms)), Ok(node("a0", 0))])
     };
-    let seen = looks(&[busy("a1", 500), busy("a2", 5_000), busy("a3", 1_000)]);
-    assert!(matches!(seen[1], Seen::Apart(_)), "that was before the question: {seen:?}");
-    assert_eq!(seen[2], Seen::Converged);
+    let statuses = observe_all(&[busy("a1", 500), busy("a2", 5_000), busy("a3", 1_000)]);
+    assert!(
+        matches!(statuses[1], Convergence::Blocked(_)),
+        "that was before the question: {statuses:?}"
+    );
+    assert_eq!(statuses[2], Convergence::Converged);
 }

@@ -1,5 +1,4 @@
-//! Nodes that must not start, or not join: each says why and what to do. And one that is stopped before it
-//! has started.
+//! Nodes that must refuse to start or join, with a helpful error. Also covers a stop signal during startup.
 
 use std::fs::Permissions;
 use std::net::{TcpListener, TcpStream};
@@ -9,114 +8,122 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, Node, Request, run, stator, stderr, succeeds, until};
+use crate::harness::{Cluster, Node, Request, assert_success, run, stator, stderr, wait_until};
 
-/// Runs `serve`, which must end by itself, with this status and this text on stderr.
-fn refused(command: Command, code: i32, text: &str) {
+/// Runs `serve` and asserts that it exits with `code` and prints `text` on stderr.
+fn assert_fails(command: Command, code: i32, text: &str) {
     let output = run(command);
-    let told = stderr(&output);
-    assert_eq!(output.status.code(), Some(code), "{told}");
-    assert!(told.contains("error: "), "{told}");
-    assert!(told.contains(text), "{text:?} is not in: {told}");
+    let message = stderr(&output);
+    assert_eq!(output.status.code(), Some(code), "{message}");
+    assert!(message.contains("error: "), "{message}");
+    assert!(message.contains(text), "{text:?} is not in: {message}");
 }
 
 #[test]
-fn settings_that_cant_be_meant_are_named() {
+fn invalid_settings_are_reported() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let node = Node::new(dir.path(), "n1");
     let file = dir.path().join("stator.toml");
     std::fs::write(&file, "nmae = \"n1\"\n").expect("writable");
     let config = file.to_str().expect("plain");
-    refused(node.command(&["--config", config]), 2, "unknown key \"nmae\"");
-    refused(node.command(&["--weight", "0"]), 2, "weight can't be \"0\"");
-    refused(node.command(&["--join", "n2:1", "--engine", "paper"]), 2, "engine can't be \"paper\"");
-    refused(node.command(&["--trace-ratio", "1.5"]), 2, "trace_ratio can't be \"1.5\"");
+    assert_fails(node.command(&["--config", config]), 2, "unknown key \"nmae\"");
+    assert_fails(node.command(&["--weight", "0"]), 2, "weight can't be \"0\"");
+    assert_fails(
+        node.command(&["--join", "n2:1", "--engine", "paper"]),
+        2,
+        "engine can't be \"paper\"",
+    );
+    assert_fails(node.command(&["--trace-ratio", "1.5"]), 2, "trace_ratio can't be \"1.5\"");
     for endpoint in ["https://collector:4318", "collector:4318", "http://"] {
-        refused(node.command(&["--otlp-endpoint", endpoint]), 2, "otlp_endpoint can't be");
+        assert_fails(node.command(&["--otlp-endpoint", endpoint]), 2, "otlp_endpoint can't be");
     }
     #[cfg(not(feature = "otlp"))]
-    refused(
+    assert_fails(
         node.command(&["--otlp-endpoint", "http://127.0.0.1:4318"]),
         2,
         "cargo build --release --features otlp",
     );
     let mut command = node.command(&[]);
     command.env("STATOR_REPLICAS", "none");
-    refused(command, 2, "environment STATOR_REPLICAS");
+    assert_fails(command, 2, "environment STATOR_REPLICAS");
     assert!(!node.data.exists(), "nothing is made before the settings are right");
 }
 
 #[test]
-fn off_loopback_without_a_secret_nothing_starts() {
+fn exposed_node_requires_private_secret_and_init() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data = dir.path().join("data");
-    let serve = |more: &[&str]| {
+    let serve = |extra_args: &[&str]| {
         let mut command = stator(&["serve", "--data"]);
-        command.arg(&data).args(more);
+        command.arg(&data).args(extra_args);
         command
     };
-    let open = ["--http", "0.0.0.0:0", "--init"];
-    refused(serve(&open), 2, "stator secret");
+    let exposed_args = ["--http", "0.0.0.0:0", "--init"];
+    assert_fails(serve(&exposed_args), 2, "stator secret");
 
     let secret = dir.path().join("secret");
     write_secret(&secret, 0o644);
-    let mut command = serve(&open);
+    let mut command = serve(&exposed_args);
     command.env("STATOR_SECRET_FILE", &secret);
-    refused(command, 2, "chmod 600");
+    assert_fails(command, 2, "chmod 600");
 
     write_secret(&secret, 0o600);
-    let mut command = serve(&open[..2]);
+    let mut command = serve(&exposed_args[..2]);
     command.env("STATOR_SECRET_FILE", &secret);
-    refused(command, 2, "--init");
+    assert_fails(command, 2, "--init");
 }
 
-/// A new secret in a file of its own, with these permissions.
+/// Writes a new secret to `path`, with the file permissions `mode`.
 fn write_secret(path: &Path, mode: u32) {
-    std::fs::write(path, succeeds(&run(stator(&["secret"])))).expect("writable");
+    std::fs::write(path, assert_success(&run(stator(&["secret"])))).expect("writable");
     std::fs::set_permissions(path, Permissions::from_mode(mode)).expect("ours");
 }
 
 #[test]
-fn ports_and_directories_in_use_are_named() {
+fn reports_ports_and_directories_in_use() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut running = Node::new(dir.path(), "n1");
     running.start(&["--init"]);
 
     let mut second = Node::new(dir.path(), "n2");
     second.data.clone_from(&running.data);
-    refused(second.command(&[]), 1, "in use by another process");
+    assert_fails(second.command(&[]), 1, "in use by another process");
 
-    let taken = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
-    let address = taken.local_addr().expect("it is bound").to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has free ports");
+    let address = listener.local_addr().expect("it is bound").to_string();
     let third = Node::new(dir.path(), "n3");
-    refused(third.command(&["--http", &address]), 1, &address);
-    refused(third.command(&["--peer", &address]), 1, &address);
-    refused(third.command(&["--http", &third.peer]), 1, "--peer and --http have the same address");
+    assert_fails(third.command(&["--http", &address]), 1, &address);
+    assert_fails(third.command(&["--peer", &address]), 1, &address);
+    assert_fails(
+        third.command(&["--http", &third.peer]),
+        1,
+        "--peer and --http have the same address",
+    );
 
-    // No directory can be made below a file: the same error as on a disk that is read-only.
+    // Creating a directory under a file fails, which simulates a read-only disk.
     let mut fourth = Node::new(dir.path(), "n4");
     std::fs::write(dir.path().join("file"), b"").expect("writable");
     fourth.data = dir.path().join("file/data");
-    refused(fourth.command(&[]), 1, "can't be written");
+    assert_fails(fourth.command(&[]), 1, "can't be written");
     assert_eq!(running.send(&Request::get("/readyz")).status, 200);
 }
 
 #[test]
-fn a_directory_of_another_node_is_refused() {
+fn rejects_store_of_another_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut one = Node::new(dir.path(), "n1");
-    let mut two = Node::new(dir.path(), "n2");
-    one.start(&["--init"]);
-    two.start(&["--init"]);
-    one.kill();
-    two.kill();
-    std::fs::remove_dir_all(one.data.join("store")).expect("ours");
-    std::fs::rename(two.data.join("store"), one.data.join("store")).expect("ours");
-    refused(one.command(&[]), 1, "store");
+    let mut n1 = Node::new(dir.path(), "n1");
+    let mut n2 = Node::new(dir.path(), "n2");
+    n1.start(&["--init"]);
+    n2.start(&["--init"]);
+    n1.kill();
+    n2.kill();
+    std::fs::remove_dir_all(n1.data.join("store")).expect("ours");
+    std::fs::rename(n2.data.join("store"), n1.data.join("store")).expect("ours");
+    assert_fails(n1.command(&[]), 1, "store");
 }
 
 #[test]
-fn a_node_with_another_secret_does_not_join_and_init_twice_is_one_cluster() {
+fn wrong_secret_cannot_join_and_init_is_idempotent() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let secret = |name: &str| {
         write_secret(&dir.path().join(name), 0o600);
@@ -124,89 +131,94 @@ fn a_node_with_another_secret_does_not_join_and_init_twice_is_one_cluster() {
         std::fs::write(&file, format!("secret_file = \"{name}\"\n")).expect("writable");
         file.to_str().expect("plain").to_owned()
     };
-    let (right, wrong) = (secret("right"), secret("wrong"));
+    let (good_config, bad_config) = (secret("right"), secret("wrong"));
     let mut founder = Node::new(dir.path(), "n1");
-    founder.start(&["--init", "--config", &right]);
-    let mut stranger = Node::new(dir.path(), "n2");
-    stranger.start(&["--join", &founder.peer.clone(), "--config", &wrong]);
-    let mut friend = Node::new(dir.path(), "n3");
-    friend.start(&["--join", &founder.peer.clone(), "--config", &right]);
+    founder.start(&["--init", "--config", &good_config]);
+    let mut outsider = Node::new(dir.path(), "n2");
+    outsider.start(&["--join", &founder.peer.clone(), "--config", &bad_config]);
+    let mut joiner = Node::new(dir.path(), "n3");
+    joiner.start(&["--join", &founder.peer.clone(), "--config", &good_config]);
 
-    // By the time that the friend is staged the stranger, who came first, has been turned away.
-    until("the friend is staged", || {
+    // n2 started first, so by the time n3 is staged, n2 has been rejected.
+    wait_until("the friend is staged", || {
         let states = Cluster::states(&founder)?;
         states.iter().any(|(name, _)| name == "n3").then_some(())
     });
-    until("the stranger says what is wrong", || stranger.logged().contains("secret").then_some(()));
+    wait_until("the stranger says what is wrong", || {
+        outsider.read_log().contains("secret").then_some(())
+    });
     let states = Cluster::states(&founder).expect("it answers");
     assert!(states.iter().all(|(name, _)| name != "n2"), "{states:?}");
-    assert_eq!(stranger.send(&Request::get("/readyz")).status, 503);
-    assert_eq!(stranger.send(&Request::get("/livez")).status, 200);
+    assert_eq!(outsider.send(&Request::get("/readyz")).status, 503);
+    assert_eq!(outsider.send(&Request::get("/livez")).status, 200);
 
-    // `--init` left in a unit file changes nothing on a directory that has a cluster.
+    // A leftover `--init`, e.g. in a unit file, has no effect once the directory belongs to a cluster.
     let before = founder.send(&Request::get("/v1/cluster")).json()["ring_version"].clone();
     founder.kill();
-    founder.start(&["--init", "--config", &right]);
+    founder.start(&["--init", "--config", &good_config]);
     founder.wait_ready();
     assert_eq!(founder.send(&Request::get("/v1/cluster")).json()["ring_version"], before);
 }
 
-fn why_unready(node: &Node) -> Option<String> {
-    let answer = node.send(&Request::get("/readyz"));
-    (answer.status == 503).then(|| answer.json()["detail"].as_str().unwrap_or_default().to_owned())
+fn unready_reason(node: &Node) -> Option<String> {
+    let response = node.send(&Request::get("/readyz"));
+    (response.status == 503)
+        .then(|| response.json()["detail"].as_str().unwrap_or_default().to_owned())
 }
 
-/// It considers the others dead, and they would follow it once it has the right secret again.
+/// Such a member sees all others as dead. If it could force a new ring, they would adopt it once its secret
+/// is fixed.
 #[test]
-fn a_member_with_another_secret_gives_up_nobody() {
+fn member_with_wrong_secret_cannot_force_recovery() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (secret, config) = (dir.path().join("secret"), dir.path().join("stator.toml"));
     write_secret(&secret, 0o600);
     std::fs::write(&config, "secret_file = \"secret\"\n").expect("writable");
     let config = ["--config", config.to_str().expect("plain")];
-    let mut cluster = Cluster::of_all_with(3, &config);
+    let mut cluster = Cluster::with_flags(3, &config);
 
-    let right = std::fs::read(&secret).expect("readable");
+    let original_secret = std::fs::read(&secret).expect("readable");
     write_secret(&secret, 0o600);
-    let last = &mut cluster.nodes[2];
-    last.kill();
-    last.start(&[]);
-    until("it says what is wrong", || {
-        why_unready(last)?.contains("another cluster secret").then_some(())
+    let node = &mut cluster.nodes[2];
+    node.kill();
+    node.start(&[]);
+    wait_until("it says what is wrong", || {
+        unready_reason(node)?.contains("another cluster secret").then_some(())
     });
-    let recovered = last.cli(&["cluster", "recover", "--force"]);
-    assert_eq!(recovered.status.code(), Some(1), "{}", stderr(&recovered));
-    assert!(stderr(&recovered).contains("another cluster secret"), "{}", stderr(&recovered));
+    let output = node.cli(&["cluster", "recover", "--force"]);
+    assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
+    assert!(stderr(&output).contains("another cluster secret"), "{}", stderr(&output));
 
-    std::fs::write(&secret, right).expect("writable");
-    last.kill();
-    last.start(&[]);
+    std::fs::write(&secret, original_secret).expect("writable");
+    node.kill();
+    node.start(&[]);
     cluster.wait_up();
 }
 
 #[test]
-fn a_port_that_is_not_for_peers_is_named_to_who_asks_why_a_node_does_not_join() {
-    let (dir, first) = Node::alone(&[]);
+fn readyz_explains_join_to_non_peer_port() {
+    let (dir, first) = Node::standalone(&[]);
     let mut second = Node::new(dir.path(), "n2");
     second.start(&["--join", &first.http]);
-    let why =
-        until("it has tried", || why_unready(&second).filter(|why| why.contains(&first.http)));
-    assert!(why.contains("the peer address of a member"), "{why}");
+    let reason = wait_until("it has tried", || {
+        unready_reason(&second).filter(|reason| reason.contains(&first.http))
+    });
+    assert!(reason.contains("the peer address of a member"), "{reason}");
 }
 
-/// A process that ends with its test.
-struct Ends(Child);
+/// Kills the child process when dropped.
+struct KillOnDrop(Child);
 
-impl Drop for Ends {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Opening a damaged store may take hours. Here it is a file that nobody ever writes.
+/// Opening a damaged store can take hours. A FIFO with no writer simulates that.
 #[test]
-fn a_node_that_is_still_starting_stops_at_the_first_signal() {
+fn first_signal_interrupts_startup() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for signal in [Signal::TERM, Signal::INT] {
         let node = Node::new(dir.path(), &format!("n{}", signal.as_raw()));
@@ -214,14 +226,14 @@ fn a_node_that_is_still_starting_stops_at_the_first_signal() {
         std::fs::create_dir_all(&identity).expect("writable");
         let mut pipe = Command::new("mkfifo");
         pipe.arg(identity.join("node"));
-        succeeds(&run(pipe));
+        assert_success(&run(pipe));
         let mut command = node.command(&[]);
         command.stderr(Stdio::null());
-        let mut starting = Ends(command.spawn().expect("the binary was built"));
-        // It takes the port once it listens for signals.
-        until("it has begun", || TcpStream::connect(&node.http).ok());
-        kill_process(Pid::from_child(&starting.0), signal).expect("the process is ours");
-        let ended = until("it ends", || starting.0.try_wait().expect("the process is ours"));
-        assert!(ended.success(), "{ended}");
+        let mut child = KillOnDrop(command.spawn().expect("the binary was built"));
+        // The node binds its port only after installing its signal handlers.
+        wait_until("it has begun", || TcpStream::connect(&node.http).ok());
+        kill_process(Pid::from_child(&child.0), signal).expect("the process is ours");
+        let status = wait_until("it ends", || child.0.try_wait().expect("the process is ours"));
+        assert!(status.success(), "{status}");
     }
 }

@@ -1,18 +1,18 @@
-//! `stator bench` with each protocol against a real cluster of three nodes, and what it refuses.
+//! Runs `stator bench` with each protocol against real nodes, and checks its errors.
 
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, free_ports, json, run, stator, stderr, succeeds,
+    Cluster, Node, Redis, Request, assert_success, free_ports, json, run, stator, stderr,
 };
 
-/// Runs it against a node with `--json`, and reads the document.
-fn measured(node: &Node, arguments: &[&str]) -> Value {
-    let mut command = node.client(&["bench", "--json", "--conns", "4"]);
+/// Runs `stator bench --json` against a node and parses the report.
+fn run_bench(node: &Node, arguments: &[&str]) -> Value {
+    let mut command = node.cli_command(&["bench", "--json", "--conns", "4"]);
     command.args(["--warm-up", "50ms", "--duration", "400ms"]).args(arguments);
     command.env("STATOR_CLIENT_KEY", crate::native::key().expose());
     let output = run(command);
-    succeeds(&output);
+    assert_success(&output);
     json(&output)
 }
 
@@ -21,23 +21,23 @@ fn errors(document: &Value) -> u64 {
     kinds.values().filter_map(Value::as_u64).sum()
 }
 
-fn count(document: &Value, part: &str) -> u64 {
-    document[part]["operations"].as_u64().expect("a number")
+fn count(document: &Value, kind: &str) -> u64 {
+    document[kind]["operations"].as_u64().expect("a number")
 }
 
 /// How many siblings a key has, over HTTP.
 fn siblings(node: &Node, bucket: &str, key: &str) -> usize {
     let request = Request::get(format!("/v1/kv/{bucket}/{key}"));
-    let answer = node.send(&request.header("Accept", "application/json"));
-    match answer.status {
+    let response = node.send(&request.header("Accept", "application/json"));
+    match response.status {
         200 => 1,
-        300 => answer.json()["siblings"].as_array().expect("siblings").len(),
+        300 => response.json()["siblings"].as_array().expect("siblings").len(),
         _ => 0,
     }
 }
 
 #[test]
-fn each_protocol_carries_each_mix_and_leaves_no_siblings() {
+fn all_protocols_run_mixes_without_creating_siblings() {
     let cluster = Cluster::three();
     let node = &cluster.nodes[0];
     let resp = cluster.nodes.iter().map(|node| node.resp.as_str()).collect::<Vec<_>>().join(",");
@@ -50,7 +50,7 @@ fn each_protocol_carries_each_mix_and_leaves_no_siblings() {
         let mix = |mix: &str, distribution: &str| {
             let load = ["--keys", "60", "--value-size", "100", "--mix", mix];
             let keys = ["--distribution", distribution];
-            let document = measured(node, &[protocol, &load[..], &keys[..]].concat());
+            let document = run_bench(node, &[protocol, &load[..], &keys[..]].concat());
             assert_eq!(errors(&document), 0, "{document}");
             document
         };
@@ -63,8 +63,8 @@ fn each_protocol_carries_each_mix_and_leaves_no_siblings() {
         let operations = count(&a, "put") + count(&a, "get");
         assert_eq!(a["operations"].as_u64(), Some(operations));
         let slots = a["over_time"].as_array().expect("slots").iter();
-        let in_slots: u64 = slots.filter_map(|slot| slot["operations"].as_u64()).sum();
-        assert_eq!(in_slots, operations);
+        let slot_total: u64 = slots.filter_map(|slot| slot["operations"].as_u64()).sum();
+        assert_eq!(slot_total, operations);
     }
     for key in 0..60 {
         let name = format!("100-{key:08}");
@@ -74,34 +74,34 @@ fn each_protocol_carries_each_mix_and_leaves_no_siblings() {
 }
 
 #[test]
-fn a_load_stores_each_key_once_and_is_read_back_without_filling() {
-    let (_dir, node) = Node::alone(&[]);
+fn load_mix_stores_keys_for_no_fill_reads() {
+    let (_dir, node) = Node::standalone(&[]);
     let resp = ["--protocol", "resp", "--resp", &node.resp, "--dbnum", "3", "--keys", "500"];
     let load = ["--mix", "load", "--pipeline", "16", "--value-size", "10-20"];
-    let loaded = measured(&node, &[&resp[..], &load[..], &["--key-prefix", "p-"]].concat());
-    assert_eq!(count(&loaded, "put"), 500, "{loaded}");
+    let load_report = run_bench(&node, &[&resp[..], &load[..], &["--key-prefix", "p-"]].concat());
+    assert_eq!(count(&load_report, "put"), 500, "{load_report}");
     let mut redis = Redis::connect(&node.resp);
-    assert_eq!(redis.say("SELECT 3"), "+OK");
+    assert_eq!(redis.command("SELECT 3"), "+OK");
     for key in [0, 250, 499] {
-        let length = redis.say(&format!("STRLEN p-{key:08}"));
+        let length = redis.command(&format!("STRLEN p-{key:08}"));
         let length: u64 = length.trim_start_matches(':').parse().expect("a number");
         assert!((10..=20).contains(&length), "{length}");
     }
-    assert_eq!(redis.say("EXISTS p-00000500"), ":0");
+    assert_eq!(redis.command("EXISTS p-00000500"), ":0");
     let get = ["--mix", "get", "--no-fill", "--key-prefix", "p-"];
-    let read = measured(&node, &[&resp[..], &get[..]].concat());
-    assert!(count(&read, "get") > 0 && count(&read, "put") == 0, "{read}");
+    let read_report = run_bench(&node, &[&resp[..], &get[..]].concat());
+    assert!(count(&read_report, "get") > 0 && count(&read_report, "put") == 0, "{read_report}");
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
-fn an_open_loop_sends_what_is_due_and_tells_what_the_servers_used() {
-    let (dir, node) = Node::alone(&[]);
+fn open_loop_keeps_rate_and_reports_server_usage() {
+    let (dir, node) = Node::standalone(&[]);
     let (pid, plot) = (node.pid().to_string(), dir.path().join("plot.svg"));
     let mut arguments = vec!["--mix", "put", "--keys", "100", "--rate", "200", "--slot", "100ms"];
     arguments.extend(["--pid", &pid, "--plot", plot.to_str().expect("text"), "--histogram"]);
-    let document = measured(&node, &arguments);
-    // Two hundred a second for 400 ms, whether or not this machine keeps up.
+    let document = run_bench(&node, &arguments);
+    // 200 requests per second for 400 ms are 80, whether or not this machine keeps up.
     assert_eq!(count(&document, "put") + errors(&document), 80, "{document}");
     let counts: Vec<(u64, u64)> =
         serde_json::from_value(document["put"]["histogram"].clone()).expect("pairs");
@@ -110,20 +110,20 @@ fn an_open_loop_sends_what_is_due_and_tells_what_the_servers_used() {
     assert_eq!(document["load"]["loop"], "open");
     assert_eq!(document["seconds"], 0.4);
     let servers = &document["servers"];
-    for figure in ["context_switches_per_operation", "resident_bytes_after", "syncs_per_operation"]
+    for metric in ["context_switches_per_operation", "resident_bytes_after", "syncs_per_operation"]
     {
-        assert!(servers[figure].as_f64().is_some_and(|value| value > 0.0), "{figure}: {servers}");
+        assert!(servers[metric].as_f64().is_some_and(|value| value > 0.0), "{metric}: {servers}");
     }
-    for figure in ["cpu_us_per_operation", "user_us_per_operation", "system_us_per_operation"] {
-        assert!(servers[figure].is_number(), "{figure}: {servers}");
+    for metric in ["cpu_us_per_operation", "user_us_per_operation", "system_us_per_operation"] {
+        assert!(servers[metric].is_number(), "{metric}: {servers}");
     }
-    let figure = std::fs::read_to_string(&plot).expect("it was drawn");
-    assert!(figure.starts_with("<svg") && figure.ends_with("</svg>\n"));
+    let svg = std::fs::read_to_string(&plot).expect("it was drawn");
+    assert!(svg.starts_with("<svg") && svg.ends_with("</svg>\n"));
 }
 
 #[test]
-fn what_can_not_be_meant_is_refused_with_a_way_out() {
-    let refused: [(&[&str], &str); 8] = [
+fn rejects_invalid_flag_combinations() {
+    let cases: [(&[&str], &str); 8] = [
         (&["--pipeline", "4"], "--pipeline requires --protocol resp"),
         (&["--resp", "a:1"], "--resp requires --protocol resp"),
         (&["--wait", "1", "--protocol", "resp"], "Stator has no WAIT"),
@@ -133,59 +133,59 @@ fn what_can_not_be_meant_is_refused_with_a_way_out() {
         (&["--protocol", "native"], "stator secret --client"),
         (&["--slot", "1ms"], "at least 10ms"),
     ];
-    for (arguments, told) in refused {
+    for (arguments, expected) in cases {
         let output = run(stator(&[&["bench"], arguments].concat()));
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", stderr(&output));
-        assert!(stderr(&output).contains(told), "{arguments:?}: {}", stderr(&output));
+        assert!(stderr(&output).contains(expected), "{arguments:?}: {}", stderr(&output));
     }
-    let help = succeeds(&run(stator(&["bench", "--help"])));
+    let help = assert_success(&run(stator(&["bench", "--help"])));
     for word in ["Target:", "Load:", "Measurement:", "--rate <R>", "Examples:"] {
         assert!(help.contains(word), "{word}: {help}");
     }
 }
 
 #[test]
-fn what_can_not_be_had_is_told_before_the_load() {
-    let nobody = format!("http://127.0.0.1:{}", free_ports(1));
-    for (arguments, told, next) in [
+fn setup_errors_are_reported_before_load() {
+    let dead_endpoint = format!("http://127.0.0.1:{}", free_ports(1));
+    for (arguments, expected, advice) in [
         (["--plot", "/nowhere/at/all.svg"], "figure /nowhere/at/all.svg", "existing folder"),
         (["--pid", "4294967295"], "of process 4294967295", "running server processes"),
         (["--mix", "get"], "could not be stored", "stator cluster status"),
     ] {
-        let load = ["bench", "--keys", "64", "--endpoint", &nobody];
+        let load = ["bench", "--keys", "64", "--endpoint", &dead_endpoint];
         let output = run(stator(&[&load[..], &arguments].concat()));
         let text = stderr(&output);
         assert_eq!(output.status.code(), Some(1), "{text}");
-        assert!(text.contains(told) && text.contains(next), "{text}");
+        assert!(text.contains(expected) && text.contains(advice), "{text}");
     }
 }
 
 #[test]
-fn what_a_node_refuses_is_told_with_its_reason() {
-    let (_dir, node) = Node::alone(&[]);
+fn reports_server_errors_with_advice() {
+    let (_dir, node) = Node::standalone(&[]);
     let large = ["--value-size", "9MB"];
     let resp = ["--protocol", "resp", "--resp", &node.http];
-    for (arguments, told, next) in [
+    for (arguments, expected, advice) in [
         (&large[..], "could not be stored before the measurement: put 413", "--value-size"),
         (&[&large[..], &["--mix", "put"]].concat(), "no operation succeeded: put 413", "--value"),
         (&resp, "not RESP", "the port for the Redis protocol with --resp"),
     ] {
-        let mut command = node.client(&["bench", "--keys", "2", "--conns", "2"]);
+        let mut command = node.cli_command(&["bench", "--keys", "2", "--conns", "2"]);
         command.args(["--warm-up", "0s", "--duration", "2s"]).args(arguments);
         let output = run(command);
         let text = stderr(&output);
         assert_eq!(output.status.code(), Some(1), "{text}");
-        assert!(text.contains(told) && text.contains(next), "{text}");
+        assert!(text.contains(expected) && text.contains(advice), "{text}");
     }
 }
 
 #[test]
-fn where_nobody_listens_it_says_so() {
+fn reports_unreachable_server() {
     let mut command = stator(&["bench", "--target", "redis", "--mix", "put", "--conns", "1"]);
     command.args(["--warm-up", "0s", "--duration", "1s"]);
     command.args(["--resp", &format!("127.0.0.1:{}", free_ports(1))]);
     let output = run(command);
     assert_eq!(output.status.code(), Some(1));
-    let told = stderr(&output);
-    assert!(told.contains("no operation succeeded: unreachable"), "{told}");
+    let message = stderr(&output);
+    assert!(message.contains("no operation succeeded: unreachable"), "{message}");
 }

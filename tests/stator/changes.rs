@@ -7,12 +7,13 @@ use std::time::Duration;
 use serde_json::Value;
 use stator_client::{ChangeEvent, ChangesQuery, Since};
 
-use crate::harness::{Cluster, Node, Redis, Request, stderr, succeeds, until};
+use crate::harness::{Cluster, Node, Redis, Request, assert_success, stderr, wait_until};
 
-/// What `stator watch` shows of `carts` from the position in a file: each key's last value, or `deleted`.
-fn news(node: &Node, file: &Path) -> BTreeMap<String, String> {
+/// Runs `stator watch` on `carts` from the position in `file`. Returns each changed key's last value, or
+/// `deleted`.
+fn read_changes(node: &Node, file: &Path) -> BTreeMap<String, String> {
     let file = file.to_str().expect("a plain path");
-    let lines = succeeds(&node.cli(&[
+    let lines = assert_success(&node.cli(&[
         "watch",
         "carts",
         "eu/",
@@ -33,29 +34,29 @@ fn news(node: &Node, file: &Path) -> BTreeMap<String, String> {
 
 fn put(node: &Node, key: &str, value: &str) {
     let target = format!("/v1/kv/carts/{key}");
-    let read = node.send(&Request::get(&target));
+    let current = node.send(&Request::get(&target));
     let put = Request::put(target, value);
-    let put = if read.header("stator-context").is_some() { put.context(&read) } else { put };
+    let put = if current.header("stator-context").is_some() { put.context(&current) } else { put };
     assert_eq!(node.send(&put).status, 204);
 }
 
 #[test]
-fn a_copy_is_continued_on_any_node_after_deaths_and_a_change_of_the_ring() {
-    let (mut cluster, folder) = (Cluster::three(), tempfile::tempdir().expect("a folder"));
-    let file = folder.path().join("position");
+fn feed_resumes_on_any_node_after_crashes_and_ring_change() {
+    let (mut cluster, dir) = (Cluster::three(), tempfile::tempdir().expect("a folder"));
+    let file = dir.path().join("position");
     for key in ["eu/kept", "eu/changed", "eu/deleted", "us/other"] {
         put(&cluster.nodes[0], key, "1");
     }
     cluster.converge("60s").expect("replicas agree");
-    let mut copy = news(&cluster.nodes[0], &file);
+    let mut copy = read_changes(&cluster.nodes[0], &file);
     assert_eq!(copy.keys().collect::<Vec<_>>(), ["eu/changed", "eu/deleted", "eu/kept"]);
 
     put(&cluster.nodes[1], "eu/changed", "2");
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes.iter_mut().for_each(|node| node.start(&[]));
     cluster.wait_ready();
-    succeeds(&cluster.nodes[2].cli(&["delete", "carts", "eu/deleted"]));
-    copy.extend(news(&cluster.nodes[1], &file));
+    assert_success(&cluster.nodes[2].cli(&["delete", "carts", "eu/deleted"]));
+    copy.extend(read_changes(&cluster.nodes[1], &file));
 
     let seed = cluster.nodes[0].peer.clone();
     cluster.add(1, &[]);
@@ -65,21 +66,21 @@ fn a_copy_is_continued_on_any_node_after_deaths_and_a_change_of_the_ring() {
     cluster.nodes[0].kill();
     let expected =
         [("eu/changed", "2"), ("eu/deleted", "deleted"), ("eu/kept", "1"), ("eu/new", "3")];
-    until("the copy equals the bucket", || {
-        copy.extend(news(&cluster.nodes[3], &file));
+    wait_until("the copy equals the bucket", || {
+        copy.extend(read_changes(&cluster.nodes[3], &file));
         copy.iter().map(|(key, value)| (&**key, &**value)).eq(expected).then_some(())
     });
 }
 
 #[tokio::test]
-async fn a_stream_continues_on_another_node_when_its_own_dies() {
+async fn stream_fails_over_when_node_dies() {
     let mut cluster = Cluster::three();
     let query = ChangesQuery { since: Since::Now, ..ChangesQuery::default() };
     let mut changes = cluster.nodes[0].api().changes(b"strong.counts", query);
     assert!(matches!(changes.next().await, Ok(Some(ChangeEvent::Position { .. }))));
     cluster.nodes[0].kill();
     cluster.wait_down(1, "n1");
-    succeeds(&cluster.nodes[1].cli(&["add", "strong.counts", "visits", "7"]));
+    assert_success(&cluster.nodes[1].cli(&["add", "strong.counts", "visits", "7"]));
     let first_put = async {
         loop {
             if let Ok(Some(ChangeEvent::Put { key, object })) = changes.next().await {
@@ -87,16 +88,16 @@ async fn a_stream_continues_on_another_node_when_its_own_dies() {
             }
         }
     };
-    let got = tokio::time::timeout(Duration::from_mins(1), first_put).await;
-    assert_eq!(got, Ok(("visits".into(), "7".into())));
+    let result = tokio::time::timeout(Duration::from_mins(1), first_put).await;
+    assert_eq!(result, Ok(("visits".into(), "7".into())));
 }
 
 #[test]
-fn a_position_brings_only_news_and_is_refused_once_the_logs_are_gone() {
-    let (folder, mut node) = Node::alone(&[]);
-    let file = folder.path().join("position");
+fn position_skips_old_changes_and_expires_with_logs() {
+    let (dir, mut node) = Node::standalone(&[]);
+    let file = dir.path().join("position");
     put(&node, "eu/old", "1");
-    assert_eq!(news(&node, &file).len(), 1);
+    assert_eq!(read_changes(&node, &file).len(), 1);
     node.kill();
     node.start(&[]);
     node.wait_ready();
@@ -118,22 +119,25 @@ fn a_position_brings_only_news_and_is_refused_once_the_logs_are_gone() {
     node.lose_store();
     node.start(&[]);
     node.wait_ready();
-    let refused = node.cli(&["watch", "carts", "eu/", "--once", "--since", position.trim()]);
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(stderr(&refused).contains("begin again without a position"), "{}", stderr(&refused));
+    let output = node.cli(&["watch", "carts", "eu/", "--once", "--since", position.trim()]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("begin again without a position"), "{}", stderr(&output));
 }
 
 #[test]
-fn subscribers_hear_what_happens_to_keys_on_other_nodes() {
+fn subscribers_receive_key_events_from_other_nodes() {
     let cluster = Cluster::three();
     for database in [0, 16] {
-        let (mut writer, mut listener) =
+        let (mut writer, mut subscriber) =
             (Redis::connect(&cluster.nodes[0].resp), Redis::connect(&cluster.nodes[1].resp));
-        writer.say(&format!("SELECT {database}"));
+        writer.command(&format!("SELECT {database}"));
         let pattern = format!("__keyevent@{database}__:*");
-        assert_eq!(listener.ask(&["PSUBSCRIBE", &pattern]), format!("[psubscribe, {pattern}, :1]"));
-        assert!(listener.say("GET a").starts_with("-ERR Can't execute 'get'"));
-        assert_eq!(listener.say("PING"), "[pong, ]");
+        assert_eq!(
+            subscriber.call(&["PSUBSCRIBE", &pattern]),
+            format!("[psubscribe, {pattern}, :1]")
+        );
+        assert!(subscriber.command("GET a").starts_with("-ERR Can't execute 'get'"));
+        assert_eq!(subscriber.command("PING"), "[pong, ]");
         for (command, event) in [
             ("SET a 1", "set"),
             ("EXPIRE a 999", "expire"),
@@ -142,35 +146,35 @@ fn subscribers_hear_what_happens_to_keys_on_other_nodes() {
             ("SREM a b", "del"),
             ("SET a 2 EX 5", "expired"),
         ] {
-            writer.say(command);
+            writer.command(command);
             let expected = format!("[pmessage, {pattern}, __keyevent@{database}__:{event}, a]");
-            assert!((0..6).any(|_| listener.reply() == expected), "no {expected}");
+            assert!((0..6).any(|_| subscriber.reply() == expected), "no {expected}");
         }
-        assert_eq!(listener.say("PUNSUBSCRIBE"), format!("[punsubscribe, {pattern}, :0]"));
+        assert_eq!(subscriber.command("PUNSUBSCRIBE"), format!("[punsubscribe, {pattern}, :0]"));
     }
 }
 
 #[test]
-fn a_key_that_is_written_again_at_once_has_expired_all_the_same() {
-    let (_folder, node) = Node::alone(&[]);
-    let (mut writer, mut listener) = (Redis::connect(&node.resp), Redis::connect(&node.resp));
-    assert!(listener.say("SUBSCRIBE __keyspace@0__:timer").starts_with("[subscribe"));
-    let mut hear = |event: &str| {
-        assert_eq!(listener.reply(), format!("[message, __keyspace@0__:timer, {event}]"));
+fn expired_event_fires_despite_immediate_rewrite() {
+    let (_dir, node) = Node::standalone(&[]);
+    let (mut writer, mut subscriber) = (Redis::connect(&node.resp), Redis::connect(&node.resp));
+    assert!(subscriber.command("SUBSCRIBE __keyspace@0__:timer").starts_with("[subscribe"));
+    let mut expect_event = |event: &str| {
+        assert_eq!(subscriber.reply(), format!("[message, __keyspace@0__:timer, {event}]"));
     };
-    writer.say("SET timer first PX 500");
-    ["set", "expire"].into_iter().for_each(&mut hear);
-    while writer.say("EXISTS timer") == ":1" {}
-    writer.say("SET timer second");
-    ["expired", "set"].into_iter().for_each(&mut hear);
+    writer.command("SET timer first PX 500");
+    ["set", "expire"].into_iter().for_each(&mut expect_event);
+    while writer.command("EXISTS timer") == ":1" {}
+    writer.command("SET timer second");
+    ["expired", "set"].into_iter().for_each(&mut expect_event);
 }
 
 #[test]
-fn a_subscriber_that_loses_its_rights_gets_an_error() {
-    let (_folder, node) = Node::alone(&[]);
-    let mut listener = Redis::connect(&node.resp);
-    assert!(listener.say("SUBSCRIBE __keyevent@0__:set").starts_with("[subscribe"));
-    succeeds(&node.cli(&["user", "add", "me", "--token", "--grant", "cluster"]));
-    let error = listener.reply();
+fn subscriber_gets_error_on_losing_permission() {
+    let (_dir, node) = Node::standalone(&[]);
+    let mut subscriber = Redis::connect(&node.resp);
+    assert!(subscriber.command("SUBSCRIBE __keyevent@0__:set").starts_with("[subscribe"));
+    assert_success(&node.cli(&["user", "add", "me", "--token", "--grant", "cluster"]));
+    let error = subscriber.reply();
     assert!(error.starts_with("-NO"), "{error}");
 }

@@ -1,5 +1,5 @@
-//! Real chaos: five processes on loopback, N=3, killed and stopped, with links cut, silenced and
-//! slowed between them, under the simulator's clients and judged by the simulator's checkers.
+//! Chaos test with real processes: five nodes on loopback (N=3) are killed and paused, and the links between
+//! them are cut, silenced and slowed. It reuses the simulator's clients and checkers.
 //!
 //! ```text
 //! clients (stator_sim::client) --HTTP--> n1..n5 --peer links--> proxies --> n1..n5
@@ -7,41 +7,39 @@
 //!      history (record) --> checkers       SIGKILL, SIGSTOP        cut, silence, delay
 //! ```
 //!
-//! `STATOR_CHAOS_SECONDS` says how long (30 if absent), `STATOR_CHAOS_SEED` repeats a run's faults,
-//! keys and mixes. A run is made of rounds: chaos, healing until `stator verify` holds (no hint left,
-//! all replicas alike), one last look at every key from all its replicas (tried until they answer),
-//! judgement.
+//! `STATOR_CHAOS_SECONDS` sets the duration (default 30), and `STATOR_CHAOS_SEED` reproduces a run's faults,
+//! keys and mixes. Each round injects faults, heals until `stator verify` passes (no hints, all replicas
+//! equal), reads every key from all its replicas (retrying until they respond), and checks the history.
 //!
-//! # What a client can't know, and what is done about it
+//! # Limits of checking from the client side
 //!
-//! - *Mints.* Which replica minted a write, when, beside which siblings, with which stamp. So the
-//!   parts of the checkers that rest on them conclude nothing here: that a call was minted once
-//!   (it is still found if both versions are read), that the version kept of a last-write-wins
-//!   object is the newest by its stamp, and the length of vectors. Instead, `last_write` judges
-//!   last-write-wins by real time. The dots that tags of siblings show must stand for one write
-//!   each. What a put leaves beside it is unknown, so that its reply's context counts as *allowed*
-//!   to supersede the put and not as *bound* to.
-//! - *Disks.* `durable` judges the number that the reply claims. SIGKILL leaves the system's page
-//!   cache alone: an acknowledgement that comes before its sync is found only if all its copies
-//!   die before they are even written, which is rare where syncs are quick. The simulator's disks
-//!   forget more.
-//! - *Which delete a tombstone is.* See the module `tombstones`; and every other key is never deleted.
-//! - *What is under way between nodes.* `bounds` has no frames to count; it judges calls to nodes
-//!   that ran all the while and never answered.
+//! - *Mints.* A client can't see which replica minted a write, when, alongside which siblings, or with which
+//!   stamp. So these checks don't apply: that a call was minted only once (still detected if both versions
+//!   are read), that a last-write-wins object keeps the newest stamp, and vector lengths. Instead,
+//!   `last_write` checks last-write-wins by real time, and each dot in a sibling's entity tag must identify
+//!   one write. A put's surviving siblings are unknown, so the context in its response *may* supersede the
+//!   put, but isn't *required* to.
+//! - *Disks.* `durable` checks only the count that the response claims. SIGKILL keeps the page cache, so an
+//!   acknowledgement sent before its sync is detected only if every replica dies before even writing, which
+//!   is rare with fast syncs. The simulator's disks lose more.
+//! - *Which delete created a tombstone.* See the `tombstones` module. Half of the keys are never deleted.
+//! - *Messages in flight.* `bounds` can't count frames, so it only checks for unanswered calls to nodes that
+//!   were running throughout.
 //!
 //! # A lost store
 //!
-//! Once a round has healed, one node is killed, its `store/` deleted, and it must be refilled before
-//! the last look. No sooner: while writes are under way a store may hold the only copy of one that
-//! was acknowledged with `w=1`, and nothing can give that back.
+//! After a round has healed, one node is killed and its `store/` deleted, and it must be refilled before the
+//! final read. This can't be done earlier: during the chaos, a store may hold the only copy of a write
+//! acknowledged with `w=1`.
 
 mod adversary;
 mod buckets;
 mod cluster;
 mod dialler;
-mod last_look;
+mod final_read;
 mod last_write;
-mod links_bite;
+mod link_faults;
+mod liveness;
 mod network;
 mod pump;
 mod record;
@@ -50,7 +48,6 @@ mod settings;
 mod split;
 mod tally;
 mod tombstones;
-mod trouble;
 mod verdict;
 mod worker;
 
@@ -62,89 +59,96 @@ use stator_sim::rng::Rng;
 use tokio::runtime::Runtime;
 
 use adversary::Adversary;
-use cluster::{Five, NODES};
+use cluster::{ChaosCluster, NODES};
 use round::Round;
 use settings::Settings;
 use tally::Tally;
 
-/// Fewer acknowledged writes per second of chaos than this, and the run has shown nothing.
-const ACKNOWLEDGED_PER_SECOND: u64 = 5;
-/// On a slow machine a run goes on until it has shown enough, for at most so many times as long.
-const MOST_TIMES: usize = 5;
+/// A run with fewer acknowledged writes per second of chaos proves too little.
+const MIN_ACKS_PER_SECOND: u64 = 5;
+/// On a slow machine, a run is extended by up to this factor to reach enough coverage.
+const MAX_DURATION_FACTOR: usize = 5;
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and the address 127.0.0.2")]
-fn nothing_acknowledged_is_lost_while_processes_die_and_links_break() {
-    let settings = Settings::read();
-    say(&format!("chaos: {settings}"));
-    let draw = Rng::from_seed(settings.seed);
+fn acknowledged_writes_survive_crashes_and_broken_links() {
+    let settings = Settings::from_env();
+    log(&format!("chaos: {settings}"));
+    let rng = Rng::from_seed(settings.seed);
     let runtime = Runtime::new().expect("threads");
-    let mut cluster = Five::new(&runtime);
+    let mut cluster = ChaosCluster::new(&runtime);
     let mut tally = Tally::default();
-    let least = settings.chaos.as_secs() * ACKNOWLEDGED_PER_SECOND;
+    let min_acks = settings.duration.as_secs() * MIN_ACKS_PER_SECOND;
     let rounds = settings.rounds();
-    for (number, &chaos) in rounds.iter().cycle().take(MOST_TIMES * rounds.len()).enumerate() {
-        let has_shown = tally.acknowledged() >= least && tally.never_injected().is_empty();
-        if number >= rounds.len() && has_shown {
+    for (number, &duration) in
+        rounds.iter().cycle().take(MAX_DURATION_FACTOR * rounds.len()).enumerate()
+    {
+        let has_coverage = tally.acknowledged() >= min_acks && tally.never_injected().is_empty();
+        if number >= rounds.len() && has_coverage {
             break;
         }
-        let draw = draw.child(&format!("round {number}"));
-        round(&runtime, &mut cluster, number, chaos, draw, &mut tally);
+        let rng = rng.child(&format!("round {number}"));
+        run_round(&runtime, &mut cluster, number, duration, rng, &mut tally);
     }
-    say(&format!("chaos: {settings}\n{tally}"));
-    let never = tally.never_injected();
-    assert!(never.is_empty(), "never injected: {never:?}");
+    log(&format!("chaos: {settings}\n{tally}"));
+    let missing_faults = tally.never_injected();
+    assert!(missing_faults.is_empty(), "never injected: {missing_faults:?}");
     let acknowledged = tally.acknowledged();
-    assert!(acknowledged >= least, "{acknowledged} acknowledged writes are too few to show much");
-}
-
-/// Chaos, healing, one last look, judgement.
-fn round(
-    runtime: &Runtime,
-    cluster: &mut Five,
-    number: usize,
-    chaos: Duration,
-    draw: Rng,
-    tally: &mut Tally,
-) {
-    let round = runtime.block_on(Round::new(cluster, number, &mut draw.child("layout")));
-    let working = runtime.spawn(Arc::clone(&round).work(chaos, draw.child("clients")));
-    let faults = Adversary::new(cluster, &round.trouble, draw.child("faults")).run(chaos);
-    tally.add_faults(faults);
-    runtime.block_on(working).expect("the clients never panic");
-    cluster.wait_up();
-    // What was acknowledged may still be a hint at a fallback: the last look asks primaries alone.
-    let converged = cluster.converge().and_then(|()| {
-        cluster.lose_store(draw.child("lost store").index(NODES));
-        tally.stores_lost += 1;
-        cluster.converge()
-    });
-    runtime.block_on(last_look::read_all(&round));
-
-    let mut record = round.record();
-    record.odd.extend(converged.err());
-    let history = record.history();
-    tally.add(history, chaos);
-    let mut violations = verdict::judge(history);
-    violations.extend(last_write::check(history));
-    tally.violations += violations.len();
-    if violations.is_empty() && record.odd.is_empty() {
-        return;
-    }
-    let story = verdict::story(history, &violations);
-    cluster.keep("history.txt", &story);
-    say(&format!("chaos, round {number}, after {:?}:\n{tally}", record.age()));
-    let sentences = violations.iter().map(ToString::to_string).chain(record.odd.iter().cloned());
-    let sentences: Vec<String> = sentences.take(20).collect();
-    panic!(
-        "{} violations, {} odd answers:\n{}",
-        violations.len(),
-        record.odd.len(),
-        sentences.join("\n")
+    assert!(
+        acknowledged >= min_acks,
+        "{acknowledged} acknowledged writes are too few to show much"
     );
 }
 
-/// Straight to stderr: a passing run too has figures to show.
-fn say(text: &str) {
+/// Injects faults, heals the cluster, reads all keys, and checks the history.
+fn run_round(
+    runtime: &Runtime,
+    cluster: &mut ChaosCluster,
+    number: usize,
+    duration: Duration,
+    rng: Rng,
+    tally: &mut Tally,
+) {
+    let round = runtime.block_on(Round::new(cluster, number, &mut rng.child("layout")));
+    let clients = runtime.spawn(Arc::clone(&round).run_clients(duration, rng.child("clients")));
+    let faults = Adversary::new(cluster, &round.liveness, rng.child("faults")).run(duration);
+    tally.add_faults(faults);
+    runtime.block_on(clients).expect("the clients never panic");
+    cluster.wait_up();
+    // Converge first: an acknowledged write may still be a hint on a fallback, and the final read queries
+    // only primaries.
+    let convergence = cluster.converge().and_then(|()| {
+        cluster.lose_store(rng.child("lost store").index(NODES));
+        tally.stores_lost += 1;
+        cluster.converge()
+    });
+    runtime.block_on(final_read::read_all(&round));
+
+    let mut recorder = round.recorder();
+    recorder.anomalies.extend(convergence.err());
+    let history = recorder.history();
+    tally.add(history, duration);
+    let mut violations = verdict::find_violations(history);
+    violations.extend(last_write::check(history));
+    tally.violations += violations.len();
+    if violations.is_empty() && recorder.anomalies.is_empty() {
+        return;
+    }
+    let report = verdict::format_report(history, &violations);
+    cluster.save_artifacts("history.txt", &report);
+    log(&format!("chaos, round {number}, after {:?}:\n{tally}", recorder.elapsed()));
+    let messages =
+        violations.iter().map(ToString::to_string).chain(recorder.anomalies.iter().cloned());
+    let messages: Vec<String> = messages.take(20).collect();
+    panic!(
+        "{} violations, {} odd answers:\n{}",
+        violations.len(),
+        recorder.anomalies.len(),
+        messages.join("\n")
+    );
+}
+
+/// Writes to stderr, bypassing test capture, so that passing runs show their statistics too.
+fn log(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }

@@ -1,31 +1,34 @@
-//! Commands that need no cluster, and what they say when there is none.
+//! Commands that need no cluster, and the errors of those that can't reach one.
 
-use crate::harness::{Node, free_ports, run, run_with, stator, stderr, stdout, succeeds, until};
+use crate::harness::{
+    Node, assert_success, free_ports, run, run_with_stdin, stator, stderr, stdout, wait_until,
+};
 
-fn stator_with(arguments: &[&str]) -> std::process::Output {
+fn run_stator(arguments: &[&str]) -> std::process::Output {
     run(stator(arguments))
 }
 
 #[test]
-fn a_secret_is_one_line_and_never_the_same() {
-    let (one, two) = (stator_with(&["secret"]), stator_with(&["secret"]));
-    assert!(one.status.success() && one.stderr.is_empty());
-    assert_eq!(stdout(&one).lines().count(), 1);
-    assert!(stdout(&one).trim().len() >= 43);
-    assert_ne!(one.stdout, two.stdout);
+fn secret_is_one_random_line() {
+    let (first, second) = (run_stator(&["secret"]), run_stator(&["secret"]));
+    assert!(first.status.success() && first.stderr.is_empty());
+    assert_eq!(stdout(&first).lines().count(), 1);
+    assert!(stdout(&first).trim().len() >= 43);
+    assert_ne!(first.stdout, second.stdout);
 }
 
 #[test]
-fn a_passphrase_stands_for_one_secret_and_a_weak_one_for_none() {
-    let secret = |passphrase: &[u8]| run_with(stator(&["secret", "--passphrase"]), passphrase);
-    let one = secret(b"cobalt otter lantern drizzle vinyl sonnet\n");
-    assert_eq!(succeeds(&one).trim().len(), 43);
-    assert_eq!(one.stdout, secret(b"cobalt otter lantern drizzle vinyl sonnet").stdout);
+fn passphrase_is_deterministic_and_must_be_strong() {
+    let secret =
+        |passphrase: &[u8]| run_with_stdin(stator(&["secret", "--passphrase"]), passphrase);
+    let output = secret(b"cobalt otter lantern drizzle vinyl sonnet\n");
+    assert_eq!(assert_success(&output).trim().len(), 43);
+    assert_eq!(output.stdout, secret(b"cobalt otter lantern drizzle vinyl sonnet").stdout);
     let weak = secret(b"password1234\n");
     assert_eq!((weak.status.code(), weak.stdout.len()), (Some(2), 0));
     assert!(stderr(&weak).contains("can be guessed"), "{}", stderr(&weak));
 
-    // The client key of a secret that somebody made up is printed as ever, with a warning.
+    // A weak secret still yields a client key, with a warning.
     let mut command = stator(&["secret", "--client"]);
     command.env("STATOR_SECRET", "correct horse battery staple");
     let client = run(command);
@@ -34,18 +37,18 @@ fn a_passphrase_stands_for_one_secret_and_a_weak_one_for_none() {
 }
 
 #[test]
-fn completions_and_manual_pages_know_the_commands() {
+fn completions_and_man_pages_list_commands() {
     for shell in ["bash", "zsh", "fish"] {
-        assert!(stdout(&stator_with(&["completions", shell])).contains("import"), "{shell}");
+        assert!(stdout(&run_stator(&["completions", shell])).contains("import"), "{shell}");
     }
-    assert!(stdout(&stator_with(&["man"])).contains("stator\\-import"));
-    assert!(stdout(&stator_with(&["man", "put"])).contains("key\\-format"));
-    assert_eq!(stator_with(&["man", "nothing"]).status.code(), Some(2));
+    assert!(stdout(&run_stator(&["man"])).contains("stator\\-import"));
+    assert!(stdout(&run_stator(&["man", "put"])).contains("key\\-format"));
+    assert_eq!(run_stator(&["man", "nothing"]).status.code(), Some(2));
 }
 
 #[test]
-fn wrong_usage_ends_with_two() {
-    let wrong: [&[&str]; 10] = [
+fn usage_errors_exit_with_status_2() {
+    let cases: [&[&str]; 10] = [
         &["put", "b"],
         &["get", "b", "abc", "--key-format", "hex"],
         &["get", "b", "k", "-r", "some"],
@@ -57,34 +60,37 @@ fn wrong_usage_ends_with_two() {
         &["put", "b", "k", "--dry-run"],
         &["put", "b", "k", "v", "--ttl", "500ms"],
     ];
-    for arguments in wrong {
-        let output = stator_with(arguments);
+    for arguments in cases {
+        let output = run_stator(arguments);
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", stderr(&output));
         assert!(!output.stderr.is_empty());
     }
 }
 
 #[test]
-fn usage_is_the_same_whatever_the_variables_say() {
+fn usage_ignores_environment() {
     let mut command = stator(&["get", "b"]);
     command.env("STATOR_ENDPOINT", "http://n1:7411");
-    let told = stderr(&run(command));
-    assert_eq!(told, stderr(&stator_with(&["get", "b"])));
-    assert!(told.contains("Usage: stator get [OPTIONS] <BUCKET> <KEY>"), "{told}");
+    let message = stderr(&run(command));
+    assert_eq!(message, stderr(&run_stator(&["get", "b"])));
+    assert!(message.contains("Usage: stator get [OPTIONS] <BUCKET> <KEY>"), "{message}");
 }
 
 #[test]
-fn a_misspelt_variable_is_named_with_the_one_that_was_meant() {
+fn misspelt_variable_gets_suggestion() {
     let mut command = stator(&["secret"]);
     command.env("STATOR_ENDPONT", "http://n1:7411").env("STATOR_PORT", "tcp://a");
     let output = run(command);
-    let told = stderr(&output);
-    assert_eq!(told.lines().count(), 1, "{told}");
-    assert!(told.contains("STATOR_ENDPONT") && told.contains("STATOR_ENDPOINT?"), "{told}");
+    let message = stderr(&output);
+    assert_eq!(message.lines().count(), 1, "{message}");
+    assert!(
+        message.contains("STATOR_ENDPONT") && message.contains("STATOR_ENDPOINT?"),
+        "{message}"
+    );
 }
 
 #[test]
-fn where_nobody_listens_a_command_fails_and_says_what_to_do() {
+fn unreachable_endpoint_fails_with_advice() {
     let endpoint = format!("http://127.0.0.1:{}", free_ports(1));
     for command in [
         &["get", "b", "k"][..],
@@ -93,23 +99,23 @@ fn where_nobody_listens_a_command_fails_and_says_what_to_do() {
         &["cluster", "status"],
         &["verify"],
     ] {
-        let output = stator_with(&[command, &["--endpoint", &endpoint]].concat());
+        let output = run_stator(&[command, &["--endpoint", &endpoint]].concat());
         assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
-        let told = stderr(&output);
-        assert!(told.contains(&format!("error: no node answers at {endpoint}")), "{told}");
-        assert!(told.contains("try: start a node"), "{told}");
+        let message = stderr(&output);
+        assert!(message.contains(&format!("error: no node answers at {endpoint}")), "{message}");
+        assert!(message.contains("try: start a node"), "{message}");
     }
 }
 
 #[test]
-fn every_setting_is_printed_with_where_it_came_from() {
+fn print_config_shows_sources() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let node = Node::new(dir.path(), "n9");
     let file = dir.path().join("stator.toml");
     std::fs::write(&file, "zone = \"rack-1\"\njoin = [\"a:1\", \"b:2\"]\n").expect("writable");
     let mut command = node.command(&["--print-config", "--config"]);
     command.arg(&file).env("STATOR_WEIGHT", "200").env("STATOR_SECRET", "0123456789abcdef");
-    let text = succeeds(&run(command));
+    let text = assert_success(&run(command));
     let line =
         |name: &str| text.lines().find(|line| line.starts_with(name)).expect(name).to_owned();
     assert!(line("name = \"n9\"").ends_with("# flag --name"));
@@ -121,9 +127,9 @@ fn every_setting_is_printed_with_where_it_came_from() {
 }
 
 #[test]
-fn one_node_alone_is_a_cluster_and_a_misspelt_variable_is_warned_about() {
-    let (dir, node) = Node::alone(&[]);
-    until("it says how to grow", || node.logged().contains("--join").then_some(()));
+fn single_node_serves_and_warns_of_misspelt_variable() {
+    let (dir, node) = Node::standalone(&[]);
+    wait_until("it says how to grow", || node.read_log().contains("--join").then_some(()));
     assert!(node.cli(&["put", "b", "k", "v"]).status.success());
     assert_eq!(node.cli(&["get", "b", "k"]).stdout, b"v");
 
@@ -131,6 +137,9 @@ fn one_node_alone_is_a_cluster_and_a_misspelt_variable_is_warned_about() {
     let mut command = misspelt.command(&["--http", &node.http]);
     command.env("STATOR_NMAE", "x");
     misspelt.data = dir.path().join("other");
-    let told = stderr(&run(command));
-    assert!(told.contains("STATOR_NMAE") && told.contains("did you mean STATOR_NAME?"), "{told}");
+    let message = stderr(&run(command));
+    assert!(
+        message.contains("STATOR_NMAE") && message.contains("did you mean STATOR_NAME?"),
+        "{message}"
+    );
 }

@@ -1,60 +1,61 @@
-//! The console in a real browser, from a cluster of five nodes one of which is killed: each page,
-//! live, by keyboard, in light and dark and on a phone, and not one complaint of the browser.
+//! Tests the console in a real browser, on a five-node cluster with one node killed. Covers every page, live
+//! updates, keyboard use, and the light, dark and phone layouts. Any browser error fails the test.
 //!
-//! Needs Chromium; without it the test says so and is skipped. With `STATOR_SCREENSHOTS=DIR` it
-//! leaves pictures of each page there.
+//! Skipped with a notice if Chromium isn't installed. `STATOR_SCREENSHOTS=DIR` saves screenshots of each
+//! page.
 
 mod browser;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use self::browser::{Browser, LOOKS};
-use crate::harness::{Cluster, Node, Request, undisturbed, until};
+use self::browser::{Browser, VIEWPORTS};
+use crate::harness::{Cluster, Node, Request, rerun_on_stall, wait_until};
 
-const CART: &str = "bucket=carts&key=alice";
+const CART_QUERY: &str = "bucket=carts&key=alice";
 
 #[test]
-fn each_page_shows_a_cluster_with_a_node_down() {
+fn pages_render_with_one_node_down() {
     let program = match Browser::find() {
         Ok(program) => program,
-        Err(why) => {
-            eprintln!("skipped: the console is not looked at in a browser, since {why}");
+        Err(reason) => {
+            eprintln!("skipped: the console is not looked at in a browser, since {reason}");
             return;
         }
     };
-    undisturbed(|| tour(&program));
+    rerun_on_stall(|| tour(&program));
 }
 
 fn tour(program: &Path) {
-    let mut cluster = Cluster::of(5);
-    let mut scene = Scene { browser: Browser::start(program), at: cluster.nodes[0].http.clone() };
-    let load = Load::begin(&cluster.nodes[0]);
+    let mut cluster = Cluster::new(5);
+    let mut console =
+        Console { browser: Browser::start(program), host: cluster.nodes[0].http.clone() };
+    let load = Load::start(&cluster.nodes[0]);
 
-    let victim = two_phones(&cluster);
-    scene.ring_goes_live(&mut cluster, victim);
+    let victim = create_siblings(&cluster);
+    console.check_live_ring(&mut cluster, victim);
     drop(load);
-    hinted(&cluster, victim);
+    write_until_hinted(&cluster, victim);
     let name = cluster.nodes[victim].name.clone();
 
-    scene.overview(&name);
-    scene.one_partition_by_keyboard();
-    scene.nodes(&name);
-    scene.buckets_are_counted();
-    scene.siblings_are_merged(&name, &cluster);
-    scene.a_change_is_staged(&name);
-    scene.traffic(&name);
-    scene.without_script();
-    scene.keys_are_found();
+    console.check_overview(&name);
+    console.check_keyboard_navigation();
+    console.check_nodes(&name);
+    console.check_buckets();
+    console.check_sibling_merge(&name, &cluster);
+    console.check_staged_change(&name);
+    console.check_traffic(&name);
+    console.check_without_javascript();
+    console.check_key_search();
 }
 
-/// Something to look at: puts and gets for as long as it lives.
+/// Runs `stator bench` until dropped, so that the pages have traffic to show.
 struct Load(Child);
 
 impl Load {
-    fn begin(node: &Node) -> Self {
+    fn start(node: &Node) -> Self {
         let mut bench =
-            node.client(&["bench", "--conns", "2", "--keys", "200", "--duration", "60s"]);
+            node.cli_command(&["bench", "--conns", "2", "--keys", "200", "--duration", "60s"]);
         bench.args(["--value-size", "200"]).stdout(Stdio::null()).stderr(Stdio::null());
         Self(bench.spawn().expect("the binary was built"))
     }
@@ -67,226 +68,237 @@ impl Drop for Load {
     }
 }
 
-/// Two puts to one cart with the same context; the place of one of its replicas that is not the
-/// node whose console is looked at.
-fn two_phones(cluster: &Cluster) -> usize {
+/// Writes two siblings to a cart. Returns the index of one of its primaries, other than the node that serves
+/// the console.
+fn create_siblings(cluster: &Cluster) -> usize {
     let first = &cluster.nodes[0];
     let path = "/v1/kv/carts/alice";
     for cart in ["[\"milk\",\"eggs\"]", "[\"milk\",\"tea\"]"] {
         let put = Request::put(path, cart).header("Content-Type", "application/json");
         assert_eq!(first.send(&put).status, 204);
     }
-    let place = first.send(&Request::get("/v1/locate/carts/alice")).json();
-    let primaries = place["primaries"].as_array().expect("primaries").iter();
+    let location = first.send(&Request::get("/v1/locate/carts/alice")).json();
+    let primaries = location["primaries"].as_array().expect("primaries").iter();
     let names: Vec<&str> = primaries.filter_map(|node| node["name"].as_str()).collect();
     let is_victim = |node: &Node| node.name != first.name && names.contains(&node.name.as_str());
     cluster.nodes.iter().position(is_victim).expect("a primary that is another node")
 }
 
-/// Puts while a node is down, until somebody holds a hint of the cart for it.
-fn hinted(cluster: &Cluster, victim: usize) {
+/// Writes the cart until a fallback stores a hint for the dead `victim`.
+fn write_until_hinted(cluster: &Cluster, victim: usize) {
     let first = &cluster.nodes[0];
-    let holds = |node: &Node| {
-        let copy = Request::get("/v1/replica/carts/alice").try_send(&node.http)?.json();
-        let hints = copy["hints"].as_array()?.iter();
+    let has_hint = |node: &Node| {
+        let replica = Request::get("/v1/replica/carts/alice").try_send(&node.http)?.json();
+        let hints = replica["hints"].as_array()?.iter();
         let mut owners = hints.filter_map(|hint| hint["for"].as_str());
         owners.any(|owner| owner == cluster.nodes[victim].name).then_some(())
     };
     let put = Request::put("/v1/kv/carts/alice?w=all", "[\"milk\",\"coffee\"]")
         .header("Content-Type", "application/json");
-    until("a fallback keeps a hint of the cart", || {
+    wait_until("a fallback keeps a hint of the cart", || {
         first.send(&put);
-        let mut living = cluster.nodes.iter().enumerate().filter(|(at, _)| *at != victim);
-        living.find_map(|(_, node)| holds(node))
+        let mut live_nodes = cluster.nodes.iter().enumerate().filter(|(index, _)| *index != victim);
+        live_nodes.find_map(|(_, node)| has_hint(node))
     });
 }
 
 /// A browser, and the node whose console it shows.
-struct Scene {
+struct Console {
     browser: Browser,
-    at: String,
+    host: String,
 }
 
-impl Scene {
-    fn address(&self, place: &str) -> String {
-        format!("http://{}/console{place}", self.at)
+impl Console {
+    fn url(&self, path: &str) -> String {
+        format!("http://{}/console{path}", self.host)
     }
 
-    fn open(&mut self, place: &str) {
-        let address = self.address(place);
-        self.browser.open(&address);
+    fn open(&mut self, path: &str) {
+        let url = self.url(path);
+        self.browser.open(&url);
     }
 
-    /// The page looks as it should in every way of looking at it, and the browser has nothing to
-    /// complain of. Where pictures are wanted, they are taken.
-    fn looks_right(&mut self, name: &str) {
+    /// Asserts that the page fits every viewport and causes no browser errors. Takes screenshots if
+    /// requested.
+    fn check_layout(&mut self, name: &str) {
         let screenshots = std::env::var_os("STATOR_SCREENSHOTS").map(PathBuf::from);
-        for look in LOOKS {
-            self.browser.look(look);
-            let over =
+        for viewport in VIEWPORTS {
+            self.browser.viewport(viewport);
+            let script =
                 "document.documentElement.scrollWidth - document.documentElement.clientWidth";
-            let over = self.browser.number(over);
-            assert!(over <= 0, "{name}, {}: {over} pixels stick out", look.name);
+            let overflow = self.browser.eval_int(script);
+            assert!(overflow <= 0, "{name}, {}: {overflow} pixels stick out", viewport.name);
             if let Some(dir) = &screenshots {
                 std::fs::create_dir_all(dir).expect("the directory can be made");
-                let file = dir.join(format!("{name}-{}.png", look.name));
-                self.browser.screenshot(look, &file);
+                let file = dir.join(format!("{name}-{}.png", viewport.name));
+                self.browser.screenshot(viewport, &file);
             }
         }
-        self.browser.look(LOOKS[0]);
-        let complaints = self.browser.complaints();
-        assert!(complaints.is_empty(), "{name}: {complaints:#?}");
+        self.browser.viewport(VIEWPORTS[0]);
+        let errors = self.browser.take_errors();
+        assert!(errors.is_empty(), "{name}: {errors:#?}");
     }
 
-    /// A node dies while the ring is on the screen: it is seen there, and nobody reloads.
-    fn ring_goes_live(&mut self, cluster: &mut Cluster, victim: usize) {
+    /// The ring page shows a node's death without a reload.
+    fn check_live_ring(&mut self, cluster: &mut Cluster, victim: usize) {
         self.open("/ring");
-        self.browser.until_says("5 nodes");
-        assert_eq!(self.browser.number("document.querySelectorAll('.wheel a').length"), 256);
-        assert_eq!(self.browser.number("document.querySelectorAll('.band').length"), 768);
-        self.browser
-            .until("the stream is open", "document.querySelector('#live').innerText === 'live'");
+        self.browser.wait_for_text("5 nodes");
+        assert_eq!(self.browser.eval_int("document.querySelectorAll('.wheel a').length"), 256);
+        assert_eq!(self.browser.eval_int("document.querySelectorAll('.band').length"), 768);
+        self.browser.wait_until(
+            "the stream is open",
+            "document.querySelector('#live').innerText === 'live'",
+        );
         cluster.nodes[victim].kill();
-        self.browser.until_says("5 nodes, 1 down");
-        self.browser
-            .until("its bands are pale", "document.querySelectorAll('.band.down').length > 100");
-        self.looks_right("ring");
+        self.browser.wait_for_text("5 nodes, 1 down");
+        self.browser.wait_until(
+            "its bands are pale",
+            "document.querySelectorAll('.band.down').length > 100",
+        );
+        self.check_layout("ring");
     }
 
-    /// Every node that is up tells its free disk space, and the load is drawn.
-    fn overview(&mut self, dead: &str) {
+    /// The overview shows each live node's free disk space, and plots the load.
+    fn check_overview(&mut self, dead: &str) {
         self.open("");
-        self.browser.until_says(&format!("{dead} has been down for"));
-        self.browser.until_says(&format!("{dead} is down"));
+        self.browser.wait_for_text(&format!("{dead} has been down for"));
+        self.browser.wait_for_text(&format!("{dead} is down"));
         self.browser
-            .until("four disks", "document.querySelectorAll('.capacity .bar').length === 4");
-        self.browser
-            .until("load and latency", "document.querySelectorAll('.overview .curve').length >= 5");
-        self.looks_right("overview");
+            .wait_until("four disks", "document.querySelectorAll('.capacity .bar').length === 4");
+        self.browser.wait_until(
+            "load and latency",
+            "document.querySelectorAll('.overview .curve').length >= 5",
+        );
+        self.check_layout("overview");
     }
 
-    /// The keyboard reaches a partition: skip link first, then the field, a number, Enter.
-    fn one_partition_by_keyboard(&mut self) {
+    /// A partition can be opened by keyboard: Tab to the skip link, then to the field, type a number, and
+    /// press Enter.
+    fn check_keyboard_navigation(&mut self) {
         self.open("/ring");
         self.browser.press("Tab");
-        let first = self.browser.string("document.activeElement.innerText");
+        let first = self.browser.eval_string("document.activeElement.innerText");
         assert_eq!(first, "Skip to the content");
         for _ in 0..40 {
-            if self.browser.string("document.activeElement.id") == "choose" {
+            if self.browser.eval_string("document.activeElement.id") == "choose" {
                 break;
             }
             self.browser.press("Tab");
         }
-        assert_eq!(self.browser.string("document.activeElement.id"), "choose");
+        assert_eq!(self.browser.eval_string("document.activeElement.id"), "choose");
         self.browser.press("9");
         self.browser.press_and_follow("Enter");
-        self.browser.until_says("Partition 9 ");
-        self.browser.until_says("Fallbacks, in order: ");
+        self.browser.wait_for_text("Partition 9 ");
+        self.browser.wait_for_text("Fallbacks, in order: ");
         assert_eq!(
-            self.browser.number("document.querySelectorAll('#partition tbody tr').length"),
+            self.browser.eval_int("document.querySelectorAll('#partition tbody tr').length"),
             3
         );
-        self.looks_right("partition");
-        // A click into the ring leads to another one.
+        self.check_layout("partition");
+        // Clicking on the ring opens another partition.
         self.browser.follow("document.querySelectorAll('.wheel a')[200].dispatchEvent(new MouseEvent('click', { bubbles: true, cancelable: true, view: window }))");
-        self.browser.until_says("Partition 200 ");
+        self.browser.wait_for_text("Partition 200 ");
     }
 
-    fn nodes(&mut self, dead: &str) {
+    fn check_nodes(&mut self, dead: &str) {
         self.open("/nodes");
-        self.browser.until_says("no data: it is down");
-        self.browser.until("there are five", "document.querySelectorAll('.card').length === 5");
-        self.browser.until_says(&format!("for {dead} ("));
-        for says in ["requests/s", "on disk", "Stator 0.", "this node", "hints it keeps"] {
-            self.browser.until_says(says);
+        self.browser.wait_for_text("no data: it is down");
+        self.browser
+            .wait_until("there are five", "document.querySelectorAll('.card').length === 5");
+        self.browser.wait_for_text(&format!("for {dead} ("));
+        for text in ["requests/s", "on disk", "Stator 0.", "this node", "hints it keeps"] {
+            self.browser.wait_for_text(text);
         }
         self.browser
-            .until("phi is drawn", "document.querySelectorAll('.spark .mark').length === 4");
-        self.looks_right("nodes");
+            .wait_until("phi is drawn", "document.querySelectorAll('.spark .mark').length === 4");
+        self.check_layout("nodes");
     }
 
-    fn buckets_are_counted(&mut self) {
+    fn check_buckets(&mut self) {
         self.open("/buckets");
-        self.browser.until("the cart is counted", "[...document.querySelectorAll('#buckets tr')].some(row => /^carts\\s+1\\s/.test(row.innerText))");
-        self.looks_right("buckets");
+        self.browser.wait_until("the cart is counted", "[...document.querySelectorAll('#buckets tr')].some(row => /^carts\\s+1\\s/.test(row.innerText))");
+        self.check_layout("buckets");
     }
 
-    /// Leads to a page of a bucket that has all its keys. A page reads for two seconds, which a busy machine may exceed.
-    fn follow_to_all_keys(&mut self, script: &str) {
+    /// Navigates to a bucket page, reloading until it lists all keys. A page scans for at most two seconds,
+    /// which may not suffice on a busy machine.
+    fn open_full_listing(&mut self, script: &str) {
         self.browser.follow(script);
-        until("the page has all keys", || {
-            let is_cut = self.browser.string("document.body.innerText").contains("Continue search");
-            if is_cut {
+        wait_until("the page has all keys", || {
+            let is_truncated =
+                self.browser.eval_string("document.body.innerText").contains("Continue search");
+            if is_truncated {
                 self.browser.follow("location.reload()");
             }
-            (!is_cut).then_some(())
+            (!is_truncated).then_some(())
         });
     }
 
-    /// From the list of buckets to one of the keys, by prefix and by a search. This node has few partitions to read.
-    fn keys_are_found(&mut self) {
-        let (_dir, node) = Node::alone(&["--partitions", "16"]);
-        self.at.clone_from(&node.http);
+    /// Navigates from the bucket list to a key, by prefix and by search. Uses a node with few partitions, so
+    /// that scans are fast.
+    fn check_key_search(&mut self) {
+        let (_dir, node) = Node::standalone(&["--partitions", "16"]);
+        self.host.clone_from(&node.http);
         let names = ["2025/mia", "2025/noah", "2026/11/mia", "2026/12/ben", "2026/12/zoe", "dave"];
         for (number, name) in names.into_iter().chain(["alice"; 3]).enumerate() {
             let put = Request::put(format!("/v1/kv/carts/{name}"), format!("[\"milk\", {number}]"));
             assert_eq!(node.send(&put).status, 204);
         }
         self.open("/buckets");
-        self.browser.until_says("carts");
+        self.browser.wait_for_text("carts");
         let click = |text: &str| {
             format!(
                 "[...document.querySelectorAll('a')].find(a => a.innerText === '{text}').click()"
             )
         };
-        self.follow_to_all_keys(&click("carts"));
-        self.browser.until_says("3 values");
-        self.looks_right("bucket");
-        self.follow_to_all_keys(&click("2026/"));
-        self.follow_to_all_keys(&click("12/"));
-        self.browser.until_says("zoe");
+        self.open_full_listing(&click("carts"));
+        self.browser.wait_for_text("3 values");
+        self.check_layout("bucket");
+        self.open_full_listing(&click("2026/"));
+        self.open_full_listing(&click("12/"));
+        self.browser.wait_for_text("zoe");
         let search = "document.querySelector('#prefix').value = '2025/';
                       document.querySelector('#text').value = 'NOA';
                       document.querySelector('#text').form.submit();";
-        self.follow_to_all_keys(search);
+        self.open_full_listing(search);
         self.browser.follow(&click("noah"));
-        self.browser.until_says("MD5 ");
-        assert!(self.browser.complaints().is_empty());
+        self.browser.wait_for_text("MD5 ");
+        assert!(self.browser.take_errors().is_empty());
     }
 
-    /// The cart's versions side by side, then put together on the page, and so it is everywhere.
-    fn siblings_are_merged(&mut self, dead: &str, cluster: &Cluster) {
-        self.open(&format!("/key?{CART}"));
-        self.browser.until_says(&format!("keeps a hint for {dead}"));
-        self.browser.until_says("3 siblings");
-        self.browser.until_says("no data: it is down");
-        self.looks_right("key");
+    /// The key page shows the cart's siblings, and merging them there updates the stored object.
+    fn check_sibling_merge(&mut self, dead: &str, cluster: &Cluster) {
+        self.open(&format!("/key?{CART_QUERY}"));
+        self.browser.wait_for_text(&format!("keeps a hint for {dead}"));
+        self.browser.wait_for_text("3 siblings");
+        self.browser.wait_for_text("no data: it is down");
+        self.check_layout("key");
         self.browser.follow("[...document.querySelectorAll('a')].find(a => a.innerText.startsWith('Read and edit')).click()");
-        self.browser.until_says("3 siblings: keep one of them");
-        let suggested = self.browser.string("document.querySelector('#value').value");
-        // In which order depends on who minted what, under which id.
+        self.browser.wait_for_text("3 siblings: keep one of them");
+        let suggested = self.browser.eval_string("document.querySelector('#value').value");
+        // The order depends on the actor ids that minted the siblings.
         let suggested: Vec<String> = serde_json::from_str(&suggested).expect("an array");
         let mut items = suggested.clone();
         items.sort_unstable();
         assert_eq!(items, ["coffee", "eggs", "milk", "tea"]);
-        self.looks_right("merge");
+        self.check_layout("merge");
         self.browser.follow("document.querySelector('button[value=put]').click()");
-        self.browser.until_says("Acknowledged");
-        self.browser.until_says("state A");
-        let found = cluster.nodes[0].send(&Request::get("/v1/kv/carts/alice"));
-        assert_eq!(found.status, 200, "one version is left");
-        assert_eq!(found.json(), serde_json::json!(suggested), "what was shown is what was put");
+        self.browser.wait_for_text("Acknowledged");
+        self.browser.wait_for_text("state A");
+        let response = cluster.nodes[0].send(&Request::get("/v1/kv/carts/alice"));
+        assert_eq!(response.status, 200, "one version is left");
+        assert_eq!(response.json(), serde_json::json!(suggested), "what was shown is what was put");
         self.browser.follow("document.querySelector('a.strong').click()");
         self.browser.follow("document.querySelector('button[value=delete]').click()");
-        self.browser.until_says("tombstone");
+        self.browser.wait_for_text("tombstone");
         assert_eq!(cluster.nodes[0].send(&Request::get("/v1/kv/carts/alice")).status, 404);
-        assert!(self.browser.complaints().is_empty());
+        assert!(self.browser.take_errors().is_empty());
     }
 
-    /// A weight is staged on the page; its plan is shown, and discarded.
-    fn a_change_is_staged(&mut self, dead: &str) {
+    /// Stages a weight change on the page, checks its plan, and discards it.
+    fn check_staged_change(&mut self, dead: &str) {
         self.open("/changes");
-        self.browser.until_says("Nothing is staged.");
+        self.browser.wait_for_text("Nothing is staged.");
         let stage = format!(
             "const node = document.querySelector('#node');
              node.value = [...node.options].find(o => o.text.startsWith('{dead}')).value;
@@ -295,43 +307,44 @@ impl Scene {
              document.querySelector('button[value=stage]').click();"
         );
         self.browser.follow(&stage);
-        self.browser.until_says("Staged.");
-        self.browser.until_says(&format!("{dead} gets weight 50"));
-        self.browser.until_says("Commit ring 3");
-        self.looks_right("changes");
+        self.browser.wait_for_text("Staged.");
+        self.browser.wait_for_text(&format!("{dead} gets weight 50"));
+        self.browser.wait_for_text("Commit ring 3");
+        self.check_layout("changes");
         self.browser.follow("document.querySelector('button[value=discard]').click()");
-        self.browser.until_says("Discarded");
-        self.browser.until_says("Nothing is staged.");
-        assert!(self.browser.complaints().is_empty());
+        self.browser.wait_for_text("Discarded");
+        self.browser.wait_for_text("Nothing is staged.");
+        assert!(self.browser.take_errors().is_empty());
     }
 
-    fn traffic(&mut self, dead: &str) {
+    fn check_traffic(&mut self, dead: &str) {
         self.open("/traffic");
-        self.browser.until_says(&format!("Without {dead}, which can’t be asked."));
-        self.browser.until("seven plots", "document.querySelectorAll('.plot').length === 7");
-        self.browser.until("something is drawn", "document.querySelectorAll('.curve').length > 5");
-        self.looks_right("traffic");
+        self.browser.wait_for_text(&format!("Without {dead}, which can’t be asked."));
+        self.browser.wait_until("seven plots", "document.querySelectorAll('.plot').length === 7");
+        self.browser
+            .wait_until("something is drawn", "document.querySelectorAll('.curve').length > 5");
+        self.check_layout("traffic");
     }
 
-    /// Everything but the updates is there without script.
-    fn without_script(&mut self) {
-        self.browser.without_script(true);
-        for (place, says) in [
+    /// Everything except live updates works without JavaScript.
+    fn check_without_javascript(&mut self) {
+        self.browser.set_scripts_disabled(true);
+        for (path, text) in [
             ("", "Capacity"),
             ("/ring", "5 nodes, 1 down"),
             ("/nodes", "considered down"),
             ("/buckets", "carts"),
             ("/traffic", "Staleness"),
         ] {
-            self.open(place);
-            self.browser.until_says(says);
+            self.open(path);
+            self.browser.wait_for_text(text);
             assert_eq!(
-                self.browser.string("String(document.querySelector('#live').hidden)"),
+                self.browser.eval_string("String(document.querySelector('#live').hidden)"),
                 "true"
             );
         }
-        self.browser.without_script(false);
-        let complaints = self.browser.complaints();
-        assert!(complaints.is_empty(), "{complaints:#?}");
+        self.browser.set_scripts_disabled(false);
+        let errors = self.browser.take_errors();
+        assert!(errors.is_empty(), "{errors:#?}");
     }
 }

@@ -1,11 +1,11 @@
-//! A credential means the same however an editor has saved its file.
+//! Credential files work regardless of their encoding and line endings.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::harness::{Node, run, stator, stderr, stdout, succeeds};
-use crate::tls::{Certificate, plain};
+use crate::harness::{Node, assert_success, run, stator, stderr, stdout};
+use crate::tls::{Certificate, as_strs};
 
 /// Saves a text as Notepad does: with CRLF and a byte-order mark, in UTF-8 and in UTF-16.
 fn save(dir: &Path, name: &str, text: &str) -> [String; 2] {
@@ -20,17 +20,17 @@ fn save(dir: &Path, name: &str, text: &str) -> [String; 2] {
 }
 
 #[test]
-fn passwords_tokens_and_certificates_are_read_as_windows_saves_them() {
+fn reads_credential_files_saved_on_windows() {
     let dir = tempfile::tempdir().expect("a folder");
     let dir = dir.path();
     let flags = Certificate::new(dir, &["127.0.0.1"]).flags();
-    let (_data, node) = Node::alone(&plain(&flags));
+    let (_data, node) = Node::standalone(&as_strs(&flags));
     let passwords = save(dir, "password", "grün horse battery\n");
     let add = ["user", "add", "ann", "--grant", "all:*", "--grant", "cluster"];
-    succeeds(&node.cli(&[&add[..], &["--password-file", &passwords[0]]].concat()));
-    let mut add = node.client(&["user", "add", "app", "--grant", "all:*", "--token"]);
+    assert_success(&node.cli(&[&add[..], &["--password-file", &passwords[0]]].concat()));
+    let mut add = node.cli_command(&["user", "add", "app", "--grant", "all:*", "--token"]);
     add.env("STATOR_USER", "ann").env("STATOR_PASSWORD", "grün horse battery");
-    let token = succeeds(&run(add));
+    let token = assert_success(&run(add));
     let tokens = save(dir, "token", &token);
     let cas = save(dir, "ca", &fs::read_to_string(dir.join("ca.pem")).expect("readable"));
     let put = |variables: &[(&str, &str)]| {
@@ -39,17 +39,17 @@ fn passwords_tokens_and_certificates_are_read_as_windows_saves_them() {
         command.env("STATOR_CACERT", &cas[0]).envs(variables.iter().copied());
         run(command)
     };
-    succeeds(&put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD", "grün horse battery")]));
+    assert_success(&put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD", "grün horse battery")]));
     for ((password, token), ca) in passwords.iter().zip(&tokens).zip(&cas) {
-        succeeds(&put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD_FILE", password)]));
-        succeeds(&put(&[("STATOR_TOKEN_FILE", token), ("STATOR_CACERT", ca)]));
+        assert_success(&put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD_FILE", password)]));
+        assert_success(&put(&[("STATOR_TOKEN_FILE", token), ("STATOR_CACERT", ca)]));
     }
-    let spaced = &save(dir, "spaced", "grün horse battery \n")[0];
-    let refused = put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD_FILE", spaced)]);
-    assert!(stderr(&refused).contains("ends with a space"), "{}", stderr(&refused));
+    let trailing_space = &save(dir, "spaced", "grün horse battery \n")[0];
+    let output = put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD_FILE", trailing_space)]);
+    assert!(stderr(&output).contains("ends with a space"), "{}", stderr(&output));
     let no_key = &save(dir, "no-key", "\n")[0];
-    let refused = put(&[("STATOR_CERT", &cas[0]), ("STATOR_CERT_KEY", no_key)]);
-    assert!(stderr(&refused).contains("no-key-8: it has no private key"), "{}", stderr(&refused));
-    let refused = put(&[("STATOR_TOKEN_FILE", &save(dir, "empty", "\n")[0])]);
-    assert!(stderr(&refused).contains("it is empty"), "{}", stdout(&refused) + &stderr(&refused));
+    let output = put(&[("STATOR_CERT", &cas[0]), ("STATOR_CERT_KEY", no_key)]);
+    assert!(stderr(&output).contains("no-key-8: it has no private key"), "{}", stderr(&output));
+    let output = put(&[("STATOR_TOKEN_FILE", &save(dir, "empty", "\n")[0])]);
+    assert!(stderr(&output).contains("it is empty"), "{}", stdout(&output) + &stderr(&output));
 }

@@ -1,15 +1,15 @@
-//! The demo takes its whole tour, every step holds, and nothing is left running.
+//! Runs the demo's whole tour: every step passes, and no process is left running.
 
 use std::net::TcpListener;
 use std::process::Stdio;
 
-use crate::harness::{Request, free_ports, run, stator, stderr, succeeds, until};
+use crate::harness::{Request, assert_success, free_ports, run, stator, stderr, wait_until};
 
 #[test]
-fn the_tour_holds_and_leaves_nothing_behind() {
+fn tour_passes_and_cleans_up() {
     let base = free_ports(70);
     let tour = ["demo", "--exit", "--json", "--base-port", &base.to_string()];
-    let text = succeeds(&run(stator(&tour)));
+    let text = assert_success(&run(stator(&tour)));
     let steps: Vec<serde_json::Value> =
         text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect();
     let numbers: Vec<u64> = steps.iter().filter_map(|step| step["step"].as_u64()).collect();
@@ -26,31 +26,31 @@ fn the_tour_holds_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_demo_that_is_killed_outright_leaves_no_node_behind() {
+fn nodes_exit_when_demo_is_killed() {
     let base = free_ports(70);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut command = stator(&["demo", "--base-port", &base.to_string(), "--data"]);
     command.arg(dir.path()).stdout(Stdio::null()).stderr(Stdio::null());
     let mut demo = command.spawn().expect("the binary was built");
     let first = format!("127.0.0.1:{}", base + 11);
-    until("the first node answers", || Request::get("/livez").try_send(&first));
+    wait_until("the first node answers", || Request::get("/livez").try_send(&first));
     demo.kill().expect("the process is ours");
     demo.wait().expect("a killed process ends");
     for number in 1..=5 {
-        until("a node's port is free", || {
+        wait_until("a node's port is free", || {
             TcpListener::bind(("127.0.0.1", base + 10 * number + 1)).ok()
         });
     }
 }
 
 #[test]
-fn a_port_that_is_taken_is_named() {
+fn reports_port_in_use() {
     let base = free_ports(70);
-    let taken = TcpListener::bind(("127.0.0.1", base + 21)).expect("it was free");
+    let listener = TcpListener::bind(("127.0.0.1", base + 21)).expect("it was free");
     let output = run(stator(&["demo", "--exit", "--base-port", &base.to_string()]));
     assert_eq!(output.status.code(), Some(1));
-    let told = stderr(&output);
-    assert!(told.contains(&format!("port {} is taken", base + 21)), "{told}");
-    assert!(told.contains("--base-port"), "{told}");
-    drop(taken);
+    let message = stderr(&output);
+    assert!(message.contains(&format!("port {} is taken", base + 21)), "{message}");
+    assert!(message.contains("--base-port"), "{message}");
+    drop(listener);
 }

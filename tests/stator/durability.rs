@@ -1,11 +1,11 @@
-//! Acknowledged means on disk; a node that is down is counted honestly.
+//! Acknowledged writes are durable, and a node that is down never counts towards a quorum.
 
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Request, stderr, until};
+use crate::harness::{Cluster, Request, stderr, wait_until};
 
 #[test]
-fn a_thousand_acknowledged_puts_survive_the_death_of_all_nodes_at_once() {
+fn acknowledged_puts_survive_killing_all_nodes() {
     const PUTS: usize = 1000;
     const WRITERS: usize = 10;
     let mut cluster = Cluster::three();
@@ -15,8 +15,8 @@ fn a_thousand_acknowledged_puts_survive_the_death_of_all_nodes_at_once() {
             scope.spawn(move || {
                 for number in (writer..PUTS).step_by(WRITERS) {
                     let put = Request::put(path(number), format!("value {number}"));
-                    let answer = nodes[number % 3].send(&put);
-                    assert_eq!(answer.status, 204, "put {number}");
+                    let response = nodes[number % 3].send(&put);
+                    assert_eq!(response.status, 204, "put {number}");
                 }
             });
         }
@@ -29,13 +29,13 @@ fn a_thousand_acknowledged_puts_survive_the_death_of_all_nodes_at_once() {
     }
     cluster.wait_ready();
     for number in 0..PUTS {
-        let got = cluster.nodes[(number + 1) % 3].send(&Request::get(path(number)));
-        assert_eq!(got.status, 200, "get {number}");
-        assert_eq!(got.body, format!("value {number}").as_bytes());
+        let response = cluster.nodes[(number + 1) % 3].send(&Request::get(path(number)));
+        assert_eq!(response.status, 200, "get {number}");
+        assert_eq!(response.body, format!("value {number}").as_bytes());
     }
-    // A write over what was read works after the restart too, and leaves one version.
-    let seen = cluster.nodes[0].send(&Request::get(path(0)));
-    assert_eq!(cluster.nodes[1].send(&Request::put(path(0), "new").context(&seen)).status, 204);
+    // A read-modify-write still works after the restart, and leaves one version.
+    let current = cluster.nodes[0].send(&Request::get(path(0)));
+    assert_eq!(cluster.nodes[1].send(&Request::put(path(0), "new").context(&current)).status, 204);
     assert_eq!(cluster.nodes[2].send(&Request::get(path(0))).body, b"new");
 }
 
@@ -44,37 +44,37 @@ fn path(number: usize) -> String {
 }
 
 #[test]
-fn with_one_of_three_down_two_acknowledge_and_three_never_do() {
+fn w2_succeeds_and_w3_fails_with_one_node_down() {
     let mut cluster = Cluster::three();
     cluster.nodes[2].kill();
-    let n1 = |cluster: &Cluster, request: &Request| cluster.nodes[0].send(request);
+    let send = |cluster: &Cluster, request: &Request| cluster.nodes[0].send(request);
 
-    // From the first moment on, before anybody has noticed, three can't be had.
+    // `w=3` must fail immediately, even before the failure is detected.
     for number in 0..5 {
-        let answer = n1(&cluster, &Request::put(format!("/v1/kv/b/early{number}?w=3"), "x"));
-        assert!(matches!(answer.status, 503 | 504), "status {}", answer.status);
+        let response = send(&cluster, &Request::put(format!("/v1/kv/b/early{number}?w=3"), "x"));
+        assert!(matches!(response.status, 503 | 504), "status {}", response.status);
     }
-    let two = until("two of three acknowledge", || {
-        let answer = n1(&cluster, &Request::put("/v1/kv/b/two?w=2", "x"));
-        (answer.status == 204).then_some(answer)
+    let w2 = wait_until("two of three acknowledge", || {
+        let response = send(&cluster, &Request::put("/v1/kv/b/two?w=2", "x"));
+        (response.status == 204).then_some(response)
     });
-    let replicas = two.header("stator-replicas").expect("who has it");
+    let replicas = w2.header("stator-replicas").expect("who has it");
     assert!(replicas.starts_with("acked=2"), "{replicas}");
 
     cluster.wait_down(0, "n3");
     for number in 0..20 {
         let path = format!("/v1/kv/b/late{number}");
-        let two = n1(&cluster, &Request::put(format!("{path}?w=2"), "x"));
-        assert_eq!(two.status, 204, "{}", String::from_utf8_lossy(&two.body));
-        let three = n1(&cluster, &Request::put(format!("{path}-all?w=3&timeout=500"), "x"));
-        let (slug, outcome) = three.problem();
-        match three.status {
+        let w2 = send(&cluster, &Request::put(format!("{path}?w=2"), "x"));
+        assert_eq!(w2.status, 204, "{}", String::from_utf8_lossy(&w2.body));
+        let w3 = send(&cluster, &Request::put(format!("{path}-all?w=3&timeout=500"), "x"));
+        let (slug, outcome) = w3.problem();
+        match w3.status {
             503 => assert_eq!(outcome, "refused", "{slug}"),
             504 => assert_eq!(outcome, "indeterminate", "{slug}"),
             other => panic!("three of two acknowledged? status {other}"),
         }
-        let there = n1(&cluster, &Request::get(format!("{path}-all?r=2"))).status;
-        assert!(three.status != 503 || there == 404, "refused, and yet it is there");
+        let read_status = send(&cluster, &Request::get(format!("{path}-all?r=2"))).status;
+        assert!(w3.status != 503 || read_status == 404, "refused, and yet it is there");
     }
 
     let put = cluster.nodes[0].cli(&["put", "b", "cli", "x", "-w", "3"]);
@@ -84,21 +84,21 @@ fn with_one_of_three_down_two_acknowledge_and_three_never_do() {
     cluster.nodes[2].start(&[]);
     cluster.wait_ready();
     // n3 is ready when it can serve; the others take a moment to notice that it is back.
-    until("three of three acknowledge again", || {
-        let answer = n1(&cluster, &Request::put("/v1/kv/b/again?w=3", "x"));
-        (answer.status == 204).then_some(())
+    wait_until("three of three acknowledge again", || {
+        let response = send(&cluster, &Request::put("/v1/kv/b/again?w=3", "x"));
+        (response.status == 204).then_some(())
     });
 }
 
 #[test]
-fn sigterm_drains_and_what_was_acknowledged_is_there_afterwards() {
+fn sigterm_drains_and_keeps_acknowledged_writes() {
     let mut cluster = Cluster::three();
     assert_eq!(cluster.nodes[0].send(&Request::put("/v1/kv/b/k?w=3", "x")).status, 204);
     for node in &mut cluster.nodes {
         node.signal(Signal::TERM);
     }
     for node in &mut cluster.nodes {
-        assert_eq!(node.wait().code(), Some(0), "{}", node.logged());
+        assert_eq!(node.wait().code(), Some(0), "{}", node.read_log());
         node.start(&[]);
     }
     cluster.wait_ready();

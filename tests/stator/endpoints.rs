@@ -6,8 +6,8 @@ use std::process::Output;
 use std::sync::mpsc::{Receiver, channel};
 
 use crate::harness::{
-    Cluster, Node, Request, free_ports, run, stator, stderr, stdout, succeeds, until,
-    version_to_commit,
+    Cluster, Node, Request, assert_success, free_ports, run, stator, stderr, stdout,
+    version_to_commit, wait_until,
 };
 
 fn with_endpoints(addresses: &[&str], arguments: &[&str]) -> Output {
@@ -21,7 +21,8 @@ fn dead_address() -> String {
     format!("127.0.0.1:{}", free_ports(1))
 }
 
-/// A server that gives this response to `/readyz`, and hangs up on other requests, whose first lines it reports.
+/// Starts a server that sends this response for `/readyz`. For any other request, it reports the request line
+/// and hangs up.
 fn mock(readyz: String) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
@@ -45,13 +46,13 @@ fn empty_response(status: &str) -> String {
 }
 
 #[test]
-fn commands_skip_nodes_that_are_dead_silent_or_not_ready() {
-    let (dir, node) = Node::alone(&["--partitions", "8"]);
+fn commands_skip_dead_silent_and_unready_nodes() {
+    let (dir, node) = Node::standalone(&["--partitions", "8"]);
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent_address = silent.local_addr().expect("it is bound").to_string();
     let (unready, requests) = mock(empty_response("503 Service Unavailable"));
     let addresses = [&*silent_address, &dead_address(), &unready, &node.http];
-    let cli = |arguments: &[&str]| succeeds(&with_endpoints(&addresses, arguments));
+    let cli = |arguments: &[&str]| assert_success(&with_endpoints(&addresses, arguments));
     cli(&["put", "carts", "a", "milk"]);
     assert_eq!(cli(&["get", "carts", "a"]).trim(), "milk");
     assert_eq!(cli(&["add", "strong.counts", "a", "2"]).trim(), "2");
@@ -59,32 +60,32 @@ fn commands_skip_nodes_that_are_dead_silent_or_not_ready() {
     cli(&["backup", dir.path().join("backups").to_str().expect("plain")]);
     assert_eq!(requests.try_recv().ok(), None);
 
-    let refused = with_endpoints(&addresses, &["cluster", "recover", "--force"]);
-    assert_eq!(refused.status.code(), Some(2), "{}", stderr(&refused));
+    let recover = with_endpoints(&addresses, &["cluster", "recover", "--force"]);
+    assert_eq!(recover.status.code(), Some(2), "{}", stderr(&recover));
 
     let dead = [dead_address(), dead_address()];
-    let failed = with_endpoints(&[&dead[0], &dead[1]], &["put", "carts", "a", "tea"]);
-    assert_eq!(failed.status.code(), Some(1));
-    assert!(dead.iter().all(|address| stderr(&failed).contains(address)), "{}", stderr(&failed));
+    let output = with_endpoints(&[&dead[0], &dead[1]], &["put", "carts", "a", "tea"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(dead.iter().all(|address| stderr(&output).contains(address)), "{}", stderr(&output));
 }
 
 #[test]
-fn an_import_continues_on_another_node_when_its_node_dies() {
-    let (dir, node) = Node::alone(&["--partitions", "8"]);
+fn import_fails_over_when_node_dies() {
+    let (dir, node) = Node::standalone(&["--partitions", "8"]);
     let rows = dir.path().join("rows.csv");
     std::fs::write(&rows, "id,item\na,milk\nb,tea\n").expect("writable");
     let import = ["import", "carts", rows.to_str().expect("plain"), "--key-field", "id"];
-    // On a stalling machine, the real node may be chosen at once.
-    until("the dying node was chosen first", || {
+    // Retry, because on a stalled machine the real node may win the probe.
+    wait_until("the dying node was chosen first", || {
         let (dying, requests) = mock(empty_response("200 OK"));
-        succeeds(&with_endpoints(&[&dying, &node.http], &import));
+        assert_success(&with_endpoints(&[&dying, &node.http], &import));
         requests.try_recv().ok()
     });
-    assert_eq!(succeeds(&node.cli(&["keys", "carts"])).lines().count(), 2);
+    assert_eq!(assert_success(&node.cli(&["keys", "carts"])).lines().count(), 2);
 }
 
 #[test]
-fn a_token_that_a_user_name_overrides_gets_a_warning() {
+fn warns_when_user_overrides_token() {
     let mut command = stator(&["keys", "carts", "--user", "ann", "--endpoint", &dead_address()]);
     command.env("STATOR_PASSWORD", "secret").env("STATOR_TOKEN", "token");
     let warning = "STATOR_TOKEN is ignored, since --user or STATOR_USER names ann";
@@ -92,20 +93,22 @@ fn a_token_that_a_user_name_overrides_gets_a_warning() {
 }
 
 #[test]
-fn an_indeterminate_write_is_not_repeated_on_another_node() {
-    let [(first, to_first), (second, to_second)] = [(); 2].map(|()| mock(empty_response("200 OK")));
+fn indeterminate_write_is_not_retried_elsewhere() {
+    let [(first, first_requests), (second, second_requests)] =
+        [(); 2].map(|()| mock(empty_response("200 OK")));
     let put = with_endpoints(&[&first, &second], &["put", "carts", "a", "milk"]);
     assert_eq!(put.status.code(), Some(3), "{}", stderr(&put));
-    let requests: Vec<String> = to_first.try_iter().chain(to_second.try_iter()).collect();
+    let requests: Vec<String> =
+        first_requests.try_iter().chain(second_requests.try_iter()).collect();
     assert_eq!(requests.len(), 1, "{requests:?}");
 }
 
 #[test]
-fn commit_waits_until_the_ring_is_settled() {
-    let mut cluster = Cluster::founded_with(3, &["--init", "--partitions", "8"]);
+fn commit_waits_until_ring_settles() {
+    let mut cluster = Cluster::with_founder_flags(3, &["--init", "--partitions", "8"]);
     assert_eq!(cluster.nodes[0].send(&Request::put("/v1/kv/carts/a", "milk")).status, 204);
     let commit = |node: &Node, staged: &str, flags: &[&str]| {
-        let version = until("it is staged", || {
+        let version = wait_until("it is staged", || {
             let plan = stdout(&node.cli(&["cluster", "plan"]));
             version_to_commit(&plan).filter(|_| plan.contains(staged))
         });
@@ -114,23 +117,23 @@ fn commit_waits_until_the_ring_is_settled() {
     cluster.add(2, &[]);
     let seed = cluster.nodes[0].peer.clone();
     cluster.nodes[3].start(&["--join", &seed]);
-    assert!(succeeds(&commit(&cluster.nodes[0], "join n4", &[])).contains("is settled"));
+    assert!(assert_success(&commit(&cluster.nodes[0], "join n4", &[])).contains("is settled"));
     let document = Cluster::document(&cluster.nodes[0]).expect("it answers");
     assert!(document["transition"].is_null(), "{document}");
 
     // The only endpoint is the node that leaves.
     cluster.nodes[..4].iter().for_each(Cluster::wait_settled);
-    succeeds(&cluster.nodes[1].cli(&["cluster", "leave", "n2"]));
-    assert!(succeeds(&commit(&cluster.nodes[1], "leave n2", &[])).contains("is settled"));
+    assert_success(&cluster.nodes[1].cli(&["cluster", "leave", "n2"]));
+    assert!(assert_success(&commit(&cluster.nodes[1], "leave n2", &[])).contains("is settled"));
 
-    // No time is enough for a node that has died since it asked to join.
+    // The change can never settle if the joining node has died.
     Cluster::wait_settled(&cluster.nodes[0]);
     cluster.nodes[4].start(&["--join", &seed]);
-    until("n5 asks", || {
+    wait_until("n5 asks", || {
         stdout(&cluster.nodes[0].cli(&["cluster", "plan"])).contains("join n5").then_some(())
     });
     cluster.nodes[4].kill();
-    let late = commit(&cluster.nodes[0], "join n5", &["--timeout", "500ms"]);
-    assert_eq!(late.status.code(), Some(1));
-    assert!(stderr(&late).contains("is not settled after 500ms"), "{}", stderr(&late));
+    let output = commit(&cluster.nodes[0], "join n5", &["--timeout", "500ms"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("is not settled after 500ms"), "{}", stderr(&output));
 }

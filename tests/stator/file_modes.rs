@@ -1,4 +1,4 @@
-//! What other accounts of the machine can read, under the usual umask.
+//! The permissions of the files that Stator creates under a typical umask.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use walkdir::WalkDir;
 
-use crate::harness::{Node, Request, behind, run, succeeds};
+use crate::harness::{Node, Request, assert_success, in_shell, run};
 
 const UMASK: &str = "umask 022";
 
@@ -18,7 +18,7 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).expect("it is ours");
 }
 
-/// Checks a file, or all files below a folder.
+/// Asserts the mode of a file, or of all files under a directory.
 fn assert_modes(path: &Path, expected: u32) {
     let entries = WalkDir::new(path).into_iter().map(|entry| entry.expect("readable"));
     let files: Vec<_> = entries.filter(|entry| entry.file_type().is_file()).collect();
@@ -29,13 +29,14 @@ fn assert_modes(path: &Path, expected: u32) {
     }
 }
 
-/// Runs a node, a backup and both kinds of export in a folder of this mode, and checks the modes of their files.
-fn assert_files_in(folder_mode: u32, file_mode: u32) {
+/// Runs a node, a backup and both kinds of export in a directory with `dir_mode`, and checks that their files
+/// have `file_mode`.
+fn assert_created_modes(dir_mode: u32, file_mode: u32) {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    set_mode(dir.path(), folder_mode);
+    set_mode(dir.path(), dir_mode);
     let path = |name: &str| dir.path().join(name).to_str().expect("plain").to_owned();
     let mut node = Node::new(dir.path(), "n1");
-    node.start_behind(UMASK, &["--partitions", "8", "--audit-log", &path("audit")]);
+    node.start_in_shell(UMASK, &["--partitions", "8", "--audit-log", &path("audit")]);
     node.wait_ready();
     assert_eq!(node.send(&Request::put("/v1/kv/invoices/2026/7", "x")).status, 204);
     for arguments in [
@@ -43,7 +44,7 @@ fn assert_files_in(folder_mode: u32, file_mode: u32) {
         &["export", "invoices", &path("export")],
         &["export", "invoices", &path("export.jsonl")],
     ] {
-        succeeds(&run(behind(UMASK, &node.client(arguments))));
+        assert_success(&run(in_shell(UMASK, &node.cli_command(arguments))));
     }
     node.stop();
     for name in ["n1", "backup", "export", "export.jsonl"] {
@@ -53,25 +54,25 @@ fn assert_files_in(folder_mode: u32, file_mode: u32) {
 }
 
 #[test]
-fn data_backups_exports_and_the_audit_log_are_private() {
-    assert_files_in(0o755, 0o600);
+fn created_files_are_private() {
+    assert_created_modes(0o755, 0o600);
 }
 
 #[test]
-fn a_group_keeps_its_access_to_a_folder_that_was_made_for_it() {
-    assert_files_in(0o750, 0o640);
-    assert_files_in(0o2775, 0o640);
+fn group_keeps_access_to_shared_dir() {
+    assert_created_modes(0o750, 0o640);
+    assert_created_modes(0o2775, 0o640);
 }
 
 #[test]
-fn a_node_closes_the_folders_that_an_earlier_release_left_open() {
-    let (_dir, mut node) = Node::alone(&["--partitions", "8"]);
+fn node_restricts_dirs_of_earlier_release() {
+    let (_dir, mut node) = Node::standalone(&["--partitions", "8"]);
     node.stop();
-    let folders = ["identity", "store", "store.old", "notes", ""].map(|name| node.data.join(name));
-    for folder in &folders {
-        fs::create_dir_all(folder).expect("writable");
-        set_mode(folder, 0o755);
+    let dirs = ["identity", "store", "store.old", "notes", ""].map(|name| node.data.join(name));
+    for dir in &dirs {
+        fs::create_dir_all(dir).expect("writable");
+        set_mode(dir, 0o755);
     }
     node.start(&[]);
-    assert_eq!(folders.map(|folder| mode(&folder)), [0o700, 0o700, 0o700, 0o755, 0o755]);
+    assert_eq!(dirs.map(|dir| mode(&dir)), [0o700, 0o700, 0o700, 0o755, 0o755]);
 }

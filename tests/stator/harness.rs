@@ -1,12 +1,12 @@
-//! Nodes as processes, the command line as a function, raw HTTP, and waiting with a deadline. The
-//! measurements in `benches/always_on` use it too.
+//! The integration test harness: runs nodes and commands as processes, sends raw HTTP, and polls with a
+//! deadline. `benches/always_on` uses it too.
 
 mod cluster;
 mod http;
 mod node;
 mod process;
 mod redis;
-mod undisturbed;
+mod stalls;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -18,18 +18,18 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 pub(crate) use cluster::{Cluster, version_to_commit};
-pub(crate) use http::{Answer, Request, encode};
-pub(crate) use node::{DEFAULT_DEADLINE, Node};
-pub(crate) use process::{behind, free_ports, stator};
+pub(crate) use http::{Request, Response, encode};
+pub(crate) use node::{DEFAULT_TIMEOUT_FLAGS, Node};
+pub(crate) use process::{free_ports, in_shell, stator};
 pub(crate) use redis::Redis;
-pub(crate) use undisturbed::{Watch, answered, undisturbed};
+pub(crate) use stalls::{StallWatch, rerun_on_stall, retry_on_stall};
 
-/// How long anything may take that ends by itself.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+/// The timeout for anything that is expected to finish.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Runs a command to its end with these bytes on stdin.
-pub(crate) fn run_with(mut command: Command, stdin: &[u8]) -> Output {
-    answered(|| run_once(&mut command, stdin), |output| !output.status.success())
+/// Runs a command to completion with the given bytes on stdin.
+pub(crate) fn run_with_stdin(mut command: Command, stdin: &[u8]) -> Output {
+    retry_on_stall(|| run_once(&mut command, stdin), |output| !output.status.success())
 }
 
 fn run_once(command: &mut Command, stdin: &[u8]) -> Output {
@@ -37,57 +37,61 @@ fn run_once(command: &mut Command, stdin: &[u8]) -> Output {
     let mut child = command.spawn().expect("the binary was built");
     let mut pipe = child.stdin.take().expect("stdin is piped");
     let bytes = stdin.to_vec();
-    let feeding = std::thread::spawn(move || {
-        // A command that refuses its arguments ends without reading.
+    let stdin_writer = std::thread::spawn(move || {
+        // A command that rejects its arguments exits without reading stdin.
         let _ = pipe.write_all(&bytes);
     });
     let pid = Pid::from_child(&child);
-    let (send, ended) = channel();
-    std::thread::spawn(move || send.send(child.wait_with_output()));
-    let output = ended.recv_timeout(2 * PATIENCE).unwrap_or_else(|_| {
-        // A command that should have ended by itself must not outlive its test.
+    let (sender, receiver) = channel();
+    std::thread::spawn(move || sender.send(child.wait_with_output()));
+    let output = receiver.recv_timeout(2 * TEST_TIMEOUT).unwrap_or_else(|_| {
+        // Don't let a hung command outlive its test.
         let _ = kill_process(pid, Signal::KILL);
-        panic!("{command:?} did not end within {} s", 2 * PATIENCE.as_secs())
+        panic!("{command:?} did not end within {} s", 2 * TEST_TIMEOUT.as_secs())
     });
-    feeding.join().expect("feeding does not panic");
+    stdin_writer.join().expect("feeding does not panic");
     output.expect("the command's output can be read")
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(crate) fn run(command: Command) -> Output {
-    run_with(command, b"")
+    run_with_stdin(command, b"")
 }
 
-/// Asks again and again until there is an answer.
-pub(crate) fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+/// Calls `poll` until it returns a value. Panics with `description` on timeout.
+pub(crate) fn wait_until<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        if let Some(answer) = ask() {
-            return answer;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {} s", PATIENCE.as_secs());
+        assert!(
+            Instant::now() < deadline,
+            "{description}: not within {} s",
+            TEST_TIMEOUT.as_secs()
+        );
         std::thread::sleep(Duration::from_millis(25));
     }
 }
 
-/// The stdout of a command that must succeed.
-pub(crate) fn succeeds(output: &Output) -> String {
+/// Asserts that a command succeeded, and returns its stdout.
+pub(crate) fn assert_success(output: &Output) -> String {
     assert!(output.status.success(), "{}{}", stdout(output), stderr(output));
     stdout(output)
 }
 
-/// The document that a command has printed.
+/// Parses a command's stdout as JSON.
 pub(crate) fn json(output: &Output) -> Value {
-    let read = serde_json::from_slice(&output.stdout);
-    read.unwrap_or_else(|error| panic!("{error}: {}{}", stdout(output), stderr(output)))
+    let parsed = serde_json::from_slice(&output.stdout);
+    parsed.unwrap_or_else(|error| panic!("{error}: {}{}", stdout(output), stderr(output)))
 }
 
-/// A file or folder of this repository.
+/// Resolves a path relative to the repository root.
 pub(crate) fn path(name: impl AsRef<Path>) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
 }
 
-/// The text of a file of this repository.
+/// Reads a file relative to the repository root.
 pub(crate) fn read(name: impl AsRef<Path>) -> String {
     let path = path(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))

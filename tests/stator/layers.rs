@@ -1,5 +1,5 @@
-//! Modules can be read one after another: none of a crate depend on each other, nor those of the HTTP API, and those of
-//! the core use only what its `lib.rs` names before them.
+//! Checks module layering: no crate has a cycle among its top modules, nor does the HTTP API, and each core
+//! module uses only those declared before it in `lib.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,52 +7,53 @@ use std::path::Path;
 use crate::architecture::files;
 use crate::harness::{path, read};
 
-type Uses = BTreeMap<String, BTreeSet<String>>;
+type Dependencies = BTreeMap<String, BTreeSet<String>>;
 
-/// The code of a file without comments and without the tests at its end.
-fn code(file: &Path) -> String {
+/// Reads a source file, stripping comments and the trailing test module.
+fn read_code(file: &Path) -> String {
     let text = read(file);
     let (code, _) = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&text, ""));
     code.lines().map(|line| line.split("//").next().unwrap_or_default()).collect()
 }
 
-/// The names behind each path that begins with `start`, also of several in braces.
-fn named(code: &str, start: &str) -> BTreeSet<String> {
-    let is_name = |letter: char| letter.is_alphanumeric() || letter == '_';
-    let name = |text: &str| -> String {
-        text.trim_start().chars().take_while(|&letter| is_name(letter)).collect()
+/// Returns the path segments that follow `prefix` in `code`, including those in brace groups.
+fn segments_after(code: &str, prefix: &str) -> BTreeSet<String> {
+    let is_ident_char = |c: char| c.is_alphanumeric() || c == '_';
+    let leading_ident = |text: &str| -> String {
+        text.trim_start().chars().take_while(|&c| is_ident_char(c)).collect()
     };
-    let starts = code.match_indices(start).filter(|(at, _)| !code[..*at].ends_with(is_name));
-    let paths = starts.map(|(at, start)| &code[at + start.len()..]);
+    let matches =
+        code.match_indices(prefix).filter(|(index, _)| !code[..*index].ends_with(is_ident_char));
+    let paths = matches.map(|(index, prefix)| &code[index + prefix.len()..]);
     paths
         .flat_map(|path| match path.strip_prefix('{') {
-            Some(list) => in_braces(list).into_iter().map(name).collect(),
-            None => vec![name(path)],
+            Some(list) => split_group(list).into_iter().map(leading_ident).collect(),
+            None => vec![leading_ident(path)],
         })
         .collect()
 }
 
-/// What stands between commas up to the closing brace, lists within it left whole.
-fn in_braces(list: &str) -> Vec<&str> {
-    let (mut found, mut depth, mut from) = (Vec::new(), 0, 0);
-    for (at, letter) in list.char_indices() {
-        if depth == 0 && matches!(letter, ',' | '}') {
-            found.push(&list[from..at]);
-            from = at + 1;
+/// Splits a brace group at its top-level commas, up to the closing brace.
+fn split_group(list: &str) -> Vec<&str> {
+    let (mut items, mut depth, mut start) = (Vec::new(), 0, 0);
+    for (index, c) in list.char_indices() {
+        if depth == 0 && matches!(c, ',' | '}') {
+            items.push(&list[start..index]);
+            start = index + 1;
         }
-        match letter {
+        match c {
             '{' => depth += 1,
             '}' if depth == 0 => break,
             '}' => depth -= 1,
             _ => {}
         }
     }
-    found
+    items
 }
 
-/// Which modules in a folder use which others. `start` is the folder's own path as a module.
-fn uses(root: &Path, start: &str) -> Uses {
-    let mut uses = Uses::new();
+/// Builds the dependency graph of the modules in `root`, whose module path is `prefix`.
+fn dependencies(root: &Path, prefix: &str) -> Dependencies {
+    let mut graph = Dependencies::new();
     for file in files(root, "rs") {
         let path = file.strip_prefix(root).expect("below the root").with_extension("");
         let mut parts = path.iter().map(|part| part.to_str().expect("a plain name").to_owned());
@@ -60,77 +61,84 @@ fn uses(root: &Path, start: &str) -> Uses {
         if ["lib", "main"].contains(&&*module) || parts.any(|part| part == "tests") {
             continue;
         }
-        uses.entry(module).or_default().extend(named(&code(&file), start));
+        graph.entry(module).or_default().extend(segments_after(&read_code(&file), prefix));
     }
-    let modules: BTreeSet<String> = uses.keys().cloned().collect();
-    for (module, used) in &mut uses {
-        used.retain(|name| name != module && modules.contains(name));
+    let modules: BTreeSet<String> = graph.keys().cloned().collect();
+    for (module, deps) in &mut graph {
+        deps.retain(|name| name != module && modules.contains(name));
     }
-    uses
+    graph
 }
 
-/// Modules that use each other, directly or by way of others.
-fn in_loops(mut uses: Uses) -> Vec<String> {
+/// Returns the modules that are part of a cycle or depend on one.
+fn cyclic_modules(mut graph: Dependencies) -> Vec<String> {
     loop {
-        let free: Vec<String> =
-            uses.iter().filter(|(_, used)| used.is_empty()).map(|(name, _)| name.clone()).collect();
-        if free.is_empty() {
-            return uses.into_keys().collect();
+        let leaves: Vec<String> = graph
+            .iter()
+            .filter(|(_, deps)| deps.is_empty())
+            .map(|(name, _)| name.clone())
+            .collect();
+        if leaves.is_empty() {
+            return graph.into_keys().collect();
         }
-        uses.retain(|name, _| !free.contains(name));
-        for used in uses.values_mut() {
-            used.retain(|name| !free.contains(name));
+        graph.retain(|name, _| !leaves.contains(name));
+        for deps in graph.values_mut() {
+            deps.retain(|name| !leaves.contains(name));
         }
     }
 }
 
 #[test]
-fn no_two_modules_use_each_other() {
+fn crate_modules_are_acyclic() {
     let crates = std::fs::read_dir(path("crates")).expect("a folder of crates");
     let crates = crates.map(|entry| entry.expect("an entry").path());
-    for folder in crates.chain([path("")]) {
-        let uses = uses(&folder.join("src"), "crate::");
-        assert!(uses.len() > 2, "{} has modules", folder.display());
-        let looped = in_loops(uses);
-        assert!(looped.is_empty(), "{}: {looped:?} depend on each other", folder.display());
+    for dir in crates.chain([path("")]) {
+        let graph = dependencies(&dir.join("src"), "crate::");
+        assert!(graph.len() > 2, "{} has modules", dir.display());
+        let cyclic = cyclic_modules(graph);
+        assert!(cyclic.is_empty(), "{}: {cyclic:?} depend on each other", dir.display());
     }
 }
 
 #[test]
-fn no_two_parts_of_the_http_api_use_each_other() {
-    let uses = uses(&path("crates/server/src/http"), "crate::http::");
-    assert!(uses["router"].contains("kv"), "paths are found");
-    assert_eq!(in_loops(uses), Vec::<String>::new());
+fn http_modules_are_acyclic() {
+    let graph = dependencies(&path("crates/server/src/http"), "crate::http::");
+    assert!(graph["router"].contains("kv"), "paths are found");
+    assert_eq!(cyclic_modules(graph), Vec::<String>::new());
 }
 
 #[test]
-fn modules_of_the_core_use_only_those_above_them() {
-    let folder = path("crates/core/src");
+fn core_modules_use_only_earlier_modules() {
+    let dir = path("crates/core/src");
     let text = read("crates/core/src/lib.rs");
     let order: Vec<&str> =
         text.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';')).collect();
-    let place = |module: &str| order.iter().position(|name| *name == module);
-    let uses = uses(&folder, "crate::");
-    assert_eq!(uses.len(), order.len(), "lib.rs names every module");
-    for (module, used) in &uses {
-        let below: Vec<_> = used.iter().filter(|name| place(name) > place(module)).collect();
-        assert!(below.is_empty(), "{module} uses {below:?}, which lib.rs names after it");
+    let position = |module: &str| order.iter().position(|name| *name == module);
+    let graph = dependencies(&dir, "crate::");
+    assert_eq!(graph.len(), order.len(), "lib.rs names every module");
+    for (module, deps) in &graph {
+        let later_modules: Vec<_> =
+            deps.iter().filter(|name| position(name) > position(module)).collect();
+        assert!(
+            later_modules.is_empty(),
+            "{module} uses {later_modules:?}, which lib.rs names after it"
+        );
     }
 }
 
 #[test]
-fn names_are_found_in_lists_and_paths() {
+fn parses_paths_and_detects_cycles() {
     let code = "use crate::{a::X, b::{Y, z}, c};use crate::d::{e, f}; crate::g::h() mycrate::i";
-    let found: Vec<String> = named(code, "crate::").into_iter().collect();
-    assert_eq!(found, ["a", "b", "c", "d", "g"]);
-    let looped = |pairs: &[(&str, &str)]| {
-        let mut uses = Uses::new();
-        for (module, used) in pairs {
-            uses.entry((*used).to_owned()).or_default();
-            uses.entry((*module).to_owned()).or_default().insert((*used).to_owned());
+    let segments: Vec<String> = segments_after(code, "crate::").into_iter().collect();
+    assert_eq!(segments, ["a", "b", "c", "d", "g"]);
+    let cyclic = |pairs: &[(&str, &str)]| {
+        let mut graph = Dependencies::new();
+        for (module, dep) in pairs {
+            graph.entry((*dep).to_owned()).or_default();
+            graph.entry((*module).to_owned()).or_default().insert((*dep).to_owned());
         }
-        in_loops(uses)
+        cyclic_modules(graph)
     };
-    assert_eq!(looped(&[("a", "b"), ("b", "c")]), Vec::<String>::new());
-    assert_eq!(looped(&[("a", "b"), ("b", "c"), ("c", "b")]), ["a", "b", "c"]);
+    assert_eq!(cyclic(&[("a", "b"), ("b", "c")]), Vec::<String>::new());
+    assert_eq!(cyclic(&[("a", "b"), ("b", "c"), ("c", "b")]), ["a", "b", "c"]);
 }

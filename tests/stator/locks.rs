@@ -1,4 +1,4 @@
-//! Strong keys as applications and shells use them: transactions, scripts, locks.
+//! Transactions, scripts and locks on strong keys, from applications and the shell.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Output, Stdio};
@@ -9,98 +9,105 @@ use stator_client::{Conditions, Decided, NewObject, RingClient, RingOptions};
 
 use tokio::runtime::Runtime;
 
-use crate::harness::{Cluster, Node, Redis, Request, stderr, stdout, succeeds, undisturbed, until};
+use crate::harness::{
+    Cluster, Node, Redis, Request, assert_success, rerun_on_stall, stderr, stdout, wait_until,
+};
 
-/// A client of each node, in the first strong database.
+/// Connects a client to each node and selects the first strong database.
 fn clients(cluster: &Cluster) -> Vec<Redis> {
     let connect = |node: &Node| {
         let mut client = Redis::connect(&node.resp);
-        assert_eq!(client.say("SELECT 16"), "+OK");
+        assert_eq!(client.command("SELECT 16"), "+OK");
         client
     };
     cluster.nodes.iter().map(connect).collect()
 }
 
 #[test]
-fn a_transaction_on_one_key_is_one_step() {
-    undisturbed(|| {
+fn single_key_transaction_is_atomic() {
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let mut redis = clients(&cluster);
-        let [one, other, _] = &mut redis[..] else { panic!("three nodes") };
-        assert_eq!(one.say("SET n 1"), "+OK");
-        assert_eq!(one.say("WATCH n"), "+OK");
-        assert_eq!(one.say("GET n"), "1");
-        assert_eq!(other.say("INCR n"), ":2");
+        let [first, second, _] = &mut redis[..] else { panic!("three nodes") };
+        assert_eq!(first.command("SET n 1"), "+OK");
+        assert_eq!(first.command("WATCH n"), "+OK");
+        assert_eq!(first.command("GET n"), "1");
+        assert_eq!(second.command("INCR n"), ":2");
         for line in ["MULTI", "SET n 100"] {
-            one.say(line);
+            first.command(line);
         }
-        assert_eq!(one.say("EXEC"), "nil", "somebody else has changed the key");
-        assert_eq!(other.say("GET n"), "2");
+        assert_eq!(first.command("EXEC"), "nil", "somebody else has changed the key");
+        assert_eq!(second.command("GET n"), "2");
 
         for line in
             ["WATCH n", "MULTI", "INCRBY n 5", "APPEND n x", "INCR n", "EXPIRE n 100", "TTL n"]
         {
-            one.say(line);
+            first.command(line);
         }
-        let wrong = "-ERR value is not an integer or out of range";
-        assert_eq!(one.say("EXEC"), format!("[:7, :2, {wrong}, :1, :100]"));
-        assert_eq!(other.say("GET n"), "7x");
+        let error = "-ERR value is not an integer or out of range";
+        assert_eq!(first.command("EXEC"), format!("[:7, :2, {error}, :1, :100]"));
+        assert_eq!(second.command("GET n"), "7x");
 
         for line in ["MULTI", "SELECT 0"] {
-            one.say(line);
+            first.command(line);
         }
-        assert!(one.say("APPEND n y").starts_with("-ERR APPEND depends on the current value"));
-        assert!(one.say("EXEC").starts_with("-EXECABORT "));
-        assert_eq!(other.say("GET n"), "7x", "it was not carried out in database 16 either");
+        assert!(
+            first.command("APPEND n y").starts_with("-ERR APPEND depends on the current value")
+        );
+        assert!(first.command("EXEC").starts_with("-EXECABORT "));
+        assert_eq!(second.command("GET n"), "7x", "it was not carried out in database 16 either");
 
-        assert!(one.say("WATCH a b").starts_with("-ERR WATCH supports one key"));
-        assert_eq!(one.say("MULTI"), "+OK");
-        assert!(one.say("EXEC").starts_with("-EXECABORT "));
+        assert!(first.command("WATCH a b").starts_with("-ERR WATCH supports one key"));
+        assert_eq!(first.command("MULTI"), "+OK");
+        assert!(first.command("EXEC").starts_with("-EXECABORT "));
         for line in ["WATCH a", "MULTI", "SET b 1"] {
-            one.say(line);
+            first.command(line);
         }
-        assert!(one.say("EXEC").starts_with("-EXECABORT "));
-        assert_eq!(other.say("EXISTS a b"), ":0", "nothing was written");
+        assert!(first.command("EXEC").starts_with("-EXECABORT "));
+        assert_eq!(second.command("EXISTS a b"), ":0", "nothing was written");
     });
 }
 
-/// How libraries release a lock.
-const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
-/// A counter with a window of time, as limiters of requests have it.
-const COUNT: &str = "local count = redis.call('INCR', KEYS[1]) \
+/// The script that client libraries use to release a lock.
+const RELEASE_SCRIPT: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
+/// A fixed-window counter, as used by rate limiters.
+const COUNTER_SCRIPT: &str = "local count = redis.call('INCR', KEYS[1]) \
      if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end \
      return {count, redis.call('PTTL', KEYS[1]) > 0}";
 
 #[test]
-fn a_script_on_one_key_is_one_step() {
-    const EACH: usize = 40;
-    undisturbed(|| {
+fn single_key_script_is_atomic() {
+    const CALLS_PER_CLIENT: usize = 40;
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let mut redis = clients(&cluster);
-        assert_eq!(redis[0].say("SET lock mine"), "+OK");
-        assert_eq!(redis[1].ask(&["EVAL", RELEASE, "1", "lock", "other"]), ":0");
-        assert_eq!(redis[2].ask(&["EVAL", RELEASE, "1", "lock", "mine"]), ":1");
-        assert_eq!(redis[0].say("EXISTS lock"), ":0");
+        assert_eq!(redis[0].command("SET lock mine"), "+OK");
+        assert_eq!(redis[1].call(&["EVAL", RELEASE_SCRIPT, "1", "lock", "other"]), ":0");
+        assert_eq!(redis[2].call(&["EVAL", RELEASE_SCRIPT, "1", "lock", "mine"]), ":1");
+        assert_eq!(redis[0].command("EXISTS lock"), ":0");
 
-        let digest = redis[0].ask(&["SCRIPT", "LOAD", COUNT]);
-        assert!(redis[1].say(&format!("EVALSHA {digest} 1 hits 60000")).starts_with("-NOSCRIPT "));
-        assert_eq!(redis[0].say(&format!("SCRIPT EXISTS {digest} 0")), "[:1, :0]");
-        assert_eq!(redis[0].say(&format!("EVALSHA {digest} 1 hits 60000")), "[:1, :1]");
+        let digest = redis[0].call(&["SCRIPT", "LOAD", COUNTER_SCRIPT]);
+        assert!(
+            redis[1].command(&format!("EVALSHA {digest} 1 hits 60000")).starts_with("-NOSCRIPT ")
+        );
+        assert_eq!(redis[0].command(&format!("SCRIPT EXISTS {digest} 0")), "[:1, :0]");
+        assert_eq!(redis[0].command(&format!("EVALSHA {digest} 1 hits 60000")), "[:1, :1]");
         std::thread::scope(|scope| {
             for client in &mut redis {
                 scope.spawn(|| {
-                    for _ in 0..EACH {
-                        // Others may change the key so often that a script gives way.
-                        let told = until("it is counted", || {
-                            let told = client.ask(&["EVAL", COUNT, "1", "hits", "60000"]);
-                            (!told.starts_with("-REFUSED ")).then_some(told)
+                    for _ in 0..CALLS_PER_CLIENT {
+                        // Under contention a script can be refused, so retry.
+                        let reply = wait_until("it is counted", || {
+                            let reply =
+                                client.call(&["EVAL", COUNTER_SCRIPT, "1", "hits", "60000"]);
+                            (!reply.starts_with("-REFUSED ")).then_some(reply)
                         });
-                        assert!(told.ends_with(", :1]"), "{told}");
+                        assert!(reply.ends_with(", :1]"), "{reply}");
                     }
                 });
             }
         });
-        assert_eq!(redis[1].say("GET hits"), (3 * EACH + 1).to_string());
+        assert_eq!(redis[1].command("GET hits"), (3 * CALLS_PER_CLIENT + 1).to_string());
 
         for (script, keys, expected) in [
             ("return redis.call('SET', 'other', 1)", "a", "-ERR the script uses the key 'other'"),
@@ -108,97 +115,98 @@ fn a_script_on_one_key_is_one_step() {
             ("redis.call('SET', KEYS[1], 1) error('no')", "a", "-ERR user_script:1: no"),
             ("return (", "a", "-ERR Error compiling script"),
         ] {
-            let mut words = vec!["EVAL", script];
+            let mut args = vec!["EVAL", script];
             let count = keys.split(' ').count().to_string();
-            words.push(&count);
-            words.extend(keys.split(' '));
-            let told = redis[0].ask(&words);
-            assert!(told.starts_with(expected), "{script}: {told}");
+            args.push(&count);
+            args.extend(keys.split(' '));
+            let reply = redis[0].call(&args);
+            assert!(reply.starts_with(expected), "{script}: {reply}");
         }
-        assert_eq!(redis[0].say("EXISTS a"), ":0", "what failed has written nothing");
+        assert_eq!(redis[0].command("EXISTS a"), ":0", "what failed has written nothing");
     });
 }
 
 #[test]
-fn a_script_that_never_ends_holds_up_nobody_else() {
-    undisturbed(|| {
+fn infinite_script_does_not_block_other_clients() {
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let mut redis = clients(&cluster);
-        let mut other = Redis::connect(&cluster.nodes[0].resp);
-        let endless = "while true do pcall(function() while true do end end) end";
-        redis[0].send(&["EVAL", endless, "1", "k"]);
+        let mut other_client = Redis::connect(&cluster.nodes[0].resp);
+        let infinite_loop = "while true do pcall(function() while true do end end) end";
+        redis[0].send(&["EVAL", infinite_loop, "1", "k"]);
         for number in 0..50 {
-            assert_eq!(other.say(&format!("SET k{number} v")), "+OK");
+            assert_eq!(other_client.command(&format!("SET k{number} v")), "+OK");
         }
-        let told = redis[0].reply();
-        assert!(told.starts_with("-REFUSED the script ran for longer than"), "{told}");
-        assert_eq!(redis[0].say("SET k v"), "+OK");
+        let reply = redis[0].reply();
+        assert!(reply.starts_with("-REFUSED the script ran for longer than"), "{reply}");
+        assert_eq!(redis[0].command("SET k v"), "+OK");
     });
 }
 
 #[test]
-fn a_cluster_can_be_founded_with_strong_databases_only() {
-    undisturbed(|| {
-        let cluster = Cluster::founded_with(3, &["--strong-databases"]);
+fn strong_databases_flag_makes_all_databases_strong() {
+    rerun_on_stall(|| {
+        let cluster = Cluster::with_founder_flags(3, &["--strong-databases"]);
         let mut redis = cluster.nodes.iter().map(|node| Redis::connect(&node.resp));
-        let [mut one, mut other] =
+        let [mut first, mut second] =
             [redis.next(), redis.next()].map(|client| client.expect("three"));
-        assert_eq!(one.say("SET lock a NX"), "+OK");
-        assert_eq!(other.say("SET lock b NX"), "nil");
+        assert_eq!(first.command("SET lock a NX"), "+OK");
+        assert_eq!(second.command("SET lock b NX"), "nil");
         for line in ["MULTI", "SELECT 3", "INCR n"] {
-            other.say(line);
+            second.command(line);
         }
-        assert_eq!(other.say("EXEC"), "[+OK, :1]");
-        let got = cluster.nodes[2].send(&Request::get("/v1/kv/strong.redis.3/n"));
-        assert_eq!((got.status, got.body.as_slice()), (200, b"1".as_slice()));
+        assert_eq!(second.command("EXEC"), "[+OK, :1]");
+        let response = cluster.nodes[2].send(&Request::get("/v1/kv/strong.redis.3/n"));
+        assert_eq!((response.status, response.body.as_slice()), (200, b"1".as_slice()));
     });
 }
 
-fn typed(node: &Node, line: &str) -> Output {
+fn run_line(node: &Node, line: &str) -> Output {
     node.cli(&line.split(' ').collect::<Vec<_>>())
 }
 
 #[test]
-fn a_command_runs_while_it_holds_a_lock() {
-    undisturbed(|| {
+fn lock_command_runs_job_under_lock() {
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-        let lock = |node, command: &str| typed(node, &format!("lock strong.jobs report {command}"));
+        let lock =
+            |node, command: &str| run_line(node, &format!("lock strong.jobs report {command}"));
         let token = |output: &Output| -> u64 { stdout(output).trim().parse().expect("a number") };
         let first = token(&lock(n1, "-- printenv STATOR_FENCE"));
         assert_eq!(lock(n2, "-- false").status.code(), Some(1), "that of the command");
         assert!(token(&lock(n3, "-- printenv STATOR_FENCE")) > first);
 
         let path = "/v1/kv/strong.jobs/report";
-        let take = Request::put(path, "somebody else").header("If-None-Match", "*");
-        assert_eq!(n1.send(&take).status, 204);
-        let taken = lock(n2, "-- true");
-        assert_eq!(taken.status.code(), Some(6));
-        assert!(stderr(&taken).contains("is locked by \"somebody else\""), "{}", stderr(&taken));
+        let acquire = Request::put(path, "somebody else").header("If-None-Match", "*");
+        assert_eq!(n1.send(&acquire).status, 204);
+        let output = lock(n2, "-- true");
+        assert_eq!(output.status.code(), Some(6));
+        assert!(stderr(&output).contains("is locked by \"somebody else\""), "{}", stderr(&output));
         std::thread::scope(|scope| {
-            let waits = scope.spawn(|| lock(n3, "--wait 60s -- echo mine"));
+            let waiter = scope.spawn(|| lock(n3, "--wait 60s -- echo mine"));
             std::thread::sleep(Duration::from_millis(500));
             assert_eq!(n2.send(&Request::new("DELETE", path)).status, 204);
-            assert_eq!(succeeds(&waits.join().expect("it ends")), "mine\n");
+            assert_eq!(assert_success(&waiter.join().expect("it ends")), "mine\n");
         });
-        // Whoever closes the terminal ends the command, too.
-        let mut holder = hold(n1, &[], "exec sleep 600");
+        // Closing the terminal also stops the job.
+        let mut holder = spawn_holder(n1, &[], "exec sleep 600");
         let pid = Pid::from_raw(holder.id().cast_signed()).expect("a process");
-        kill_process(pid, closed_terminal(holder.id())).expect("it runs");
+        kill_process(pid, hangup_signal(holder.id())).expect("it runs");
         assert_eq!(holder.wait().expect("it ends").code(), Some(128 + 15));
         assert_eq!(n1.send(&Request::get(path)).status, 404, "the lock is free");
 
-        let weak = typed(n1, "lock jobs report -- true");
-        assert_eq!(weak.status.code(), Some(2));
-        assert!(stderr(&weak).contains("strong.jobs"), "{}", stderr(&weak));
+        let output = run_line(n1, "lock jobs report -- true");
+        assert_eq!(output.status.code(), Some(2));
+        assert!(stderr(&output).contains("strong.jobs"), "{}", stderr(&output));
     });
 }
 
 /// Starts a job in a shell, and waits until it runs under the lock.
-fn hold(node: &Node, options: &[&str], job: &str) -> Child {
+fn spawn_holder(node: &Node, options: &[&str], job: &str) -> Child {
     let job = format!("echo started; {job}");
-    let words = [&["lock", "strong.jobs", "report"], options, &["--", "sh", "-c", &job]].concat();
-    let mut holder = node.client(&words);
+    let args = [&["lock", "strong.jobs", "report"], options, &["--", "sh", "-c", &job]].concat();
+    let mut holder = node.cli_command(&args);
     let holder = holder.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut holder = holder.spawn().expect("it starts");
     let mut line = String::new();
@@ -208,33 +216,33 @@ fn hold(node: &Node, options: &[&str], job: &str) -> Child {
     holder
 }
 
-/// The signal of a closed terminal. Processes of a test run under `nohup` ignore it, and get SIGTERM instead.
-fn closed_terminal(process: u32) -> Signal {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+/// Returns SIGHUP, or SIGTERM if the process ignores SIGHUP because the tests run under `nohup`.
+fn hangup_signal(pid: u32) -> Signal {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     if ignored.is_some_and(|mask| mask & 1 == 1) { Signal::TERM } else { Signal::HUP }
 }
 
 #[test]
-fn a_lock_outlives_the_node_that_gave_it() {
-    undisturbed(|| {
+fn lock_survives_loss_of_granting_node() {
+    rerun_on_stall(|| {
         let mut cluster = Cluster::three();
-        let holder = hold(&cluster.nodes[0], &["--ttl", "3s"], "exec sleep 5");
-        // It learns of the other nodes.
+        let holder = spawn_holder(&cluster.nodes[0], &["--ttl", "3s"], "exec sleep 5");
+        // Give the holder time to discover the other nodes.
         std::thread::sleep(Duration::from_millis(500));
         cluster.nodes[0].kill();
-        succeeds(&holder.wait_with_output().expect("it ends"));
+        assert_success(&holder.wait_with_output().expect("it ends"));
     });
 }
 
-/// A job that ends well when it is asked to stop was cut off all the same.
+/// The command fails even if the interrupted job exits with 0.
 #[test]
-fn a_lock_that_no_node_can_renew_is_lost() {
-    undisturbed(|| {
-        let (_dir, mut node) = Node::alone(&[]);
+fn lock_is_lost_when_renewal_fails() {
+    rerun_on_stall(|| {
+        let (_dir, mut node) = Node::standalone(&[]);
         let job = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
-        let holder = hold(&node, &["--ttl", "3s"], job);
+        let holder = spawn_holder(&node, &["--ttl", "3s"], job);
         node.kill();
         let output = holder.wait_with_output().expect("it ends");
         assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
@@ -243,33 +251,33 @@ fn a_lock_that_no_node_can_renew_is_lost() {
 }
 
 #[test]
-fn writes_on_the_command_line_can_depend_on_a_version() {
-    undisturbed(|| {
+fn cli_supports_conditional_writes() {
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-        let code = |node, line: &str| typed(node, line).status.code();
-        assert_eq!(succeeds(&typed(n1, "add strong.counters visits")), "1\n");
-        assert_eq!(succeeds(&typed(n2, "add strong.counters visits -5")), "-4\n");
-        let first = typed(n1, "put strong.config leader n1 --if-absent --json");
-        let version = succeeds(&first).trim().replace(|other: char| !other.is_ascii_digit(), "");
-        assert_eq!(code(n2, "put strong.config leader n2 --if-absent"), Some(6));
+        let exit_code = |node, line: &str| run_line(node, line).status.code();
+        assert_eq!(assert_success(&run_line(n1, "add strong.counters visits")), "1\n");
+        assert_eq!(assert_success(&run_line(n2, "add strong.counters visits -5")), "-4\n");
+        let first = run_line(n1, "put strong.config leader n1 --if-absent --json");
+        let version = assert_success(&first).trim().replace(|c: char| !c.is_ascii_digit(), "");
+        assert_eq!(exit_code(n2, "put strong.config leader n2 --if-absent"), Some(6));
         let replace = format!("put strong.config leader n3 --if-version {version}");
-        assert_eq!(code(n3, &replace), Some(0));
-        assert_eq!(code(n3, &replace), Some(6), "it has changed since");
+        assert_eq!(exit_code(n3, &replace), Some(0));
+        assert_eq!(exit_code(n3, &replace), Some(6), "it has changed since");
         assert_eq!(
-            code(n1, &format!("delete strong.config leader --if-version {version}")),
+            exit_code(n1, &format!("delete strong.config leader --if-version {version}")),
             Some(6)
         );
-        assert_eq!(succeeds(&typed(n2, "get strong.config leader")), "n3");
+        assert_eq!(assert_success(&run_line(n2, "get strong.config leader")), "n3");
     });
 }
 
 #[test]
-fn a_lock_of_the_rust_client_lives_as_long_as_its_holder() {
-    undisturbed(|| Runtime::new().expect("threads").block_on(hold_a_lock()));
+fn client_lock_is_held_until_dropped() {
+    rerun_on_stall(|| Runtime::new().expect("threads").block_on(check_client_lock()));
 }
 
-async fn hold_a_lock() {
+async fn check_client_lock() {
     const TTL: Duration = Duration::from_secs(3);
     let mut cluster = Cluster::three();
     let endpoint = |node: &Node| format!("http://{}", node.http).parse().expect("an endpoint");
@@ -281,11 +289,11 @@ async fn hold_a_lock() {
     let jobs = RingClient::new(options).strong("strong.jobs").with_timeout(Duration::from_secs(30));
     let lock = jobs.lock("report", TTL).await.expect("answered").expect("it is free");
     assert!(jobs.lock("report", TTL).await.expect("answered").is_none(), "it is taken");
-    // Nodes come and go, and the lock stays.
+    // The lock survives a node failure.
     cluster.nodes[0].kill();
     assert_eq!(jobs.add("visits", 2).await.expect("answered"), 2);
     tokio::time::sleep(TTL + Duration::from_secs(1)).await;
-    let first = lock.token();
+    let first_token = lock.token();
     let is_taken = jobs.lock("report", TTL).await.expect("answered").is_none();
     assert!(is_taken || !lock.is_surely_held(), "two hold the lock");
     drop(lock);
@@ -296,12 +304,15 @@ async fn hold_a_lock() {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
-    assert!(next.token() > first);
+    assert!(next.token() > first_token);
     let write = |token| {
         let conditions = Conditions { fence: Some(token), version: None };
         jobs.put_if("data", NewObject { value: "done".into(), ..NewObject::default() }, conditions)
     };
     assert!(matches!(write(next.token()).await, Ok(Decided::Done { .. })));
-    assert!(matches!(write(first).await, Ok(Decided::Refused { .. })), "the former holder is late");
+    assert!(
+        matches!(write(first_token).await, Ok(Decided::Refused { .. })),
+        "the former holder is late"
+    );
     next.release().await.expect("answered");
 }

@@ -1,7 +1,6 @@
-//! The product end to end: real processes of the `stator` binary on loopback, driven as users
-//! drive them, by the command line and by raw HTTP.
+//! End-to-end tests: real `stator` processes on loopback, driven through the command line and raw HTTP.
 //!
-//! Each test has nodes of its own, on ports and in directories of its own; they end with it.
+//! Each test starts its own nodes, with their own ports and directories, and stops them when it ends.
 
 mod abandoned;
 mod architecture;
@@ -15,15 +14,16 @@ mod chaos;
 mod collections;
 mod commands;
 mod conflicts;
+mod connections;
 mod console;
 mod credential_files;
-mod crowd;
 mod demo;
 mod durability;
 mod endpoints;
+mod environment;
+mod fencing;
 mod file_modes;
 mod files;
-mod guarded;
 mod guides;
 mod harness;
 mod joining;
@@ -37,6 +37,7 @@ mod native;
 mod objects;
 mod operate;
 mod packages;
+mod permissions;
 mod privacy;
 mod pubsub;
 mod ready;
@@ -46,13 +47,11 @@ mod redis_import;
 mod replicas;
 mod rescue;
 mod restore;
-mod rights;
 mod s3;
 mod sentinel;
 mod snapshots;
 mod stored;
 mod strong;
-mod surroundings;
 mod tls;
 #[cfg(feature = "otlp")]
 mod traces;

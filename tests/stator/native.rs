@@ -20,26 +20,26 @@ pub(crate) fn key() -> ClientKey {
 
 /// Runs a command against a node with the client key.
 pub(crate) fn cli(node: &Node, arguments: &[&str]) -> Output {
-    let mut command = node.client(arguments);
+    let mut command = node.cli_command(arguments);
     command.env("STATOR_CLIENT_KEY", key().expose());
     run(command)
 }
 
-/// How to find the cluster of these nodes, over HTTP.
-fn by_http(nodes: &[Node]) -> RingOptions {
+/// Options for reaching these nodes over HTTP.
+fn http_options(nodes: &[Node]) -> RingOptions {
     let mut endpoints = nodes.iter().map(|node| node.http.parse().expect("an endpoint"));
     let first = endpoints.next().expect("a node");
     endpoints.fold(RingOptions::new(first), RingOptions::and_endpoint)
 }
 
-/// The same natively.
-fn natively(nodes: &[Node]) -> RingOptions {
-    by_http(nodes).with_key(Some(key()))
+/// Like [`http_options`], but for the native protocol.
+fn native_options(nodes: &[Node]) -> RingOptions {
+    http_options(nodes).with_key(Some(key()))
 }
 
-/// A native client that begins with these nodes.
+/// Creates a native client with these nodes as seeds.
 pub(crate) fn client(nodes: &[Node]) -> RingClient {
-    RingClient::new(natively(nodes))
+    RingClient::new(native_options(nodes))
 }
 
 fn name(key: &str) -> ObjectName<'_> {

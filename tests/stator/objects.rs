@@ -1,13 +1,16 @@
-//! Put, get and delete, by the command line and by raw HTTP, on three nodes made by hand.
+//! Put, get and delete through the command line and raw HTTP, on a manually formed three-node cluster.
 
-use crate::harness::{Cluster, Node, Request, encode, json, run, stderr, stdout, succeeds, until};
+use crate::harness::{
+    Cluster, Node, Request, assert_success, encode, json, run, stderr, stdout, wait_until,
+};
 
 #[test]
-fn the_command_line_puts_gets_deletes_locates_and_lists() {
+fn cli_puts_gets_deletes_locates_and_lists() {
     let cluster = Cluster::three();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
 
-    let put = succeeds(&n1.cli(&["put", "carts", "alice", "milk", "--content-type", "text/plain"]));
+    let put =
+        assert_success(&n1.cli(&["put", "carts", "alice", "milk", "--content-type", "text/plain"]));
     assert!(put.starts_with("stored carts/alice: "), "{put}");
     let get = n2.cli(&["get", "carts", "alice"]);
     assert_eq!((get.status.code(), get.stdout.as_slice()), (Some(0), b"milk".as_slice()));
@@ -16,7 +19,7 @@ fn the_command_line_puts_gets_deletes_locates_and_lists() {
     assert_eq!(document["siblings"][0]["value"], "bWlsaw==");
     let context = document["context"].as_str().expect("a context").to_owned();
     let put = ["put", "carts", "alice", "-w", "3", "--context", &context, "milk, eggs"];
-    succeeds(&n3.cli(&put));
+    assert_success(&n3.cli(&put));
     assert_eq!(n1.cli(&["get", "carts", "alice", "-r", "all"]).stdout, b"milk, eggs");
 
     let document = json(&n1.cli(&["locate", "carts", "alice", "--json"]));
@@ -25,7 +28,7 @@ fn the_command_line_puts_gets_deletes_locates_and_lists() {
     assert_eq!(document["token"].as_str().map(str::len), Some(32));
 
     assert_eq!(stdout(&n2.cli(&["keys", "carts"])), "alice\n");
-    succeeds(&n2.cli(&["delete", "carts", "alice"]));
+    assert_success(&n2.cli(&["delete", "carts", "alice"]));
     let get = n1.cli(&["get", "carts", "alice"]);
     assert_eq!(get.status.code(), Some(4));
     assert!(
@@ -41,8 +44,8 @@ fn raw_http_puts_gets_and_deletes_with_contexts() {
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     let path = "/v1/kv/carts/alice";
 
-    let absent = n1.send(&Request::get(path));
-    assert_eq!((absent.status, absent.header("stator-context")), (404, None));
+    let not_found = n1.send(&Request::get(path));
+    assert_eq!((not_found.status, not_found.header("stator-context")), (404, None));
 
     let put = Request::put(path, "milk").header("Content-Type", "text/plain");
     let put = n1.send(&put.header("Stator-Meta-Phone", "blue"));
@@ -50,46 +53,52 @@ fn raw_http_puts_gets_and_deletes_with_contexts() {
     let replicas = put.header("stator-replicas").expect("who has it");
     assert!(replicas.contains("acked=") && replicas.contains("durable="), "{replicas}");
 
-    let got = n2.send(&Request::get(path));
-    assert_eq!((got.status, got.body.as_slice()), (200, b"milk".as_slice()));
-    assert_eq!(got.header("content-type").as_deref(), Some("text/plain"));
-    assert_eq!(got.header("stator-meta-phone").as_deref(), Some("blue"));
-    let etag = got.header("etag").expect("a digest");
+    let get = n2.send(&Request::get(path));
+    assert_eq!((get.status, get.body.as_slice()), (200, b"milk".as_slice()));
+    assert_eq!(get.header("content-type").as_deref(), Some("text/plain"));
+    assert_eq!(get.header("stator-meta-phone").as_deref(), Some("blue"));
+    let etag = get.header("etag").expect("a digest");
     assert_eq!(n2.send(&Request::get(path).header("If-None-Match", &etag)).status, 304);
     let head = n3.send(&Request::new("HEAD", path));
     assert_eq!((head.status, head.body.len()), (200, 0));
 
-    let delete = n3.send(&Request::new("DELETE", path).context(&got));
+    let delete = n3.send(&Request::new("DELETE", path).context(&get));
     assert_eq!(delete.status, 204);
-    let gone = n1.send(&Request::get(path));
-    assert_eq!(gone.status, 404);
-    let again = n1.send(&Request::put(path, "tea").context(&gone));
-    assert_eq!(again.status, 204);
+    let after_delete = n1.send(&Request::get(path));
+    assert_eq!(after_delete.status, 404);
+    let recreate = n1.send(&Request::put(path, "tea").context(&after_delete));
+    assert_eq!(recreate.status, 204);
     assert_eq!(n2.send(&Request::get(path)).body, b"tea");
 }
 
 #[test]
-fn values_from_nothing_to_the_limit_come_back_byte_for_byte() {
+fn values_round_trip_from_empty_to_max_size() {
     let cluster = Cluster::three();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     for size in [0, 1, 1 << 20, 8 << 20] {
-        let value: Vec<u8> = (0..size).map(|at: u32| (at.wrapping_mul(31) >> 3) as u8).collect();
-        // How fast a busy machine is with large values is not what this shows.
+        let value: Vec<u8> =
+            (0..size).map(|index: u32| (index.wrapping_mul(31) >> 3) as u8).collect();
+        // Use a long timeout: large values can be slow on a busy machine.
         let path = format!("/v1/kv/sizes/{size}?timeout=10s");
         let put = n1.send(&Request::put(&path, value.clone()));
         assert_eq!(put.status, 204, "{size}: {}", String::from_utf8_lossy(&put.body));
-        let got = n2.send(&Request::get(&path));
-        assert_eq!((got.status, got.body == value), (200, true), "{size} bytes by HTTP");
+        let response = n2.send(&Request::get(&path));
+        assert_eq!((response.status, response.body == value), (200, true), "{size} bytes by HTTP");
 
         let key = format!("cli-{size}");
-        succeeds(&n3.cli_with(&["put", "sizes", &key, "-", "--timeout", "10s"], &value));
-        let got = n1.cli(&["get", "sizes", &key, "--timeout", "10s"]);
-        assert!(got.status.success() && got.stdout == value, "{size} bytes by the command line");
+        assert_success(
+            &n3.cli_with_stdin(&["put", "sizes", &key, "-", "--timeout", "10s"], &value),
+        );
+        let output = n1.cli(&["get", "sizes", &key, "--timeout", "10s"]);
+        assert!(
+            output.status.success() && output.stdout == value,
+            "{size} bytes by the command line"
+        );
     }
 }
 
 #[test]
-fn a_key_of_every_byte_value_is_one_key_on_every_road() {
+fn binary_key_works_in_every_encoding() {
     let cluster = Cluster::three();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     let key: Vec<u8> = (0..=255).collect();
@@ -97,17 +106,17 @@ fn a_key_of_every_byte_value_is_one_key_on_every_road() {
 
     let put = n1.send(&Request::put(format!("/v1/kv/odd/{}", encode(&key)), "by http"));
     assert_eq!(put.status, 204);
-    let got = n2.cli(&["get", "odd", &hex, "--key-format", "hex"]);
-    assert_eq!(got.stdout, b"by http", "{}", stderr(&got));
+    let output = n2.cli(&["get", "odd", &hex, "--key-format", "hex"]);
+    assert_eq!(output.stdout, b"by http", "{}", stderr(&output));
 
-    let listed = stdout(&n3.cli(&["keys", "odd"]));
-    let shown = listed.strip_suffix('\n').expect("one line");
-    let got = n1.cli(&["get", "odd", shown, "--key-format", "percent"]);
-    assert_eq!(got.stdout, b"by http", "{}", stderr(&got));
+    let listing = stdout(&n3.cli(&["keys", "odd"]));
+    let escaped_key = listing.strip_suffix('\n').expect("one line");
+    let output = n1.cli(&["get", "odd", escaped_key, "--key-format", "percent"]);
+    assert_eq!(output.stdout, b"by http", "{}", stderr(&output));
 
-    // Dots and slashes are bytes of the key, not steps of a path.
+    // Dots and slashes are part of the key, not path segments.
     for key in ["../../x", "a//b", "./a", ".."] {
-        succeeds(&n2.cli(&["put", "odd", key, key]));
+        assert_success(&n2.cli(&["put", "odd", key, key]));
     }
     for key in ["../../x", "a//b", "./a", ".."] {
         assert_eq!(n3.send(&Request::get(format!("/v1/kv/odd/{key}"))).body, key.as_bytes());
@@ -115,32 +124,32 @@ fn a_key_of_every_byte_value_is_one_key_on_every_road() {
 }
 
 #[test]
-fn a_buckets_properties_are_shown_and_set() {
+fn bucket_properties_can_be_set_and_read() {
     let cluster = Cluster::three();
     let [n1, n2, _] = &cluster.nodes[..] else { panic!("three nodes") };
-    succeeds(&n1.cli(&["bucket", "set", "sessions", "w=2", "ttl=3600", "--json"]));
-    let get = until("the other node hears of it", || {
+    assert_success(&n1.cli(&["bucket", "set", "sessions", "w=2", "ttl=3600", "--json"]));
+    let properties = wait_until("the other node hears of it", || {
         let get = n2.cli(&["bucket", "get", "sessions", "--json"]);
         let document: serde_json::Value = serde_json::from_slice(&get.stdout).ok()?;
         (document["ttl"] == 3600).then_some(document)
     });
-    assert_eq!((get["n"].as_u64(), get["w"].as_u64()), (Some(3), Some(2)));
-    let fixed = n1.cli(&["bucket", "set", "sessions", "n=2"]);
-    assert_eq!(fixed.status.code(), Some(1));
-    assert!(stderr(&fixed).contains("n=3"), "{}", stderr(&fixed));
+    assert_eq!((properties["n"].as_u64(), properties["w"].as_u64()), (Some(3), Some(2)));
+    let output = n1.cli(&["bucket", "set", "sessions", "n=2"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("n=3"), "{}", stderr(&output));
 }
 
 fn curl(node: &Node, method: &str, target: &str) -> String {
     let mut command = std::process::Command::new("curl");
     let address = &node.http;
     command.args(["-s", "-o", "-", "-X", method, &format!("http://{address}{target}")]);
-    succeeds(&run(command))
+    assert_success(&run(command))
 }
 
-/// Curl takes dot segments out of a path, as browsers do.
+/// Like browsers, curl removes dot segments from a path.
 #[test]
-fn what_a_listing_prints_names_that_object_to_curl() {
-    let (_dir, node) = &Node::alone(&[]);
+fn listed_keys_are_usable_in_curl_urls() {
+    let (_dir, node) = &Node::standalone(&[]);
     assert_eq!(node.send(&Request::put("/v1/kv/other/x", "must stay")).status, 204);
     let keys = ["../other/x", "a/../b", "./c", "d/.", "..", ".", "a//b", "q?u=e#ry", "eu/mia"];
     for key in keys {
@@ -148,23 +157,23 @@ fn what_a_listing_prints_names_that_object_to_curl() {
         assert_eq!(node.send(&Request::put(path, key)).status, 204);
     }
     let lines = curl(node, "GET", "/v1/kv/carts");
-    let listed: Vec<String> = lines
+    let listed_keys: Vec<String> = lines
         .lines()
         .map(|line| serde_json::from_str::<serde_json::Value>(line).expect("a line is JSON"))
         .map(|line| line["key"].as_str().expect("a key").to_owned())
         .collect();
-    let mut read: Vec<String> =
-        listed.iter().map(|key| curl(node, "GET", &format!("/v1/kv/carts/{key}"))).collect();
+    let mut values: Vec<String> =
+        listed_keys.iter().map(|key| curl(node, "GET", &format!("/v1/kv/carts/{key}"))).collect();
     let mut expected = keys.map(str::to_owned);
-    read.sort();
+    values.sort();
     expected.sort();
-    assert_eq!(read, expected);
+    assert_eq!(values, expected);
     // The command line sees the same keys.
-    let mut shown: Vec<String> =
+    let mut cli_keys: Vec<String> =
         stdout(&node.cli(&["keys", "carts"])).lines().map(str::to_owned).collect();
-    shown.sort();
-    assert_eq!(shown, expected);
-    for key in &listed {
+    cli_keys.sort();
+    assert_eq!(cli_keys, expected);
+    for key in &listed_keys {
         curl(node, "DELETE", &format!("/v1/kv/carts/{key}"));
     }
     assert_eq!(curl(node, "GET", "/v1/kv/carts"), "");
@@ -172,23 +181,23 @@ fn what_a_listing_prints_names_that_object_to_curl() {
 }
 
 #[test]
-fn keys_and_values_may_begin_with_a_dash() {
-    let (_dir, node) = &Node::alone(&[]);
+fn keys_and_values_may_start_with_dash() {
+    let (_dir, node) = &Node::standalone(&[]);
     for (put, key, value) in [
         (&["put", "t", "oslo", "-5", "-w1"][..], "oslo", "-5"),
         (&["put", "t", "-oslo", "-7.5"], "-oslo", "-7.5"),
         (&["put", "--", "t", "--json", "--ttl"], "--json", "--ttl"),
     ] {
-        succeeds(&node.cli(put));
+        assert_success(&node.cli(put));
         assert_eq!(stdout(&node.cli(&["get", "--", "t", key])), value, "{put:?}");
     }
     assert!(node.cli(&["delete", "t", "-oslo"]).status.success());
     assert_eq!(node.cli(&["get", "t", "-oslo"]).status.code(), Some(4));
 
-    // A flag with a slip in it is neither stored nor deleted.
-    for slip in [&["put", "t", "k", "--contxt=AA"][..], &["delete", "t", "--jsn"]] {
-        let refused = node.cli(slip);
-        assert_eq!(refused.status.code(), Some(2), "{slip:?}");
-        assert!(stderr(&refused).contains("similar argument"), "{}", stderr(&refused));
+    // A misspelled flag is an error, not a key or value.
+    for args in [&["put", "t", "k", "--contxt=AA"][..], &["delete", "t", "--jsn"]] {
+        let output = node.cli(args);
+        assert_eq!(output.status.code(), Some(2), "{args:?}");
+        assert!(stderr(&output).contains("similar argument"), "{}", stderr(&output));
     }
 }

@@ -1,93 +1,94 @@
-//! What packages start is what the binary takes: the settings file, the command lines of
-//! `compose.yaml`, the settings of Kubernetes pods, and the scheduled backups.
+//! Checks that the binary accepts the packaged configuration: the settings file, the command lines in
+//! `compose.yaml`, the Kubernetes pod settings, and the scheduled backups.
 
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Node, path, read, run, stator, succeeds, until};
+use crate::harness::{Node, assert_success, path, read, run, stator, wait_until};
 
-/// The settings that hold, as `serve … --print-config` prints them.
+/// Returns the effective settings, as printed by `serve … --print-config`.
 fn settings(arguments: &[&str], variables: &[(&str, &str)]) -> String {
     let mut command = stator(&[&["serve", "--print-config"], arguments].concat());
     command.envs(variables.iter().copied());
-    succeeds(&run(command))
+    assert_success(&run(command))
 }
 
-/// The image's listeners and data directory.
-fn of_image() -> Vec<(String, String)> {
+/// Returns the Docker image's environment variables: listeners and data directory.
+fn image_variables() -> Vec<(String, String)> {
     let dockerfile = read("Dockerfile");
     let lines = dockerfile.lines().map(|line| line.trim().trim_start_matches("ENV "));
-    let set = lines.filter(|line| line.starts_with("STATOR_"));
-    set.filter_map(|line| line.trim_end_matches(" \\").split_once('='))
+    let assignments = lines.filter(|line| line.starts_with("STATOR_"));
+    assignments
+        .filter_map(|line| line.trim_end_matches(" \\").split_once('='))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect()
 }
 
-fn borrowed(variables: &[(String, String)]) -> Vec<(&str, &str)> {
+fn as_str_pairs(variables: &[(String, String)]) -> Vec<(&str, &str)> {
     variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
 #[test]
-fn the_settings_file_is_understood_as_it_is_and_filled_in() {
+fn settings_file_parses_as_shipped_and_uncommented() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let as_it_is = read("packaging/stator.toml");
-    // What is only proposed: lines such as `#name = "n1"`.
-    let proposed = |line: &str| {
-        let named = line.strip_prefix('#').filter(|line| line.starts_with(char::is_alphabetic));
-        named.unwrap_or(line).to_owned()
+    let original = read("packaging/stator.toml");
+    // Enables commented-out settings such as `#name = "n1"`.
+    let uncomment = |line: &str| {
+        let setting = line.strip_prefix('#').filter(|line| line.starts_with(char::is_alphabetic));
+        setting.unwrap_or(line).to_owned()
     };
-    let filled_in: Vec<String> = as_it_is.lines().map(proposed).collect();
+    let uncommented: Vec<String> = original.lines().map(uncomment).collect();
     let path = dir.path().join("stator.toml");
-    let shown = path.to_str().expect("a path of letters");
+    let config_path = path.to_str().expect("a path of letters");
 
-    std::fs::write(&path, &as_it_is).expect("the directory is writable");
-    assert!(settings(&["--config", shown], &[]).contains("data = \"/var/lib/stator\""));
+    std::fs::write(&path, &original).expect("the directory is writable");
+    assert!(settings(&["--config", config_path], &[]).contains("data = \"/var/lib/stator\""));
 
-    std::fs::write(&path, filled_in.join("\n")).expect("the directory is writable");
+    std::fs::write(&path, uncommented.join("\n")).expect("the directory is writable");
     let secret = dir.path().join("secret");
-    std::fs::write(&secret, succeeds(&run(stator(&["secret"]))))
+    std::fs::write(&secret, assert_success(&run(stator(&["secret"]))))
         .expect("the directory is writable");
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     std::fs::set_permissions(&secret, mode).expect("the file is ours");
-    let told = settings(&["--config", shown], &[]);
-    assert!(told.contains("join = \"n2.example:7410,n3.example:7410\""), "{told}");
-    assert!(told.contains("secret: set"), "{told}");
+    let config = settings(&["--config", config_path], &[]);
+    assert!(config.contains("join = \"n2.example:7410,n3.example:7410\""), "{config}");
+    assert!(config.contains("secret: set"), "{config}");
 
     // The unit's sandbox allows writes only to the directories that it names.
     let unit = read("packaging/systemd/stator.service");
     let directory = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)).expect(key);
     let logs = directory("LogsDirectory=");
-    assert!(told.contains(&format!("audit_log = \"/var/log/{logs}/")), "{told}");
+    assert!(config.contains(&format!("audit_log = \"/var/log/{logs}/")), "{config}");
     let state = directory("StateDirectory=");
-    assert!(told.contains(&format!("data = \"/var/lib/{state}\"")), "{told}");
+    assert!(config.contains(&format!("data = \"/var/lib/{state}\"")), "{config}");
 }
 
 #[test]
-fn five_nodes_of_compose_name_each_other_and_one_of_them_founds() {
+fn compose_nodes_list_all_peers_and_one_initializes() {
     let compose = read("compose.yaml");
     let lists = compose.lines().filter_map(|line| {
         let list = line.trim().strip_prefix("command: [")?.strip_suffix(']')?;
         Some(list.replace("\", \"", "\"\u{0}\""))
     });
-    let image = of_image();
+    let image = image_variables();
     assert_eq!(image.len(), 5, "{image:?}");
     let mut founders = vec![];
     let mut names = vec![];
     for list in lists {
-        // Commas within quotes belong to the word.
-        let (plain, quoted) = list.split_once('"').expect("the peers are quoted");
+        // Commas inside quotes don't separate arguments.
+        let (unquoted, quoted) = list.split_once('"').expect("the peers are quoted");
         let peers = quoted.trim_end_matches('"');
-        let mut words: Vec<&str> = plain.trim_end_matches(", ").split(", ").collect();
-        words.push(peers);
-        let told = settings(&words[1..], &borrowed(&image));
-        let name = words[2].to_owned();
-        assert!(told.contains(&format!("advertise = \"{name}\"")), "{told}");
-        assert!(told.contains("http = \"0.0.0.0:7411\""), "{told}");
-        let mut all: Vec<String> =
+        let mut args: Vec<&str> = unquoted.trim_end_matches(", ").split(", ").collect();
+        args.push(peers);
+        let config = settings(&args[1..], &as_str_pairs(&image));
+        let name = args[2].to_owned();
+        assert!(config.contains(&format!("advertise = \"{name}\"")), "{config}");
+        assert!(config.contains("http = \"0.0.0.0:7411\""), "{config}");
+        let mut members: Vec<String> =
             peers.split(',').map(|peer| peer.replace(":7410", "")).chain([name.clone()]).collect();
-        all.sort();
-        assert_eq!(all, ["n1", "n2", "n3", "n4", "n5"], "{name} and its peers");
-        if told.contains("init = \"true\"") {
+        members.sort();
+        assert_eq!(members, ["n1", "n2", "n3", "n4", "n5"], "{name} and its peers");
+        if config.contains("init = \"true\"") {
             founders.push(name.clone());
         }
         names.push(name);
@@ -97,7 +98,7 @@ fn five_nodes_of_compose_name_each_other_and_one_of_them_founds() {
 }
 
 #[test]
-fn pods_name_each_other_and_the_first_founds() {
+fn pods_list_all_peers_and_first_initializes() {
     let manifest = read("packaging/kubernetes/statefulset.yaml");
     let (_, rest) = manifest.split_once("            - |\n").expect("the script of the seeds");
     let script: Vec<&str> =
@@ -114,15 +115,15 @@ fn pods_name_each_other_and_the_first_founds() {
         shell.args(["-eu", "-c", &script]);
         shell.envs([("POD_NAME", pod), ("POD_NAMESPACE", "ns"), ("FOUNDERS", founders)]);
         shell.env("CONFIG", &path).env("ZONE", zone);
-        succeeds(&run(shell));
-        let shown = path.to_str().expect("a path of letters");
-        let told = settings(&["--config", shown, "--name", pod, "--advertise", pod], &[]);
-        let founds = told.contains("init = \"true\"");
-        assert_eq!(founds, pod == "stator-0", "{told}");
-        assert_eq!(told.contains(&format!("zone = {zone:?}")), !zone.is_empty(), "{told}");
+        assert_success(&run(shell));
+        let config_path = path.to_str().expect("a path of letters");
+        let config = settings(&["--config", config_path, "--name", pod, "--advertise", pod], &[]);
+        let is_founder = config.contains("init = \"true\"");
+        assert_eq!(is_founder, pod == "stator-0", "{config}");
+        assert_eq!(config.contains(&format!("zone = {zone:?}")), !zone.is_empty(), "{config}");
         let others = (0..6).filter(|k| format!("stator-{k}") != pod);
         let peers: Vec<String> = others.map(|k| format!("stator-{k}.stator.ns.svc:7410")).collect();
-        assert!(told.contains(&format!("join = {:?}", peers.join(","))), "{told}");
+        assert!(config.contains(&format!("join = {:?}", peers.join(","))), "{config}");
     }
 }
 
@@ -135,7 +136,7 @@ fn inline_variables(manifest: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// The words of each list such as `args: [backup, "7"]`.
+/// Parses each inline list under `key`, such as `args: [backup, "7"]`.
 fn inline_lists<'a>(manifest: &'a str, key: &str) -> Vec<Vec<&'a str>> {
     let lists = manifest
         .lines()
@@ -143,7 +144,7 @@ fn inline_lists<'a>(manifest: &'a str, key: &str) -> Vec<Vec<&'a str>> {
     lists.map(|list| list.split(", ").map(|word| word.trim_matches('"')).collect()).collect()
 }
 
-/// A node with the variables of a pod, so with TLS required, and with a user for backups.
+/// A node with a pod's environment, which requires TLS, and a backup user.
 struct Pod {
     node: Node,
     dir: tempfile::TempDir,
@@ -156,31 +157,31 @@ impl Pod {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let node = Node::new(dir.path(), "stator-0");
         let mut pod = Self { node, dir, variables: vec![] };
-        succeeds(&run(stator(&["cert", "127.0.0.1", "--dir", &pod.local("/tls/")])));
+        assert_success(&run(stator(&["cert", "127.0.0.1", "--dir", &pod.localize("/tls/")])));
         let manifest = read("packaging/kubernetes/statefulset.yaml");
         // The harness sets the node's name and addresses.
         let skipped = ["STATOR_NAME", "STATOR_ADVERTISE", "STATOR_SHUTDOWN_DELAY"];
         pod.variables = inline_variables(&manifest)
             .filter(|(name, _)| name.starts_with("STATOR_") && !skipped.contains(name))
-            .map(|(name, value)| (name.to_owned(), pod.local(value)))
+            .map(|(name, value)| (name.to_owned(), pod.localize(value)))
             .collect();
-        let secret = succeeds(&run(stator(&["secret"])));
+        let secret = assert_success(&run(stator(&["secret"])));
         pod.variables.push(("STATOR_SECRET".to_owned(), secret.trim().to_owned()));
         let exports: Vec<String> =
             pod.variables.iter().map(|(name, value)| format!("export {name}='{value}'")).collect();
-        pod.node.start_behind(&exports.join(" && "), &["--init", "--partitions", "8"]);
-        until("the pod serves", || run(pod.exec(&["verify"])).status.success().then_some(()));
+        pod.node.start_in_shell(&exports.join(" && "), &["--init", "--partitions", "8"]);
+        wait_until("the pod serves", || run(pod.exec(&["verify"])).status.success().then_some(()));
 
         let token = pod.exec(&["user", "add", "backup", "--token", "--grant", "backup"]);
         for (file, command) in [("backup.token", token), ("backup.key", stator(&["secret"]))] {
             let file = pod.dir.path().join(file);
-            std::fs::write(file, succeeds(&run(command))).expect("the directory is writable");
+            std::fs::write(file, assert_success(&run(command))).expect("the directory is writable");
         }
         pod
     }
 
     /// Replaces the paths and addresses of a deployment with those of this node.
-    fn local(&self, value: &str) -> String {
+    fn localize(&self, value: &str) -> String {
         let dir = format!("{}/", self.dir.path().display());
         let hosts = ["$(STATOR_ADVERTISE)", "stator-client.$(NAMESPACE).svc", "stator.example"];
         if hosts.iter().any(|host| value.ends_with(&format!("://{host}:7411"))) {
@@ -192,28 +193,29 @@ impl Pod {
             .replace("/tls/tls.key", "/tls/127.0.0.1-key.pem")
             .replace("/tls/ca.crt", "/tls/ca.pem")
             .replace("/backup/key", "/tls/backup.key");
-        let folders = ["/tls/", "/etc/stator/", "/mnt/backups/"];
-        let file = folders.iter().find_map(|folder| value.strip_prefix(folder));
+        let dirs = ["/tls/", "/etc/stator/", "/mnt/backups/"];
+        let file = dirs.iter().find_map(|prefix| value.strip_prefix(prefix));
         file.map_or_else(|| value.clone(), |file| dir + file)
     }
 
     fn exec(&self, arguments: &[&str]) -> Command {
         let mut command = stator(arguments);
-        command.envs(borrowed(&self.variables));
+        command.envs(as_str_pairs(&self.variables));
         command
     }
 
-    /// Runs a scheduled job's commands in order. They must leave a backup that only the key opens.
+    /// Runs a scheduled job's commands in order, and asserts that they produce an encrypted backup.
     fn assert_backs_up(&self, commands: &[Vec<String>], variables: &[(String, String)]) {
         assert_eq!(commands.len(), 2, "a backup and a prune: {commands:?}");
-        for words in commands {
+        for args in commands {
             let mut command = stator(&[]);
-            command.args(words).envs(borrowed(variables));
-            succeeds(&run(command));
+            command.args(args).envs(as_str_pairs(variables));
+            assert_success(&run(command));
         }
-        let (target, key) = (&commands[0][1], self.local("/etc/stator/backup.key"));
-        let verified = succeeds(&run(stator(&["backup", "verify", target, "--key-file", &key])));
-        assert!(verified.contains("complete"), "{verified}");
+        let (target, key) = (&commands[0][1], self.localize("/etc/stator/backup.key"));
+        let output =
+            assert_success(&run(stator(&["backup", "verify", target, "--key-file", &key])));
+        assert!(output.contains("complete"), "{output}");
         assert!(!run(stator(&["backup", "verify", target])).status.success(), "not encrypted");
     }
 }
@@ -221,7 +223,7 @@ impl Pod {
 #[test]
 fn probes_and_health_checks_work_with_tls_and_users() {
     let pod = Pod::start();
-    assert!(borrowed(&pod.variables).contains(&("STATOR_TLS", "required")));
+    assert!(as_str_pairs(&pod.variables).contains(&("STATOR_TLS", "required")));
     let manifest = read("packaging/kubernetes/statefulset.yaml");
     let probes: Vec<&str> = manifest.lines().filter(|line| line.contains("httpGet:")).collect();
     assert_eq!(probes.len(), 3, "{probes:?}");
@@ -231,23 +233,23 @@ fn probes_and_health_checks_work_with_tls_and_users() {
     let mut check = pod.exec(&inline_lists(&compose, "test")[0][2..]);
     // Compose doesn't set it.
     check.env_remove("STATOR_USER");
-    succeeds(&run(check));
+    assert_success(&run(check));
 }
 
 #[test]
-fn the_cron_job_and_the_backup_unit_leave_encrypted_backups() {
+fn cron_job_and_systemd_unit_create_encrypted_backups() {
     let pod = Pod::start();
 
     let manifest = read("packaging/kubernetes/backup.yaml");
-    let target = pod.local("/mnt/backups/cron-job");
+    let target = pod.localize("/mnt/backups/cron-job");
     let expand = |word: &&str| word.replace("$(BACKUP_TARGET)", &target);
     let lists = inline_lists(&manifest, "args");
     let commands: Vec<Vec<String>> =
-        lists.iter().map(|words| words.iter().map(expand).collect()).collect();
-    let token = read(pod.local("/etc/stator/backup.token"));
+        lists.iter().map(|args| args.iter().map(expand).collect()).collect();
+    let token = read(pod.localize("/etc/stator/backup.token"));
     let variables: Vec<(String, String)> = inline_variables(&manifest)
         .chain([("STATOR_TOKEN", token.trim())])
-        .map(|(name, value)| (name.to_owned(), pod.local(value)))
+        .map(|(name, value)| (name.to_owned(), pod.localize(value)))
         .collect();
     pod.assert_backs_up(&commands, &variables);
 
@@ -255,7 +257,7 @@ fn the_cron_job_and_the_backup_unit_leave_encrypted_backups() {
         .lines()
         .filter(|line| !line.starts_with('#'))
         .filter_map(|line| line.split_once('='))
-        .map(|(name, value)| (name.to_owned(), pod.local(value)))
+        .map(|(name, value)| (name.to_owned(), pod.localize(value)))
         .collect();
     let expand = |word: &str| {
         let variable = variables.iter().find(|(name, _)| word == format!("${{{name}}}"));
@@ -269,9 +271,9 @@ fn the_cron_job_and_the_backup_unit_leave_encrypted_backups() {
     pod.assert_backs_up(&commands, &variables);
 }
 
-/// Restarted and waiting pods run side by side, so each must accept the secret that the other uses.
+/// During a rolling restart, old and new pods must accept each other's secret.
 #[test]
-fn no_round_of_the_secret_rotation_cuts_a_pod_off() {
+fn secret_rotation_never_isolates_pods() {
     let example = read("packaging/kubernetes/secret.example.yaml");
     let mut rounds = vec![vec!["old"]];
     rounds.extend(example.lines().filter(|line| line.starts_with("#   ")).filter_map(|line| {
@@ -285,7 +287,7 @@ fn no_round_of_the_secret_rotation_cuts_a_pod_off() {
 }
 
 #[test]
-fn the_debian_package_names_files_that_exist() {
+fn debian_package_assets_exist() {
     let manifest = read("Cargo.toml");
     let (_, assets) = manifest.split_once("\nassets = [\n").expect("the package's files");
     let sources = assets.lines().map_while(|line| line.split('"').nth(1));

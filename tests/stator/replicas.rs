@@ -1,77 +1,78 @@
-//! Changes of the whole ring: the number of replicas, and a rebalance.
+//! Ring-wide changes: changing the replica count and rebalancing.
 
 use serde_json::json;
 
-use crate::harness::{Cluster, Node, Redis, Request, json, stderr, succeeds, until};
+use crate::harness::{Cluster, Node, Redis, Request, assert_success, json, stderr, wait_until};
 
 const BUCKETS: [&str; 3] = ["carts", "cache", "strong.locks"];
 
 /// Commits the staged changes, and waits until every node has settled them. Returns the plan.
 fn commit(cluster: &Cluster) -> String {
     let first = &cluster.nodes[0];
-    let plan = succeeds(&first.cli(&["cluster", "plan"]));
+    let plan = assert_success(&first.cli(&["cluster", "plan"]));
     let version = json(&first.cli(&["cluster", "plan", "--json"]))["version"].clone();
-    succeeds(&first.cli(&["cluster", "commit", "--version", &version.to_string()]));
+    assert_success(&first.cli(&["cluster", "commit", "--version", &version.to_string()]));
     for node in &cluster.nodes {
-        until("the change is settled", || {
-            Cluster::document(node)
-                .filter(|seen| seen["ring_version"] == version && seen["transition"].is_null())
+        wait_until("the change is settled", || {
+            Cluster::document(node).filter(|status| {
+                status["ring_version"] == version && status["transition"].is_null()
+            })
         });
     }
     plan
 }
 
-fn primaries(node: &Node) -> [usize; 3] {
-    let located = |bucket| node.send(&Request::get(format!("/v1/locate/{bucket}/k"))).json();
-    BUCKETS.map(|bucket| located(bucket)["primaries"].as_array().expect("a list").len())
+fn primary_counts(node: &Node) -> [usize; 3] {
+    let locate = |bucket| node.send(&Request::get(format!("/v1/locate/{bucket}/k"))).json();
+    BUCKETS.map(|bucket| locate(bucket)["primaries"].as_array().expect("a list").len())
 }
 
 fn paths() -> impl Iterator<Item = String> {
     BUCKETS.into_iter().flat_map(|bucket| (0..20).map(move |key| format!("/v1/kv/{bucket}/{key}")))
 }
 
-fn assert_has_everything(node: &Node) {
+fn assert_all_readable(node: &Node) {
     for path in paths() {
-        let found = until("it answers", || {
-            Some(node.send(&Request::get(&path))).filter(|found| found.status < 500)
+        let response = wait_until("it answers", || {
+            Some(node.send(&Request::get(&path))).filter(|response| response.status < 500)
         });
-        assert_eq!((found.status, found.body), (200, path.into_bytes()));
+        assert_eq!((response.status, response.body), (200, path.into_bytes()));
     }
-    assert_eq!(Redis::connect(&node.resp).say("SCARD tags"), ":2");
+    assert_eq!(Redis::connect(&node.resp).command("SCARD tags"), ":2");
 }
 
 #[test]
-fn replicas_are_raised_and_lowered_and_buckets_follow() {
-    let mut cluster = Cluster::to_be(4, &["--shards", "2"]);
+fn buckets_follow_replica_count_changes() {
+    let mut cluster = Cluster::unstarted(4, &["--shards", "2"]);
     cluster.form(&["--init", "--partitions", "16"]);
     let (first, last) = (&cluster.nodes[0], &cluster.nodes[3]);
-    succeeds(&first.cli(&["bucket", "set", "cache", "n=1"]));
-    succeeds(&first.cli(&["bucket", "set", "carts", "w=3"]));
+    assert_success(&first.cli(&["bucket", "set", "cache", "n=1"]));
+    assert_success(&first.cli(&["bucket", "set", "carts", "w=3"]));
     for path in paths() {
-        until("it is stored", || {
+        wait_until("it is stored", || {
             (first.send(&Request::put(&path, path.clone())).status < 300).then_some(())
         });
     }
-    assert_eq!(Redis::connect(&first.resp).say("SADD tags a b"), ":2");
+    assert_eq!(Redis::connect(&first.resp).command("SADD tags a b"), ":2");
     assert!(stderr(&first.cli(&["cluster", "replicas", "3"])).contains("replicas is 3 already"));
-    succeeds(&first.cli(&["cluster", "replicas", "5"]));
-    succeeds(&first.cli(&["cluster", "replicas", "3"]));
-    assert!(succeeds(&first.cli(&["cluster", "plan"])).starts_with("nothing is staged"));
+    assert_success(&first.cli(&["cluster", "replicas", "5"]));
+    assert_success(&first.cli(&["cluster", "replicas", "3"]));
+    assert!(assert_success(&first.cli(&["cluster", "plan"])).starts_with("nothing is staged"));
 
-    succeeds(&first.cli(&["cluster", "replicas", "4"]));
+    assert_success(&first.cli(&["cluster", "replicas", "4"]));
     let plan = commit(&cluster);
     assert!(
         plan.starts_with("replicas 4\n") && plan.contains("n changes from 3 to 4 in: carts"),
         "{plan}"
     );
-    assert_eq!(primaries(last), [4, 1, 4]);
+    assert_eq!(primary_counts(last), [4, 1, 4]);
     assert_eq!(last.send(&Request::get("/v1/buckets/carts")).json()["n"], 4);
-    assert_has_everything(last);
+    assert_all_readable(last);
 
-    succeeds(&first.cli(&["cluster", "replicas", "2"]));
+    assert_success(&first.cli(&["cluster", "replicas", "2"]));
     let refusal = stderr(&first.cli(&["cluster", "plan"]));
     assert!(refusal.contains("w=3 of carts"), "{refusal}");
-    succeeds(&first.cli(&["bucket", "set", "carts", "w=2"]));
+    assert_success(&first.cli(&["bucket", "set", "carts", "w=2"]));
     let rebalance = json!({ "kind": "rebalance" }).to_string();
     assert_eq!(first.send(&Request::new("POST", "/v1/cluster/stage").body(rebalance)).status, 200);
     let plan = commit(&cluster);
@@ -79,13 +80,13 @@ fn replicas_are_raised_and_lowered_and_buckets_follow() {
         plan.starts_with("replicas 2\nrebalance\n") && plan.contains("keeps 2 of its 4 replicas"),
         "{plan}"
     );
-    assert_eq!(primaries(last), [2, 1, 2]);
-    assert!(succeeds(&first.cli(&["cluster", "plan"])).starts_with("nothing is staged"));
+    assert_eq!(primary_counts(last), [2, 1, 2]);
+    assert!(assert_success(&first.cli(&["cluster", "plan"])).starts_with("nothing is staged"));
     cluster.converge("60s").expect("the owners agree");
 
     cluster.nodes[3].kill();
     cluster.nodes[3].start(&[]);
     cluster.wait_ready();
-    assert_eq!(primaries(&cluster.nodes[3]), [2, 1, 2]);
-    assert_has_everything(&cluster.nodes[3]);
+    assert_eq!(primary_counts(&cluster.nodes[3]), [2, 1, 2]);
+    assert_all_readable(&cluster.nodes[3]);
 }

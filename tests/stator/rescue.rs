@@ -1,11 +1,11 @@
-//! `stator cluster rescue` returns every kind of object that only a removed node has.
+//! `stator cluster rescue` recovers every kind of object from a removed node.
 
-use crate::harness::{Cluster, Redis, Request, json, succeeds, version_to_commit};
+use crate::harness::{Cluster, Redis, Request, assert_success, json, version_to_commit};
 
 /// Enough keys of each kind that the removed node owns some.
 const KEYS: usize = 24;
 
-/// The commands that write a key, and a command with its reply afterwards.
+/// For each kind: the commands that write key `K`, the commands that read it, and the expected reply.
 const KINDS: [(&[&str], &str, &str); 8] = [
     (&["INCRBY K 7"], "GET K", "7"),
     (&["HSET K a 1 b 2", "HDEL K b", "HINCRBY K a 4"], "HMGET K a b", "[5, nil]"),
@@ -17,68 +17,69 @@ const KINDS: [(&[&str], &str, &str); 8] = [
     (&["SELECT 16", "HSET K a 1", "SELECT 0"], "SELECT 16;HGET K a;SELECT 0", "+OK 1 +OK"),
 ];
 
-fn each_key() -> impl Iterator<Item = (String, usize)> {
+fn all_keys() -> impl Iterator<Item = (String, usize)> {
     (0..KINDS.len()).flat_map(|kind| (0..KEYS).map(move |key| (format!("{kind}:{key}"), kind)))
 }
 
-/// The keys that don't have their value.
-fn wrong_keys(redis: &mut Redis) -> Vec<(String, String)> {
+/// Returns the keys with an unexpected value, each with the actual reply.
+fn mismatched_keys(redis: &mut Redis) -> Vec<(String, String)> {
     let read = |(key, kind): (String, usize)| {
         let (_, commands, expected) = KINDS[kind];
         let replies =
-            commands.split(';').map(|line| redis.say(&line.replace(" K", &format!(" {key}"))));
+            commands.split(';').map(|line| redis.command(&line.replace(" K", &format!(" {key}"))));
         let reply = replies.collect::<Vec<_>>().join(" ");
         (reply != expected).then_some((key, reply))
     };
-    each_key().filter_map(read).collect()
+    all_keys().filter_map(read).collect()
 }
 
 #[test]
-fn typed_objects_come_back_once_and_deleted_ones_stay_deleted() {
-    let mut cluster = Cluster::founded_with(3, &["--replicas", "1", "--partitions", "8"]);
+fn rescue_restores_typed_objects_once_and_keeps_deletes() {
+    let mut cluster = Cluster::with_founder_flags(3, &["--replicas", "1", "--partitions", "8"]);
     let mut redis = Redis::connect(&cluster.nodes[0].resp);
-    for (key, kind) in each_key() {
+    for (key, kind) in all_keys() {
         for line in KINDS[kind].0 {
-            redis.say(&line.replace(" K", &format!(" {key}")));
+            redis.command(&line.replace(" K", &format!(" {key}")));
         }
     }
-    assert_eq!(wrong_keys(&mut redis), []);
+    assert_eq!(mismatched_keys(&mut redis), []);
     for key in 0..KEYS {
-        redis.say(&format!("SADD deleted:{key} old"));
-        redis.say(&format!("DEL deleted:{key}"));
+        redis.command(&format!("SADD deleted:{key} old"));
+        redis.command(&format!("DEL deleted:{key}"));
     }
     cluster.nodes[2].stop();
     cluster.wait_down(0, "n3");
     let first = &cluster.nodes[0];
-    succeeds(&first.cli(&["cluster", "remove", "--dead", "n3"]));
-    let version = version_to_commit(&succeeds(&first.cli(&["cluster", "plan"]))).expect("a plan");
+    assert_success(&first.cli(&["cluster", "remove", "--dead", "n3"]));
+    let version =
+        version_to_commit(&assert_success(&first.cli(&["cluster", "plan"]))).expect("a plan");
     // The version is followed by `--give-up n3`.
     let commit = format!("cluster commit --version {version}");
-    succeeds(&first.cli(&commit.split(' ').collect::<Vec<_>>()));
+    assert_success(&first.cli(&commit.split(' ').collect::<Vec<_>>()));
     Cluster::wait_settled(first);
-    succeeds(&first.cli(&["verify", "--timeout", "2m"]));
-    let lost = wrong_keys(&mut redis);
+    assert_success(&first.cli(&["verify", "--timeout", "2m"]));
+    let lost_keys = mismatched_keys(&mut redis);
     for kind in 0..KINDS.len() {
         assert!(
-            lost.iter().any(|(key, _)| key.starts_with(&format!("{kind}:"))),
-            "{kind}: {lost:?}"
+            lost_keys.iter().any(|(key, _)| key.starts_with(&format!("{kind}:"))),
+            "{kind}: {lost_keys:?}"
         );
     }
     for key in 0..KEYS {
-        redis.say(&format!("SADD deleted:{key} new"));
+        redis.command(&format!("SADD deleted:{key} new"));
     }
 
-    // On a slow machine, a collection round may pass first.
+    // `--with-doubtful` is needed on a slow machine, where a collection round may pass first.
     let data = cluster.nodes[2].data.to_str().expect("a plain path");
     let rescue =
         || json(&first.cli(&["cluster", "rescue", "--data", data, "--with-doubtful", "--json"]));
-    assert!(rescue()["put_back"].as_u64() >= Some(lost.len() as u64));
+    assert!(rescue()["put_back"].as_u64() >= Some(lost_keys.len() as u64));
     assert_eq!(rescue()["put_back"], 0);
-    assert_eq!(wrong_keys(&mut redis), []);
+    assert_eq!(mismatched_keys(&mut redis), []);
     for key in 0..KEYS {
-        assert_eq!(redis.say(&format!("SMEMBERS deleted:{key}")), "[new]");
+        assert_eq!(redis.command(&format!("SMEMBERS deleted:{key}")), "[new]");
     }
     let junk = r#"{"name":["Yg==","aw=="],"state":"AAAA","round":0}"#;
-    let refused = first.send(&Request::new("POST", "/v1/cluster/rescue").body(junk));
-    assert_eq!(refused.problem(), ("body-malformed".to_owned(), "refused".to_owned()));
+    let response = first.send(&Request::new("POST", "/v1/cluster/rescue").body(junk));
+    assert_eq!(response.problem(), ("body-malformed".to_owned(), "refused".to_owned()));
 }

@@ -1,4 +1,5 @@
-//! Backups in an S3 store that is slow, refuses, or needs more than a key. All requests go to mocks on loopback.
+//! Backups to S3 with slow responses, errors and various credential sources. All requests go to mocks on
+//! loopback.
 
 mod mock;
 
@@ -14,12 +15,12 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use self::mock::{Mock, Response};
-use crate::harness::{Node, Request, run, stator, stderr, succeeds, until};
+use crate::harness::{Node, Request, assert_success, run, stator, stderr, wait_until};
 
 const TARGET: &str = "s3://bucket/shop";
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 
-/// The command with this store and these variables, and without the AWS settings and proxies of this machine.
+/// Points `command` at `store` and sets `variables`, clearing this machine's AWS and proxy settings.
 fn with_store(mut command: Command, store: &Mock, variables: &[(&str, &str)]) -> Command {
     for (name, _) in std::env::vars_os() {
         let upper = name.to_string_lossy().to_uppercase();
@@ -33,88 +34,89 @@ fn with_store(mut command: Command, store: &Mock, variables: &[(&str, &str)]) ->
 }
 
 fn cli(node: &Node, store: &Mock, arguments: &[&str]) -> Output {
-    run(with_store(node.client(arguments), store, &KEYS))
+    run(with_store(node.cli_command(arguments), store, &KEYS))
 }
 
 fn list(store: &Mock, variables: &[(&str, &str)]) -> Output {
     run(with_store(stator(&["backup", "list", TARGET]), store, variables))
 }
 
-/// Makes the store a target without backups, which can be listed without a node.
-fn marked(store: Mock) -> Mock {
+/// Initializes the store as an empty backup target, which can be listed without a node.
+fn with_marker(store: Mock) -> Mock {
     store.state().files.insert("shop/stator-backup.json".to_owned(), r#"{"format":1}"#.into());
     store
 }
 
 fn put(node: &Node, value: &str) {
-    let seen = node.send(&Request::get("/v1/kv/carts/a"));
+    let current = node.send(&Request::get("/v1/kv/carts/a"));
     let put = Request::put("/v1/kv/carts/a", value);
-    let put = if seen.status == 200 { put.context(&seen) } else { put };
+    let put = if current.status == 200 { put.context(&current) } else { put };
     assert_eq!(node.send(&put).status, 204);
 }
 
 #[track_caller]
-fn ends_with(output: &Output, status: i32, words: &[&str]) {
-    let said = stderr(output);
-    assert_eq!(output.status.code(), Some(status), "{said}");
-    assert!(words.iter().all(|words| said.contains(words)), "{words:?}: {said}");
+fn assert_exit(output: &Output, status: i32, phrases: &[&str]) {
+    let errors = stderr(output);
+    assert_eq!(output.status.code(), Some(status), "{errors}");
+    assert!(phrases.iter().all(|phrase| errors.contains(phrase)), "{phrases:?}: {errors}");
 }
 
 #[test]
-fn a_backup_outlasts_refusals_silence_and_lost_responses_and_comes_back() {
-    let ((_dir, node), store) = (Node::alone(&[]), Mock::start());
+fn backup_survives_errors_timeouts_and_lost_responses() {
+    let ((_dir, node), store) = (Node::standalone(&[]), Mock::start());
     put(&node, "apple");
     let mut faults = vec![
-        Response::Silence,
+        Response::Hang,
         Response::error(400, "RequestTimeout", "Your socket was idle"),
         Response::error(503, "SlowDown", "Please reduce your request rate"),
     ];
-    let mut lost = BTreeSet::new();
+    let mut lost_targets = BTreeSet::new();
     store.intercept(move |request| match request.header("if-none-match") {
-        "*" => lost.insert(request.target.clone()).then_some(Response::Lost),
-        _ if request.is("PUT", "/packs/") => faults.pop(),
+        "*" => lost_targets.insert(request.target.clone()).then_some(Response::Lost),
+        _ if request.matches("PUT", "/packs/") => faults.pop(),
         _ => None,
     });
-    let mut backup = with_store(node.client(&["backup", TARGET]), &store, &KEYS);
+    let mut backup = with_store(node.cli_command(&["backup", TARGET]), &store, &KEYS);
     let backup = backup.env("AWS_TIMEOUT", "2s").output().expect("the binary was built");
     let causes = ["503 SlowDown", "400 RequestTimeout", "no response within 2 s", "responds again"];
-    ends_with(&backup, 0, &causes);
-    assert_eq!(succeeds(&cli(&node, &store, &["backup", "list", TARGET])).lines().count(), 2);
+    assert_exit(&backup, 0, &causes);
+    assert_eq!(assert_success(&cli(&node, &store, &["backup", "list", TARGET])).lines().count(), 2);
     for request in &store.state().requests {
-        let is_unique = request.is("PUT", "/backups/") || request.is("PUT", "stator-backup.json");
+        let is_unique =
+            request.matches("PUT", "/backups/") || request.matches("PUT", "stator-backup.json");
         assert_eq!(request.header("if-none-match") == "*", is_unique, "{}", request.target);
     }
 
     put(&node, "pear");
-    succeeds(&cli(&node, &store, &["backup", TARGET]));
-    succeeds(&cli(&node, &store, &["backup", "prune", TARGET, "--keep", "1"]));
+    assert_success(&cli(&node, &store, &["backup", TARGET]));
+    assert_success(&cli(&node, &store, &["backup", "prune", TARGET, "--keep", "1"]));
     assert_eq!(store.state().files.len(), 3, "the mark, a backup and its pack");
-    succeeds(&cli(&node, &store, &["backup", "verify", TARGET]));
+    assert_success(&cli(&node, &store, &["backup", "verify", TARGET]));
     put(&node, "plum");
-    succeeds(&cli(&node, &store, &["restore", TARGET, "--replace"]));
+    assert_success(&cli(&node, &store, &["restore", TARGET, "--replace"]));
     assert_eq!(node.send(&Request::get("/v1/kv/carts/a")).body, b"pear");
 
     store.intercept(|request| {
         let archived = Response::error(403, "InvalidObjectState", "Not in this storage class");
-        request.is("GET", "/packs/").then_some(archived)
+        request.matches("GET", "/packs/").then_some(archived)
     });
     for command in [&["backup", "verify", TARGET][..], &["restore", TARGET]] {
-        let refused = cli(&node, &store, command);
-        ends_with(&refused, 1, &["Not in this storage class", "the file is archived"]);
-        assert!(!stderr(&refused).contains("damaged"), "{}", stderr(&refused));
+        let output = cli(&node, &store, command);
+        assert_exit(&output, 1, &["Not in this storage class", "the file is archived"]);
+        assert!(!stderr(&output).contains("damaged"), "{}", stderr(&output));
     }
 }
 
 #[test]
-fn a_stalled_backup_blocks_no_other_and_ends_at_sigterm() {
-    let ((_dir, node), store) = (Node::alone(&[]), Mock::start());
+fn stalled_backup_blocks_no_other_and_exits_on_sigterm() {
+    let ((_dir, node), store) = (Node::standalone(&[]), Mock::start());
     put(&node, "apple");
-    store.intercept(|request| request.is("PUT", "/packs/").then_some(Response::Silence));
-    let mut stalled = with_store(node.client(&["backup", TARGET]), &store, &KEYS);
+    store.intercept(|request| request.matches("PUT", "/packs/").then_some(Response::Hang));
+    let mut stalled = with_store(node.cli_command(&["backup", TARGET]), &store, &KEYS);
     stalled.env("AWS_TIMEOUT", "1h").stderr(Stdio::piped());
     let mut stalled = stalled.spawn().expect("the binary was built");
-    until("a pack is sent", || {
-        store.state().requests.iter().any(|request| request.is("PUT", "/packs/")).then_some(())
+    wait_until("a pack is sent", || {
+        store.state().requests.iter().any(|request| request.matches("PUT", "/packs/")).then_some(())
     });
     store.intercept(|_| None);
     kill_process(Pid::from_child(&stalled), Signal::STOP).expect("the process is ours");
@@ -122,14 +124,17 @@ fn a_stalled_backup_blocks_no_other_and_ends_at_sigterm() {
     for signal in [Signal::TERM, Signal::CONT] {
         kill_process(Pid::from_child(&stalled), signal).expect("the process is ours");
     }
-    until("the backup ends", || stalled.try_wait().expect("the process is ours"));
-    ends_with(&stalled.wait_with_output().expect("it has ended"), 1, &["is not complete"]);
-    succeeds(&next);
-    assert_eq!(succeeds(&cli(&node, &store, &["backup", "verify", TARGET])).lines().count(), 1);
+    wait_until("the backup ends", || stalled.try_wait().expect("the process is ours"));
+    assert_exit(&stalled.wait_with_output().expect("it has ended"), 1, &["is not complete"]);
+    assert_success(&next);
+    assert_eq!(
+        assert_success(&cli(&node, &store, &["backup", "verify", TARGET])).lines().count(),
+        1
+    );
 }
 
 #[test]
-fn errors_give_the_reason_of_the_store_and_the_way_out() {
+fn errors_include_store_message_and_advice() {
     let store = Mock::start();
     for (status, code, message, advice) in [
         (400, "AuthorizationHeaderMalformed", "The region is wrong", "AWS_REGION"),
@@ -140,21 +145,21 @@ fn errors_give_the_reason_of_the_store_and_the_way_out() {
         (404, "NoSuchBucket", "The specified bucket does not exist", "create the bucket"),
     ] {
         store.intercept(move |_| Some(Response::error(status, code, message)));
-        ends_with(&list(&store, &KEYS), 1, &[&format!("{status} {code}: {message}"), advice]);
+        assert_exit(&list(&store, &KEYS), 1, &[&format!("{status} {code}: {message}"), advice]);
     }
     store.state().requests.clear();
     let address = store.url.trim_start_matches("http://");
     for (name, value) in [("AWS_ENDPOINT_URL", address), ("AWS_ACCESS_KEY_ID", "one\ntwo")] {
-        let refused = list(&store, &[KEYS[0], KEYS[1], (name, value)]);
-        ends_with(&refused, 2, &[&format!("{name} is invalid")]);
+        let output = list(&store, &[KEYS[0], KEYS[1], (name, value)]);
+        assert_exit(&output, 2, &[&format!("{name} is invalid")]);
     }
     assert!(store.state().requests.is_empty());
 }
 
 /// Lists a target with these variables, and checks that all requests are signed with this key and session token.
 #[track_caller]
-fn signs_with(store: &Mock, variables: &[(&str, &str)], id: &str, token: &str) {
-    succeeds(&list(store, variables));
+fn assert_signed_with(store: &Mock, variables: &[(&str, &str)], id: &str, token: &str) {
+    assert_success(&list(store, variables));
     let requests = std::mem::take(&mut store.state().requests);
     assert!(!requests.is_empty());
     for request in requests {
@@ -163,7 +168,8 @@ fn signs_with(store: &Mock, variables: &[(&str, &str)], id: &str, token: &str) {
     }
 }
 
-/// Gives a key to each kind of client that shows the token `proof`.
+/// Starts a mock that issues web identity, container and instance credentials in return for the token
+/// `proof`.
 fn credential_server() -> Mock {
     let server = Mock::start();
     server.intercept(|request| {
@@ -188,15 +194,15 @@ fn credential_server() -> Mock {
 }
 
 #[test]
-fn credentials_come_from_the_usual_sources() {
-    let (store, server) = (marked(Mock::start()), credential_server());
+fn credentials_come_from_standard_sources() {
+    let (store, server) = (with_marker(Mock::start()), credential_server());
     let home = tempfile::tempdir().expect("a temporary directory");
     let file = |name: &str, text: &str| {
         let path = home.path().join(name);
         std::fs::write(&path, text).expect("writable");
         path.display().to_string()
     };
-    signs_with(&store, &[("AWS_ACCESS_KEY_ID", "id\r\n"), KEYS[1]], "id", "");
+    assert_signed_with(&store, &[("AWS_ACCESS_KEY_ID", "id\r\n"), KEYS[1]], "id", "");
 
     std::fs::create_dir(home.path().join(".aws")).expect("writable");
     file(
@@ -204,7 +210,7 @@ fn credentials_come_from_the_usual_sources() {
         "\u{feff}[work]\r\naws_access_key_id=own\r\naws_secret_access_key=s\r\n",
     );
     let home = home.path().to_str().expect("plain");
-    signs_with(&store, &[("HOME", home), ("AWS_PROFILE", "work")], "own", "");
+    assert_signed_with(&store, &[("HOME", home), ("AWS_PROFILE", "work")], "own", "");
 
     let (token, url) = (file("token", "proof\r\n"), |path| format!("{}{path}", server.url));
     let web_identity = [
@@ -212,37 +218,42 @@ fn credentials_come_from_the_usual_sources() {
         ("AWS_ROLE_ARN", "arn:aws:iam::1:role/backup"),
         ("AWS_ENDPOINT_URL_STS", &url("/sts")),
     ];
-    signs_with(&store, &web_identity, "web", "t");
+    assert_signed_with(&store, &web_identity, "web", "t");
 
     let agent = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &*url("/agent"));
-    signs_with(
+    assert_signed_with(
         &store,
         &[agent, ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &token)],
         "container",
         "t",
     );
-    ends_with(
+    assert_exit(
         &list(&store, &[agent]),
         1,
         &["no credentials from the container's agent", "No such token"],
     );
 
-    signs_with(&store, &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &server.url)], "instance", "t");
+    assert_signed_with(
+        &store,
+        &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &server.url)],
+        "instance",
+        "t",
+    );
 }
 
 #[test]
-fn a_proxy_gets_the_requests_for_the_store_but_none_for_local_credentials() {
+fn proxy_is_used_for_store_but_not_local_credentials() {
     let (store, proxy, server) =
-        (marked(Mock::start()), marked(Mock::start()), credential_server());
+        (with_marker(Mock::start()), with_marker(Mock::start()), credential_server());
     let instance = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*server.url);
     for name in ["HTTP_PROXY", "all_proxy", "AWS_PROXY_URL"] {
         // `proxy` serves the request itself, and has no credentials.
-        succeeds(&list(&store, &[instance, (name, &proxy.url)]));
+        assert_success(&list(&store, &[instance, (name, &proxy.url)]));
         let proxied = std::mem::take(&mut proxy.state().requests);
         let prefix = format!("{}/bucket", store.url);
         assert!(proxied.iter().all(|request| request.target.starts_with(&prefix)), "{name}");
         assert!(store.state().requests.is_empty(), "{name}");
-        signs_with(
+        assert_signed_with(
             &store,
             &[instance, (name, &proxy.url), ("NO_PROXY", "127.0.0.1")],
             "instance",
@@ -252,14 +263,15 @@ fn a_proxy_gets_the_requests_for_the_store_but_none_for_local_credentials() {
 }
 
 #[test]
-fn a_redirected_request_keeps_its_body_and_is_signed() {
-    let ((_dir, node), front, store) = (Node::alone(&[]), Mock::start(), Mock::start());
+fn redirected_request_keeps_body_and_is_signed() {
+    let ((_dir, node), redirector, store) = (Node::standalone(&[]), Mock::start(), Mock::start());
     let url = store.url.clone();
-    front.intercept(move |request| Some(Response::Redirect(format!("{url}{}", request.target))));
+    redirector
+        .intercept(move |request| Some(Response::Redirect(format!("{url}{}", request.target))));
     put(&node, "apple");
-    succeeds(&cli(&node, &front, &["backup", TARGET]));
-    signs_with(&store, &KEYS, "id", "");
-    succeeds(&cli(&node, &store, &["backup", "verify", TARGET]));
+    assert_success(&cli(&node, &redirector, &["backup", TARGET]));
+    assert_signed_with(&store, &KEYS, "id", "");
+    assert_success(&cli(&node, &store, &["backup", "verify", TARGET]));
 }
 
 fn server_tls(dir: &Path) -> Arc<ServerConfig> {
@@ -271,17 +283,21 @@ fn server_tls(dir: &Path) -> Arc<ServerConfig> {
 }
 
 #[test]
-fn a_private_ca_is_trusted_only_if_it_is_named() {
+fn private_ca_is_trusted_only_if_configured() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let tls = dir.path().join("tls");
-    let folder = tls.to_str().expect("plain");
-    succeeds(&run(stator(&["cert", "localhost", "127.0.0.1", "--dir", folder])));
+    let tls_dir = tls.to_str().expect("plain");
+    assert_success(&run(stator(&["cert", "localhost", "127.0.0.1", "--dir", tls_dir])));
     let (store, ca) =
-        (marked(Mock::start_with(Some(server_tls(&tls)))), format!("{folder}/ca.pem"));
-    ends_with(&list(&store, &KEYS), 1, &["TLS has failed", "AWS_CA_BUNDLE or with --cacert"]);
-    succeeds(&list(&store, &[KEYS[0], KEYS[1], ("AWS_CA_BUNDLE", &ca)]));
-    succeeds(&run(with_store(stator(&["backup", "list", TARGET, "--cacert", &ca]), &store, &KEYS)));
-    let key = format!("{folder}/localhost-key.pem");
-    let refused = list(&store, &[KEYS[0], KEYS[1], ("AWS_CA_BUNDLE", &key)]);
-    ends_with(&refused, 2, &["(AWS_CA_BUNDLE) can't be used"]);
+        (with_marker(Mock::start_with(Some(server_tls(&tls)))), format!("{tls_dir}/ca.pem"));
+    assert_exit(&list(&store, &KEYS), 1, &["TLS has failed", "AWS_CA_BUNDLE or with --cacert"]);
+    assert_success(&list(&store, &[KEYS[0], KEYS[1], ("AWS_CA_BUNDLE", &ca)]));
+    assert_success(&run(with_store(
+        stator(&["backup", "list", TARGET, "--cacert", &ca]),
+        &store,
+        &KEYS,
+    )));
+    let key = format!("{tls_dir}/localhost-key.pem");
+    let output = list(&store, &[KEYS[0], KEYS[1], ("AWS_CA_BUNDLE", &key)]);
+    assert_exit(&output, 2, &["(AWS_CA_BUNDLE) can't be used"]);
 }

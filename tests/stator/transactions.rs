@@ -1,28 +1,28 @@
 //! Keyless commands in a transaction on one strong key.
 
-use crate::harness::{Node, Redis, undisturbed};
+use crate::harness::{Node, Redis, rerun_on_stall};
 
 const FLAGS: &[&str] = &["--init", "--replicas", "1", "--partitions", "8"];
 
 fn transact(redis: &mut Redis, commands: &str) -> String {
-    assert_eq!(redis.say("MULTI"), "+OK");
+    assert_eq!(redis.command("MULTI"), "+OK");
     for command in commands.split("; ") {
-        assert_eq!(redis.say(command), "+QUEUED");
+        assert_eq!(redis.command(command), "+QUEUED");
     }
-    redis.say("EXEC")
+    redis.command("EXEC")
 }
 
 #[test]
-fn a_transaction_publishes_only_if_it_commits() {
-    undisturbed(|| {
-        let (_dir, node) = Node::alone(FLAGS);
+fn transaction_publishes_only_on_commit() {
+    rerun_on_stall(|| {
+        let (_dir, node) = Node::standalone(FLAGS);
         let [mut redis, mut subscriber] = [(); 2].map(|()| Redis::connect(&node.resp));
-        subscriber.say("SUBSCRIBE news");
+        subscriber.command("SUBSCRIBE news");
         for line in ["SELECT 16", "WATCH k", "SET k 1"] {
-            assert_eq!(redis.say(line), "+OK");
+            assert_eq!(redis.command(line), "+OK");
         }
         assert_eq!(transact(&mut redis, "PUBLISH news discarded; INCR k"), "nil");
-        assert_eq!(redis.say("WATCH k"), "+OK");
+        assert_eq!(redis.command("WATCH k"), "+OK");
         assert_eq!(transact(&mut redis, "INCR k; PUBLISH news committed; GET k"), "[:2, :1, 2]");
         assert_eq!(subscriber.reply(), "[message, news, committed]");
     });
@@ -30,8 +30,8 @@ fn a_transaction_publishes_only_if_it_commits() {
 
 #[test]
 fn keyless_commands_keep_their_replies_and_effects() {
-    undisturbed(|| {
-        let (_dir, node) = Node::alone(FLAGS);
+    rerun_on_stall(|| {
+        let (_dir, node) = Node::standalone(FLAGS);
         let mut redis = Redis::connect(&node.resp);
         for (commands, expected) in [
             ("SELECT 16; INCR k; INCR k; SELECT 17", "[+OK, :1, :2, +OK]"),
@@ -45,8 +45,8 @@ fn keyless_commands_keep_their_replies_and_effects() {
             assert_eq!(transact(&mut redis, commands), expected, "{commands}");
         }
         assert_eq!(transact(&mut redis, "INCR k; FLUSHDB; INCRBY k 2"), "[:3, +OK, :2]");
-        let digest = redis.say("SCRIPT LOAD return(5)");
-        assert_eq!(redis.say("SCRIPT FLUSH"), "+OK");
+        let digest = redis.command("SCRIPT LOAD return(5)");
+        assert_eq!(redis.command("SCRIPT FLUSH"), "+OK");
         let commands = format!("SCRIPT LOAD return(5); EVALSHA {digest} 1 k; GET k");
         assert_eq!(transact(&mut redis, &commands), format!("[{digest}, :5, 2]"));
         let commands = format!("SCRIPT FLUSH; EVALSHA {digest} 1 k; GET k");

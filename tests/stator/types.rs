@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use stator_client::types::{Document, Update};
 
-use crate::harness::{Answer, Cluster, Node, Redis, Request, succeeds, undisturbed, until};
+use crate::harness::{
+    Cluster, Node, Redis, Request, Response, assert_success, rerun_on_stall, wait_until,
+};
 use crate::native::{client, runtime};
 
-fn post(node: &Node, key: &str, update: &Value) -> Answer {
+fn post(node: &Node, key: &str, update: &Value) -> Response {
     node.send(&Request::new("POST", format!("/v1/kv/{key}")).body(update.to_string()))
 }
 
@@ -17,7 +19,7 @@ fn get(node: &Node, key: &str) -> Value {
 }
 
 /// Commands, and the replies that Redis 7 gives to them.
-const DIALOGUE: &[(&str, &str)] = &[
+const TRANSCRIPT: &[(&str, &str)] = &[
     ("HSET user name Bob visits 1", ":2"),
     ("HSET user name Rob", ":0"),
     ("HINCRBY user visits 4", ":5"),
@@ -79,28 +81,31 @@ const DIALOGUE: &[(&str, &str)] = &[
 
 #[test]
 fn hashes_sets_and_counters_reply_as_in_redis() {
-    undisturbed(|| {
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let mut client = Redis::connect(&cluster.nodes[0].resp);
         for database in ["0", "16"] {
-            assert_eq!(client.ask(&["SELECT", database]), "+OK");
-            for (command, expected) in DIALOGUE {
-                let reply = client.say(command);
-                let is_that_error = expected.starts_with('-') && reply.starts_with(expected);
-                assert!(reply == *expected || is_that_error, "{command} in {database}: {reply}");
+            assert_eq!(client.call(&["SELECT", database]), "+OK");
+            for (command, expected) in TRANSCRIPT {
+                let reply = client.command(command);
+                let is_expected_error = expected.starts_with('-') && reply.starts_with(expected);
+                assert!(
+                    reply == *expected || is_expected_error,
+                    "{command} in {database}: {reply}"
+                );
             }
         }
     });
 }
 
 #[test]
-fn a_plain_put_on_a_typed_object_is_refused_or_reports_the_sibling() {
-    let (_folder, node) = Node::alone(&[]);
+fn plain_put_on_typed_object_is_refused_or_reports_sibling() {
+    let (_dir, node) = Node::standalone(&[]);
     let put = |key: &str, value: &str| Request::put(format!("/v1/kv/things/{key}"), value);
     assert_eq!(post(&node, "things/likes", &json!({"add": 7})).status, 200);
-    let refused = node.send(&put("likes", "0"));
-    let detail = refused.json()["detail"].to_string();
-    assert!(refused.problem().1 == "refused" && detail.contains(r#"{\"set\": N}"#), "{detail}");
+    let response = node.send(&put("likes", "0"));
+    let detail = response.json()["detail"].to_string();
+    assert!(response.problem().1 == "refused" && detail.contains(r#"{\"set\": N}"#), "{detail}");
     let read = node.send(&Request::get("/v1/kv/things/likes"));
     assert_eq!(read.body, b"7");
     assert_eq!(node.send(&put("likes", "0").context(&read)).status, 204);
@@ -108,14 +113,14 @@ fn a_plain_put_on_a_typed_object_is_refused_or_reports_the_sibling() {
 
     assert_eq!(post(&node, "things/map", &json!({"fields": {"price": "$9.99"}})).status, 200);
     assert_eq!(get(&node, "things/map"), json!({"price": "$9.99"}));
-    let reported = node.send(&put("map", "plain")).header("stator-versions");
+    let versions = node.send(&put("map", "plain")).header("stator-versions");
     let read = node.send(&Request::get("/v1/kv/things/map"));
-    assert_eq!((read.status, read.header("stator-versions")), (300, reported));
+    assert_eq!((read.status, read.header("stator-versions")), (300, versions));
 }
 
 #[test]
-fn a_strong_map_stays_within_the_size_limit() {
-    let (_folder, node) = Node::alone(&["--max-object-bytes", "100"]);
+fn strong_map_respects_size_limit() {
+    let (_dir, node) = Node::standalone(&["--max-object-bytes", "100"]);
     let field = |name: &str| {
         post(&node, "strong.maps/k", &json!({"fields": {name: "x".repeat(50)}})).status
     };
@@ -123,8 +128,8 @@ fn a_strong_map_stays_within_the_size_limit() {
 }
 
 #[test]
-fn updates_over_http_merge_and_mistakes_change_nothing() {
-    undisturbed(|| {
+fn http_updates_merge_and_invalid_ones_change_nothing() {
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
         let first = json!({"fields": {"name": {"set": "Bob"}, "likes": {"add": 2}, "best": {"max": 7},
@@ -136,14 +141,14 @@ fn updates_over_http_merge_and_mistakes_change_nothing() {
         let expected = json!({"name": "Bob", "likes": -3, "best": {"$max": 7}, "tags": ["b"]});
         assert_eq!(get(n3, "profiles/bob"), expected);
         assert_eq!(get(n3, "profiles/bob?member=likes"), -3);
-        for (mistake, status) in [
+        for (bad_update, status) in [
             (json!({"add": 1}), 409),
             (json!({"fields": {"name": {"set": "Rob"}, "tags": {"add": 1}}}), 409),
             (json!({"plus": 1}), 400),
             (json!({"insert": ["a"], "remove": ["a"]}), 400),
             (json!({"fields": {"a": {"fields": {"b": {"insert": ["c"]}}}}}), 400),
         ] {
-            assert_eq!(post(n1, "profiles/bob", &mistake).status, status, "{mistake}");
+            assert_eq!(post(n1, "profiles/bob", &bad_update).status, status, "{bad_update}");
         }
         assert_eq!(get(n1, "profiles/bob"), expected);
         assert_eq!(n2.send(&Request::new("DELETE", "/v1/kv/profiles/bob")).status, 204);
@@ -152,41 +157,43 @@ fn updates_over_http_merge_and_mistakes_change_nothing() {
 }
 
 #[test]
-fn plain_writes_beside_typed_ones_lose_nothing() {
-    let (data, node) = Node::alone(&[]);
+fn concurrent_plain_and_typed_writes_lose_nothing() {
+    let (data, node) = Node::standalone(&[]);
     post(&node, "things/set", &json!({"insert": ["seen"]}));
-    let seen = node.send(&Request::get("/v1/kv/things/set"));
+    let earlier_read = node.send(&Request::get("/v1/kv/things/set"));
     post(&node, "things/set", &json!({"insert": ["late"]}));
-    let put = Request::put("/v1/kv/things/set", r#"["new"]"#).context(&seen);
+    let put = Request::put("/v1/kv/things/set", r#"["new"]"#).context(&earlier_read);
     assert_eq!(node.send(&put.header("Content-Type", "application/vnd.stator+json")).status, 204);
     assert_eq!(get(&node, "things/set"), json!(["late", "new"]));
 
     for (plain, total) in [("10", "11"), ("twenty", "12")] {
         assert_eq!(node.send(&Request::put("/v1/kv/things/number", plain)).status, 204);
-        assert_eq!(succeeds(&node.cli(&["add", "things", "number"])).trim(), total);
+        assert_eq!(assert_success(&node.cli(&["add", "things", "number"])).trim(), total);
     }
     let file = data.path().join("things.jsonl").to_str().expect("plain").to_owned();
-    succeeds(&node.cli(&["export", "things", &file]));
-    succeeds(&node.cli(&["import", "copy", &file]));
+    assert_success(&node.cli(&["export", "things", &file]));
+    assert_success(&node.cli(&["import", "copy", &file]));
     assert_eq!(node.send(&Request::get("/v1/kv/copy/number")).status, 300, "12 and twenty");
 }
 
 #[test]
-fn a_counter_is_exact_although_two_of_five_nodes_die() {
+fn counter_is_exact_when_two_of_five_nodes_die() {
     const WRITERS: i64 = 16;
-    const EACH: i64 = 60;
-    let mut cluster = Cluster::of(5);
+    const ADDS_PER_WRITER: i64 = 60;
+    let mut cluster = Cluster::new(5);
     let (runtime, client) = (runtime(), client(&cluster.nodes));
     let likes = client.counter("likes", "post");
     let count = |mut writer: stator_client::types::CounterWriter| async move {
-        for _ in 0..EACH {
+        for _ in 0..ADDS_PER_WRITER {
             writer.add(1).await.expect("some node takes the increment");
         }
     };
-    let located = cluster.nodes[0].send(&Request::get("/v1/locate/likes/post")).json();
-    let victims = [&located["primaries"][0]["name"], &located["primaries"][1]["name"]];
+    let placement = cluster.nodes[0].send(&Request::get("/v1/locate/likes/post")).json();
+    let victims = [&placement["primaries"][0]["name"], &placement["primaries"][1]["name"]];
     let writers: Vec<_> = (0..WRITERS).map(|_| runtime.spawn(count(likes.writer()))).collect();
-    until("counting has begun", || runtime.block_on(likes.get()).ok().filter(|total| *total > 50));
+    wait_until("counting has begun", || {
+        runtime.block_on(likes.get()).ok().filter(|total| *total > 50)
+    });
     cluster
         .nodes
         .iter_mut()
@@ -195,18 +202,18 @@ fn a_counter_is_exact_although_two_of_five_nodes_die() {
     for writer in writers {
         runtime.block_on(writer).expect("no writer fails");
     }
-    // Each writer's last tally includes what only the dead nodes had.
-    let total = until("the survivors have all", || {
-        runtime.block_on(likes.get()).ok().filter(|total| *total >= WRITERS * EACH)
+    // Each writer's last tally includes the increments that only the dead nodes stored.
+    let total = wait_until("the survivors have all", || {
+        runtime.block_on(likes.get()).ok().filter(|total| *total >= WRITERS * ADDS_PER_WRITER)
     });
-    assert_eq!(total, WRITERS * EACH);
+    assert_eq!(total, WRITERS * ADDS_PER_WRITER);
 }
 
 #[test]
-fn both_sides_of_an_outage_keep_their_members() {
+fn set_merges_updates_from_both_sides_of_outage() {
     let mut cluster = Cluster::three();
     let insert = |node: &Node, update: Value| {
-        until("it is written", || {
+        wait_until("it is written", || {
             (post(node, "carts/bob?w=1&r=1", &update).status == 200).then_some(())
         });
     };
@@ -216,7 +223,7 @@ fn both_sides_of_an_outage_keep_their_members() {
     insert(&cluster.nodes[0], json!({"insert": ["milk"], "remove": ["apple", "pear"]}));
     cluster.nodes[..2].iter_mut().for_each(Node::kill);
     cluster.nodes[2].start(&[]);
-    until("it is up", || Request::get("/healthz").try_send(&cluster.nodes[2].http));
+    wait_until("it is up", || Request::get("/healthz").try_send(&cluster.nodes[2].http));
     insert(&cluster.nodes[2], json!({"insert": ["pear", "tea"]}));
     cluster.nodes[..2].iter_mut().for_each(|node| node.start(&[]));
     cluster.wait_up();
@@ -225,10 +232,10 @@ fn both_sides_of_an_outage_keep_their_members() {
 }
 
 #[test]
-fn typed_objects_come_back_from_backups_and_exports() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = |name: &str| folder.path().join(name).to_str().expect("plain").to_owned();
-    let (_data, node) = Node::alone(&[]);
+fn typed_objects_survive_backup_and_export() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = |name: &str| dir.path().join(name).to_str().expect("plain").to_owned();
+    let (_data, node) = Node::standalone(&[]);
     let (runtime, client) = (runtime(), client(std::slice::from_ref(&node)));
     let members: BTreeSet<String> = (0..3000).map(|number| number.to_string()).collect();
     runtime.block_on(async {
@@ -243,19 +250,19 @@ fn typed_objects_come_back_from_backups_and_exports() {
         );
         assert_eq!(client.counter("things", "counter").add(7).await.expect("a counter"), 7);
     });
-    let watched = succeeds(&node.cli(&["watch", "things", "--once", "--json"]));
+    let events = assert_success(&node.cli(&["watch", "things", "--once", "--json"]));
     assert_eq!(
-        watched.lines().filter(|line| line.contains(r#""key""#)).count(),
+        events.lines().filter(|line| line.contains(r#""key""#)).count(),
         3,
         "one for each object"
     );
-    succeeds(&node.cli(&["backup", &path("backup")]));
-    succeeds(&node.cli(&["export", "things", &path("things.jsonl")]));
+    assert_success(&node.cli(&["backup", &path("backup")]));
+    assert_success(&node.cli(&["export", "things", &path("things.jsonl")]));
     for command in
         [vec!["restore", &path("backup")], vec!["import", "things", &path("things.jsonl")]]
     {
-        let (_data, other) = Node::alone(&[]);
-        succeeds(&other.cli(&command));
+        let (_data, other) = Node::standalone(&[]);
+        assert_success(&other.cli(&command));
         assert_eq!(get(&other, "things/set"), json!(members), "{command:?}");
         assert_eq!(get(&other, "things/map"), json!({"city": "Oslo", "best": {"$max": 4}}));
         assert_eq!(post(&other, "things/counter", &json!({"add": 1})).json(), 8);
@@ -264,10 +271,10 @@ fn typed_objects_come_back_from_backups_and_exports() {
 }
 
 #[test]
-fn an_emptied_set_can_not_be_renewed() {
-    let (_dir, node) = Node::alone(&[]);
-    let post = |rest: &str, body: &str| {
-        node.send(&Request::new("POST", format!("/v1/kv/b/set{rest}")).body(body)).status
+fn emptied_set_cannot_be_renewed() {
+    let (_dir, node) = Node::standalone(&[]);
+    let post = |query: &str, body: &str| {
+        node.send(&Request::new("POST", format!("/v1/kv/b/set{query}")).body(body)).status
     };
     assert_eq!([post("", r#"{"insert":["a"]}"#), post("?renew=never", "")], [200, 204]);
     assert_eq!([post("", r#"{"remove":["a"]}"#), post("?renew=3", "")], [200, 404]);

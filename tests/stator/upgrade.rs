@@ -1,5 +1,4 @@
-//! The upgrade chapter of the manual, as it says: one node after the other is stopped and started
-//! again while clients write, and no put fails.
+//! Follows the manual's upgrade procedure: a rolling restart under write load, in which no put may fail.
 
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,141 +7,145 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::harness::{
-    Cluster, DEFAULT_DEADLINE, Node, Request, Watch, json, stdout, succeeds, until,
+    Cluster, DEFAULT_TIMEOUT_FLAGS, Node, Request, StallWatch, assert_success, json, stdout,
+    wait_until,
 };
 
 const WRITERS: usize = 4;
 
-/// Clients behind a load balancer: a put goes to another node only if no connection can be made. What
-/// fails while the machine stands still is neither written nor failed.
+/// Simulates clients behind a load balancer: a put moves to another node only if connecting fails. Failures
+/// while the machine is stalled are ignored.
 struct Load {
-    over: Arc<AtomicBool>,
-    written: Arc<Mutex<Vec<String>>>,
+    stop: Arc<AtomicBool>,
+    acked_keys: Arc<Mutex<Vec<String>>>,
     writers: Vec<JoinHandle<Vec<String>>>,
 }
 
 impl Load {
-    fn begin(nodes: &[Node]) -> Self {
+    fn start(nodes: &[Node]) -> Self {
         let addresses: Vec<String> = nodes.iter().map(|node| node.http.clone()).collect();
-        let (over, written) = (Arc::default(), Arc::default());
+        let (stop, acked_keys) = (Arc::default(), Arc::default());
         let writer = |number| {
-            let (over, written) = (Arc::clone(&over), Arc::clone(&written));
+            let (stop, acked_keys) = (Arc::clone(&stop), Arc::clone(&acked_keys));
             let addresses = addresses.clone();
-            std::thread::spawn(move || write(number, &addresses, &over, &written))
+            std::thread::spawn(move || write(number, &addresses, &stop, &acked_keys))
         };
         let writers = (0..WRITERS).map(writer).collect();
-        Self { over, written, writers }
+        Self { stop, acked_keys, writers }
     }
 
     fn count(&self) -> usize {
-        self.written.lock().expect("no writer panics").len()
+        self.acked_keys.lock().expect("no writer panics").len()
     }
 
-    /// Waits until so many more were acknowledged.
-    fn goes_on(&self) {
+    /// Waits until another 50 puts are acknowledged.
+    fn wait_for_progress(&self) {
         let before = self.count();
-        until("writes go on", || (self.count() > before + 50).then_some(()));
+        wait_until("writes go on", || (self.count() > before + 50).then_some(()));
     }
 
-    /// The keys that were acknowledged, and what failed.
-    fn end(self) -> (Vec<String>, Vec<String>) {
-        self.over.store(true, Ordering::Relaxed);
-        let failed = self.writers.into_iter().flat_map(|writer| writer.join().expect("no panic"));
-        let failed = failed.collect();
-        let written = std::mem::take(&mut *self.written.lock().expect("no writer panics"));
-        (written, failed)
+    /// Stops the writers and returns the acknowledged keys and the failures.
+    fn finish(self) -> (Vec<String>, Vec<String>) {
+        self.stop.store(true, Ordering::Relaxed);
+        let failures = self.writers.into_iter().flat_map(|writer| writer.join().expect("no panic"));
+        let failures = failures.collect();
+        let acked_keys = std::mem::take(&mut *self.acked_keys.lock().expect("no writer panics"));
+        (acked_keys, failures)
     }
 }
 
 fn write(
     writer: usize,
     addresses: &[String],
-    over: &AtomicBool,
-    written: &Mutex<Vec<String>>,
+    stop: &AtomicBool,
+    acked_keys: &Mutex<Vec<String>>,
 ) -> Vec<String> {
-    let mut failed = Vec::new();
+    let mut failures = Vec::new();
     for number in 0_usize.. {
-        if over.load(Ordering::Relaxed) {
+        if stop.load(Ordering::Relaxed) {
             break;
         }
         let key = format!("{writer}-{number}");
         let put = Request::put(format!("/v1/kv/upgrade/{key}"), "v");
-        let watch = Watch::begin();
-        let mut in_turn = addresses.iter().cycle().skip(number).take(addresses.len());
-        let reached =
-            in_turn.find_map(|address| Some((TcpStream::connect(address).ok()?, address)));
-        match reached.map(|(socket, address)| (put.send_over(socket, address), address)) {
-            Some((Some(answer), _)) if answer.status == 204 => {
-                written.lock().expect("no writer panics").push(key);
+        let watch = StallWatch::start();
+        let mut candidates = addresses.iter().cycle().skip(number).take(addresses.len());
+        let connection =
+            candidates.find_map(|address| Some((TcpStream::connect(address).ok()?, address)));
+        match connection.map(|(socket, address)| (put.send_over(socket, address), address)) {
+            Some((Some(response), _)) if response.status == 204 => {
+                acked_keys.lock().expect("no writer panics").push(key);
             }
             _ if watch.has_stalled() => {}
-            Some((answer, address)) => {
-                let answer = answer.map(|answer| (answer.status, answer.json()["detail"].clone()));
-                failed.push(format!("{key} at {address}: {answer:?}"));
+            Some((response, address)) => {
+                let response =
+                    response.map(|response| (response.status, response.json()["detail"].clone()));
+                failures.push(format!("{key} at {address}: {response:?}"));
             }
-            None => failed.push(format!("{key}: no node takes connections")),
+            None => failures.push(format!("{key}: no node takes connections")),
         }
         std::thread::sleep(Duration::from_millis(2));
     }
-    failed
+    failures
 }
 
 #[test]
-fn nodes_are_replaced_one_by_one_under_load_and_no_put_fails() {
-    let mut cluster = Cluster::of_all_with(3, &DEFAULT_DEADLINE);
-    let load = Load::begin(&cluster.nodes);
+fn rolling_restart_under_load_fails_no_put() {
+    let mut cluster = Cluster::with_flags(3, &DEFAULT_TIMEOUT_FLAGS);
+    let load = Load::start(&cluster.nodes);
     for number in 0..3 {
         let name = cluster.nodes[number].name.clone();
         let other = (number + 1) % 3;
-        let asked = ["cluster", "safe-to-stop", &name, "--timeout", "1m"];
-        succeeds(&cluster.nodes[other].cli(&asked));
-        load.goes_on();
+        let args = ["cluster", "safe-to-stop", &name, "--timeout", "1m"];
+        assert_success(&cluster.nodes[other].cli(&args));
+        load.wait_for_progress();
 
         assert!(cluster.nodes[number].stop().success());
         cluster.wait_down(other, &name);
-        load.goes_on();
+        load.wait_for_progress();
 
-        // The one that is away is missed: none of the others may follow it.
-        let refused =
+        // While one node is down, it is not safe to stop another.
+        let output =
             cluster.nodes[other].cli(&["cluster", "safe-to-stop", &cluster.nodes[other].name]);
-        assert_eq!(refused.status.code(), Some(1), "{}", stdout(&refused));
-        assert!(stdout(&refused).contains(&format!("{name} is down")), "{}", stdout(&refused));
+        assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
+        assert!(stdout(&output).contains(&format!("{name} is down")), "{}", stdout(&output));
 
         cluster.nodes[number].start(&[]);
     }
     cluster.converge("1m").expect("replicas agree under load");
-    load.goes_on();
-    let (written, failed) = load.end();
+    load.wait_for_progress();
+    let (acked_keys, failures) = load.finish();
     assert!(
-        failed.is_empty(),
+        failures.is_empty(),
         "{} of {}: {:#?}",
-        failed.len(),
-        written.len(),
-        &failed[..failed.len().min(5)]
+        failures.len(),
+        acked_keys.len(),
+        &failures[..failures.len().min(5)]
     );
-    for key in written.iter().step_by(7) {
-        let got = cluster.nodes[2].send(&Request::get(format!("/v1/kv/upgrade/{key}")));
-        assert_eq!(got.status, 200, "{key}");
+    for key in acked_keys.iter().step_by(7) {
+        let response = cluster.nodes[2].send(&Request::get(format!("/v1/kv/upgrade/{key}")));
+        assert_eq!(response.status, 200, "{key}");
     }
 }
 
 #[test]
-fn status_begins_with_who_is_down_what_works_and_what_to_do_and_counts_copies() {
+fn status_summarizes_health_and_counts_replicas() {
     let mut cluster = Cluster::three();
     let first_line = |cluster: &Cluster| {
         let text = stdout(&cluster.nodes[0].cli(&["cluster", "status"]));
         text.lines().next().unwrap_or_default().to_owned()
     };
-    until("all is well", || first_line(&cluster).starts_with("Healthy: all 3 nodes").then_some(()));
-    until("the root says so, and where objects are", || {
+    wait_until("all is well", || {
+        first_line(&cluster).starts_with("Healthy: all 3 nodes").then_some(())
+    });
+    wait_until("the root says so, and where objects are", || {
         let root = cluster.nodes[0].send(&Request::get("/"));
-        let said = String::from_utf8_lossy(&root.body).into_owned();
-        (said.contains("Healthy: all 3 nodes") && said.contains("/v1/kv/BUCKET/KEY")).then_some(())
+        let body = String::from_utf8_lossy(&root.body).into_owned();
+        (body.contains("Healthy: all 3 nodes") && body.contains("/v1/kv/BUCKET/KEY")).then_some(())
     });
     let page = cluster.nodes[0].send(&Request::get("/").header("Accept", "text/html"));
     assert_eq!((page.status, page.header("location")), (303, Some("/console".to_owned())));
 
-    // A node that comes back without its store is up, and has no copy of anything.
+    // A node that restarts without its store is up but has no data.
     cluster.nodes[2].kill();
     cluster.wait_down(0, "n3");
     let line = first_line(&cluster);
@@ -150,25 +153,25 @@ fn status_begins_with_who_is_down_what_works_and_what_to_do_and_counts_copies() 
     assert!(line.contains("Reads and writes work. Start n3 again"), "{line}");
     cluster.nodes[2].lose_store();
     cluster.nodes[2].start(&[]);
-    let status = until("n3 is up, and being filled", || {
+    let status = wait_until("n3 is up, and being filled", || {
         let status = json(&cluster.nodes[0].cli(&["cluster", "status", "--json"]));
         (status["members"].as_array()?.iter().all(|member| member["state"] == "up"))
             .then_some(status)
     });
-    // Nothing lost counts within ten seconds of the start.
+    // Lost partitions never count as in sync within ten seconds of startup.
     assert_eq!(status["health"]["state"], "degraded", "{status:#}");
     assert_eq!(status["endures"]["data"]["nodes"], 1, "two copies are left: {status:#}");
-    let lacking = status["health"]["under_replicated"].as_array().expect("a list");
-    assert_eq!(lacking.len(), 256);
-    assert_eq!(lacking[0]["in_sync"], serde_json::json!(["n1", "n2"]));
-    until("everything has its copies again", || {
+    let under_replicated = status["health"]["under_replicated"].as_array().expect("a list");
+    assert_eq!(under_replicated.len(), 256);
+    assert_eq!(under_replicated[0]["in_sync"], serde_json::json!(["n1", "n2"]));
+    wait_until("everything has its copies again", || {
         first_line(&cluster).starts_with("Healthy").then_some(())
     });
-    let log = until("the log says that n3 is filled", || {
-        let log = cluster.nodes[2].logged();
+    let log = wait_until("the log says that n3 is filled", || {
+        let log = cluster.nodes[2].read_log();
         log.split_once("n3 lost 256 partitions")?.1.contains("are filled").then_some(log)
     });
-    // One line for each partition would be hundreds.
+    // The log must not have a line per partition.
     assert!(log.lines().filter(|line| line.contains("in reads")).count() < 9, "{log}");
     let id = status["members"][0]["id"].as_str().expect("an id");
     assert!(!log.contains(id), "logs call n1 by its name: {log}");

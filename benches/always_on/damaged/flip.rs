@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::Failed;
+use crate::BoxError;
 use crate::values::Values;
 
 /// Where a byte of a value is changed, from its beginning: behind the mark by which it is found.
@@ -17,7 +17,7 @@ type Places = BTreeMap<u64, Vec<(PathBuf, usize)>>;
 
 /// Changes a byte of `count` objects wherever they lie, and says of how many. Journals are left alone:
 /// what is damaged there is a torn tail, and what a table has is not read from them again.
-pub(super) fn flip(store: &Path, values: Values, count: usize) -> Result<usize, Failed> {
+pub(super) fn flip(store: &Path, values: Values, count: usize) -> Result<usize, BoxError> {
     let mut found = Places::new();
     for entry in walkdir::WalkDir::new(store) {
         let entry = entry?;

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::Failed;
+use crate::BoxError;
 use crate::harness::Node;
 
 /// The host that nodes advertise.
@@ -32,7 +32,7 @@ const SIGMA: f64 = 1.0;
 const MOST_MS: f64 = 1000.0;
 
 /// Puts a relay before each node. They end when this is dropped.
-pub(super) async fn before(nodes: &[Node]) -> Result<JoinSet<()>, Failed> {
+pub(super) async fn before(nodes: &[Node]) -> Result<JoinSet<()>, BoxError> {
     let mut relays = JoinSet::new();
     for node in nodes {
         let target: SocketAddr = node.peer.parse()?;

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::AFTER_MS;
-use crate::Failed;
+use crate::BoxError;
 
 /// How many replicas are asked, of three.
 #[derive(Clone, Copy, Debug)]
@@ -165,7 +165,7 @@ pub(super) async fn run(
     quorums: Quorums,
     clients: u64,
     during: Duration,
-) -> Result<Tried, Failed> {
+) -> Result<Tried, BoxError> {
     let until = Instant::now() + during;
     let mut working = JoinSet::new();
     for place in 0..clients {
@@ -190,12 +190,12 @@ pub(super) async fn run(
     Ok(tried)
 }
 
-fn times() -> Result<Histogram<u64>, Failed> {
+fn times() -> Result<Histogram<u64>, BoxError> {
     Ok(Histogram::new(3)?)
 }
 
 /// Whether every shard of every node reaches all others, as far as some writes show.
-pub(super) async fn all_reached(nodes: &[Client]) -> Result<(), Failed> {
+pub(super) async fn all_reached(nodes: &[Client]) -> Result<(), BoxError> {
     let write = Quorums { r: 1, w: 3, dw: 3 }.of_write();
     for node in nodes {
         for key in 0..32_u8 {
@@ -218,7 +218,7 @@ async fn work(
     quorums: Quorums,
     place: usize,
     until: Instant,
-) -> Result<Vec<Read>, Failed> {
+) -> Result<Vec<Read>, BoxError> {
     let (read, write) = (quorums.of_read(), quorums.of_write());
     let alone = Quorums { r: 1, w: 1, dw: 1 }.of_read();
     let mut reads = Vec::new();

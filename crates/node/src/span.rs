@@ -53,7 +53,7 @@ pub enum Attribute {
 
 /// Receives finished spans. Called on the threads that serve requests, so it must not wait.
 pub trait SpanSink: Send + Sync {
-    fn ended(&self, span: Span);
+    fn on_end(&self, span: Span);
 }
 
 /// A node's tracing configuration. Disabled by default.
@@ -85,7 +85,7 @@ impl Traces {
 
     pub(crate) fn export(&self, span: Span) {
         if let Some(sampling) = &self.0 {
-            sampling.sink.ended(span);
+            sampling.sink.on_end(span);
         }
     }
 }
@@ -167,7 +167,7 @@ mod tests {
     struct NullSink;
 
     impl SpanSink for NullSink {
-        fn ended(&self, _: Span) {}
+        fn on_end(&self, _: Span) {}
     }
 
     fn count_sampled(ratio: f64) -> usize {

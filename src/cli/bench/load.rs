@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(super) fn exponent(text: &str) -> Result<f64, String> {
+pub(super) fn parse_exponent(text: &str) -> Result<f64, String> {
     let number: f64 = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
     if (0.0..=10.0).contains(&number) {
         return Ok(number);
@@ -10,8 +10,8 @@ pub(super) fn exponent(text: &str) -> Result<f64, String> {
     Err("it must be between 0 (uniform) and 10".to_owned())
 }
 
-pub(super) fn slot(text: &str) -> Result<Duration, String> {
-    let slot = crate::cli::time(text)?;
+pub(super) fn parse_slot(text: &str) -> Result<Duration, String> {
+    let slot = crate::cli::parse_duration(text)?;
     if slot < Duration::from_millis(10) {
         return Err("it must be at least 10ms".to_owned());
     }

@@ -18,25 +18,25 @@ use crate::key_format::format_key;
 use crate::output;
 use crate::signals::StopSignals;
 
-const AGAIN: &str = "run the same copy again: objects that are equal are skipped";
+const RETRY_ADVICE: &str = "run the same copy again: objects that are equal are skipped";
 
 pub(super) async fn copy(args: CopyArgs) -> CommandResult {
-    super::is_a_name(&args.target.to_string_lossy())?;
+    super::check_bucket_name(&args.target.to_string_lossy())?;
     if args.source == args.target {
         return Err(Failure::usage("the source and the target are the same bucket")
             .with_advice("copy it to a new name, drop it, and copy it back"));
     }
-    let client = args.connection.with_failover(args.connection.administrator().await?).await?;
+    let client = args.connection.with_failover(args.connection.admin_client().await?).await?;
     let [source, target] =
         [&args.source, &args.target].map(|name| Bytes::copy_from_slice(name.as_bytes()));
     let copy = BucketCopy { client, source, target, jobs: args.jobs.get(), follow: args.follow };
-    copy.prepare(super::parse(&args.settings)).await?;
+    copy.prepare(super::parse_settings(&args.settings)).await?;
     let (stop, bar) = (StopSignals::listen()?.first(), Bar::new(None));
     let (mut totals, started) = (Totals::default(), Instant::now());
     tokio::select! {
-    done = copy.run(&mut totals, &bar) => done?,
+    result = copy.run(&mut totals, &bar) => result?,
     Ok(signal) = stop => if !args.follow {
-    return Err(Failure::new(format!("{signal}: the copy is not complete")).with_advice(AGAIN));
+    return Err(Failure::new(format!("{signal}: the copy is not complete")).with_advice(RETRY_ADVICE));
     },
     }
     drop(bar);
@@ -44,13 +44,18 @@ pub(super) async fn copy(args: CopyArgs) -> CommandResult {
     if args.connection.json {
         output::json(&totals)?;
     } else {
-        output::line(&files::copied(totals.objects, totals.bytes, totals.seconds, totals.skipped))?;
+        output::line(&files::copy_summary(
+            totals.objects,
+            totals.bytes,
+            totals.seconds,
+            totals.skipped,
+        ))?;
         files::report_newest_only(totals.newest_only)?;
     }
     if totals.failed > 0 {
         let failure =
             Failure::new(format!("{} could not be copied", counted(totals.failed, "object")));
-        return Err(failure.with_advice(format!("correct what is named above, and {AGAIN}")));
+        return Err(failure.with_advice(format!("correct what is named above, and {RETRY_ADVICE}")));
     }
     Ok(Exit::Success)
 }
@@ -60,7 +65,7 @@ pub(super) async fn drop_bucket(
     is_confirmed: bool,
     connection: &Connection,
 ) -> CommandResult {
-    let (client, name) = (connection.administrator().await?, format_key(bucket));
+    let (client, name) = (connection.admin_client().await?, format_key(bucket));
     if !is_confirmed {
         confirm(&client, &name).await?;
     }
@@ -73,32 +78,32 @@ pub(super) async fn drop_bucket(
     Ok(Exit::Success)
 }
 
-/// Has the user type the bucket's name.
+/// Prompts the user to confirm by typing the bucket's name.
 async fn confirm(client: &Client, name: &str) -> Result<(), Failure> {
-    let stored = client.stored().await.unwrap_or_default();
-    let counted = stored
+    let storage = client.stored().await.unwrap_or_default();
+    let object_count = storage
         .buckets
         .iter()
-        .find(|counted| counted.bucket == name)
-        .map(|found| counted(found.stored.objects, "object"));
+        .find(|usage| usage.bucket == name)
+        .map(|usage| counted(usage.stored.objects, "object"));
     let warning = format!(
         "this deletes {name} with {}, for good",
-        counted.as_deref().unwrap_or("all its objects")
+        object_count.as_deref().unwrap_or("all its objects")
     );
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(format!("{warning}; nothing was dropped yet"))
             .with_advice("add --yes to confirm"));
     }
     anstream::eprint!("warning: {warning}. Type its name to confirm: ");
-    let mut typed = String::new();
-    if io::stdin().read_line(&mut typed).is_err() || typed.trim_end_matches(['\r', '\n']) != name {
+    let mut input = String::new();
+    if io::stdin().read_line(&mut input).is_err() || input.trim_end_matches(['\r', '\n']) != name {
         return Err(Failure::usage("that is not the bucket's name, so nothing was dropped"));
     }
     Ok(())
 }
 
 pub(super) async fn make_strong(database: u8, connection: &Connection) -> CommandResult {
-    connection.administrator().await?.make_strong(database).await?;
+    connection.admin_client().await?.make_strong(database).await?;
     let bucket = format!("strong.redis.{database}");
     if connection.json {
         output::json(&json!({ "database": database, "bucket": bucket }))?;

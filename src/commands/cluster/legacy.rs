@@ -1,4 +1,4 @@
-//! Finds the buckets named `strong.…` that a version without strong keys has created as ordinary ones.
+//! Finds `strong.…` buckets that were created as ordinary buckets by a version without strong keys.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use stator_client::human::counted;
 use stator_client::{BucketDocument, Client, StoredBucketDocument};
 use tokio::time::timeout;
 
-/// Both requests wait for silent members, and the status is needed most when there are some.
+/// Short, because both requests wait for unresponsive members, which is when the status is needed most.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct LegacyBucket {
     bucket: String,
-    /// How many of its keys have siblings; none if that was not counted.
+    /// The number of keys with siblings, if known.
     conflicts: Option<u64>,
 }
 
@@ -33,27 +33,27 @@ impl LegacyBucket {
     }
 }
 
-/// Those that still have objects. None are found if the buckets can't be listed.
+/// Returns the non-empty legacy buckets, or an empty list if buckets can't be listed.
 pub(super) async fn find(client: &Client) -> Vec<LegacyBucket> {
     let Ok(Ok(list)) = timeout(TIMEOUT, client.buckets()).await else { return Vec::new() };
     if !list.buckets.iter().any(|bucket| legacy_name(bucket).is_some()) {
         return Vec::new();
     }
     let stored = timeout(TIMEOUT, client.stored()).await.ok().and_then(Result::ok);
-    among(&list.buckets, &stored.unwrap_or_default().buckets)
+    select_legacy(&list.buckets, &stored.unwrap_or_default().buckets)
 }
 
-fn among(buckets: &[BucketDocument], stored: &[StoredBucketDocument]) -> Vec<LegacyBucket> {
-    let found = buckets.iter().filter_map(legacy_name).filter_map(|name| {
+fn select_legacy(buckets: &[BucketDocument], stored: &[StoredBucketDocument]) -> Vec<LegacyBucket> {
+    let legacy = buckets.iter().filter_map(legacy_name).filter_map(|name| {
         let counts = stored.iter().find(|counts| counts.bucket == name);
         let is_empty = counts.is_some_and(|counts| counts.exact && counts.stored.objects == 0);
         let conflicts = counts.map(|counts| counts.stored.conflicts);
         (!is_empty).then(|| LegacyBucket { bucket: name.to_owned(), conflicts })
     });
-    found.collect()
+    legacy.collect()
 }
 
-/// A bucket that was created as a strong one never has `conflicts=siblings`.
+/// Returns the name of a legacy bucket. Buckets created as strong never have `conflicts=siblings`.
 fn legacy_name(bucket: &BucketDocument) -> Option<&str> {
     let name = bucket.get("bucket").and_then(Value::as_str)?;
     (name.starts_with("strong.") && *bucket.get("conflicts")? == "siblings").then_some(name)
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strong_buckets_with_siblings_as_their_rule_are_named_until_they_are_empty() {
+    fn reports_non_empty_legacy_buckets() {
         let buckets = [
             ("lists", "siblings"),
             ("strong.locks", "lww"),
@@ -83,8 +83,8 @@ mod tests {
                 StoredDocument { objects, conflicts: objects, ..StoredDocument::default() };
             StoredBucketDocument { bucket: name.to_owned(), stored, exact: true }
         });
-        let named = [("strong.lists", Some(2)), ("strong.uncounted", None)]
+        let expected = [("strong.lists", Some(2)), ("strong.uncounted", None)]
             .map(|(name, conflicts)| LegacyBucket { bucket: name.to_owned(), conflicts });
-        assert_eq!(among(&buckets, &stored), named);
+        assert_eq!(select_legacy(&buckets, &stored), expected);
     }
 }

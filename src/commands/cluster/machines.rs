@@ -1,4 +1,4 @@
-//! Finds the machines that need an operator: a wrong or unmeasured clock, or a disk that hangs.
+//! Finds machine faults that need an operator's attention: a wrong or unmeasured clock, or a stalled disk.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub(super) enum MachineFault {
 }
 
 impl MachineFault {
-    fn of(report: &NodeReport) -> impl Iterator<Item = Self> {
+    fn from_report(report: &NodeReport) -> impl Iterator<Item = Self> {
         let (node, offset_ms) = (|| report.node.name.clone(), report.clock_offset_ms);
         let is_wrong = Duration::from_millis(offset_ms.unsigned_abs()) > MAX_CLOCK_SKEW;
         let clock = is_wrong.then(|| Self::WrongClock { node: node(), offset_ms });
@@ -27,11 +27,11 @@ impl MachineFault {
     pub(super) fn advice(&self) -> String {
         match self {
             Self::WrongClock { node, offset_ms } => {
-                let side = if *offset_ms > 0 { "ahead of" } else { "behind" };
+                let direction = if *offset_ms > 0 { "ahead of" } else { "behind" };
                 let seconds = (offset_ms.unsigned_abs() + 500) / 1000;
                 let amount = humantime::format_duration(Duration::from_secs(seconds));
                 format!(
-                    "The clock of {node} is {amount} {side} the cluster's time, which {node} uses instead: check NTP"
+                    "The clock of {node} is {amount} {direction} the cluster's time, which {node} uses instead: check NTP"
                 )
             }
             Self::LaggingClock { node } => format!(
@@ -47,14 +47,15 @@ impl MachineFault {
 }
 
 fn faults_in(reports: &[&NodeReport]) -> Vec<MachineFault> {
-    let lagging: BTreeSet<&String> = reports.iter().flat_map(|it| &it.lagging_clocks).collect();
+    let lagging: BTreeSet<&String> =
+        reports.iter().flat_map(|report| &report.lagging_clocks).collect();
     let lagging = lagging.into_iter().map(|node| MachineFault::LaggingClock { node: node.clone() });
-    reports.iter().copied().flat_map(MachineFault::of).chain(lagging).collect()
+    reports.iter().copied().flat_map(MachineFault::from_report).chain(lagging).collect()
 }
 
-/// Asks all nodes for their condition.
-pub(super) async fn survey(first: &Client) -> Result<(Survey, Vec<MachineFault>), ClientError> {
-    let reports = query_reports(first, Detail::Sums).await?;
+/// Collects status reports and machine faults from all nodes.
+pub(super) async fn survey(client: &Client) -> Result<(Survey, Vec<MachineFault>), ClientError> {
+    let reports = query_reports(client, Detail::Sums).await?;
     let faults = faults_in(&reports.responses().collect::<Vec<_>>());
     Ok((reports.into(), faults))
 }
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lagging_clock_is_named_once_however_many_nodes_report_it() {
+    fn lagging_clock_is_reported_once() {
         let report = json!({ "name": "n1", "id": "1", "lagging_clocks": ["n3"] });
         let report: NodeReport = serde_json::from_value(report).expect("a report");
         assert_eq!(
@@ -76,11 +77,11 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_named_if_it_is_more_than_a_second_off() {
+    fn reports_clock_offset_above_one_second() {
         let advice = |offset: i64| {
             let report = json!({ "name": "n3", "id": "3", "clock_offset_ms": offset });
             let report: NodeReport = serde_json::from_value(report).expect("a report");
-            MachineFault::of(&report).map(|fault| fault.advice()).collect::<String>()
+            MachineFault::from_report(&report).map(|fault| fault.advice()).collect::<String>()
         };
         assert_eq!(advice(-1_000), "");
         assert!(advice(3_599_998).starts_with("The clock of n3 is 1h ahead of"));

@@ -36,20 +36,21 @@ pub(super) async fn run(connection: Connection) -> CommandResult {
     }
     output::line("")?;
     let mut table = output::table(["name", "share before", "share after"]);
-    plan.members.sort_by(|one, other| natural_order(&one.name, &other.name));
+    plan.members.sort_by(|a, b| natural_order(&a.name, &b.name));
     for member in &plan.members {
         let (before, after) = (member.share_before, member.share_after);
         table.add_row([member.name.clone(), output::percent(before), output::percent(after)]);
     }
     output::print_table(&table)?;
     output::line("")?;
-    output::line(&moves(&plan))?;
+    output::line(&describe_moves(&plan))?;
     if !plan.moves.is_empty() {
-        let copied = plan.moves.iter().map(|moved| moved.partition).collect::<BTreeSet<_>>().len();
+        let copied =
+            plan.moves.iter().map(|transfer| transfer.partition).collect::<BTreeSet<_>>().len();
         let size = output::size(plan.bytes);
-        let took = humantime::format_duration(Duration::from_secs(plan.seconds));
+        let estimate = humantime::format_duration(Duration::from_secs(plan.seconds));
         output::line(&format!(
-            "new owners for {}, about {size}; this takes about {took}",
+            "new owners for {}, about {size}; this takes about {estimate}",
             counted(copied as u64, "partition")
         ))?;
         let reordered = plan.partitions.saturating_sub(copied as u64);
@@ -62,22 +63,22 @@ pub(super) async fn run(connection: Connection) -> CommandResult {
     for warning in warnings {
         output::line(&format!("warning: {warning}"))?;
     }
-    output::line(&format!("commit it with: {}", command(&plan)))?;
+    output::line(&format!("commit it with: {}", commit_command(&plan)))?;
     Ok(Exit::Success)
 }
 
-/// The command that commits exactly this plan. Scripts expect the version behind the other flags.
-fn command(plan: &PlanDocument) -> String {
+/// The command that commits exactly this plan. Scripts expect `--version` to follow `--digest`.
+fn commit_command(plan: &PlanDocument) -> String {
     let digest = match plan.digest.as_str() {
-        // The node is of a version without digests.
+        // Older nodes don't send a digest.
         "" => String::new(),
         digest => format!(" --digest {digest}"),
     };
-    format!("stator cluster commit{digest} --version {}{}", plan.version, give_up(plan))
+    format!("stator cluster commit{digest} --version {}{}", plan.version, give_up_flag(plan))
 }
 
 /// The additional flag for a commit that would lose data.
-fn give_up(plan: &PlanDocument) -> String {
+fn give_up_flag(plan: &PlanDocument) -> String {
     let is_lost =
         |change: &&PlanChange| change.more.get("give_up").is_some_and(|lost| lost == true);
     let nodes: Vec<&str> =
@@ -100,7 +101,7 @@ fn describe(change: &PlanChange) -> String {
     text
 }
 
-fn moves(plan: &PlanDocument) -> String {
+fn describe_moves(plan: &PlanDocument) -> String {
     if plan.moves.is_empty() {
         return match plan.partitions {
             0 => "no replica moves".to_owned(),
@@ -110,10 +111,10 @@ fn moves(plan: &PlanDocument) -> String {
             ),
         };
     }
-    let mut gained: BTreeMap<&str, u32> = BTreeMap::new();
-    for moved in &plan.moves {
-        *gained.entry(&moved.to).or_default() += 1;
+    let mut gains: BTreeMap<&str, u32> = BTreeMap::new();
+    for transfer in &plan.moves {
+        *gains.entry(&transfer.to).or_default() += 1;
     }
-    let gained = gained.into_iter().map(|(node, count)| format!("{node} gets {count}"));
-    format!("{} partition replicas move: {}", plan.moves.len(), name_list(gained))
+    let gains = gains.into_iter().map(|(node, count)| format!("{node} gets {count}"));
+    format!("{} partition replicas move: {}", plan.moves.len(), name_list(gains))
 }

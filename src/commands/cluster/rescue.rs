@@ -1,10 +1,10 @@
 //! `stator cluster rescue`: copies data that only a removed node has back to the cluster.
 //!
-//! Invariant: nothing that was deleted comes back. The cluster's replicas know which writes of an object
-//! they have seen, and forget that only in numbered collection rounds. A version that none of them has
-//! seen is put again if its partition has had no round since the node was removed. After a round the
-//! version may be a deleted one, and is left alone unless the operator asks for such versions too.
-//! Typed objects are not put again but merged, row by row, and a node applies the same rule to each row.
+//! Invariant: deleted data is never resurrected. Replicas remember which writes of an object they have seen,
+//! and forget that only in numbered collection rounds. A version that no replica has seen is restored if its
+//! partition has had no round since the node was removed. After a round, the version may have been deleted,
+//! so it is skipped unless the operator passes `--with-doubtful`. Typed objects are merged row by row
+//! instead, and the receiving node applies the same rule to each row.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -29,9 +29,9 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 
-const JOBS: usize = 16;
+const CONCURRENCY: usize = 16;
 /// How many objects are listed by name; further ones are only counted.
-const NAMED: usize = 20;
+const MAX_LISTED_FAILURES: usize = 20;
 
 #[derive(Default, Serialize)]
 struct Totals {
@@ -39,12 +39,12 @@ struct Totals {
     looked_at: u64,
     /// Versions and rows of typed objects that were copied back.
     put_back: u64,
-    /// Objects whose versions the cluster has all seen.
+    /// Objects whose versions are all already known to the cluster.
     known: u64,
     /// Versions that the cluster may have deleted since.
     doubtful: u64,
     failed: u64,
-    /// Objects and hints of which not even the name can be read.
+    /// Objects and hints too damaged to read even their names.
     unreadable: u64,
 }
 
@@ -53,7 +53,7 @@ struct Totals {
 enum Verdict {
     Known,
     Doubtful,
-    PutBack,
+    Restore,
 }
 
 struct Rescue {
@@ -61,138 +61,146 @@ struct Rescue {
     owners: Owners,
     with_doubtful: bool,
     now: WallTime,
-    drops: Mutex<HashMap<Vec<u8>, u64>>,
+    drop_counts: Mutex<HashMap<Vec<u8>, u64>>,
 }
 
 /// Copies data that only exists in this data directory back to the cluster.
 pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection) -> CommandResult {
-    let client = connection.administrator().await?;
+    let client = connection.admin_client().await?;
     client.ready().await?;
-    let mut remains = OfflineStore::open(data).map_err(|error| {
+    let mut node_data = OfflineStore::open(data).map_err(|error| {
         Failure::new(error.to_string())
             .with_advice("stop the node, and name its data directory with --data")
     })?;
     let members = client.cluster().await?.members;
-    if members.iter().any(|member| member.id == remains.id() && member.state != "removed") {
-        let text = format!("{} is a member of the cluster, so its data is not lost", remains.name);
+    if members.iter().any(|member| member.id == node_data.id() && member.state != "removed") {
+        let text =
+            format!("{} is a member of the cluster, so its data is not lost", node_data.name);
         return Err(Failure::new(text).with_advice("start the node again"));
     }
-    if let Some(gap) = remains.gap {
+    if let Some(gap) = node_data.gap {
         anstream::eprintln!("warning: {gap}; the rest is rescued");
     }
     let owners = Owners::discover(&client).await?;
     let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = WallTime::from_millis(since_epoch.as_millis() as u64);
-    let rescue = Rescue { client, owners, with_doubtful, now, drops: Mutex::default() };
+    let rescue = Rescue { client, owners, with_doubtful, now, drop_counts: Mutex::default() };
     let mut totals = Totals::default();
-    let mut named = Vec::new();
+    let mut failures = Vec::new();
     loop {
-        let unreadable =
+        let read_error =
             |error| Failure::new(format!("can't read the rest of the node's store: {error}"));
-        let some = remains.next_batch().map_err(unreadable)?;
-        if some.is_empty() {
+        let batch = node_data.next_batch().map_err(read_error)?;
+        if batch.is_empty() {
             break;
         }
-        totals.looked_at += some.len() as u64;
-        let mut done =
-            stream::iter(some).map(|object| rescue.bring_back(object)).buffer_unordered(JOBS);
-        while let Some((name, outcome)) = done.next().await {
-            let said = match outcome {
-                Ok(found) => {
-                    totals.put_back += found.put_back;
-                    totals.doubtful += found.doubtful;
-                    totals.known += u64::from(found.put_back + found.doubtful == 0);
-                    (found.doubtful > 0).then(|| "the cluster may have deleted it since".to_owned())
+        totals.looked_at += batch.len() as u64;
+        let mut results = stream::iter(batch)
+            .map(|object| rescue.rescue_object(object))
+            .buffer_unordered(CONCURRENCY);
+        while let Some((name, outcome)) = results.next().await {
+            let problem = match outcome {
+                Ok(counts) => {
+                    totals.put_back += counts.restored;
+                    totals.doubtful += counts.doubtful;
+                    totals.known += u64::from(counts.restored + counts.doubtful == 0);
+                    (counts.doubtful > 0)
+                        .then(|| "the cluster may have deleted it since".to_owned())
                 }
-                Err(why) => {
+                Err(reason) => {
                     totals.failed += 1;
-                    Some(why)
+                    Some(reason)
                 }
             };
-            if let Some(why) = said.filter(|_| named.len() < NAMED) {
-                named.push((name, why));
+            if let Some(reason) = problem.filter(|_| failures.len() < MAX_LISTED_FAILURES) {
+                failures.push((name, reason));
             }
         }
     }
-    totals.unreadable = remains.unreadable;
-    files::report_failures(&named);
+    totals.unreadable = node_data.unreadable;
+    files::report_failures(&failures);
     report(&totals, connection.json)
 }
 
 #[derive(Default)]
-struct Found {
-    put_back: u64,
+struct RescueCounts {
+    restored: u64,
     doubtful: u64,
 }
 
 impl Rescue {
-    async fn bring_back(&self, object: OfflineObject) -> (String, Result<Found, String>) {
+    async fn rescue_object(&self, object: OfflineObject) -> (String, Result<RescueCounts, String>) {
         let (bucket, key) = (object.key.bucket().as_bytes(), object.key.key().as_bytes());
         let member = object.key.member().map(|(_, name)| format!(", member {}", format_key(&name)));
-        let shown =
+        let display_name =
             format!("{}/{}{}", format_key(bucket), format_key(key), member.unwrap_or_default());
-        let found = self.put_unseen(ObjectName { bucket, key }, &object).await;
-        (shown, found)
+        let result = self.put_unseen(ObjectName { bucket, key }, &object).await;
+        (display_name, result)
     }
 
     async fn put_unseen(
         &self,
         name: ObjectName<'_>,
         object: &OfflineObject,
-    ) -> Result<Found, String> {
-        if self.drops(name.bucket).await.map_err(|error| error.to_string())?
+    ) -> Result<RescueCounts, String> {
+        if self.drop_count(name.bucket).await.map_err(|error| error.to_string())?
             != object.key.generation().0
         {
-            return Ok(Found::default());
+            return Ok(RescueCounts::default());
         }
         let state = object.state.as_ref().map_err(Clone::clone)?;
         if has_typed_value(object, state, self.now) {
             return self.merge(object, state).await;
         }
-        let mut found = Found::default();
+        let mut counts = RescueCounts::default();
         let live: Vec<(&Sibling, &Value)> = (state.siblings().iter())
             .filter_map(|sibling| Some((sibling, sibling.live(self.now)?)))
             .collect();
         if live.is_empty() {
-            return Ok(found);
+            return Ok(counts);
         }
         let replicas = self.owners.copies(name).await?;
         for (sibling, value) in live {
-            match judge(sibling, state.rule(), object.round, &replicas) {
+            match classify(sibling, state.rule(), object.round, &replicas) {
                 Verdict::Known => {}
-                Verdict::Doubtful if !self.with_doubtful => found.doubtful += 1,
-                Verdict::Doubtful | Verdict::PutBack => {
-                    let put = self.put(name, value).await.map_err(|error| error.to_string())?;
-                    found.put_back += u64::from(put);
+                Verdict::Doubtful if !self.with_doubtful => counts.doubtful += 1,
+                Verdict::Doubtful | Verdict::Restore => {
+                    let was_stored =
+                        self.put(name, value).await.map_err(|error| error.to_string())?;
+                    counts.restored += u64::from(was_stored);
                 }
             }
         }
-        Ok(found)
+        Ok(counts)
     }
 
-    /// How often a bucket was dropped. Objects from before the last drop stay deleted.
-    async fn drops(&self, bucket: &[u8]) -> Result<u64, ClientError> {
-        let mut known = self.drops.lock().await;
-        if let Some(drops) = known.get(bucket) {
+    /// How many times a bucket has been dropped. Objects from before the last drop stay deleted.
+    async fn drop_count(&self, bucket: &[u8]) -> Result<u64, ClientError> {
+        let mut cache = self.drop_counts.lock().await;
+        if let Some(drops) = cache.get(bucket) {
             return Ok(*drops);
         }
-        let found = stator_backup::retry(|| self.client.bucket(bucket)).await?;
-        let drops = found.get("drops").and_then(serde_json::Value::as_u64).unwrap_or(0);
-        Ok(*known.entry(bucket.to_vec()).or_insert(drops))
+        let properties = stator_backup::retry(|| self.client.bucket(bucket)).await?;
+        let drops = properties.get("drops").and_then(serde_json::Value::as_u64).unwrap_or(0);
+        Ok(*cache.entry(bucket.to_vec()).or_insert(drops))
     }
 
-    async fn merge(&self, object: &OfflineObject, state: &ObjectState) -> Result<Found, String> {
+    async fn merge(
+        &self,
+        object: &OfflineObject,
+        state: &ObjectState,
+    ) -> Result<RescueCounts, String> {
         let row = Seen { round: object.round, generation: None, state: state.clone() };
         let mut request = RescueRequest::new(&object.key, &row);
         request.with_doubtful = self.with_doubtful;
         match stator_backup::retry(|| self.client.rescue(&request)).await {
-            Ok(RescueResponse::Known) => Ok(Found::default()),
-            Ok(RescueResponse::Merged) => Ok(Found { put_back: 1, doubtful: 0 }),
+            Ok(RescueResponse::Known) => Ok(RescueCounts::default()),
+            Ok(RescueResponse::Merged) => Ok(RescueCounts { restored: 1, doubtful: 0 }),
             Ok(RescueResponse::MayBeCounted) if self.with_doubtful => {
                 Err("the cluster's counter may already include its increments: check it by hand"
                     .to_owned())
             }
-            Ok(_) => Ok(Found { put_back: 0, doubtful: 1 }),
+            Ok(_) => Ok(RescueCounts { restored: 0, doubtful: 1 }),
             Err(ClientError::Problem(problem)) if problem.status == 404 => {
                 Err("this node can't rescue typed objects: upgrade it, or name another one"
                     .to_owned())
@@ -201,18 +209,18 @@ impl Rescue {
         }
     }
 
-    /// Puts a value beside the existing ones, unless the same value is there already, for instance from
-    /// an earlier run.
+    /// Stores a value as a new sibling, unless an equal value already exists, e.g. from an earlier run.
     async fn put(&self, name: ObjectName<'_>, value: &Value) -> Result<bool, ClientError> {
         let options = RequestOptions::default();
-        let is_there = match self.client.get(name, &options).await? {
+        let exists = match self.client.get(name, &options).await? {
             Fetched::Object(object) => object.value == value.bytes,
-            Fetched::Siblings(held) => {
-                held.siblings.iter().any(|held| !held.deleted && held.value == value.bytes)
-            }
+            Fetched::Siblings(existing) => existing
+                .siblings
+                .iter()
+                .any(|sibling| !sibling.deleted && sibling.value == value.bytes),
             Fetched::NotFound { .. } => false,
         };
-        if is_there {
+        if exists {
             return Ok(false);
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -227,9 +235,9 @@ impl Rescue {
         };
         let expiry = value.expiry;
         match stator_backup::retry(|| self.client.store(name, value.clone(), None)).await {
-            // It has expired during the rescue.
+            // The value expired during the rescue.
             Err(_) if matches!(expiry, Expiry::At(at) if at <= SystemTime::now()) => Ok(false),
-            stored => stored.map(|_| true),
+            result => result.map(|_| true),
         }
     }
 }
@@ -244,8 +252,8 @@ fn has_typed_value(object: &OfflineObject, state: &ObjectState, now: WallTime) -
         && member_value(state, head.map(|head| head.floor).unwrap_or_default()).is_some()
 }
 
-/// Decides about a version whose partition was at this collection round, given the replicas' reports.
-fn judge(
+/// Decides whether to restore a version. `round` is its partition's collection round on the removed node.
+fn classify(
     sibling: &Sibling,
     rule: ConflictRule,
     round: u64,
@@ -257,19 +265,19 @@ fn judge(
         let entry = state.vector.iter().find(|entry| entry.actor == actor);
         entry.is_some_and(|entry| entry.counter >= sibling.dot.counter)
     });
-    let written = Duration::from_millis(sibling.stamp.wall().as_millis());
+    let written_at = Duration::from_millis(sibling.stamp.wall().as_millis());
     let is_later = |text: &str| {
         let at = humantime::parse_rfc3339(text).ok();
-        at.is_some_and(|at| at >= SystemTime::UNIX_EPOCH + written)
+        at.is_some_and(|at| at >= SystemTime::UNIX_EPOCH + written_at)
     };
     let is_overwritten = rule == ConflictRule::LastWriteWins
-        && states().flat_map(|state| &state.siblings).any(|held| is_later(&held.written_at));
+        && states().flat_map(|state| &state.siblings).any(|other| is_later(&other.written_at));
     if is_seen || is_overwritten {
         Verdict::Known
     } else if replicas.iter().any(|replica| replica.round > round) {
         Verdict::Doubtful
     } else {
-        Verdict::PutBack
+        Verdict::Restore
     }
 }
 
@@ -293,11 +301,11 @@ fn report(totals: &Totals, json: bool) -> CommandResult {
     if lost == 0 {
         return Ok(Exit::Success);
     }
-    let nameless = match totals.unreadable {
+    let detail = match totals.unreadable {
         0 => String::new(),
-        some => format!(", {some} of them so damaged that their names are unknown"),
+        count => format!(", {count} of them so damaged that their names are unknown"),
     };
-    let text = format!("{lost} objects could not be restored{nameless}");
+    let text = format!("{lost} objects could not be restored{detail}");
     Err(Failure::new(text).with_advice("run the command again: restored objects are skipped"))
 }
 
@@ -321,11 +329,11 @@ mod tests {
             actor: ActorId::new(actor).to_string(),
             counter,
         };
-        let held =
+        let sibling =
             VersionDocument { written_at: written_at.to_owned(), ..VersionDocument::default() };
         let state = StateDocument {
             vector: seen.iter().map(entry).collect(),
-            siblings: vec![held],
+            siblings: vec![sibling],
             ..StateDocument::default()
         };
         let state = (!seen.is_empty()).then_some(state);
@@ -333,26 +341,27 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_read_is_a_failure() {
+    fn unreadable_objects_fail_rescue() {
         let totals = Totals { unreadable: 2, ..Totals::default() };
         let failure = report(&totals, false).expect_err("two objects are lost");
         assert!(failure.to_string().starts_with("2 objects"), "{failure}");
     }
 
     #[test]
-    fn only_what_nobody_has_seen_or_can_have_forgotten_is_put_back() {
+    fn restores_only_unseen_versions_without_later_round() {
         let (early, late) = ("1970-01-01T00:00:01Z", "1970-01-01T00:00:09Z");
-        let by = |rule, replicas: &[ReplicaDocument]| judge(&version(7, 3), rule, 4, replicas);
-        let siblings = |replicas: &[ReplicaDocument]| by(ConflictRule::Siblings, replicas);
-        assert_eq!(siblings(&[replica(4, &[], early)]), Verdict::PutBack);
-        assert_eq!(siblings(&[replica(4, &[(7, 2)], late)]), Verdict::PutBack);
+        let verdict =
+            |rule, replicas: &[ReplicaDocument]| classify(&version(7, 3), rule, 4, replicas);
+        let siblings = |replicas: &[ReplicaDocument]| verdict(ConflictRule::Siblings, replicas);
+        assert_eq!(siblings(&[replica(4, &[], early)]), Verdict::Restore);
+        assert_eq!(siblings(&[replica(4, &[(7, 2)], late)]), Verdict::Restore);
         assert_eq!(
             siblings(&[replica(4, &[], early), replica(9, &[(7, 3)], early)]),
             Verdict::Known
         );
         assert_eq!(siblings(&[replica(4, &[], early), replica(5, &[], early)]), Verdict::Doubtful);
-        let lww = |replicas: &[ReplicaDocument]| by(ConflictRule::LastWriteWins, replicas);
+        let lww = |replicas: &[ReplicaDocument]| verdict(ConflictRule::LastWriteWins, replicas);
         assert_eq!(lww(&[replica(4, &[(8, 1)], late)]), Verdict::Known);
-        assert_eq!(lww(&[replica(4, &[(8, 1)], early)]), Verdict::PutBack);
+        assert_eq!(lww(&[replica(4, &[(8, 1)], early)]), Verdict::Restore);
     }
 }

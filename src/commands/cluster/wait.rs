@@ -1,4 +1,4 @@
-//! `stator cluster commit --wait`: follows a change of the ring to its end.
+//! `stator cluster commit --wait`: waits for a ring change to finish.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,30 +11,33 @@ use crate::failure::Failure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long all nodes may be unreachable.
+/// How long to keep polling while no node is reachable.
 const MAX_OUTAGE: Duration = Duration::from_mins(1);
 const ADVICE: &str = "the commit stands; follow it with `stator cluster status --watch`";
 
-/// Waits until a node reports the ring of this version as settled. The first node may be the one that leaves, so
-/// the other endpoints and the members take over.
+/// Waits until a node reports ring `version` as settled. The initial node may be the one that is leaving, so
+/// this fails over to the other endpoints and members.
 pub(super) async fn until_settled(
-    first: Client,
+    client: Client,
     endpoints: &[Endpoint],
     version: u64,
     timeout: Duration,
 ) -> Result<(), Failure> {
-    let mut nodes = VecDeque::from([first]);
-    add(&mut nodes, endpoints.iter().cloned());
-    let began = Instant::now();
-    let (mut answered, mut reported) = (began, began);
+    let mut nodes = VecDeque::from([client]);
+    add_endpoints(&mut nodes, endpoints.iter().cloned());
+    let start = Instant::now();
+    let (mut last_response, mut last_report) = (start, start);
     loop {
         let state = match nodes[0].cluster().await {
             Ok(cluster) if is_settled(&cluster, version) => return Ok(()),
             Ok(cluster) => {
-                answered = Instant::now();
+                last_response = Instant::now();
                 let endpoint = nodes[0].endpoint().clone();
                 let members = cluster.members.iter();
-                add(&mut nodes, members.filter_map(|member| endpoint.of_member(&member.http).ok()));
+                add_endpoints(
+                    &mut nodes,
+                    members.filter_map(|member| endpoint.of_member(&member.http).ok()),
+                );
                 if let Some(transition) = &cluster.transition {
                     progress(transition)
                 } else {
@@ -42,7 +45,7 @@ pub(super) async fn until_settled(
                     format!("{endpoint} has not learned of it yet")
                 }
             }
-            Err(error) if is_denied(&error) || answered.elapsed() >= MAX_OUTAGE => {
+            Err(error) if is_denied(&error) || last_response.elapsed() >= MAX_OUTAGE => {
                 let text =
                     format!("can't learn whether ring version {version} is settled: {error}");
                 return Err(Failure::new(text).with_advice(ADVICE));
@@ -52,20 +55,20 @@ pub(super) async fn until_settled(
                 error.to_string()
             }
         };
-        if began.elapsed() >= timeout {
+        if start.elapsed() >= timeout {
             let timeout = humantime::format_duration(timeout);
             let text = format!("ring version {version} is not settled after {timeout}: {state}");
             return Err(Failure::new(text).with_advice(ADVICE));
         }
-        if reported.elapsed() >= REPORT_INTERVAL {
-            reported = Instant::now();
+        if last_report.elapsed() >= REPORT_INTERVAL {
+            last_report = Instant::now();
             anstream::eprintln!("note: {state}");
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-fn add(nodes: &mut VecDeque<Client>, endpoints: impl Iterator<Item = Endpoint>) {
+fn add_endpoints(nodes: &mut VecDeque<Client>, endpoints: impl Iterator<Item = Endpoint>) {
     for endpoint in endpoints {
         if nodes.iter().all(|node| node.endpoint().authority() != endpoint.authority()) {
             nodes.push_back(Client::new(endpoint));
@@ -73,7 +76,7 @@ fn add(nodes: &mut VecDeque<Client>, endpoints: impl Iterator<Item = Endpoint>) 
     }
 }
 
-/// A later change can begin only after this one has ended.
+/// Whether ring `version` is settled. A newer transition implies that, since changes never overlap.
 fn is_settled(cluster: &ClusterDocument, version: u64) -> bool {
     match &cluster.transition {
         Some(transition) => transition.version > version,
@@ -87,10 +90,10 @@ fn is_denied(error: &ClientError) -> bool {
 
 fn progress(transition: &TransitionDocument) -> String {
     let TransitionDocument { partitions, partitions_left, waits_for, .. } = transition;
-    let left = format!("{partitions_left} of {partitions} partitions are left");
+    let remaining = format!("{partitions_left} of {partitions} partitions are left");
     if waits_for.is_empty() {
-        left
+        remaining
     } else {
-        format!("{left}; waiting for {}", name_list(waits_for))
+        format!("{remaining}; waiting for {}", name_list(waits_for))
     }
 }

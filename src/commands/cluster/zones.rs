@@ -23,9 +23,9 @@ pub(super) fn summary(nodes: &[SurveyEntry]) -> String {
 
 fn row(zone: &str, nodes: &[&SurveyEntry]) -> [String; 7] {
     let in_state = |state: &str| nodes.iter().filter(|node| node.member.state == state).count();
-    let total = |of: fn(&NodeDocument) -> u64, show: fn(u64) -> String| {
-        let known = nodes.iter().filter_map(|node| node.response.as_ref().ok()).map(of);
-        known.reduce(u64::saturating_add).map_or_else(|| "?".to_owned(), show)
+    let total = |metric: fn(&NodeDocument) -> u64, render: fn(u64) -> String| {
+        let values = nodes.iter().filter_map(|node| node.response.as_ref().ok()).map(metric);
+        values.reduce(u64::saturating_add).map_or_else(|| "?".to_owned(), render)
     };
     [
         zone.to_owned(),
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zones_are_added_up_and_nodes_that_need_attention_are_named() {
+    fn summary_totals_zones_and_lists_problem_nodes() {
         let node = |number: usize| {
             let zone = ["c", "a", "b"][number % 3];
             let is_down = zone == "b" || number == 10;
@@ -58,11 +58,8 @@ mod tests {
                 disk_reserved: number == 3,
                 ..NodeDocument::default()
             };
-            let said = if is_down { Err("refused".to_owned()) } else { Ok(report) };
-            SurveyEntry {
-                member: serde_json::from_value(member).expect("a member"),
-                response: said,
-            }
+            let response = if is_down { Err("refused".to_owned()) } else { Ok(report) };
+            SurveyEntry { member: serde_json::from_value(member).expect("a member"), response }
         };
         let nodes: Vec<SurveyEntry> = (1..=15).map(node).collect();
         assert_eq!(

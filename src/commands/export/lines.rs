@@ -12,19 +12,19 @@ use stator_client::BucketDocument;
 use stator_client::human::counted;
 
 use crate::cli::{ExportArgs, Format};
-use crate::commands::bucket::{incomplete, note_empty};
+use crate::commands::bucket::{incomplete_error, note_empty};
 use crate::commands::files::{self, Bar};
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::{KeyFormat, format_key};
 use crate::output;
 use crate::signals::StopSignals;
 
-/// Whether JSON Lines are asked for.
-pub(super) fn are_wanted(args: &ExportArgs) -> bool {
+/// Whether the flags or the target's name select JSON Lines.
+pub(super) fn is_selected(args: &ExportArgs) -> bool {
     match args.format {
         Some(format) => format == Format::Jsonl,
         None => {
-            args.target == Path::new("-") || files::is_lines(&args.target) && !args.target.is_dir()
+            args.target == Path::new("-") || files::is_jsonl(&args.target) && !args.target.is_dir()
         }
     }
 }
@@ -37,12 +37,12 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     let list = if args.all { Some(client.buckets().await?) } else { None };
     let mut buckets = Vec::new();
     if let Some(bucket) = &args.bucket {
-        let bucket = KeyFormat::Raw.read(bucket)?;
+        let bucket = KeyFormat::Raw.decode(bucket)?;
         buckets.push((bucket.clone(), client.bucket(&bucket).await?));
     }
     for properties in list.iter().flat_map(|list| &list.buckets) {
-        let Some(shown) = properties.get("bucket").and_then(Value::as_str) else { continue };
-        buckets.push((KeyFormat::Percent.read(OsStr::new(shown))?, properties.clone()));
+        let Some(name) = properties.get("bucket").and_then(Value::as_str) else { continue };
+        buckets.push((KeyFormat::Percent.decode(OsStr::new(name))?, properties.clone()));
     }
     let mut export = Export {
         client: args.connection.with_failover(client).await?,
@@ -60,7 +60,9 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     drop(progress);
     if let Some(bucket) = args.bucket.filter(|_| totals.objects + totals.gone + totals.failed == 0)
     {
-        let is_unknown = buckets.iter().all(|(_, it)| it.get("made") == Some(&Value::Bool(false)));
+        let is_unknown = buckets
+            .iter()
+            .all(|(_, properties)| properties.get("made") == Some(&Value::Bool(false)));
         let has_lines = args.target.metadata().is_ok_and(|file| file.is_file() && file.len() > 0);
         if is_unknown && has_lines && !is_stdout {
             let (bucket, file) = (bucket.display(), args.target.display());
@@ -78,25 +80,25 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
     }
     report(&totals, is_stdout, args.connection.json)?;
     match list.filter(|list| !list.complete) {
-        Some(list) => Err(incomplete(&list.not_asked)),
+        Some(list) => Err(incomplete_error(&list.not_asked)),
         None => Ok(Exit::Success),
     }
 }
 
-/// Names what lines can't say: how the bucket is set up.
+/// Prints the bucket's non-default properties, which JSON Lines can't carry.
 fn note_properties(bucket: &Bytes, properties: &BucketDocument, defaults: &BucketDocument) {
-    let chosen = properties::settings(properties, defaults);
-    // Whoever may not ask for the defaults can't know what was chosen.
-    if !chosen.is_empty() && !defaults.is_empty() {
+    let overrides = properties::settings(properties, defaults);
+    // `defaults` is empty if the user may not read them, and then the overrides are unknown.
+    if !overrides.is_empty() && !defaults.is_empty() {
         let bucket = format_key(bucket);
         anstream::eprintln!(
             "note: JSON Lines don't have the properties of the bucket {bucket}; before an import \
-             into a new cluster, run `stator bucket set {bucket} {chosen}`"
+             into a new cluster, run `stator bucket set {bucket} {overrides}`"
         );
     }
 }
 
-/// Reports on stderr what would stand among the lines on stdout.
+/// Prints the totals, to stderr if the export itself goes to stdout.
 fn report(totals: &Totals, is_stdout: bool, json: bool) -> Result<(), Failure> {
     let Totals { objects, bytes, seconds, failed, .. } = *totals;
     let text = if json {

@@ -7,7 +7,7 @@ use stator_backup::import::dir::{ImportResult, SourceDir, Totals};
 use stator_backup::properties;
 use stator_client::human::counted;
 
-use super::totals::GRANT;
+use super::totals::PERMISSION_ADVICE;
 use crate::cli::ImportArgs;
 use crate::commands::files::{self, Bar};
 use crate::connection::as_administrator;
@@ -34,7 +34,7 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> CommandResult {
         folder.store(client, bucket, args.jobs.get(), bar).await;
     totals.seconds = started.elapsed().as_secs_f64();
     report(&totals, &failures, connection.json)?;
-    stopped_by.map_or_else(|| ended(&totals), Err)
+    stopped_by.map_or_else(|| exit_status(&totals), Err)
 }
 
 fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Result<(), Failure> {
@@ -43,7 +43,7 @@ fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Result<
         output::json(totals)?;
     } else {
         let Totals { objects, bytes, seconds, skipped, .. } = *totals;
-        output::line(&files::copied(objects, bytes, seconds, skipped))?;
+        output::line(&files::copy_summary(objects, bytes, seconds, skipped))?;
         if totals.symlinks > 0 {
             output::line(&format!("{} symbolic links were not followed", totals.symlinks))?;
         }
@@ -61,7 +61,7 @@ fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Result<
     Ok(())
 }
 
-fn ended(totals: &Totals) -> CommandResult {
+fn exit_status(totals: &Totals) -> CommandResult {
     if totals.failed == 0 {
         return Ok(Exit::Success);
     }
@@ -70,10 +70,10 @@ fn ended(totals: &Totals) -> CommandResult {
         "leave them out with --exclude, or start every node with a larger --max-object-bytes; all \
          other files are stored"
     } else if totals.denied > 0 {
-        GRANT
+        PERMISSION_ADVICE
     } else {
         "run the same import again: files already stored are skipped"
     });
-    let in_doubt = totals.indeterminate > 0 && totals.indeterminate == totals.failed;
-    Err(if in_doubt { failure.with_exit(Exit::Indeterminate) } else { failure })
+    let is_indeterminate = totals.indeterminate > 0 && totals.indeterminate == totals.failed;
+    Err(if is_indeterminate { failure.with_exit(Exit::Indeterminate) } else { failure })
 }

@@ -1,4 +1,4 @@
-//! Reports what became of the objects of an import.
+//! Reports the results of an import.
 
 use stator_backup::import::Totals;
 use stator_client::human::counted;
@@ -11,7 +11,12 @@ pub(super) fn report(totals: &Totals, json: bool) -> Result<(), Failure> {
     if json {
         return output::json(totals);
     }
-    output::line(&files::copied(totals.objects, totals.bytes, totals.seconds, totals.skipped))?;
+    output::line(&files::copy_summary(
+        totals.objects,
+        totals.bytes,
+        totals.seconds,
+        totals.skipped,
+    ))?;
     if totals.expired > 0 {
         let expired = counted(totals.expired, "object");
         output::line(&format!("{expired} not imported: expired already"))?;
@@ -29,38 +34,42 @@ pub(super) fn report(totals: &Totals, json: bool) -> Result<(), Failure> {
     files::report_newest_only(totals.newest_only)
 }
 
-/// The way out for a user who lacks a permission.
-pub(super) const GRANT: &str = "an import reads each key before it writes it, and deletes a set or a map to replace it: \
+/// Advice for a user who is missing a permission.
+pub(super) const PERMISSION_ADVICE: &str = "an import reads each key before it writes it, and deletes a set or a map to replace it: \
                                 have an administrator run `stator user set NAME --grant read,write,delete:BUCKET`, and run the \
                                 same import again";
 
-/// How the import ends. Whatever is not stored makes it fail.
-pub(super) fn ended(totals: &Totals) -> CommandResult {
-    let left_out = (!totals.left_out.is_empty()).then(|| left_out_text(totals));
+/// The exit status of the import: a failure if any object was rejected or unsupported.
+pub(super) fn exit_status(totals: &Totals) -> CommandResult {
+    let unsupported = (!totals.left_out.is_empty()).then(|| describe_unsupported(totals));
     if totals.failed > 0 {
-        if let Some(text) = left_out {
+        if let Some(text) = unsupported {
             anstream::eprintln!("{text}");
         }
         let failed = counted(totals.failed, "object");
         let failure = Failure::new(format!("{failed} could not be stored"));
         let failure = failure.with_advice(if totals.denied > 0 {
-            GRANT
+            PERMISSION_ADVICE
         } else {
             "correct what is named above, and run the same import again: objects already \
                  stored are skipped"
         });
-        let in_doubt = totals.indeterminate == totals.failed;
-        return Err(if in_doubt { failure.with_exit(Exit::Indeterminate) } else { failure });
+        let is_indeterminate = totals.indeterminate == totals.failed;
+        return Err(if is_indeterminate {
+            failure.with_exit(Exit::Indeterminate)
+        } else {
+            failure
+        });
     }
-    let Some(text) = left_out else { return Ok(Exit::Success) };
+    let Some(text) = unsupported else { return Ok(Exit::Success) };
     Err(Failure::new(text).with_advice("add --as-json to store them as JSON documents"))
 }
 
-fn left_out_text(totals: &Totals) -> String {
+fn describe_unsupported(totals: &Totals) -> String {
     let count = totals.left_out.values().sum();
     let kinds = totals.left_out.iter().map(|(kind, count)| format!("{kind}: {count}"));
-    let (kinds, named) = (kinds.collect::<Vec<_>>().join(", "), totals.named.join(", "));
+    let (kinds, examples) = (kinds.collect::<Vec<_>>().join(", "), totals.named.join(", "));
     let more = if count > totals.named.len() as u64 { ", …" } else { "" };
     let keys = counted(count, "key");
-    format!("{keys} left out, since Stator has no such types ({kinds}): {named}{more}")
+    format!("{keys} left out, since Stator has no such types ({kinds}): {examples}{more}")
 }

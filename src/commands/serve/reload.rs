@@ -1,4 +1,5 @@
-//! SIGHUP: reloads the certificates and the log level, and reopens the audit log. Whatever can't be reloaded stays as it is.
+//! Handles SIGHUP: reloads the certificates and log level, and reopens the audit log. If a reload fails, the
+//! old value stays in effect.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,9 +13,9 @@ use crate::failure::Failure;
 use crate::logs::LogFilter;
 use crate::signals;
 
-/// The parts of a running node that SIGHUP concerns.
+/// The parts of a running node that SIGHUP reloads.
 pub(super) struct Reloader {
-    /// The settings with which the node has started.
+    /// The settings that the node started with.
     pub(super) layers: Layers,
     pub(super) log_filter: LogFilter,
     pub(super) tls: Tls,
@@ -22,14 +23,14 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    /// Reloads at each SIGHUP from now on.
+    /// Spawns a task that reloads on every SIGHUP.
     pub(super) fn spawn(self) -> Result<(), Failure> {
         let mut hangup = signals::listen(SignalKind::hangup())?;
         let reloader = Arc::new(self);
         tokio::spawn(async move {
             while hangup.recv().await.is_some() {
                 let reloader = Arc::clone(&reloader);
-                // A panic is reported where it happens.
+                // The panic hook already reports any panic.
                 let _ = spawn_blocking(move || reloader.reload()).await;
             }
         });
@@ -51,7 +52,7 @@ impl Reloader {
         }
     }
 
-    /// Returns the log's filter.
+    /// Rereads the settings, then applies and returns the log filter.
     fn reload_settings(&self) -> Result<String, Failure> {
         let layers = self.layers.reload()?;
         let log = Settings::parse(&layers)?.log;

@@ -15,7 +15,7 @@ fn file(text: &str) -> tempfile::NamedTempFile {
 }
 
 #[test]
-fn flags_hold_over_environment_over_file_over_defaults() {
+fn precedence_is_flags_environment_file_defaults() {
     let file = file("name = \"from-file\"\nzone = \"from-file\"\nweight = 7\n");
     let flags = ServeArgs {
         config: Some(file.path().to_owned()),
@@ -24,16 +24,16 @@ fn flags_hold_over_environment_over_file_over_defaults() {
     };
     let variables = [("STATOR_NAME", "from-env"), ("STATOR_ZONE", "from-env"), ("HOME", "/")];
     let layers = Layers::read(&flags, environment(&variables)).expect("all are known");
-    assert_eq!(layers.text("name", "n1"), ("from-flag".into(), Source::Flag("--name".into())));
+    assert_eq!(layers.resolve("name", "n1"), ("from-flag".into(), Source::Flag("--name".into())));
     let from_variable = Source::Variable("STATOR_ZONE".into());
-    assert_eq!(layers.text("zone", ""), ("from-env".into(), from_variable));
-    assert_eq!(layers.text("weight", ""), ("7".into(), Source::File(file.path().to_owned())));
-    assert_eq!(layers.text("peer", "d"), ("d".into(), Source::Default));
+    assert_eq!(layers.resolve("zone", ""), ("from-env".into(), from_variable));
+    assert_eq!(layers.resolve("weight", ""), ("7".into(), Source::File(file.path().to_owned())));
+    assert_eq!(layers.resolve("peer", "d"), ("d".into(), Source::Default));
     assert_eq!(Settings::parse(&layers).expect("all are valid").weight.get(), 7);
 }
 
 #[test]
-fn an_unknown_key_of_the_file_is_an_error_that_names_it() {
+fn unknown_file_key_is_rejected_with_suggestion() {
     let file = file("nmae = \"n1\"\n");
     let flags = ServeArgs { config: Some(file.path().to_owned()), ..ServeArgs::default() };
     let failure = Layers::read(&flags, environment(&[])).expect_err("unknown");
@@ -41,7 +41,7 @@ fn an_unknown_key_of_the_file_is_an_error_that_names_it() {
 }
 
 #[test]
-fn names_of_the_file_may_be_spelled_as_flags_and_stand_there_once() {
+fn file_accepts_hyphenated_keys_and_rejects_duplicates() {
     let read = |text: &str| {
         let file = file(text);
         let flags = ServeArgs { config: Some(file.path().to_owned()), ..ServeArgs::default() };
@@ -54,7 +54,7 @@ fn names_of_the_file_may_be_spelled_as_flags_and_stand_there_once() {
 }
 
 #[test]
-fn lists_of_the_file_are_joined_and_tables_refused() {
+fn file_joins_lists_and_rejects_tables() {
     let good = file("join = [\"a:1\", \"b:2\"]\n");
     let flags = ServeArgs { config: Some(good.path().to_owned()), ..ServeArgs::default() };
     let layers = Layers::read(&flags, environment(&[])).expect("known");
@@ -66,7 +66,7 @@ fn lists_of_the_file_are_joined_and_tables_refused() {
 }
 
 #[test]
-fn a_collector_is_found_as_other_tools_find_it_unless_a_setting_names_one() {
+fn otlp_endpoint_falls_back_to_standard_variable() {
     let file = file("otlp_endpoint = \"http://file:1/\"\ntrace_ratio = 0.5\n");
     let with_file = ServeArgs { config: Some(file.path().to_owned()), ..ServeArgs::default() };
     let variables = [(OTLP_VARIABLE, "http://variable:2/v1/traces")];
@@ -74,19 +74,19 @@ fn a_collector_is_found_as_other_tools_find_it_unless_a_setting_names_one() {
         let layers = Layers::read(flags, environment(variables)).expect("all are known");
         Settings::parse(&layers).expect("all are valid")
     };
-    let of_file = settings(&with_file, &variables);
-    assert_eq!(of_file.otlp_endpoint.as_deref(), Some("http://file:1/v1/traces"));
-    assert!((of_file.trace_ratio - 0.5).abs() < f64::EPSILON);
-    let of_variable = settings(&ServeArgs::default(), &variables).otlp_endpoint;
+    let from_file = settings(&with_file, &variables);
+    assert_eq!(from_file.otlp_endpoint.as_deref(), Some("http://file:1/v1/traces"));
+    assert!((from_file.trace_ratio - 0.5).abs() < f64::EPSILON);
+    let from_variable = settings(&ServeArgs::default(), &variables).otlp_endpoint;
     let expected = cfg!(feature = "otlp").then(|| "http://variable:2/v1/traces".to_owned());
-    assert_eq!(of_variable, expected);
+    assert_eq!(from_variable, expected);
     assert_eq!(settings(&ServeArgs::default(), &[]).otlp_endpoint, None);
 }
 
 #[test]
-fn unknown_variables_are_collected_and_known_ones_are_not() {
+fn collects_only_unknown_variables() {
     let variables = [("STATOR_NMAE", "x"), ("STATOR_ENDPOINT", "x"), ("STATOR_SECRET", "x")];
     let layers = Layers::read(&ServeArgs::default(), environment(&variables)).expect("text");
-    let meant = ("STATOR_NMAE".to_owned(), Some("STATOR_NAME".to_owned()));
-    assert_eq!(layers.unknown_variables, [meant]);
+    let expected = ("STATOR_NMAE".to_owned(), Some("STATOR_NAME".to_owned()));
+    assert_eq!(layers.unknown_variables, [expected]);
 }

@@ -21,14 +21,14 @@ fn from_file(file: &tempfile::NamedTempFile) -> Result<SecretSource, Failure> {
 }
 
 #[test]
-fn a_file_gives_the_current_secret_first_and_older_ones_behind() {
+fn first_line_is_current_secret_and_rest_are_older() {
     let secret = from_file(&file(0o600)).expect("only its owner can read it");
     assert_eq!(secret.current.as_deref(), Some("the-current-secret"));
     assert_eq!(secret.older, ["the-older-secret-1"]);
 }
 
 #[test]
-fn a_file_that_others_can_read_is_refused() {
+fn rejects_file_accessible_to_others() {
     for mode in [0o640, 0o604, 0o620] {
         let failure = from_file(&file(mode)).err().expect("refused");
         assert!(failure.to_string().contains(&format!("{mode:03o}")), "{failure}");
@@ -36,7 +36,7 @@ fn a_file_that_others_can_read_is_refused() {
 }
 
 #[test]
-fn only_a_missing_file_is_to_be_created() {
+fn suggests_creating_only_missing_file() {
     let advice = |error| advice(Path::new("/etc/stator/secret"), "secret", error);
     let missing = advice(ErrorKind::NotFound).expect("it can be created");
     assert!(missing.contains("> /etc/stator/secret"), "{missing}");
@@ -46,7 +46,7 @@ fn only_a_missing_file_is_to_be_created() {
 }
 
 #[test]
-fn short_empty_and_doubled_secrets_are_refused() {
+fn rejects_short_empty_and_ambiguous_secrets() {
     assert!(read(&[("STATOR_SECRET", "short")]).is_err());
     assert!(read(&[("STATOR_SECRET", "  ")]).is_err());
     assert!(read(&[("STATOR_SECRET", "x"), ("STATOR_SECRET_FILE", "y")]).is_err());
@@ -63,7 +63,7 @@ fn new_secrets_differ_and_are_long_enough() {
 }
 
 #[test]
-fn the_admin_token_depends_on_the_secret_and_does_not_show_it() {
+fn admin_token_is_derived_from_secret() {
     let token = admin_token("the-current-secret");
     assert_eq!(token, admin_token("the-current-secret"));
     assert_ne!(token, admin_token("the-older-secret-1"));
@@ -71,8 +71,8 @@ fn the_admin_token_depends_on_the_secret_and_does_not_show_it() {
 }
 
 #[test]
-fn secrets_that_people_make_up_are_told_from_drawn_ones() {
-    for made_up in [
+fn distinguishes_weak_from_random_secrets() {
+    for weak in [
         "0123456789abcdef",
         "correct horse battery staple",
         "stator-production-2026",
@@ -80,17 +80,17 @@ fn secrets_that_people_make_up_are_told_from_drawn_ones() {
         "my secret password!",
         "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
     ] {
-        assert!(is_guessable(made_up), "{made_up}");
+        assert!(is_guessable(weak), "{weak}");
     }
     // From `stator secret`, `openssl rand -hex 16`, `openssl rand -base64 16`, `uuidgen`, `pwgen 24`.
-    for drawn in [
+    for random in [
         "aN5nUZ0KpMTWxW4DPDuUZ5AhxAw6ypQ3fq7ggUwQh3I",
         "9f86d081884c7d659a2feaa0c55ad015",
         "q83vEjRWeJCrze8SNFZ4kA==",
         "3b241101-e2bb-4255-8caf-4136c566a962",
         "ieW4aef8Ohth7Eizoo5uuKah",
     ] {
-        assert!(!is_guessable(drawn), "{drawn}");
+        assert!(!is_guessable(random), "{random}");
     }
     for _ in 0..100 {
         let secret = generate().expect("random");
@@ -100,18 +100,19 @@ fn secrets_that_people_make_up_are_told_from_drawn_ones() {
 
 /// If a new version derived the secret differently, every machine added later would be locked out.
 #[test]
-fn the_secret_of_a_passphrase_stays_what_it_is() {
-    let secret = of_passphrase(" cobalt otter lantern drizzle vinyl sonnet\n").expect("a good one");
+fn passphrase_derivation_is_stable() {
+    let secret =
+        derive_from_passphrase(" cobalt otter lantern drizzle vinyl sonnet\n").expect("a good one");
     assert_eq!(secret, "4JdE8KHAp_xvJ8fcBYkZfsH4alh3pNEOV1WMaJb0xjE");
     assert!(!is_guessable(&secret));
-    assert!(of_passphrase("correct horse").is_err());
+    assert!(derive_from_passphrase("correct horse").is_err());
 }
 
 #[test]
-fn a_secret_file_may_come_from_windows() {
+fn accepts_bom_and_windows_line_endings() {
     let file = file(0o600);
-    for end in ["\r\n", "\r"] {
-        let text = format!("\u{feff}the-current-secret{end}the-older-secret-1{end}");
+    for newline in ["\r\n", "\r"] {
+        let text = format!("\u{feff}the-current-secret{newline}the-older-secret-1{newline}");
         std::fs::write(file.path(), text).expect("ours");
         let secret = from_file(&file).expect("text");
         assert_eq!(secret.current.as_deref(), Some("the-current-secret"));

@@ -15,15 +15,15 @@ fn secret(current: Option<&str>) -> SecretSource {
 }
 
 #[test]
-fn the_defaults_are_a_node_on_loopback() {
+fn defaults_listen_on_loopback() {
     let settings = settings(&ServeArgs::default()).expect("defaults are valid");
-    assert_eq!(settings.advertised(settings.peer), "127.0.0.1:7410");
+    assert_eq!(settings.advertised_address(settings.peer), "127.0.0.1:7410");
     assert!(settings.shards > 0);
-    assert!(settings.safe(&secret(None), true).is_ok());
+    assert!(settings.check_exposure(&secret(None), true).is_ok());
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_source() {
+fn invalid_setting_error_names_source() {
     let cases = [
         ServeArgs { weight: Some("0".into()), ..ServeArgs::default() },
         ServeArgs { peer: Some("nowhere".into()), ..ServeArgs::default() },
@@ -41,17 +41,17 @@ fn what_is_wrong_is_named_with_its_source() {
 }
 
 #[test]
-fn a_listener_on_every_address_must_be_advertised() {
+fn wildcard_listener_requires_advertise() {
     let flags = ServeArgs { peer: Some("0.0.0.0:7410".into()), ..ServeArgs::default() };
     assert!(settings(&flags).is_err());
     let flags = ServeArgs { advertise: Some("n1.example".into()), ..flags };
     let settings = settings(&flags).expect("it can be dialled");
-    assert_eq!(settings.advertised(settings.http), "n1.example:7411");
-    assert_eq!(settings.advertised_to_peers(), "n1.example:7410");
+    assert_eq!(settings.advertised_address(settings.http), "n1.example:7411");
+    assert_eq!(settings.advertised_peer_address(), "n1.example:7410");
 }
 
 #[test]
-fn an_advertised_port_is_the_one_that_peers_dial() {
+fn advertised_port_applies_only_to_peers() {
     for (text, peer, http) in [
         ("n1.example:9000", "n1.example:9000", "n1.example:7411"),
         ("10.0.0.1", "10.0.0.1:7410", "10.0.0.1:7411"),
@@ -60,8 +60,8 @@ fn an_advertised_port_is_the_one_that_peers_dial() {
     ] {
         let flags = ServeArgs { advertise: Some(text.into()), ..ServeArgs::default() };
         let settings = settings(&flags).expect("it can be dialled");
-        assert_eq!(settings.advertised_to_peers(), peer, "{text}");
-        assert_eq!(settings.advertised(settings.http), http, "{text}");
+        assert_eq!(settings.advertised_peer_address(), peer, "{text}");
+        assert_eq!(settings.advertised_address(settings.http), http, "{text}");
     }
     for text in ["a/b", ":9000", "a:", "a:0", "a:70000", "[a]:9000", "a b", "a:b:9000"] {
         let flags = ServeArgs { advertise: Some(text.into()), ..ServeArgs::default() };
@@ -70,25 +70,25 @@ fn an_advertised_port_is_the_one_that_peers_dial() {
 }
 
 #[test]
-fn off_loopback_a_secret_and_a_cluster_are_wanted() {
+fn exposed_node_requires_secret_and_init_or_join() {
     let flags = ServeArgs { http: Some("10.0.0.1:7411".into()), ..ServeArgs::default() };
-    let open = settings(&flags).expect("valid");
-    let failure = open.safe(&secret(None), true).expect_err("no secret");
+    let exposed = settings(&flags).expect("valid");
+    let failure = exposed.check_exposure(&secret(None), true).expect_err("no secret");
     assert!(failure.to_string().contains("no cluster secret"), "{failure}");
-    let failure = open.safe(&secret(Some("s")), true).expect_err("no cluster");
+    let failure = exposed.check_exposure(&secret(Some("s")), true).expect_err("no cluster");
     assert!(failure.to_string().contains("--init or --join"), "{failure}");
-    assert!(open.safe(&secret(Some("s")), false).is_ok());
-    let joining = Settings { join: vec!["n1:1".into()], ..open.clone() };
-    assert!(joining.safe(&secret(Some("s")), true).is_ok());
-    assert!(Settings { init: true, ..open }.safe(&secret(Some("s")), true).is_ok());
+    assert!(exposed.check_exposure(&secret(Some("s")), false).is_ok());
+    let joining = Settings { join: vec!["n1:1".into()], ..exposed.clone() };
+    assert!(joining.check_exposure(&secret(Some("s")), true).is_ok());
+    assert!(Settings { init: true, ..exposed }.check_exposure(&secret(Some("s")), true).is_ok());
 }
 
 #[test]
-fn printing_shows_every_setting_and_never_the_secret() {
+fn render_lists_all_settings_and_hides_secret() {
     let flags = ServeArgs { name: Some("n7".into()), ..ServeArgs::default() };
-    let text = print(&layers(&flags), &secret(Some("very-secret-indeed")));
-    for known in KNOWN {
-        assert!(text.contains(&format!("{} = ", known.name)), "{}", known.name);
+    let text = render(&layers(&flags), &secret(Some("very-secret-indeed")));
+    for spec in SETTINGS {
+        assert!(text.contains(&format!("{} = ", spec.name)), "{}", spec.name);
     }
     assert!(text.contains("name = \"n7\"") && text.contains("# flag --name"));
     assert!(!text.contains("very-secret"));
@@ -99,30 +99,30 @@ fn printing_shows_every_setting_and_never_the_secret() {
 
 /// The default port may be taken by another node, but not one that the operator chose.
 #[test]
-fn the_redis_protocol_is_served_where_it_is_asked_for_or_at_its_usual_place() {
+fn resp_listener_is_default_explicit_or_off() {
     let resp = |text: Option<&str>| {
         let flags = ServeArgs { resp: text.map(str::to_owned), ..ServeArgs::default() };
         settings(&flags).map(|settings| settings.resp)
     };
-    let usual = "127.0.0.1:7412".parse().expect("an address");
-    assert_eq!(resp(None).ok(), Some(RespListener::Usual(usual)));
-    assert_eq!(resp(Some("127.0.0.1:7412")).ok(), Some(RespListener::At(usual)));
+    let address = "127.0.0.1:7412".parse().expect("an address");
+    assert_eq!(resp(None).ok(), Some(RespListener::Default(address)));
+    assert_eq!(resp(Some("127.0.0.1:7412")).ok(), Some(RespListener::Explicit(address)));
     assert_eq!(resp(Some("")).ok(), Some(RespListener::Off));
     let failure = resp(Some("7412")).expect_err("no address");
     assert!(failure.to_string().contains("flag --resp"), "{failure}");
 }
 
 #[test]
-fn a_redis_port_that_others_can_reach_wants_a_secret_as_every_port_does() {
+fn exposed_resp_port_requires_secret() {
     let flags = ServeArgs { resp: Some("0.0.0.0:7412".into()), init: true, ..ServeArgs::default() };
     let settings = settings(&flags).expect("it is an address");
-    let failure = settings.safe(&secret(None), true).expect_err("it is open");
+    let failure = settings.check_exposure(&secret(None), true).expect_err("it is open");
     assert!(failure.to_string().contains("0.0.0.0:7412"), "{failure}");
-    assert!(settings.safe(&secret(Some("0123456789abcdef")), true).is_ok());
+    assert!(settings.check_exposure(&secret(Some("0123456789abcdef")), true).is_ok());
 }
 
 #[test]
-fn settings_may_be_written_as_people_write_them() {
+fn accepts_units_and_shorthands() {
     let flags = ServeArgs {
         peer: Some("localhost:7410".into()),
         http: Some(" localhost:7411 ".into()),
@@ -141,46 +141,46 @@ fn settings_may_be_written_as_people_write_them() {
         log_format: Some("JSON".into()),
         ..ServeArgs::default()
     };
-    let read = settings(&flags).expect("all can be meant");
-    assert_eq!(read.peer.to_string(), "127.0.0.1:7410");
-    assert_eq!(read.http.to_string(), "127.0.0.1:7411");
+    let parsed = settings(&flags).expect("all can be meant");
+    assert_eq!(parsed.peer.to_string(), "127.0.0.1:7410");
+    assert_eq!(parsed.http.to_string(), "127.0.0.1:7411");
     let peers = ["n2.example:7410", "n3.example:7420", "127.0.0.1:7430", "[::1]:7410"];
-    assert_eq!(read.join, peers);
-    assert_eq!(read.engine, EngineChoice::Memory);
-    assert_eq!((read.max_key_bytes, read.max_object_bytes), (4096, 64_000_000));
-    assert_eq!((read.max_hint_bytes, read.cache_bytes), (3 << 29, 64 << 20));
-    assert_eq!(read.scrub_interval, Duration::from_hours(12));
-    assert_eq!(Some(read.background), BytesPerSecond::new(64_000_000));
-    assert!(matches!(read.disk_reserve, DiskReserve::Bytes(2_000_000_000)));
-    assert_eq!(read.slow_after, Some(Duration::from_millis(1500)));
-    assert_eq!(read.shutdown_delay, Duration::from_secs(15));
-    assert_eq!(read.request_timeout, Duration::from_millis(500));
-    assert_eq!(read.log_format, LogFormat::Json);
+    assert_eq!(parsed.join, peers);
+    assert_eq!(parsed.engine, EngineChoice::Memory);
+    assert_eq!((parsed.max_key_bytes, parsed.max_object_bytes), (4096, 64_000_000));
+    assert_eq!((parsed.max_hint_bytes, parsed.cache_bytes), (3 << 29, 64 << 20));
+    assert_eq!(parsed.scrub_interval, Duration::from_hours(12));
+    assert_eq!(Some(parsed.background_rate), BytesPerSecond::new(64_000_000));
+    assert!(matches!(parsed.disk_reserve, DiskReserve::Bytes(2_000_000_000)));
+    assert_eq!(parsed.slow_threshold, Some(Duration::from_millis(1500)));
+    assert_eq!(parsed.shutdown_delay, Duration::from_secs(15));
+    assert_eq!(parsed.request_timeout, Duration::from_millis(500));
+    assert_eq!(parsed.log_format, LogFormat::Json);
 
-    let plain = ServeArgs {
+    let unitless = ServeArgs {
         http: Some(":7411".into()),
         scrub_interval: Some("60".into()),
         slow_request_ms: Some("250".into()),
         ..ServeArgs::default()
     };
-    let read = settings(&plain).expect("numbers have the unit of their name");
-    assert_eq!(read.shutdown_delay, Duration::ZERO);
-    assert_eq!(read.request_timeout, Duration::from_secs(2));
-    assert_eq!(read.http.to_string(), "0.0.0.0:7411");
-    assert_eq!(read.scrub_interval, Duration::from_mins(1));
-    assert_eq!(read.slow_after, Some(Duration::from_millis(250)));
+    let parsed = settings(&unitless).expect("numbers have the unit of their name");
+    assert_eq!(parsed.shutdown_delay, Duration::ZERO);
+    assert_eq!(parsed.request_timeout, Duration::from_secs(2));
+    assert_eq!(parsed.http.to_string(), "0.0.0.0:7411");
+    assert_eq!(parsed.scrub_interval, Duration::from_mins(1));
+    assert_eq!(parsed.slow_threshold, Some(Duration::from_millis(250)));
     let off = ServeArgs { slow_request_ms: Some("0".into()), ..ServeArgs::default() };
-    assert_eq!(settings(&off).expect("none").slow_after, None);
+    assert_eq!(settings(&off).expect("none").slow_threshold, None);
 }
 
 #[test]
-fn the_data_folder_has_a_name() {
+fn rejects_empty_data_dir() {
     let unset = ServeArgs { data: Some(String::new()), ..ServeArgs::default() };
     assert!(settings(&unset).is_err());
 }
 
 #[test]
-fn no_request_may_take_longer_than_the_longest_deadline() {
+fn rejects_invalid_request_timeout() {
     for text in ["0", "11s", "soon"] {
         let flags = ServeArgs { request_timeout: Some(text.into()), ..ServeArgs::default() };
         assert!(settings(&flags).is_err(), "{text}");

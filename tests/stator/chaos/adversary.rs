@@ -1,7 +1,7 @@
-//! What goes wrong, and when: processes and links, one or more at a time, drawn from the seed.
+//! Injects process and link faults, possibly overlapping, on a schedule derived from the seed.
 //!
-//! The limit: fewer than `dw` durable copies of a write may be destroyed. SIGKILL destroys none,
-//! since nothing is acknowledged before its sync, so any number of nodes may be killed at once.
+//! The fault model allows destroying fewer than `dw` durable copies of a write. SIGKILL destroys none, since
+//! nothing is acknowledged before its sync, so any number of nodes may be killed at once.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,26 +9,26 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use stator_sim::rng::{Chance, Rng};
 
-use super::cluster::{Five, NODES};
-use super::network::{Link, Route};
-use super::trouble::Trouble;
+use super::cluster::{ChaosCluster, NODES};
+use super::liveness::Liveness;
+use super::network::{LinkState, Route};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
-    /// SIGKILL, and a start some time later.
+    /// SIGKILL, followed by a restart.
     Kill,
-    /// SIGKILL of all nodes that run, as when the power fails.
+    /// SIGKILL of all nodes, as in a power failure.
     KillAll,
     /// SIGSTOP, and SIGCONT some time later.
     Stop,
-    /// Links closed and refused.
+    /// Links close their connections and refuse new ones.
     Cut,
-    /// Links on which nothing passes.
+    /// Links stay connected but deliver nothing.
     Silence,
-    /// A node's answers silenced, and then all its connections closed: what it was asked it has
-    /// done, and nobody ever hears of it.
+    /// A node's outgoing links are silenced, and then all its connections are closed. It executes requests,
+    /// but its responses are lost.
     Mute,
-    /// Links on which everything takes longer.
+    /// Links delay all traffic.
     Slow,
 }
 
@@ -36,7 +36,7 @@ impl Fault {
     pub(super) const ALL: [Self; 7] =
         [Self::Kill, Self::KillAll, Self::Stop, Self::Cut, Self::Silence, Self::Mute, Self::Slow];
 
-    /// Its name in summaries: how often it was injected.
+    /// The label for this fault's count in summaries.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Kill => "kills",
@@ -50,162 +50,161 @@ impl Fault {
     }
 }
 
-/// How something that went wrong is put right.
+/// The action that ends a fault.
 enum Undo {
     Restart(usize),
     Continue(usize),
     Open(Vec<Route>),
-    /// The same, after the connections of these and of the links in the other direction were
-    /// closed.
+    /// Like `Open`, but first closes the connections of these links and of their reverse links.
     Close(Vec<Route>),
 }
 
 /// How long links stay cut so that their connections are closed.
-const CLOSING: Duration = Duration::from_millis(20);
+const CLOSE_DELAY: Duration = Duration::from_millis(20);
 
 pub(super) struct Adversary<'a> {
-    cluster: &'a mut Five,
-    trouble: &'a Trouble,
-    draw: Rng,
-    /// How long from one fault to the next, on average.
-    pace: Duration,
-    /// Kinds still to come before any kind comes again.
-    round: Vec<Fault>,
+    cluster: &'a mut ChaosCluster,
+    liveness: &'a Liveness,
+    rng: Rng,
+    /// The mean time between faults.
+    mean_interval: Duration,
+    /// The fault kinds that must be injected before any kind repeats.
+    remaining_kinds: Vec<Fault>,
     undo: Vec<(Instant, Undo)>,
-    /// Links that are not as they should be.
+    /// The links that currently have a fault.
     broken: Vec<Route>,
     /// How often each kind was injected.
     injected: BTreeMap<Fault, u64>,
 }
 
-/// Nodes that are killed or stopped on their own at one time.
-const AWAY_AT_MOST: usize = 2;
+/// How many nodes individual kills and stops may take down at once.
+const MAX_NODES_DOWN: usize = 2;
 
 impl<'a> Adversary<'a> {
-    /// Over this cluster, with these draws.
-    pub(super) fn new(cluster: &'a mut Five, trouble: &'a Trouble, mut draw: Rng) -> Self {
-        let pace = draw.duration(Duration::from_millis(500), Duration::from_millis(1200));
-        let (round, undo, broken) = (Vec::new(), Vec::new(), Vec::new());
+    pub(super) fn new(cluster: &'a mut ChaosCluster, liveness: &'a Liveness, mut rng: Rng) -> Self {
+        let mean_interval = rng.duration(Duration::from_millis(500), Duration::from_millis(1200));
+        let (remaining_kinds, undo, broken) = (Vec::new(), Vec::new(), Vec::new());
         let injected = BTreeMap::new();
-        Self { cluster, trouble, draw, pace, round, undo, broken, injected }
+        Self { cluster, liveness, rng, mean_interval, remaining_kinds, undo, broken, injected }
     }
 
-    /// Does harm for a while, and puts everything right again.
-    pub(super) fn run(mut self, chaos: Duration) -> BTreeMap<Fault, u64> {
-        let end = Instant::now() + chaos;
-        let mut next = Instant::now();
+    /// Injects faults for `duration`, then undoes them all. Returns the count of each kind.
+    pub(super) fn run(mut self, duration: Duration) -> BTreeMap<Fault, u64> {
+        let end = Instant::now() + duration;
+        let mut next_fault_at = Instant::now();
         while Instant::now() < end {
-            self.put_right(Instant::now());
-            if Instant::now() >= next {
-                self.assert_all_run();
-                self.strike();
-                next =
-                    Instant::now() + self.draw.exponential(self.pace).min(Duration::from_secs(3));
+            self.undo_due(Instant::now());
+            if Instant::now() >= next_fault_at {
+                self.assert_no_crashes();
+                self.inject();
+                next_fault_at = Instant::now()
+                    + self.rng.exponential(self.mean_interval).min(Duration::from_secs(3));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        self.put_right(Instant::now() + Duration::from_hours(1));
-        self.assert_all_run();
+        self.undo_due(Instant::now() + Duration::from_hours(1));
+        self.assert_no_crashes();
         self.injected
     }
 
-    /// Nodes end at the adversary's hand alone.
-    fn assert_all_run(&mut self) {
-        for place in self.trouble.running() {
-            self.cluster.node(place).assert_running();
+    /// Asserts that no node has exited on its own.
+    fn assert_no_crashes(&mut self) {
+        for node in self.liveness.running() {
+            self.cluster.node(node).assert_running();
         }
     }
 
-    fn strike(&mut self) {
-        if self.round.is_empty() {
-            self.round = Fault::ALL.to_vec();
+    fn inject(&mut self) {
+        if self.remaining_kinds.is_empty() {
+            self.remaining_kinds = Fault::ALL.to_vec();
         }
-        let kind = self.round.swap_remove(self.draw.index(self.round.len()));
-        let lasts = self.draw.pareto(Duration::from_millis(300), Duration::from_secs(5));
-        let until = Instant::now() + lasts;
-        let happened = match kind {
-            Fault::Kill => self.kill(until),
-            Fault::KillAll => self.kill_all(until),
-            Fault::Stop => self.stop(until),
-            Fault::Cut => self.break_links(Link::Cut, until),
-            Fault::Silence => self.break_links(Link::Silent, until),
-            Fault::Mute => self.mute(until),
+        let kind = self.remaining_kinds.swap_remove(self.rng.index(self.remaining_kinds.len()));
+        let length = self.rng.pareto(Duration::from_millis(300), Duration::from_secs(5));
+        let ends_at = Instant::now() + length;
+        let is_injected = match kind {
+            Fault::Kill => self.kill(ends_at),
+            Fault::KillAll => self.kill_all(ends_at),
+            Fault::Stop => self.stop(ends_at),
+            Fault::Cut => self.break_links(LinkState::Cut, ends_at),
+            Fault::Silence => self.break_links(LinkState::Silent, ends_at),
+            Fault::Mute => self.mute(ends_at),
             Fault::Slow => {
-                let most = Duration::from_millis(1500);
-                let delay = self.draw.pareto(Duration::from_millis(20), most);
-                self.break_links(Link::Slow(delay), until)
+                let max_delay = Duration::from_millis(1500);
+                let delay = self.rng.pareto(Duration::from_millis(20), max_delay);
+                self.break_links(LinkState::Slow(delay), ends_at)
             }
         };
-        if happened {
+        if is_injected {
             *self.injected.entry(kind).or_default() += 1;
         } else {
-            self.round.push(kind);
+            self.remaining_kinds.push(kind);
         }
     }
 
-    /// A node that runs, if one more may be taken away.
-    fn victim(&mut self) -> Option<usize> {
-        let running = self.trouble.running();
-        if running.len() <= NODES - AWAY_AT_MOST {
+    /// Picks a running node, unless too many are already down.
+    fn pick_victim(&mut self) -> Option<usize> {
+        let running = self.liveness.running();
+        if running.len() <= NODES - MAX_NODES_DOWN {
             return None;
         }
-        Some(*self.draw.pick(&running))
+        Some(*self.rng.pick(&running))
     }
 
-    fn kill(&mut self, until: Instant) -> bool {
-        let Some(place) = self.victim() else { return false };
-        self.kill_one(place, until);
+    fn kill(&mut self, ends_at: Instant) -> bool {
+        let Some(node) = self.pick_victim() else { return false };
+        self.kill_one(node, ends_at);
         true
     }
 
-    fn kill_all(&mut self, until: Instant) -> bool {
-        let running = self.trouble.running();
+    fn kill_all(&mut self, ends_at: Instant) -> bool {
+        let running = self.liveness.running();
         if running.len() < NODES {
             return false;
         }
-        // First all signals, then the waiting: as near to one moment as can be.
-        for &place in &running {
-            self.cluster.node(place).signal(Signal::KILL);
+        // Signal all nodes before waiting for any, so that they die almost simultaneously.
+        for &node in &running {
+            self.cluster.node(node).signal(Signal::KILL);
         }
-        for place in running {
-            self.kill_one(place, until);
+        for node in running {
+            self.kill_one(node, ends_at);
         }
         true
     }
 
-    fn kill_one(&mut self, place: usize, until: Instant) {
-        self.trouble.begins(place);
-        self.cluster.node(place).kill();
-        self.undo.push((until, Undo::Restart(place)));
+    fn kill_one(&mut self, node: usize, ends_at: Instant) {
+        self.liveness.mark_down(node);
+        self.cluster.node(node).kill();
+        self.undo.push((ends_at, Undo::Restart(node)));
     }
 
-    fn stop(&mut self, until: Instant) -> bool {
-        let Some(place) = self.victim() else { return false };
-        self.trouble.begins(place);
-        self.cluster.node(place).signal(Signal::STOP);
-        self.undo.push((until, Undo::Continue(place)));
+    fn stop(&mut self, ends_at: Instant) -> bool {
+        let Some(node) = self.pick_victim() else { return false };
+        self.liveness.mark_down(node);
+        self.cluster.node(node).signal(Signal::STOP);
+        self.undo.push((ends_at, Undo::Continue(node)));
         true
     }
 
-    fn break_links(&mut self, link: Link, until: Instant) -> bool {
-        let routes = self.routes();
-        let routes = self.set_whole(routes, link);
-        let happens = !routes.is_empty();
-        self.undo.push((until, Undo::Open(routes)));
-        happens
+    fn break_links(&mut self, link: LinkState, ends_at: Instant) -> bool {
+        let routes = self.pick_routes();
+        let routes = self.break_healthy(routes, link);
+        let is_injected = !routes.is_empty();
+        self.undo.push((ends_at, Undo::Open(routes)));
+        is_injected
     }
 
-    fn mute(&mut self, until: Instant) -> bool {
-        let from = self.draw.index(NODES);
+    fn mute(&mut self, ends_at: Instant) -> bool {
+        let from = self.rng.index(NODES);
         let others = (0..NODES).filter(|&to| to != from);
-        let routes = self.set_whole(others.map(|to| Route { from, to }).collect(), Link::Silent);
-        let happens = !routes.is_empty();
-        self.undo.push((until, Undo::Close(routes)));
-        happens
+        let routes =
+            self.break_healthy(others.map(|to| Route { from, to }).collect(), LinkState::Silent);
+        let is_injected = !routes.is_empty();
+        self.undo.push((ends_at, Undo::Close(routes)));
+        is_injected
     }
 
-    /// Changes those of the links that are as they should be, and says which.
-    fn set_whole(&mut self, mut routes: Vec<Route>, link: Link) -> Vec<Route> {
+    /// Applies a fault to the `routes` that don't have one yet, and returns those.
+    fn break_healthy(&mut self, mut routes: Vec<Route>, link: LinkState) -> Vec<Route> {
         routes.retain(|route| !self.broken.contains(route));
         for &route in &routes {
             self.cluster.network.set(route, link);
@@ -214,39 +213,41 @@ impl<'a> Adversary<'a> {
         routes
     }
 
-    /// One link, both links of a pair, all that lead to a node, all of a node, or a split in two.
-    fn routes(&mut self) -> Vec<Route> {
-        let a = self.draw.index(NODES);
-        let b = (a + 1 + self.draw.index(NODES - 1)) % NODES;
-        let shape = self.draw.below(5);
-        let both_ways = self.draw.roll(Chance::percent(70));
-        let chosen = move |from: usize, to: usize| match shape {
+    /// Picks one link, both directions of a pair, all links into a node, all links of a node, or a network
+    /// partition.
+    fn pick_routes(&mut self) -> Vec<Route> {
+        let a = self.rng.index(NODES);
+        let b = (a + 1 + self.rng.index(NODES - 1)) % NODES;
+        let shape = self.rng.below(5);
+        let both_ways = self.rng.roll(Chance::percent(70));
+        let is_selected = move |from: usize, to: usize| match shape {
             0 => from == a && to == b,
             1 => (from == a && to == b) || (from == b && to == a),
             2 => to == a,
             3 => to == a || from == a,
             _ => {
-                let side = |node| node == a || node == b;
-                (side(from) && !side(to)) || (both_ways && side(to) && !side(from))
+                let is_minority = |node| node == a || node == b;
+                (is_minority(from) && !is_minority(to))
+                    || (both_ways && is_minority(to) && !is_minority(from))
             }
         };
         let pairs = (0..NODES).flat_map(|from| (0..NODES).map(move |to| Route { from, to }));
-        pairs.filter(|route| route.from != route.to && chosen(route.from, route.to)).collect()
+        pairs.filter(|route| route.from != route.to && is_selected(route.from, route.to)).collect()
     }
 
-    /// Undoes what should have ended by now.
-    fn put_right(&mut self, now: Instant) {
-        let (due, later): (Vec<_>, Vec<_>) = self.undo.drain(..).partition(|(at, _)| *at <= now);
-        self.undo = later;
+    /// Undoes the faults that are due to end by `now`.
+    fn undo_due(&mut self, now: Instant) {
+        let (due, pending): (Vec<_>, Vec<_>) = self.undo.drain(..).partition(|(at, _)| *at <= now);
+        self.undo = pending;
         for (_, undo) in due {
             match undo {
-                Undo::Restart(place) => {
-                    self.cluster.node(place).start(&[]);
-                    self.trouble.ends(place);
+                Undo::Restart(node) => {
+                    self.cluster.node(node).start(&[]);
+                    self.liveness.mark_up(node);
                 }
-                Undo::Continue(place) => {
-                    self.cluster.node(place).signal(Signal::CONT);
-                    self.trouble.ends(place);
+                Undo::Continue(node) => {
+                    self.cluster.node(node).signal(Signal::CONT);
+                    self.liveness.mark_up(node);
                 }
                 Undo::Open(routes) => self.open(&routes),
                 Undo::Close(routes) => self.close(routes),
@@ -257,18 +258,18 @@ impl<'a> Adversary<'a> {
     fn open(&mut self, routes: &[Route]) {
         self.broken.retain(|route| !routes.contains(route));
         for &route in routes {
-            self.cluster.network.set(route, Link::Open);
+            self.cluster.network.set(route, LinkState::Open);
         }
     }
 
     fn close(&mut self, mut routes: Vec<Route>) {
-        let back = routes.iter().map(|route| Route { from: route.to, to: route.from }).collect();
-        let back = self.set_whole(back, Link::Cut);
+        let reverse = routes.iter().map(|route| Route { from: route.to, to: route.from }).collect();
+        let reverse = self.break_healthy(reverse, LinkState::Cut);
         for &route in &routes {
-            self.cluster.network.set(route, Link::Cut);
+            self.cluster.network.set(route, LinkState::Cut);
         }
-        std::thread::sleep(CLOSING);
-        routes.extend(back);
+        std::thread::sleep(CLOSE_DELAY);
+        routes.extend(reverse);
         self.open(&routes);
     }
 }

@@ -1,4 +1,4 @@
-//! The buckets that a layout has, made through HTTP.
+//! Creates the buckets of a layout over HTTP.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use stator_core::quorum::{Level, QuorumMode};
 use stator_sim::layout::Layout;
 use tokio::time::{Instant, sleep};
 
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 
-/// Makes every bucket, and waits until all nodes know it.
-pub(super) async fn make(layout: &Layout, nodes: &[Client]) {
-    let deadline = Instant::now() + PATIENCE;
+/// Creates every bucket, and waits until all nodes know it.
+pub(super) async fn create(layout: &Layout, nodes: &[Client]) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     for (name, fact) in layout.buckets.iter() {
         let settings = settings(name, fact);
         while let Err(error) = nodes[0].set_bucket(name.as_bytes(), &settings).await {
@@ -22,7 +22,7 @@ pub(super) async fn make(layout: &Layout, nodes: &[Client]) {
             sleep(Duration::from_millis(100)).await;
         }
         for node in nodes {
-            while !knows(node, name, &settings).await {
+            while !has_settings(node, name, &settings).await {
                 assert!(Instant::now() < deadline, "{} never learns of {name}", node.endpoint());
                 sleep(Duration::from_millis(50)).await;
             }
@@ -30,9 +30,9 @@ pub(super) async fn make(layout: &Layout, nodes: &[Client]) {
     }
 }
 
-async fn knows(node: &Client, name: &BucketName, settings: &Map<String, Value>) -> bool {
-    let Ok(told) = node.bucket(name.as_bytes()).await else { return false };
-    settings.iter().all(|(property, value)| told.get(property) == Some(value))
+async fn has_settings(node: &Client, name: &BucketName, settings: &Map<String, Value>) -> bool {
+    let Ok(actual) = node.bucket(name.as_bytes()).await else { return false };
+    settings.iter().all(|(property, value)| actual.get(property) == Some(value))
 }
 
 fn settings(name: &BucketName, fact: &BucketFact) -> Map<String, Value> {
@@ -46,7 +46,7 @@ fn settings(name: &BucketName, fact: &BucketFact) -> Map<String, Value> {
         QuorumMode::Strict => "strict",
     };
     let mut settings = Map::new();
-    // Those of Redis are what they are from birth.
+    // These two properties are predefined for Redis databases.
     if !name.is_redis_database() {
         settings.insert("n".into(), json!(fact.fixed.n));
         settings.insert("conflicts".into(), json!(conflicts));
@@ -57,7 +57,7 @@ fn settings(name: &BucketName, fact: &BucketFact) -> Map<String, Value> {
         let Some(level) = level else { continue };
         let value = match level {
             Level::Count(count) => json!(count),
-            word => json!(word.to_string()),
+            named_level => json!(named_level.to_string()),
         };
         settings.insert(property.into(), value);
     }

@@ -1,48 +1,46 @@
-//! Five nodes behind proxies, and the test's runtime.
+//! A cluster of five nodes behind proxies.
 
 use std::sync::Arc;
 
 use tokio::runtime::Runtime;
 
-use super::network::{Network, PROXIES};
+use super::network::{Network, PROXY_HOST};
 use crate::harness::{Cluster, Node};
 
-/// How long healing may take: a write that reached two of three and left no hint (its coordinator
-/// was killed) waits for the exchange of its partition, which comes every minute, give or take a
-/// quarter.
-const CONVERGES: &str = "100s";
+/// How long healing may take. A write that reached two of three replicas and left no hint (because its
+/// coordinator was killed) must wait for its partition's exchange, which runs every 45 to 75 seconds.
+const CONVERGENCE_TIMEOUT: &str = "100s";
 
-/// Nodes of the cluster.
+/// The number of nodes.
 pub(super) const NODES: usize = 5;
 
-/// The cluster; its processes end with it. When the test fails, its directory stays.
-pub(super) struct Five {
+/// The cluster under test. Dropping it kills the nodes; their directory is kept if the test fails.
+pub(super) struct ChaosCluster {
     cluster: Cluster,
     pub(super) network: Arc<Network>,
 }
 
-impl Five {
-    /// Five members behind proxies, all up.
+impl ChaosCluster {
+    /// Starts five members behind proxies, and waits until all are up.
     pub(super) fn new(runtime: &Runtime) -> Self {
-        // Nodes must not outlive a test that was killed. The system watches the thread that
-        // started them, so that all starting is done on the test's own.
+        // Nodes must not outlive the test, even if it is killed.
         let parent = std::process::id().to_string();
-        let own = ["--advertise", PROXIES, "--stop-with-parent", &parent];
-        let cluster = Cluster::to_be(NODES, &own);
-        let network = runtime.block_on(Network::before(&cluster.nodes));
-        let mut five = Self { cluster, network };
-        let port = five.nodes()[0].peer.rsplit_once(':').expect("an address has a port").1;
-        let seed = format!("{PROXIES}:{port}");
-        five.cluster.form_through(&["--init"], &seed);
-        five
+        let args = ["--advertise", PROXY_HOST, "--stop-with-parent", &parent];
+        let cluster = Cluster::unstarted(NODES, &args);
+        let network = runtime.block_on(Network::start(&cluster.nodes));
+        let mut this = Self { cluster, network };
+        let port = this.nodes()[0].peer.rsplit_once(':').expect("an address has a port").1;
+        let seed = format!("{PROXY_HOST}:{port}");
+        this.cluster.form_with_seed(&["--init"], &seed);
+        this
     }
 
     pub(super) fn nodes(&self) -> &[Node] {
         &self.cluster.nodes
     }
 
-    pub(super) fn node(&mut self, place: usize) -> &mut Node {
-        &mut self.cluster.nodes[place]
+    pub(super) fn node(&mut self, index: usize) -> &mut Node {
+        &mut self.cluster.nodes[index]
     }
 
     /// Waits until every node serves and sees all others up.
@@ -51,22 +49,22 @@ impl Five {
     }
 
     /// Kills a node, deletes its store, starts it, and waits until all see it.
-    pub(super) fn lose_store(&mut self, place: usize) {
-        let node = self.node(place);
+    pub(super) fn lose_store(&mut self, index: usize) {
+        let node = self.node(index);
         node.kill();
         node.lose_store();
         node.start(&[]);
         self.wait_up();
     }
 
-    /// Waits until all replicas agree, or says why they don't.
+    /// Waits until all replicas agree, or returns the reason why they don't.
     pub(super) fn converge(&self) -> Result<(), String> {
-        self.cluster.converge(CONVERGES)
+        self.cluster.converge(CONVERGENCE_TIMEOUT)
     }
 
-    /// Keeps data and logs for whoever looks into a failure, and adds a file.
-    pub(super) fn keep(&mut self, file: &str, text: &str) {
-        self.cluster.keep();
+    /// Keeps the data and logs for debugging, and writes `text` to `file` next to them.
+    pub(super) fn save_artifacts(&mut self, file: &str, text: &str) {
+        self.cluster.keep_data();
         let path = self.cluster.dir.path().join(file);
         if let Err(error) = std::fs::write(&path, text) {
             eprintln!("{} can't be written: {error}", path.display());
@@ -74,10 +72,10 @@ impl Five {
     }
 }
 
-impl Drop for Five {
+impl Drop for ChaosCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.cluster.keep();
+            self.cluster.keep_data();
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Which node opened a connection that a proxy has accepted.
+//! Identifies the node that opened a connection to a proxy.
 //!
-//! What a dialler says of itself is encrypted and all nodes share one address, so the system is
-//! asked which process holds the other end of the socket (Linux's `/proc`). That takes up to 25 ms
-//! of CPU, so connections that wait at the same time share one answer.
+//! The handshake is encrypted and all nodes share one IP address, so this looks up the process that owns the
+//! other end of the socket in Linux's `/proc`. A scan takes up to 25 ms of CPU, so concurrent lookups share
+//! one snapshot.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -11,83 +11,83 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Instant;
 
-/// Finds nodes by their processes, and those by the data directory that they were started with.
+/// Maps connections to processes, and processes to nodes by their `--data` argument.
 #[derive(Debug)]
 pub(super) struct Diallers {
-    data: Vec<PathBuf>,
-    last: Mutex<Option<Sockets>>,
+    data_dirs: Vec<PathBuf>,
+    snapshot: Mutex<Option<Sockets>>,
 }
 
-/// The machine's sockets at one moment.
+/// A snapshot of the machine's sockets.
 #[derive(Debug)]
 struct Sockets {
-    /// When the system was asked: older connections are in here.
-    asked: Instant,
+    /// When the scan started. It includes all connections opened before then.
+    taken_at: Instant,
     /// The system's table of TCP connections.
     table: String,
-    /// The places of the nodes that hold sockets, by the sockets' names.
+    /// Maps each socket's name to the index of the node that owns it.
     holders: HashMap<PathBuf, usize>,
 }
 
 impl Diallers {
-    /// Nodes with these data directories, by place.
-    pub(super) fn new(data: Vec<PathBuf>) -> Self {
-        Self { data, last: Mutex::default() }
+    /// Takes the nodes' data directories, in node order.
+    pub(super) fn new(data_dirs: Vec<PathBuf>) -> Self {
+        Self { data_dirs, snapshot: Mutex::default() }
     }
 
-    /// The node that dialled `proxy` from `connected` before `accepted`; none if its process has
-    /// ended or is no node. Reads files: not for a thread that must not wait.
-    pub(super) fn of(
+    /// Returns the node that connected from `source` to `proxy` before `accepted_at`, or `None` if the
+    /// process has exited or isn't a node. Does blocking I/O.
+    pub(super) fn identify(
         &self,
-        connected: SocketAddr,
+        source: SocketAddr,
         proxy: SocketAddr,
-        accepted: Instant,
+        accepted_at: Instant,
     ) -> Option<usize> {
-        let mut last = self.last.lock().expect("nothing panics while it is held");
-        if last.as_ref().is_none_or(|last| last.asked <= accepted) {
-            *last = Some(self.sockets()?);
+        let mut snapshot = self.snapshot.lock().expect("nothing panics while it is held");
+        if snapshot.as_ref().is_none_or(|snapshot| snapshot.taken_at <= accepted_at) {
+            *snapshot = Some(self.scan()?);
         }
-        last.as_ref()?.holder(connected, proxy)
+        snapshot.as_ref()?.holder(source, proxy)
     }
 
-    fn sockets(&self) -> Option<Sockets> {
-        let asked = Instant::now();
+    fn scan(&self) -> Option<Sockets> {
+        let taken_at = Instant::now();
         let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
         let pids = std::fs::read_dir("/proc").ok()?;
         let pids = pids.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        let nodes = pids.filter_map(|pid| Some((pid, self.place_of(pid)?)));
-        let holders = nodes.flat_map(|(pid, place)| open(pid).map(move |file| (file, place)));
-        Some(Sockets { asked, table, holders: holders.collect() })
+        let nodes = pids.filter_map(|pid| Some((pid, self.node_index(pid)?)));
+        let holders = nodes.flat_map(|(pid, index)| open_files(pid).map(move |file| (file, index)));
+        Some(Sockets { taken_at, table, holders: holders.collect() })
     }
 
-    fn place_of(&self, pid: u32) -> Option<usize> {
+    fn node_index(&self, pid: u32) -> Option<usize> {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let mut words = command.split(|&byte| byte == 0);
-        words.find(|word| *word == b"--data")?;
-        let data = words.next()?;
-        self.data.iter().position(|known| known.as_os_str().as_bytes() == data)
+        let mut args = command.split(|&byte| byte == 0);
+        args.find(|arg| *arg == b"--data")?;
+        let data = args.next()?;
+        self.data_dirs.iter().position(|dir| dir.as_os_str().as_bytes() == data)
     }
 }
 
 impl Sockets {
-    /// The node with the socket that leads from `local` to `remote`. Sockets to different places may
-    /// have the same address of their own.
+    /// The node that owns the socket from `local` to `remote`. Both are needed, since sockets with different
+    /// destinations can share a local address.
     fn holder(&self, local: SocketAddr, remote: SocketAddr) -> Option<usize> {
-        let ends = format!(" {} {} ", shown(local)?, shown(remote)?);
-        let (_, rest) = self.table.split_once(&ends)?;
+        let addresses = format!(" {} {} ", format_address(local)?, format_address(remote)?);
+        let (_, rest) = self.table.split_once(&addresses)?;
         let inode = rest.split_whitespace().nth(6)?;
         self.holders.get(&PathBuf::from(format!("socket:[{inode}]"))).copied()
     }
 }
 
-/// As the kernel prints it: the address is one number in its own byte order.
-fn shown(address: SocketAddr) -> Option<String> {
+/// Formats an address as in `/proc/net/tcp`, where the IP is one hex number in native byte order.
+fn format_address(address: SocketAddr) -> Option<String> {
     let SocketAddr::V4(address) = address else { return None };
     Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port()))
 }
 
-/// What a process has open.
-fn open(pid: u32) -> impl Iterator<Item = PathBuf> {
+/// The files and sockets that a process has open.
+fn open_files(pid: u32) -> impl Iterator<Item = PathBuf> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/fd"));
     entries.into_iter().flatten().filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok())
 }

@@ -1,10 +1,10 @@
-//! The network between the nodes: a proxy before each one's peer port, and for every pair of nodes
-//! and direction a link that can be cut, silenced or slowed. Its HTTP port has a proxy too, which
-//! does no harm: who asks the cluster for its members finds them at the host that they advertise.
+//! The network between the nodes: a proxy in front of each peer port, and one link per ordered pair of nodes
+//! that can be cut, silenced or slowed. HTTP ports have fault-free proxies too, because clients reach members
+//! at their advertised host.
 //!
-//! A node listens on 127.0.0.1 and advertises [`PROXIES`], where a proxy of the same port passes
-//! connections on. Nodes only send on the connections that they dial, so the connections dialled by
-//! `a` to `b` are the link from `a` to `b`, and one direction can fail alone.
+//! A node listens on 127.0.0.1 and advertises [`PROXY_HOST`], where a proxy on the same port forwards
+//! connections. Nodes only send on connections that they dial, so those from `a` to `b` form a one-way link
+//! that can fail independently.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,123 +14,126 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::dialler::Diallers;
-use super::pump::{is, pump};
+use super::pump::{pump, wait_for_link};
 use crate::harness::Node;
 
 /// The host that nodes advertise.
-pub(super) const PROXIES: &str = "127.0.0.2";
+pub(super) const PROXY_HOST: &str = "127.0.0.2";
 
-/// How a link is.
+/// The state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Link {
-    /// As it should be.
+pub(super) enum LinkState {
+    /// Traffic passes normally.
     Open,
-    /// Its connections are closed and new ones are closed as soon as they are made.
+    /// Existing connections are closed, and new ones are closed immediately.
     Cut,
-    /// Connections stay and nothing passes, until the link is open again; then what was sent
-    /// arrives late, as after a network that came back.
+    /// Connections stay open, but data is held back until the link reopens and then arrives late, as after a
+    /// network outage.
     Silent,
-    /// Every piece arrives so much later.
+    /// Every chunk is delayed by this long.
     Slow(Duration),
 }
 
-/// Where a link leads.
+/// The two ends of a one-way link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Route {
-    /// The place of the node that dials and sends.
+    /// The index of the node that dials and sends.
     pub(super) from: usize,
-    /// The place of the node that accepts.
+    /// The index of the node that accepts.
     pub(super) to: usize,
 }
 
-/// All links.
+/// The links between all pairs of nodes.
 #[derive(Debug)]
 pub(super) struct Network {
-    /// By the places of the dialling and of the accepting node.
-    links: Vec<Vec<watch::Sender<Link>>>,
+    /// Indexed as `links[from][to]`.
+    links: Vec<Vec<watch::Sender<LinkState>>>,
     diallers: Diallers,
 }
 
 impl Network {
-    /// Puts a proxy before each node. Must be called on a runtime.
-    pub(super) async fn before(nodes: &[Node]) -> Arc<Self> {
-        let link = |_| watch::Sender::new(Link::Open);
+    /// Starts a proxy in front of each node. Must be called within a runtime.
+    pub(super) async fn start(nodes: &[Node]) -> Arc<Self> {
+        let link = |_| watch::Sender::new(LinkState::Open);
         let row = |_| (0..nodes.len()).map(link).collect();
-        let data = nodes.iter().map(|node| node.data.clone()).collect();
+        let data_dirs = nodes.iter().map(|node| node.data.clone()).collect();
         let network = Arc::new(Self {
             links: (0..nodes.len()).map(row).collect(),
-            diallers: Diallers::new(data),
+            diallers: Diallers::new(data_dirs),
         });
         for (to, node) in nodes.iter().enumerate() {
             let target: SocketAddr = node.peer.parse().expect("the harness made the address");
-            let listener = TcpListener::bind((PROXIES, target.port())).await;
+            let listener = TcpListener::bind((PROXY_HOST, target.port())).await;
             let listener = listener.expect("nobody else uses the proxies' address");
             tokio::spawn(Arc::clone(&network).accept(listener, target, to));
             let http: SocketAddr = node.http.parse().expect("the harness made the address");
-            let listener = TcpListener::bind((PROXIES, http.port())).await;
-            tokio::spawn(pass_on(listener.expect("nobody else uses the proxies' address"), http));
+            let listener = TcpListener::bind((PROXY_HOST, http.port())).await;
+            tokio::spawn(forward_all(
+                listener.expect("nobody else uses the proxies' address"),
+                http,
+            ));
         }
         network
     }
 
-    /// Changes a link, with the connections that it has.
-    pub(super) fn set(&self, route: Route, link: Link) {
+    /// Sets a link's state, which also applies to its existing connections.
+    pub(super) fn set(&self, route: Route, link: LinkState) {
         self.links[route.from][route.to].send_replace(link);
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener, target: SocketAddr, to: usize) {
         loop {
             let Ok((stream, from)) = listener.accept().await else { continue };
-            tokio::spawn(Arc::clone(&self).carry(stream, from, target, to));
+            tokio::spawn(Arc::clone(&self).proxy_connection(stream, from, target, to));
         }
     }
 
-    /// Carries one connection until it ends or is cut.
-    async fn carry(
+    /// Proxies one connection until it ends or its link is cut.
+    async fn proxy_connection(
         self: Arc<Self>,
         stream: TcpStream,
         from: SocketAddr,
         to: SocketAddr,
-        at: usize,
+        target_node: usize,
     ) {
         let Ok(proxy) = stream.local_addr() else { return };
         let network = Arc::clone(&self);
-        let accepted = Instant::now();
-        let asked = move || network.diallers.of(from, proxy, accepted);
-        let found = tokio::task::spawn_blocking(asked).await;
-        // A process that ended meanwhile has no use for its connection.
-        let Ok(Some(dialler)) = found else { return };
-        let link = self.links[dialler][at].subscribe();
+        let accepted_at = Instant::now();
+        let lookup = move || network.diallers.identify(from, proxy, accepted_at);
+        let result = tokio::task::spawn_blocking(lookup).await;
+        // Drop the connection if the dialling process has already exited.
+        let Ok(Some(dialler)) = result else { return };
+        let link = self.links[dialler][target_node].subscribe();
         tokio::select! {
             biased;
-            () = is(link.clone(), |link| link == Link::Cut) => {}
-            _ = both_ways(stream, to, link) => {}
+            () = wait_for_link(link.clone(), |link| link == LinkState::Cut) => {}
+            _ = relay(stream, to, link) => {}
         }
     }
 }
 
-/// Passes every connection on as it is.
-async fn pass_on(listener: TcpListener, target: SocketAddr) {
-    let open = watch::Sender::new(Link::Open);
+/// Forwards all connections without faults.
+async fn forward_all(listener: TcpListener, target: SocketAddr) {
+    let open = watch::Sender::new(LinkState::Open);
     loop {
         let Ok((stream, _)) = listener.accept().await else { continue };
-        tokio::spawn(both_ways(stream, target, open.subscribe()));
+        tokio::spawn(relay(stream, target, open.subscribe()));
     }
 }
 
-async fn both_ways(
-    dialled: TcpStream,
+async fn relay(
+    inbound: TcpStream,
     target: SocketAddr,
-    link: watch::Receiver<Link>,
+    link: watch::Receiver<LinkState>,
 ) -> std::io::Result<()> {
-    is(link.clone(), |link| link != Link::Silent).await;
-    let accepted = TcpStream::connect(target).await?;
-    dialled.set_nodelay(true)?;
-    accepted.set_nodelay(true)?;
-    let (from_dialler, to_dialler) = dialled.into_split();
-    let (from_target, to_target) = accepted.into_split();
+    wait_for_link(link.clone(), |link| link != LinkState::Silent).await;
+    let outbound = TcpStream::connect(target).await?;
+    inbound.set_nodelay(true)?;
+    outbound.set_nodelay(true)?;
+    let (from_dialler, to_dialler) = inbound.into_split();
+    let (from_target, to_target) = outbound.into_split();
     tokio::select! {
-        ended = pump(from_dialler, to_target, link.clone()) => ended,
-        ended = pump(from_target, to_dialler, link) => ended,
+        result = pump(from_dialler, to_target, link.clone()) => result,
+        result = pump(from_target, to_dialler, link) => result,
     }
 }

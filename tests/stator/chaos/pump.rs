@@ -1,5 +1,4 @@
-//! One direction of one connection through a proxy: bytes in, and out again when the link lets
-//! them.
+//! Copies one direction of a proxied connection, delaying the data according to the link's state.
 
 use std::io;
 
@@ -9,58 +8,61 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::network::Link;
+use super::network::LinkState;
 
-const PIECE: usize = 16 * 1024;
-/// Pieces under way past which no more is read, as in a socket whose window is full.
-const WINDOW: usize = 64;
+const CHUNK_BYTES: usize = 16 * 1024;
+/// Reading pauses when this many chunks are queued, as with a full TCP window.
+const MAX_QUEUED_CHUNKS: usize = 64;
 
-/// Passes bytes on until the sender has ended and all that it sent is delivered.
+/// Forwards bytes until the sender closes and all its data is delivered.
 pub(super) async fn pump(
     from: OwnedReadHalf,
     to: OwnedWriteHalf,
-    link: watch::Receiver<Link>,
+    link: watch::Receiver<LinkState>,
 ) -> io::Result<()> {
-    let (queue, due) = mpsc::channel(WINDOW);
-    tokio::try_join!(read(from, queue, link.clone()), write(to, due, link)).map(drop)
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    tokio::try_join!(read(from, sender, link.clone()), write(to, receiver, link)).map(drop)
 }
 
 async fn read(
     mut from: OwnedReadHalf,
-    queue: mpsc::Sender<(Instant, Bytes)>,
-    link: watch::Receiver<Link>,
+    sender: mpsc::Sender<(Instant, Bytes)>,
+    link: watch::Receiver<LinkState>,
 ) -> io::Result<()> {
     loop {
-        let mut piece = BytesMut::with_capacity(PIECE);
-        if from.read_buf(&mut piece).await? == 0 {
+        let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        if from.read_buf(&mut chunk).await? == 0 {
             return Ok(());
         }
-        let mut at = Instant::now();
-        if let Link::Slow(delay) = *link.borrow() {
-            at += delay;
+        let mut deliver_at = Instant::now();
+        if let LinkState::Slow(delay) = *link.borrow() {
+            deliver_at += delay;
         }
-        let sent = queue.send((at, piece.freeze())).await;
-        sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+        let result = sender.send((deliver_at, chunk.freeze())).await;
+        result.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
     }
 }
 
 async fn write(
     mut to: OwnedWriteHalf,
-    mut due: mpsc::Receiver<(Instant, Bytes)>,
-    link: watch::Receiver<Link>,
+    mut receiver: mpsc::Receiver<(Instant, Bytes)>,
+    link: watch::Receiver<LinkState>,
 ) -> io::Result<()> {
-    while let Some((at, piece)) = due.recv().await {
-        tokio::time::sleep_until(at).await;
-        is(link.clone(), |link| link != Link::Silent).await;
-        to.write_all(&piece).await?;
+    while let Some((deliver_at, chunk)) = receiver.recv().await {
+        tokio::time::sleep_until(deliver_at).await;
+        wait_for_link(link.clone(), |link| link != LinkState::Silent).await;
+        to.write_all(&chunk).await?;
     }
     Ok(())
 }
 
-/// Waits until a link is as it is asked for.
-pub(super) async fn is(mut link: watch::Receiver<Link>, asked: impl Fn(Link) -> bool) {
-    if link.wait_for(|link| asked(*link)).await.is_err() {
-        // The test has ended, and with it the network: nothing passes any more.
+/// Waits until the link's state satisfies `predicate`.
+pub(super) async fn wait_for_link(
+    mut link: watch::Receiver<LinkState>,
+    predicate: impl Fn(LinkState) -> bool,
+) {
+    if link.wait_for(|link| predicate(*link)).await.is_err() {
+        // The network was dropped at the end of the test, so block forever.
         std::future::pending::<()>().await;
     }
 }

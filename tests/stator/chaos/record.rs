@@ -1,7 +1,7 @@
-//! The history of a round as its clients know it, written down while it happens.
+//! Records the history of a round as its clients observe it.
 //!
-//! Which write a value is stands in the value ([`stator_sim::payload`]). What only a world inside
-//! the nodes could know is left empty: when replicas minted, and under which stamps.
+//! Each value encodes the write that produced it ([`stator_sim::payload`]). Fields that need access to the
+//! nodes' internals, such as mint times and stamps, are left empty.
 
 use std::time::{Duration, Instant};
 
@@ -21,119 +21,110 @@ use stator_sim::payload::verify_payload;
 
 use super::tombstones::{cover_tombstones, may_be_collected};
 
-/// A history that grows.
+/// Builds a history as calls start and finish.
 #[derive(Debug)]
-pub(super) struct Record {
+pub(super) struct Recorder {
     history: History,
-    began: Instant,
-    /// Answers that this interface never gives.
-    pub(super) odd: Vec<String>,
+    started_at: Instant,
+    /// Responses that the API should never return.
+    pub(super) anomalies: Vec<String>,
 }
 
-impl Record {
-    /// A history of these keys that begins now.
-    pub(super) fn of(keys: Vec<KeyHistory>) -> Self {
+impl Recorder {
+    /// Starts recording a history for `keys`.
+    pub(super) fn new(keys: Vec<KeyHistory>) -> Self {
         let history = History { keys, ..History::default() };
-        Self { history, began: Instant::now(), odd: Vec::new() }
+        Self { history, started_at: Instant::now(), anomalies: Vec::new() }
     }
 
-    /// What was written down so far.
+    /// The history recorded so far.
     pub(super) fn history(&self) -> &History {
         &self.history
     }
 
-    /// How long ago the history began.
-    pub(super) fn age(&self) -> Duration {
-        self.began.elapsed()
+    /// The time since recording started.
+    pub(super) fn elapsed(&self) -> Duration {
+        self.started_at.elapsed()
     }
 
-    /// The time, as the history tells it.
+    /// The current time on the history's clock.
     fn now(&self) -> stator_core::time::Instant {
-        stator_core::time::Instant::default().after(self.began.elapsed())
+        stator_core::time::Instant::default().after(self.started_at.elapsed())
     }
 
-    /// Who calls, whom, about what: now.
-    pub(super) fn begun(&self, key: usize, client: usize, node: usize) -> CallStart {
+    /// Describes a call from `client` to `node` that starts now.
+    pub(super) fn call_start(&self, key: usize, client: usize, node: usize) -> CallStart {
         CallStart { key, client, node, at: self.now() }
     }
 
-    /// Notes a get.
+    /// Records the start of a get.
     pub(super) fn begin_get(
         &mut self,
-        begun: CallStart,
+        start: CallStart,
         quorum: stator_core::quorum::ReadQuorum,
     ) -> CallId {
-        self.history.start_get(begun, (quorum.r(), quorum.pr()), quorum.mode())
+        self.history.start_get(start, (quorum.r(), quorum.pr()), quorum.mode())
     }
 
-    /// Notes a write by a client that has been shown `seen`.
+    /// Records the start of a write whose context covers `seen`.
     pub(super) fn begin_write(
         &mut self,
-        begun: CallStart,
+        start: CallStart,
         kind: WriteKind,
         quorum: stator_core::quorum::WriteQuorum,
         seen: &Seen,
     ) -> CallId {
         let needs =
             RequiredAcks { w: quorum.w(), dw: quorum.dw(), pw: quorum.pw(), mode: quorum.mode() };
-        self.history.start_write(begun, kind, needs, seen)
+        self.history.start_write(start, kind, needs, seen)
     }
 
-    /// Notes how a call ended.
+    /// Records the outcome of a call.
     pub(super) fn end(&mut self, call: CallId, fate: CallOutcome) {
         let at = self.now();
-        if let Some((key, place)) = self.history.write_of(call) {
-            let earlier = self.history.keys[key].writes.len();
-            let write = &mut self.history.keys[key].writes[place];
+        if let Some((key, index)) = self.history.write_of(call) {
+            let write_count = self.history.keys[key].writes.len();
+            let write = &mut self.history.keys[key].writes[index];
             if write.kind == WriteKind::BlindDelete {
-                // It read at some moment of its own: any write that had begun may have been there.
-                (0..earlier)
-                    .filter(|&other| other != place)
+                // The delete read at an unknown time, so it may have seen any write started so far.
+                (0..write_count)
+                    .filter(|&other| other != index)
                     .for_each(|e| write.may_supersede.insert(e));
             }
         }
         self.history.finish_call(call, at, fate);
     }
 
-    /// Notes an acknowledged write, with the durable copies that the reply claims, and what its
-    /// client holds with the reply's context.
-    pub(super) fn acknowledged(&mut self, call: CallId, durable: u32) -> Seen {
+    /// Records an acknowledged write and its claimed number of durable copies. Returns the writes that the
+    /// response's context covers.
+    pub(super) fn on_acknowledged(&mut self, call: CallId, durable: u32) -> Seen {
         self.end(call, CallOutcome::Done);
-        let (key, place) = self.history.write_of(call).expect("it began as a write");
-        let write = &mut self.history.keys[key].writes[place];
+        let (key, index) = self.history.write_of(call).expect("it began as a write");
+        let write = &mut self.history.keys[key].writes[index];
         write.durable_at_ack = Some(u8::try_from(durable).unwrap_or(u8::MAX));
-        self.history.seen_by_writer(key, place)
+        self.history.seen_by_writer(key, index)
     }
 
-    /// A node that runs has not answered in time.
-    pub(super) fn unanswered(&mut self, call: CallId) {
+    /// Records that a running node didn't respond in time.
+    pub(super) fn on_unanswered(&mut self, call: CallId) {
         self.history.unanswered.push(call);
     }
 
-    /// Notes what a get returned; what its client holds now, if there was anything.
-    pub(super) fn read(
+    /// Records the result of a get. Returns the client's new context, if there is one.
+    pub(super) fn on_read(
         &mut self,
         call: CallId,
-        fetched: Fetched,
-        ended: End,
+        result: Fetched,
+        phase: Phase,
     ) -> Option<SavedContext> {
-        let &stator_sim::history::Call { key, started_at: began, kind: asked, .. } =
-            self.history.call(call);
-        let CallKind::Get { r, mode, .. } = asked else { return None };
-        let (context, versions) = self.versions(key, fetched);
-        let last = ended == End::Last;
-        if last {
+        let &stator_sim::history::Call { key, started_at, kind, .. } = self.history.call(call);
+        let CallKind::Get { r, mode, .. } = kind else { return None };
+        let (context, versions) = self.versions(key, result);
+        let is_final = phase == Phase::Final;
+        if is_final {
             self.history.final_reads.push(call);
         }
-        let reading = ReadResult {
-            call,
-            started_at: began,
-            r,
-            mode,
-            is_final: last,
-            versions,
-            vector_len: 0,
-        };
+        let reading = ReadResult { call, started_at, r, mode, is_final, versions, vector_len: 0 };
         let mut seen = self.history.keys[key].seen_in(reading.writes());
         cover_tombstones(&self.history, key, &reading, &mut seen.may_supersede);
         self.history.keys[key].reads.push(reading);
@@ -141,19 +132,19 @@ impl Record {
         Some(SavedContext { context: SealedContext::new(context?.0.into()), seen })
     }
 
-    /// Notes that a key could not be read from all its replicas at the end.
-    pub(super) fn unreadable(&mut self, call: CallId) {
+    /// Records that the final read of a key failed.
+    pub(super) fn on_unreadable(&mut self, call: CallId) {
         self.history.final_reads.push(call);
     }
 
-    /// Whether what is not there may be a delete whose tombstone was collected: nobody can tell from
-    /// outside.
+    /// Whether a missing key could be explained by a garbage-collected tombstone, which clients can't
+    /// observe.
     fn may_be_collected(&self, key: usize) -> bool {
         self.history.keys[key].writes.iter().any(|write| may_be_collected(&self.history, write))
     }
 
-    fn versions(&mut self, key: usize, fetched: Fetched) -> (Option<Context>, Vec<Version>) {
-        match fetched {
+    fn versions(&mut self, key: usize, result: Fetched) -> (Option<Context>, Vec<Version>) {
+        match result {
             Fetched::NotFound { context } => {
                 let deleted = context.is_some() || self.may_be_collected(key);
                 let deleted = deleted.then(|| version(Origin::Untraced));
@@ -161,7 +152,7 @@ impl Record {
             }
             Fetched::Object(object) => {
                 let value = value(object.value, object.head.content_type, object.head.meta);
-                let author = self.trace(key, &value);
+                let author = self.find_author(key, &value);
                 let deletions = (0..object.head.deletions).map(|_| version(Origin::Untraced));
                 let versions = std::iter::once(version(author)).chain(deletions).collect();
                 (object.head.context, versions)
@@ -173,58 +164,58 @@ impl Record {
         }
     }
 
-    /// A sibling's entity tag is its dot, which stands for one write for ever.
+    /// Converts a sibling, and checks that its dot (the entity tag) always identifies the same write.
     fn sibling(&mut self, key: usize, sibling: Sibling) -> Version {
-        let dot = sibling.etag.as_deref().and_then(dot);
+        let dot = sibling.etag.as_deref().and_then(parse_dot);
         let author = if sibling.deleted {
             Origin::Untraced
         } else {
-            self.trace(key, &value(sibling.value, sibling.content_type, sibling.meta))
+            self.find_author(key, &value(sibling.value, sibling.content_type, sibling.meta))
         };
         let Some(dot) = dot else {
             return version(Origin::Invalid(format!("the tag {:?} is no dot", sibling.etag)));
         };
         let write = match author {
-            Origin::Write(place) => Some(place),
+            Origin::Write(index) => Some(index),
             Origin::Untraced | Origin::Invalid(_) => None,
         };
-        let first = *self.history.keys[key].dots.entry(dot).or_insert(write);
+        let first_write = *self.history.keys[key].dots.entry(dot).or_insert(write);
         let author = match author {
-            Origin::Invalid(wrong) => Origin::Invalid(wrong),
-            _ if first != write => Origin::Invalid(format!("{dot:?} stands for two writes")),
+            Origin::Invalid(error) => Origin::Invalid(error),
+            _ if first_write != write => Origin::Invalid(format!("{dot:?} stands for two writes")),
             author => author,
         };
         Version { dot, ..version(author) }
     }
 
-    fn trace(&self, key: usize, value: &Value) -> Origin {
+    fn find_author(&self, key: usize, value: &Value) -> Origin {
         let call = match verify_payload(value) {
             Ok(call) => call,
-            Err(wrong) => return Origin::Invalid(wrong),
+            Err(error) => return Origin::Invalid(error),
         };
         match self.history.write_of(call) {
-            Some((of, place)) if of == key => Origin::Write(place),
-            Some((of, _)) => {
-                let of = &self.history.keys[of].name;
-                Origin::Invalid(format!("#{} was written to {of}", call.0))
+            Some((written_key, index)) if written_key == key => Origin::Write(index),
+            Some((written_key, _)) => {
+                let written_key = &self.history.keys[written_key].name;
+                Origin::Invalid(format!("#{} was written to {written_key}", call.0))
             }
             None => Origin::Invalid(format!("#{} is no write", call.0)),
         }
     }
 }
 
-/// Whether a get is one of those that are made when everything has healed.
+/// The phase of the round in which a get is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
-    /// Made during the chaos.
-    Before,
-    /// Made of all replicas, at the end.
-    Last,
+pub(super) enum Phase {
+    /// While faults are being injected.
+    Chaos,
+    /// After healing, when all replicas are read.
+    Final,
 }
 
-fn version(author: Origin) -> Version {
+fn version(origin: Origin) -> Version {
     let dot = Dot { actor: ActorId::new(0), counter: 0 };
-    Version { dot, stamp: Stamp::default(), origin: author }
+    Version { dot, stamp: Stamp::default(), origin }
 }
 
 fn value(
@@ -237,8 +228,8 @@ fn value(
     Value { bytes, metadata: Metadata { content_type, user, expires_at: None } }
 }
 
-/// `"ACTOR-COUNTER"`, both in hex.
-fn dot(tag: &str) -> Option<Dot> {
+/// Parses an entity tag of the form `"ACTOR-COUNTER"`, both in hex.
+fn parse_dot(tag: &str) -> Option<Dot> {
     let (actor, counter) = tag.strip_prefix('"')?.strip_suffix('"')?.split_once('-')?;
     let hex = |text| u64::from_str_radix(text, 16).ok();
     Some(Dot { actor: ActorId::new(hex(actor)?), counter: hex(counter)? })

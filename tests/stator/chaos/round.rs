@@ -1,4 +1,4 @@
-//! One round: new keys, clients at work through all the chaos, and one last look at every key.
+//! One round: fresh keys, clients that run throughout the faults, and a final read of every key.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -11,53 +11,53 @@ use stator_sim::layout::Layout;
 use stator_sim::rng::Rng;
 use tokio::time::Instant;
 
-use super::cluster::Five;
-use super::record::Record;
-use super::trouble::Trouble;
+use super::cluster::ChaosCluster;
+use super::liveness::Liveness;
+use super::record::Recorder;
 use super::{NODES, buckets};
 use crate::harness::Node;
 
-/// Clients at work; each of the simulator's six habits comes four times.
+/// Four clients for each of the simulator's six client behaviours.
 const CLIENTS: usize = 24;
 
-/// What the clients of a round share.
+/// State shared by the clients of a round.
 pub(super) struct Round {
     pub(super) layout: Layout,
     pub(super) nodes: Vec<Client>,
-    pub(super) trouble: Trouble,
-    record: Mutex<Record>,
+    pub(super) liveness: Liveness,
+    recorder: Mutex<Recorder>,
 }
 
 impl Round {
-    /// The `number`-th round over a cluster that is up, with its buckets made.
-    pub(super) async fn new(cluster: &Five, number: usize, draw: &mut Rng) -> Arc<Self> {
-        let mut layout = Layout::random(NODES, draw);
+    /// Sets up round `number` on a running cluster, and creates its buckets.
+    pub(super) async fn new(cluster: &ChaosCluster, number: usize, rng: &mut Rng) -> Arc<Self> {
+        let mut layout = Layout::random(NODES, rng);
         for key in &mut layout.keys {
             let name = [format!("round {number}/").as_bytes(), key.key().as_bytes()].concat();
             let name = Key::new(Bytes::from(name)).expect("it is far from the limit");
             *key = ObjectKey::new(key.bucket().clone(), name);
         }
         let nodes: Vec<Client> = cluster.nodes().iter().map(Node::api).collect();
-        buckets::make(&layout, &nodes).await;
-        let record = Mutex::new(Record::of(layout.histories()));
-        Arc::new(Self { layout, nodes, trouble: Trouble::new(NODES), record })
+        buckets::create(&layout, &nodes).await;
+        let recorder = Mutex::new(Recorder::new(layout.histories()));
+        Arc::new(Self { layout, nodes, liveness: Liveness::new(NODES), recorder })
     }
 
-    /// The history, for a moment.
-    pub(super) fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().expect("nothing panics while it is held")
+    /// Locks the recorder.
+    pub(super) fn recorder(&self) -> MutexGuard<'_, Recorder> {
+        self.recorder.lock().expect("nothing panics while it is held")
     }
 
-    /// Sends clients to work until `chaos` has passed and their last calls are answered.
-    pub(super) async fn work(self: Arc<Self>, chaos: Duration, mut draw: Rng) {
-        let end = Instant::now() + chaos;
-        let think = draw.duration(Duration::from_millis(10), Duration::from_millis(80));
-        let work = (0..CLIENTS).map(|number| {
-            let habits = draw.child(&format!("client {number}"));
-            let client = client::Client::new(number, think, habits);
-            tokio::spawn(super::worker::work(Arc::clone(&self), number, client, end))
+    /// Runs the clients for `duration`, and waits for their last calls to finish.
+    pub(super) async fn run_clients(self: Arc<Self>, duration: Duration, mut rng: Rng) {
+        let end = Instant::now() + duration;
+        let think_time = rng.duration(Duration::from_millis(10), Duration::from_millis(80));
+        let workers = (0..CLIENTS).map(|number| {
+            let client_rng = rng.child(&format!("client {number}"));
+            let client = client::Client::new(number, think_time, client_rng);
+            tokio::spawn(super::worker::run(Arc::clone(&self), number, client, end))
         });
-        for worker in work.collect::<Vec<_>>() {
+        for worker in workers.collect::<Vec<_>>() {
             worker.await.expect("a client never panics");
         }
     }

@@ -1,93 +1,101 @@
-//! A split in the middle of a change: two operators commit different plans on both sides. One wins and
-//! the other is told so (rule 15, majorities); and no write is refused on either side meanwhile (rules 8
-//! and 11).
+//! Two operators commit different plans on either side of a network split. One wins and the other gets an
+//! error (rule 15, majorities). Meanwhile, neither side refuses writes (rules 8 and 11).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 
 use tokio::runtime::Runtime;
 
-use super::cluster::{Five, NODES};
-use super::links_bite::{set, wait_state};
-use super::network::{Link, Route};
-use crate::harness::{Cluster, Node, Request, stderr, stdout, succeeds, until, version_to_commit};
+use super::cluster::{ChaosCluster, NODES};
+use super::link_faults::{set_links, wait_state};
+use super::network::{LinkState, Route};
+use crate::harness::{
+    Cluster, Node, Request, assert_success, stderr, stdout, version_to_commit, wait_until,
+};
 
-/// The places on the smaller side.
-const FEW: usize = 2;
+/// The number of nodes on the smaller side.
+const MINORITY_SIZE: usize = 2;
 
-const fn is_across(route: Route) -> bool {
-    (route.from < FEW) != (route.to < FEW)
+const fn crosses_split(route: Route) -> bool {
+    (route.from < MINORITY_SIZE) != (route.to < MINORITY_SIZE)
 }
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and the address 127.0.0.2")]
-fn of_two_operators_on_both_sides_of_a_split_one_wins_and_writes_go_on() {
+fn only_majority_commits_during_split_and_writes_continue() {
     let runtime = Runtime::new().expect("threads");
-    let cluster = Five::new(&runtime);
-    set(&cluster, Link::Cut, is_across);
-    for seen_by in 0..NODES {
-        for of in (0..NODES).filter(|&of| is_across(Route { from: seen_by, to: of })) {
-            wait_state(&cluster, seen_by, of, "down");
+    let cluster = ChaosCluster::new(&runtime);
+    set_links(&cluster, LinkState::Cut, crosses_split);
+    for observer in 0..NODES {
+        for peer in (0..NODES).filter(|&peer| crosses_split(Route { from: observer, to: peer })) {
+            wait_state(&cluster, observer, peer, "down");
         }
     }
-    let over = AtomicBool::new(false);
-    let (few, many) = (&cluster.nodes()[0], &cluster.nodes()[FEW]);
+    let stop = AtomicBool::new(false);
+    let (minority, majority) = (&cluster.nodes()[0], &cluster.nodes()[MINORITY_SIZE]);
     scope(|threads| {
-        let over = &over;
-        let writers = [few, many].map(|node| threads.spawn(move || write_until(node, over)));
-        succeeds(&few.cli(&["cluster", "weight", "n1", "150"]));
-        succeeds(&many.cli(&["cluster", "weight", "n3", "150"]));
-        let (here, there) = (planned(few), planned(many));
-        assert_eq!(here, there, "both plan the ring after the same one");
-        let lost = threads.spawn(move || few.cli(&["cluster", "commit", "--version", &here]));
-        succeeds(&many.cli(&["cluster", "commit", "--version", &there]));
-        let lost = lost.join().expect("no panic");
-        assert!(!lost.status.success(), "{}", stdout(&lost));
-        assert!(stderr(&lost).contains("did not answer"), "{}", stderr(&lost));
+        let stop = &stop;
+        let writers =
+            [minority, majority].map(|node| threads.spawn(move || write_until(node, stop)));
+        assert_success(&minority.cli(&["cluster", "weight", "n1", "150"]));
+        assert_success(&majority.cli(&["cluster", "weight", "n3", "150"]));
+        let (minority_version, majority_version) =
+            (planned_version(minority), planned_version(majority));
+        assert_eq!(minority_version, majority_version, "both plan the ring after the same one");
+        let minority_commit = threads
+            .spawn(move || minority.cli(&["cluster", "commit", "--version", &minority_version]));
+        assert_success(&majority.cli(&["cluster", "commit", "--version", &majority_version]));
+        let minority_commit = minority_commit.join().expect("no panic");
+        assert!(!minority_commit.status.success(), "{}", stdout(&minority_commit));
+        assert!(
+            stderr(&minority_commit).contains("did not answer"),
+            "{}",
+            stderr(&minority_commit)
+        );
 
-        over.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         let written = writers.map(|writer| writer.join().expect("no write was refused"));
 
-        set(&cluster, Link::Open, |_| true);
+        set_links(&cluster, LinkState::Open, |_| true);
         for node in cluster.nodes() {
-            let version: u64 = there.parse().expect("a version is a number");
-            until(&format!("{} uses the ring that was chosen", node.name), || {
-                let used = Cluster::document(node)?["ring_version"].as_u64();
-                (used? >= version).then_some(())
+            let version: u64 = majority_version.parse().expect("a version is a number");
+            wait_until(&format!("{} uses the ring that was chosen", node.name), || {
+                let ring_version = Cluster::document(node)?["ring_version"].as_u64();
+                (ring_version? >= version).then_some(())
             });
             Cluster::wait_settled(node);
         }
-        // What the others staged waits still, for whoever wants it now.
-        let again = planned(few);
-        succeeds(&few.cli(&["cluster", "commit", "--version", &again]));
+        // The minority's change is still staged, and can be committed now.
+        let next_version = planned_version(minority);
+        assert_success(&minority.cli(&["cluster", "commit", "--version", &next_version]));
         cluster.nodes().iter().for_each(Cluster::wait_settled);
-        for (node, written) in [few, many].into_iter().zip(written) {
+        for (node, written) in [minority, majority].into_iter().zip(written) {
             assert!(written > 20, "only {written} writes through {}", node.name);
             for number in 0..written {
                 let name = &node.name;
-                until(&format!("write {number} through {name} is read"), || {
+                wait_until(&format!("write {number} through {name} is read"), || {
                     let get = Request::get(format!("/v1/kv/split/{name}-{number}?r=2"));
-                    (get.try_send(&many.http)?.status == 200).then_some(())
+                    (get.try_send(&majority.http)?.status == 200).then_some(())
                 });
             }
         }
     });
 }
 
-/// Puts one key after the other; each must be acknowledged.
-fn write_until(node: &Node, over: &AtomicBool) -> usize {
+/// Puts new keys until `stop` is set, asserting that each is acknowledged. Returns their number.
+fn write_until(node: &Node, stop: &AtomicBool) -> usize {
     let mut written = 0;
-    while !over.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let path = format!("/v1/kv/split/{}-{written}?timeout=10000", node.name);
-        let answer = Request::put(path, "x").try_send(&node.http).expect("the node runs");
-        let said = String::from_utf8_lossy(&answer.body).into_owned();
-        assert_eq!(answer.status, 204, "write {written} through {}: {said}", node.name);
+        let response = Request::put(path, "x").try_send(&node.http).expect("the node runs");
+        let body = String::from_utf8_lossy(&response.body).into_owned();
+        assert_eq!(response.status, 204, "write {written} through {}: {body}", node.name);
         written += 1;
     }
     written
 }
 
-fn planned(at: &Node) -> String {
-    let plan = succeeds(&at.cli(&["cluster", "plan"]));
+fn planned_version(node: &Node) -> String {
+    let plan = assert_success(&node.cli(&["cluster", "plan"]));
     version_to_commit(&plan).unwrap_or_else(|| panic!("nothing is planned: {plan}"))
 }

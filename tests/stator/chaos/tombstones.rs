@@ -1,16 +1,15 @@
-//! What may be concluded where a deletion is read.
+//! Checking reads that return tombstones.
 //!
-//! A tombstone carries nothing of its writer's, so that a client can't tell which delete it is, nor
-//! how many there are behind a 404. The checkers leave such readings out where they would have to
-//! know. So that they don't stay unjudged, they are judged once more in a second history, in which
-//! a tombstone is taken for *every* delete that it could be, with all that those could have
-//! deleted: what is lost even so is lost.
+//! A tombstone doesn't identify its writer, so a client can't tell which delete created it, or how many are
+//! behind a 404. The checkers skip such reads where they would need to know. To cover them anyway, a second
+//! history is checked, in which each tombstone stands for *every* delete that it could be, superseding all
+//! that those could have deleted. A write that is missing even then is really lost.
 
 use stator_sim::history::{
     BitSet, CallKind, CallOutcome, History, KeyHistory, Origin, ReadResult, WriteKind,
 };
 
-/// Adds to `may` what the tombstones of a reading, if it has any, may have superseded.
+/// Adds to `may` every write that the tombstones in `reading` could have superseded.
 pub(super) fn cover_tombstones(
     history: &History,
     key: usize,
@@ -21,54 +20,56 @@ pub(super) fn cover_tombstones(
         return;
     }
     let key = &history.keys[key];
-    for place in candidates(history, key, reading) {
-        may.insert(place);
-        may.union_with(&key.writes[place].may_supersede);
-        if is_unbounded(history, key, place) {
+    for index in candidates(history, key, reading) {
+        may.insert(index);
+        may.union_with(&key.writes[index].may_supersede);
+        if is_unbounded(history, key, index) {
             (0..key.writes.len()).for_each(|earlier| may.insert(earlier));
         }
     }
 }
 
-/// The history with every tombstone replaced by the deletes that it could be. Only what is missed
-/// in it may be concluded, not what is there.
+/// Returns the history with each tombstone replaced by all its candidate deletes. It is only valid for
+/// detecting missing writes, not unexpected ones.
 pub(super) fn with_every_candidate(history: &History) -> History {
-    let mut generous = history.clone();
-    for (place, key) in history.keys.iter().enumerate() {
-        let changed = &mut generous.keys[place];
+    let mut relaxed = history.clone();
+    for (index, key) in history.keys.iter().enumerate() {
+        let relaxed_key = &mut relaxed.keys[index];
         for write in (0..key.writes.len()).filter(|&write| is_unbounded(history, key, write)) {
-            let every = 0..key.writes.len();
-            every.for_each(|other| changed.writes[write].may_supersede.insert(other));
+            let all_writes = 0..key.writes.len();
+            all_writes.for_each(|other| relaxed_key.writes[write].may_supersede.insert(other));
         }
-        for (reading, changed) in key.reads.iter().zip(&mut changed.reads) {
-            let Some(tombstone) = changed.versions.iter().position(is_tombstone) else { continue };
-            let like = changed.versions[tombstone].clone();
-            changed.versions.retain(|version| !is_tombstone(version));
-            let named = candidates(history, key, reading).into_iter().map(|place| {
-                stator_sim::history::Version { origin: Origin::Write(place), ..like.clone() }
+        for (reading, relaxed_reading) in key.reads.iter().zip(&mut relaxed_key.reads) {
+            let Some(tombstone) = relaxed_reading.versions.iter().position(is_tombstone) else {
+                continue;
+            };
+            let template = relaxed_reading.versions[tombstone].clone();
+            relaxed_reading.versions.retain(|version| !is_tombstone(version));
+            let deletes = candidates(history, key, reading).into_iter().map(|index| {
+                stator_sim::history::Version { origin: Origin::Write(index), ..template.clone() }
             });
-            changed.versions.extend(named);
+            relaxed_reading.versions.extend(deletes);
         }
     }
-    generous
+    relaxed
 }
 
-/// Whether a write is a delete that may have been carried out, so that its tombstone may have been
-/// collected.
+/// Whether a write is a delete that may have been applied, so that its tombstone may have been collected.
 pub(super) fn may_be_collected(history: &History, write: &stator_sim::history::Write) -> bool {
     let refused = matches!(history.call(write.call).outcome, CallOutcome::Refused(_));
     !matches!(write.kind, WriteKind::Value(_)) && !refused
 }
 
-/// The history with every tombstone collected that may have been: a client can't tell.
+/// Returns the history with every possible tombstone marked as collected, since clients can't observe
+/// collection.
 pub(super) fn with_collected(history: &History) -> History {
-    let mut generous = history.clone();
-    for key in &mut generous.keys {
+    let mut relaxed = history.clone();
+    for key in &mut relaxed.keys {
         for write in key.writes.iter_mut().filter(|write| may_be_collected(history, write)) {
             write.collected_at = Some(history.call(write.call).started_at);
         }
     }
-    generous
+    relaxed
 }
 
 fn is_tombstone(version: &stator_sim::history::Version) -> bool {
@@ -79,38 +80,41 @@ fn has_tombstone(reading: &ReadResult) -> bool {
     reading.versions.iter().any(is_tombstone)
 }
 
-/// The deletes that a tombstone in a reading could be: all that had begun and were not refused,
-/// but for those that are known to be superseded by what the reading shows beside it or, when all
-/// replicas are read at the end, by an acknowledged write.
+/// The deletes that could have created a tombstone in `reading`: all that had started and weren't refused.
+/// Excludes those known to be superseded by another version in the reading or, for the final read, by an
+/// acknowledged write.
 fn candidates(history: &History, key: &KeyHistory, reading: &ReadResult) -> Vec<usize> {
-    let shown = key.seen_in(reading.writes()).must_supersede;
-    let mut gone = shown;
+    let observed = key.seen_in(reading.writes()).must_supersede;
+    let mut superseded = observed;
     if reading.is_final {
-        let done = |write: &&stator_sim::history::Write| is_done(history, write.call);
-        key.writes.iter().filter(done).for_each(|write| gone.union_with(&write.must_supersede));
+        let is_acked = |write: &&stator_sim::history::Write| is_acked_write(history, write.call);
+        key.writes
+            .iter()
+            .filter(is_acked)
+            .for_each(|write| superseded.union_with(&write.must_supersede));
     }
     let get = history.call(reading.call);
     let writes = key.writes.iter().enumerate();
     writes
-        .filter(|(place, write)| {
+        .filter(|(index, write)| {
             let call = history.call(write.call);
             let is_delete = !matches!(write.kind, WriteKind::Value(_));
             let refused = matches!(call.outcome, CallOutcome::Refused(_));
-            let had_begun = get.ended_at.is_none_or(|ended| call.started_at <= ended);
-            is_delete && !refused && had_begun && !gone.contains(*place)
+            let had_started = get.ended_at.is_none_or(|ended_at| call.started_at <= ended_at);
+            is_delete && !refused && had_started && !superseded.contains(*index)
         })
-        .map(|(place, _)| place)
+        .map(|(index, _)| index)
         .collect()
 }
 
-/// Whether a delete of whatever it reads may have read at any time, since nobody knows its end.
-fn is_unbounded(history: &History, key: &KeyHistory, place: usize) -> bool {
-    let write = &key.writes[place];
+/// Whether a write is a context-less delete with an unknown outcome, which could have read at any later time.
+fn is_unbounded(history: &History, key: &KeyHistory, index: usize) -> bool {
+    let write = &key.writes[index];
     let refused = matches!(history.call(write.call).outcome, CallOutcome::Refused(_));
-    write.kind == WriteKind::BlindDelete && !refused && !is_done(history, write.call)
+    write.kind == WriteKind::BlindDelete && !refused && !is_acked_write(history, write.call)
 }
 
-fn is_done(history: &History, call: stator_sim::payload::CallId) -> bool {
+fn is_acked_write(history: &History, call: stator_sim::payload::CallId) -> bool {
     let call = history.call(call);
     matches!(call.kind, CallKind::Write(_)) && call.outcome == CallOutcome::Done
 }

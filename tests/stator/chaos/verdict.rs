@@ -1,4 +1,4 @@
-//! The checkers' judgement of a round, and the story of the keys concerned.
+//! Runs the checkers on a round, and formats the history of the affected keys.
 
 use std::fmt::Write as _;
 
@@ -8,25 +8,26 @@ use stator_sim::payload::CallId;
 
 use super::tombstones::{with_collected, with_every_candidate};
 
-/// Checkers that conclude from what is missing, and so hold for readings with tombstones too.
-const OF_WHAT_IS_MISSED: [&str; 2] = ["acknowledged", "strict"];
+/// The checkers that only look for missing writes, and so are valid when tombstones are expanded.
+const LOST_WRITE_CHECKERS: [&str; 2] = ["acknowledged", "strict"];
 
 /// Every violation in a history.
-pub(super) fn judge(history: &History) -> Vec<Violation> {
+pub(super) fn find_violations(history: &History) -> Vec<Violation> {
     let history = &with_collected(history);
-    let mut found = check(history);
-    let more = check(&with_every_candidate(history));
-    let more = more.into_iter().filter(|it| OF_WHAT_IS_MISSED.contains(&it.checker));
-    for violation in more {
-        if !found.contains(&violation) {
-            found.push(violation);
+    let mut violations = check(history);
+    let additional = check(&with_every_candidate(history));
+    let additional =
+        additional.into_iter().filter(|violation| LOST_WRITE_CHECKERS.contains(&violation.checker));
+    for violation in additional {
+        if !violations.contains(&violation) {
+            violations.push(violation);
         }
     }
-    found
+    violations
 }
 
-/// All that happened to the keys that violations name, in the order in which it began.
-pub(super) fn story(history: &History, violations: &[Violation]) -> String {
+/// Formats the violations, followed by every call on the affected keys in start order.
+pub(super) fn format_report(history: &History, violations: &[Violation]) -> String {
     let mut text = String::new();
     let mut keys: Vec<usize> = violations.iter().filter_map(|violation| violation.key).collect();
     keys.sort_unstable();
@@ -38,41 +39,41 @@ pub(super) fn story(history: &History, violations: &[Violation]) -> String {
         let name = history.keys[key].name.to_string();
         let _ = writeln!(text, "\n{:.120} ({:?})", name, history.keys[key].rule);
         for call in (0..history.calls.len()).filter(|&call| history.calls[call].key == key) {
-            let _ = writeln!(text, "{}", line(history, CallId(call as u64)));
+            let _ = writeln!(text, "{}", format_call(history, CallId(call as u64)));
         }
     }
     text
 }
 
-fn line(history: &History, id: CallId) -> String {
+fn format_call(history: &History, id: CallId) -> String {
     let call = history.call(id);
     let key = &history.keys[call.key];
-    let ended = call.ended_at.map_or_else(|| "?".to_owned(), |at| at.as_micros().to_string());
-    let what = match call.kind {
-        CallKind::Write(place) => {
-            let write = &key.writes[place];
+    let ended_at = call.ended_at.map_or_else(|| "?".to_owned(), |at| at.as_micros().to_string());
+    let operation = match call.kind {
+        CallKind::Write(index) => {
+            let write = &key.writes[index];
             let seen: Vec<u64> =
                 write.must_supersede.iter().map(|seen| key.writes[seen].call.0).collect();
             let newest = &seen[seen.len().saturating_sub(5)..];
             format!("{:?} {:?} over ..{newest:?}", write.kind, write.quorum)
         }
         CallKind::Get { r, mode, .. } => {
-            let shown = key.reads.iter().find(|reading| reading.call == id);
-            let shown = shown.map(|reading| {
+            let result = key.reads.iter().find(|reading| reading.call == id);
+            let versions = result.map(|reading| {
                 let names = reading.versions.iter().map(|version| match &version.origin {
-                    stator_sim::history::Origin::Write(place) => {
-                        format!("#{}", key.writes[*place].call.0)
+                    stator_sim::history::Origin::Write(index) => {
+                        format!("#{}", key.writes[*index].call.0)
                     }
                     other => format!("{other:?}"),
                 });
                 names.collect::<Vec<_>>()
             });
-            format!("Get r={r} {mode:?} {shown:?}")
+            format!("Get r={r} {mode:?} {versions:?}")
         }
     };
-    let began = call.started_at.as_micros();
+    let started_at = call.started_at.as_micros();
     format!(
-        "{began}..{ended} #{} client {} at n{}: {what} {:?}",
+        "{started_at}..{ended_at} #{} client {} at n{}: {operation} {:?}",
         id.0,
         call.client,
         call.node + 1,

@@ -1,4 +1,4 @@
-//! One client of the simulator, at work over HTTP.
+//! Drives one of the simulator's clients over HTTP.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,22 +15,22 @@ use stator_sim::payload::CallId;
 use stator_sim::payload::payload;
 use tokio::time::{Instant, sleep};
 
-use super::record::End;
+use super::record::Phase;
 use super::round::Round;
-use crate::harness::Watch;
+use crate::harness::StallWatch;
 
-/// Calls one after the other, until the end.
-pub(super) async fn work(round: Arc<Round>, number: usize, mut client: Client, end: Instant) {
+/// Issues calls sequentially until `end`.
+pub(super) async fn run(round: Arc<Round>, number: usize, mut client: Client, end: Instant) {
     while Instant::now() < end {
-        let intent = tamed(client.next(&round.layout));
+        let intent = restrict_deletes(client.next(&round.layout));
         let key = intent.key;
         match intent.action {
-            Action::Get => match get(&round, number, &intent, End::Before).await {
-                Ok((_, held)) => client.on_read(key, held),
+            Action::Get => match get(&round, number, &intent, Phase::Chaos).await {
+                Ok((_, observed)) => client.on_read(key, observed),
                 Err(_) => client.on_failure(),
             },
             _ => match write(&round, number, intent).await {
-                Some(held) => client.on_write(key, held),
+                Some(observed) => client.on_write(key, observed),
                 None => client.on_failure(),
             },
         }
@@ -38,39 +38,39 @@ pub(super) async fn work(round: Arc<Round>, number: usize, mut client: Client, e
     }
 }
 
-/// Deletes happen to every other key only, since what is read of deleted keys proves less.
-fn tamed(intent: PlannedCall) -> PlannedCall {
-    let deletes = matches!(intent.action, Action::Delete(_) | Action::BlindDelete);
-    if deletes && intent.key.is_multiple_of(2) {
+/// Turns deletes of even-numbered keys into gets, because reads of deleted keys can be checked less strictly.
+fn restrict_deletes(intent: PlannedCall) -> PlannedCall {
+    let is_delete = matches!(intent.action, Action::Delete(_) | Action::BlindDelete);
+    if is_delete && intent.key.is_multiple_of(2) {
         return PlannedCall { action: Action::Get, ..intent };
     }
     intent
 }
 
-/// Reads: the call and what the client holds then, or the call that failed.
+/// Runs a get. Returns its call id, and on success the client's new context.
 pub(super) async fn get(
     round: &Round,
     client: usize,
     intent: &PlannedCall,
-    when: End,
+    phase: Phase,
 ) -> Result<(CallId, Option<SavedContext>), CallId> {
     let key = &round.layout.keys[intent.key];
     let properties = round.layout.properties(intent.key);
-    let existing = round.layout.replicas(intent.key);
+    let replica_count = round.layout.replicas(intent.key);
     let quorum: ReadQuorum =
-        properties.read_quorum(existing, &intent.quorum).expect("clients ask for what can be");
+        properties.read_quorum(replica_count, &intent.quorum).expect("clients ask for what can be");
     let (call, watch) = {
-        let mut record = round.record();
-        let begun = record.begun(intent.key, client, intent.node);
-        (record.begin_get(begun, quorum), Watch::begin())
+        let mut recorder = round.recorder();
+        let start = recorder.call_start(intent.key, client, intent.node);
+        (recorder.begin_get(start, quorum), StallWatch::start())
     };
     let name = ObjectName { bucket: key.bucket().as_bytes(), key: key.key().as_bytes() };
-    let answer: Result<Fetched, ClientError> =
+    let response: Result<Fetched, ClientError> =
         round.nodes[intent.node].get(name, &options(intent)).await;
-    match answer {
-        Ok(fetched) => Ok((call, round.record().read(call, fetched, when))),
+    match response {
+        Ok(result) => Ok((call, round.recorder().on_read(call, result, phase))),
         Err(error) => {
-            fail(round, call, intent.node, &watch, &error);
+            record_failure(round, call, intent.node, &watch, &error);
             Err(call)
         }
     }
@@ -80,27 +80,27 @@ async fn write(round: &Round, client: usize, intent: PlannedCall) -> Option<Save
     let options = options(&intent);
     let PlannedCall { key, node, action, quorum, .. } = intent;
     let properties = round.layout.properties(key);
-    let existing = round.layout.replicas(key);
-    let needs: WriteQuorum =
-        properties.write_quorum(existing, &quorum).expect("clients ask for what can be");
-    let (kind, held) = match action {
-        Action::Put { len, saved: held } => (WriteKind::Value(len), held),
-        Action::Delete(held) => (WriteKind::Tombstone, Some(held)),
+    let replica_count = round.layout.replicas(key);
+    let write_quorum: WriteQuorum =
+        properties.write_quorum(replica_count, &quorum).expect("clients ask for what can be");
+    let (kind, observed) = match action {
+        Action::Put { len, saved } => (WriteKind::Value(len), saved),
+        Action::Delete(observed) => (WriteKind::Tombstone, Some(observed)),
         Action::Get | Action::BlindDelete => (WriteKind::BlindDelete, None),
     };
-    let (context, seen) = match held {
-        Some(held) => (Some(text(&held.context)), held.seen),
+    let (context, seen) = match observed {
+        Some(observed) => (Some(to_client_context(&observed.context)), observed.seen),
         None => (None, Seen::default()),
     };
     let (call, watch) = {
-        let mut record = round.record();
-        let begun = record.begun(key, client, node);
-        (record.begin_write(begun, kind, needs, &seen), Watch::begin())
+        let mut recorder = round.recorder();
+        let start = recorder.call_start(key, client, node);
+        (recorder.begin_write(start, kind, write_quorum, &seen), StallWatch::start())
     };
     let name = &round.layout.keys[key];
     let name = ObjectName { bucket: name.bucket().as_bytes(), key: name.key().as_bytes() };
     let http = &round.nodes[node];
-    let answer: Result<Written, ClientError> = match kind {
+    let response: Result<Written, ClientError> = match kind {
         WriteKind::Value(len) => {
             http.put(name, object(call, len), context.as_ref(), &options).await
         }
@@ -108,41 +108,49 @@ async fn write(round: &Round, client: usize, intent: PlannedCall) -> Option<Save
             http.delete(name, context.as_ref(), &options).await
         }
     };
-    match answer {
+    match response {
         Ok(Written { context: Some(context), replicas }) => {
-            let seen = round.record().acknowledged(call, replicas.durable);
+            let seen = round.recorder().on_acknowledged(call, replicas.durable);
             Some(SavedContext { context: SealedContext::new(context.0.into()), seen })
         }
-        // Nothing was there to delete: nothing was written.
+        // There was nothing to delete, so nothing was written.
         Ok(Written { context: None, .. }) if kind == WriteKind::BlindDelete => {
-            round.record().end(call, CallOutcome::Refused("nothing was there".to_owned()));
+            round.recorder().end(call, CallOutcome::Refused("nothing was there".to_owned()));
             None
         }
         Ok(Written { context: None, .. }) => {
-            let mut record = round.record();
-            record.odd.push(format!("the write #{} was acknowledged without a context", call.0));
-            record.end(call, CallOutcome::Done);
+            let mut recorder = round.recorder();
+            recorder
+                .anomalies
+                .push(format!("the write #{} was acknowledged without a context", call.0));
+            recorder.end(call, CallOutcome::Done);
             None
         }
         Err(error) => {
-            fail(round, call, node, &watch, &error);
+            record_failure(round, call, node, &watch, &error);
             None
         }
     }
 }
 
-/// Notes a call that was not carried out, and answers that nobody should ever get.
-fn fail(round: &Round, call: CallId, node: usize, watch: &Watch, error: &ClientError) {
-    let mut record = round.record();
+/// Records a failed call, and flags errors that the injected faults can't explain.
+fn record_failure(
+    round: &Round,
+    call: CallId,
+    node: usize,
+    watch: &StallWatch,
+    error: &ClientError,
+) {
+    let mut recorder = round.recorder();
     match error {
-        ClientError::TimedOut { .. } if round.trouble.ran_since(node, watch) => {
-            record.unanswered(call);
+        ClientError::TimedOut { .. } if round.liveness.ran_since(node, watch) => {
+            recorder.on_unanswered(call);
         }
         ClientError::Problem(problem) if !matches!(problem.status, 429 | 503 | 504) => {
-            record.odd.push(format!("#{}: {problem}", call.0));
+            recorder.anomalies.push(format!("#{}: {problem}", call.0));
         }
         ClientError::Protocol { .. } | ClientError::Invalid(_) => {
-            record.odd.push(format!("#{}: {error}", call.0));
+            recorder.anomalies.push(format!("#{}: {error}", call.0));
         }
         _ => {}
     }
@@ -150,14 +158,14 @@ fn fail(round: &Round, call: CallId, node: usize, watch: &Watch, error: &ClientE
         Outcome::Refused => CallOutcome::Refused(error.to_string()),
         Outcome::Indeterminate => CallOutcome::Indeterminate(error.to_string()),
     };
-    record.end(call, fate);
+    recorder.end(call, fate);
 }
 
 fn options(intent: &PlannedCall) -> RequestOptions {
     RequestOptions { quorum: intent.quorum, timeout: Some(intent.timeout) }
 }
 
-fn text(context: &SealedContext) -> Context {
+fn to_client_context(context: &SealedContext) -> Context {
     Context(String::from_utf8(context.to_bytes().to_vec()).expect("it came as a header's text"))
 }
 
@@ -167,7 +175,12 @@ fn object(call: CallId, len: usize) -> NewObject {
     NewObject {
         value: value.bytes,
         content_type: Some(text(&value.metadata.content_type)),
-        meta: value.metadata.user.iter().map(|(name, is)| (text(name), text(is))).collect(),
+        meta: value
+            .metadata
+            .user
+            .iter()
+            .map(|(name, content)| (text(name), text(content)))
+            .collect(),
         ttl: None,
     }
 }

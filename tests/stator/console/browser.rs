@@ -1,8 +1,8 @@
-//! Headless Chromium, driven by the messages of its debugging protocol over a pipe: what a page says,
-//! what is clicked and typed in it, what it complains of, and how it looks.
+//! Drives headless Chromium through its debugging protocol over a pipe: reads pages, sends clicks and keys,
+//! collects errors, and takes screenshots.
 //!
-//! A page is waited for by asking it, never by time. What a browser driver would bring on top
-//! (downloads, sockets, a runtime) is not needed here.
+//! Waits poll the page instead of sleeping. A full browser driver would add downloads, sockets and a runtime,
+//! none of which are needed here.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Write};
@@ -16,50 +16,50 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 
-/// How long the browser may take to answer.
-const ANSWERS: Duration = Duration::from_secs(30);
-/// How long it may take to end by itself.
-const ENDS: Duration = Duration::from_secs(5);
+/// How long the browser may take to respond to a command.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the browser may take to exit before it is killed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a page is looked at.
+/// A colour scheme and screen width.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Look {
+pub(super) struct Viewport {
     pub(super) name: &'static str,
     scheme: &'static str,
     width: u32,
 }
 
-/// The ways in which every page must be readable.
-pub(super) const LOOKS: [Look; 3] = [
-    Look { name: "light", scheme: "light", width: 1000 },
-    Look { name: "dark", scheme: "dark", width: 1000 },
-    Look { name: "phone", scheme: "light", width: 390 },
+/// The viewports in which every page must be readable.
+pub(super) const VIEWPORTS: [Viewport; 3] = [
+    Viewport { name: "light", scheme: "light", width: 1000 },
+    Viewport { name: "dark", scheme: "dark", width: 1000 },
+    Viewport { name: "phone", scheme: "light", width: 390 },
 ];
 
 /// A browser with one page.
 pub(super) struct Browser {
     child: Child,
-    asks: ChildStdin,
-    answers: Receiver<Value>,
+    stdin: ChildStdin,
+    responses: Receiver<Value>,
     events: VecDeque<Value>,
-    last: u64,
+    last_id: u64,
     session: Option<String>,
     _profile: TempDir,
 }
 
 impl Browser {
-    /// Where Chromium is: as `STATOR_CHROMIUM` says, or on the path; or why it is nowhere.
+    /// Locates Chromium through `STATOR_CHROMIUM` or `PATH`.
     pub(super) fn find() -> Result<PathBuf, String> {
-        if let Some(named) = std::env::var_os("STATOR_CHROMIUM") {
-            return Ok(named.into());
+        if let Some(program) = std::env::var_os("STATOR_CHROMIUM") {
+            return Ok(program.into());
         }
         let path = std::env::var_os("PATH").unwrap_or_default();
         let names = ["chromium", "chromium-browser", "google-chrome"];
-        let mut places = std::env::split_paths(&path)
+        let mut candidates = std::env::split_paths(&path)
             .flat_map(|dir| names.iter().map(move |name| dir.join(name)));
-        places.find(|place| place.is_file()).ok_or_else(|| {
+        candidates.find(|candidate| candidate.is_file()).ok_or_else(|| {
             format!("none of {} is on the path, and STATOR_CHROMIUM is not set", names.join(", "))
         })
     }
@@ -67,7 +67,7 @@ impl Browser {
     pub(super) fn start(program: &Path) -> Self {
         let profile = tempfile::tempdir().expect("a temporary directory");
         let mut command = Command::new("sh");
-        // Messages go over the descriptors 3 and 4, which only a shell can give without `unsafe`.
+        // The protocol uses file descriptors 3 and 4. A shell can set these up without `unsafe` code.
         command
             .args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 </dev/null >/dev/null 2>&1"])
             .arg(program);
@@ -81,15 +81,15 @@ impl Browser {
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().expect("there is a shell");
-        let asks = child.stdin.take().expect("stdin is piped");
+        let stdin = child.stdin.take().expect("stdin is piped");
         let mut pipe = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        let (send, answers) = channel();
+        let (sender, responses) = channel();
         std::thread::spawn(move || {
             let mut message = Vec::new();
-            while pipe.read_until(0, &mut message).is_ok_and(|read| read > 0) {
+            while pipe.read_until(0, &mut message).is_ok_and(|len| len > 0) {
                 message.pop();
-                let read = serde_json::from_slice(&message).expect("the browser speaks JSON");
-                if send.send(read).is_err() {
+                let value = serde_json::from_slice(&message).expect("the browser speaks JSON");
+                if sender.send(value).is_err() {
                     return;
                 }
                 message.clear();
@@ -97,7 +97,7 @@ impl Browser {
         });
         let (events, session) = (VecDeque::new(), None);
         let mut browser =
-            Self { child, asks, answers, events, last: 0, session, _profile: profile };
+            Self { child, stdin, responses, events, last_id: 0, session, _profile: profile };
         let page = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
         let attach = json!({ "targetId": page["targetId"], "flatten": true });
         let attached = browser.call("Target.attachToTarget", attach);
@@ -110,74 +110,78 @@ impl Browser {
 
     /// Sends a command that must succeed.
     fn call(&mut self, method: &str, parameters: Value) -> Value {
-        self.ask(method, parameters).unwrap_or_else(|error| panic!("{method}: {error}"))
+        self.try_call(method, parameters).unwrap_or_else(|error| panic!("{method}: {error}"))
     }
 
-    /// Sends a command and waits for its result, or why there is none; what happens meanwhile is
-    /// kept.
-    fn ask(&mut self, method: &str, parameters: Value) -> Result<Value, Value> {
-        self.last += 1;
-        let mut message = json!({ "id": self.last, "method": method, "params": parameters });
+    /// Sends a command and waits for its result, queueing any events that arrive meanwhile.
+    fn try_call(&mut self, method: &str, parameters: Value) -> Result<Value, Value> {
+        self.last_id += 1;
+        let mut message = json!({ "id": self.last_id, "method": method, "params": parameters });
         if let Some(session) = &self.session {
             message["sessionId"] = json!(session);
         }
         let mut bytes = message.to_string().into_bytes();
         bytes.push(0);
-        self.asks.write_all(&bytes).expect("the browser runs");
-        let deadline = Instant::now() + ANSWERS;
+        self.stdin.write_all(&bytes).expect("the browser runs");
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let answer = match self.answers.recv_timeout(left) {
-                Ok(answer) => answer,
-                Err(RecvTimeoutError::Timeout) => panic!("{method}: not within {ANSWERS:?}"),
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let response = match self.responses.recv_timeout(remaining) {
+                Ok(response) => response,
+                Err(RecvTimeoutError::Timeout) => {
+                    panic!("{method}: not within {RESPONSE_TIMEOUT:?}")
+                }
                 Err(RecvTimeoutError::Disconnected) => panic!("{method}: the browser has ended"),
             };
-            if answer["id"].as_u64() != Some(self.last) {
-                self.events.push_back(answer);
+            if response["id"].as_u64() != Some(self.last_id) {
+                self.events.push_back(response);
                 continue;
             }
-            return match &answer["error"] {
-                Value::Null => Ok(answer["result"].clone()),
+            return match &response["error"] {
+                Value::Null => Ok(response["result"].clone()),
                 error => Err(error.clone()),
             };
         }
     }
 
-    /// Opens an address, and waits until its page is there with all that it loads.
-    pub(super) fn open(&mut self, address: &str) {
-        // So that the page before is not taken for it.
+    /// Navigates to `url` and waits until the page has fully loaded.
+    pub(super) fn open(&mut self, url: &str) {
+        // Mark the old page, so that it isn't mistaken for the new one.
         self.eval("window.leaving = true");
-        let opened = self.call("Page.navigate", json!({ "url": address }));
-        assert!(opened["errorText"].is_null(), "{address}: {}", opened["errorText"]);
-        self.until_loaded();
+        let result = self.call("Page.navigate", json!({ "url": url }));
+        assert!(result["errorText"].is_null(), "{url}: {}", result["errorText"]);
+        self.wait_for_load();
     }
 
-    /// Does something in the page that leads to another one, and waits for that.
+    /// Runs a script that triggers navigation, and waits for the new page.
     pub(super) fn follow(&mut self, script: &str) {
         self.eval(&format!("window.leaving = true; {script}"));
-        self.until_loaded();
+        self.wait_for_load();
     }
 
-    /// Presses a key that leads to another page, and waits for that.
+    /// Presses a key that triggers navigation, and waits for the new page.
     pub(super) fn press_and_follow(&mut self, key: &str) {
         self.eval("window.leaving = true");
         self.press(key);
-        self.until_loaded();
+        self.wait_for_load();
     }
 
-    fn until_loaded(&mut self) {
-        self.until("the page is loaded", "!window.leaving && document.readyState === 'complete'");
+    fn wait_for_load(&mut self) {
+        self.wait_until(
+            "the page is loaded",
+            "!window.leaving && document.readyState === 'complete'",
+        );
     }
 
-    /// What a script returns.
+    /// Evaluates a script and returns its value.
     fn eval(&mut self, script: &str) -> Value {
         self.try_eval(script).unwrap_or_else(|error| panic!("{script}: {error}"))
     }
 
-    /// What a script returns, or why it returns nothing: between two pages there is none to ask.
+    /// Like [`Self::eval`], but returns errors, which are expected during navigation.
     fn try_eval(&mut self, script: &str) -> Result<Value, Value> {
         let evaluate = json!({ "expression": script, "returnByValue": true });
-        let result = self.ask("Runtime.evaluate", evaluate)?;
+        let result = self.try_call("Runtime.evaluate", evaluate)?;
         match &result["exceptionDetails"] {
             Value::Null => Ok(result["result"]["value"].clone()),
             exception => Err(exception.clone()),
@@ -185,36 +189,39 @@ impl Browser {
     }
 
     /// Waits until a script returns true.
-    pub(super) fn until(&mut self, what: &str, script: &str) {
-        let deadline = Instant::now() + PATIENCE;
+    pub(super) fn wait_until(&mut self, description: &str, script: &str) {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            let answer = self.try_eval(script);
-            if answer == Ok(json!(true)) {
+            let result = self.try_eval(script);
+            if result == Ok(json!(true)) {
                 return;
             }
             let text = self.try_eval("document.body.innerText");
-            assert!(Instant::now() < deadline, "{what}: not so, but {answer:?}, in {text:?}");
+            assert!(
+                Instant::now() < deadline,
+                "{description}: not so, but {result:?}, in {text:?}"
+            );
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// Waits until the page says something.
-    pub(super) fn until_says(&mut self, text: &str) {
-        self.until(text, &format!("document.body.innerText.includes({})", json!(text)));
+    /// Waits until the page contains `text`.
+    pub(super) fn wait_for_text(&mut self, text: &str) {
+        self.wait_until(text, &format!("document.body.innerText.includes({})", json!(text)));
     }
 
-    /// A whole number that a script returns.
-    pub(super) fn number(&mut self, script: &str) -> i64 {
+    /// Evaluates a script that returns an integer.
+    pub(super) fn eval_int(&mut self, script: &str) -> i64 {
         let value = self.eval(script);
         value.as_i64().unwrap_or_else(|| panic!("{script} is {value}"))
     }
 
-    /// The text that a script returns.
-    pub(super) fn string(&mut self, script: &str) -> String {
+    /// Evaluates a script that returns a string.
+    pub(super) fn eval_string(&mut self, script: &str) -> String {
         self.eval(script).as_str().unwrap_or_default().to_owned()
     }
 
-    /// Presses a key, as a keyboard does.
+    /// Presses and releases a key.
     pub(super) fn press(&mut self, key: &str) {
         let text = match key {
             "Enter" => "\r",
@@ -235,11 +242,11 @@ impl Browser {
         }
     }
 
-    /// Shows the page as it is meant to be looked at.
-    pub(super) fn look(&mut self, look: Look) {
-        let scheme = json!({ "name": "prefers-color-scheme", "value": look.scheme });
+    /// Emulates a viewport's colour scheme and width.
+    pub(super) fn viewport(&mut self, viewport: Viewport) {
+        let scheme = json!({ "name": "prefers-color-scheme", "value": viewport.scheme });
         self.call("Emulation.setEmulatedMedia", json!({ "features": [scheme] }));
-        self.resize(look.width, 800);
+        self.resize(viewport.width, 800);
     }
 
     fn resize(&mut self, width: u32, height: u32) {
@@ -249,27 +256,26 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", size);
     }
 
-    /// Switches scripts of pages off or on, from the next page on.
-    pub(super) fn without_script(&mut self, without: bool) {
-        self.call("Emulation.setScriptExecutionDisabled", json!({ "value": without }));
+    /// Disables or enables JavaScript, starting with the next page.
+    pub(super) fn set_scripts_disabled(&mut self, disabled: bool) {
+        self.call("Emulation.setScriptExecutionDisabled", json!({ "value": disabled }));
     }
 
     /// Writes the whole page as a PNG.
-    pub(super) fn screenshot(&mut self, look: Look, to: &Path) {
-        let height = self.number("document.documentElement.scrollHeight");
-        self.resize(look.width, u32::try_from(height).unwrap_or(0).clamp(300, 4000));
+    pub(super) fn screenshot(&mut self, viewport: Viewport, path: &Path) {
+        let height = self.eval_int("document.documentElement.scrollHeight");
+        self.resize(viewport.width, u32::try_from(height).unwrap_or(0).clamp(300, 4000));
         let shot = self.call("Page.captureScreenshot", json!({ "format": "png" }));
         let encoded = shot["data"].as_str().expect("a picture");
         let bytes = STANDARD.decode(encoded).expect("base64");
-        std::fs::write(to, bytes).unwrap_or_else(|error| panic!("{}: {error}", to.display()));
+        std::fs::write(path, bytes).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
 
-    /// What the browser has complained of since it was asked last: errors of scripts, what a policy
-    /// forbade, what could not be loaded.
-    pub(super) fn complaints(&mut self) -> Vec<String> {
-        // Whatever was reported before this answer has arrived with it.
+    /// Returns the errors since the last call: script exceptions, policy violations and failed loads.
+    pub(super) fn take_errors(&mut self) -> Vec<String> {
+        // A round trip ensures that all earlier events have been received.
         self.eval("0");
-        let complaint = |event: Value| match event["method"].as_str()? {
+        let to_error = |event: Value| match event["method"].as_str()? {
             "Runtime.exceptionThrown" => Some(event["params"]["exceptionDetails"].to_string()),
             "Runtime.consoleAPICalled" if event["params"]["type"] == "error" => {
                 Some(event["params"]["args"].to_string())
@@ -284,17 +290,17 @@ impl Browser {
             }
             _ => None,
         };
-        std::mem::take(&mut self.events).into_iter().filter_map(complaint).collect()
+        std::mem::take(&mut self.events).into_iter().filter_map(to_error).collect()
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
         self.session = None;
-        let _ = self.asks.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
-        let deadline = Instant::now() + ENDS;
+        let _ = self.stdin.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         while Instant::now() < deadline {
-            if self.child.try_wait().is_ok_and(|ended| ended.is_some()) {
+            if self.child.try_wait().is_ok_and(|status| status.is_some()) {
                 return;
             }
             std::thread::sleep(Duration::from_millis(20));

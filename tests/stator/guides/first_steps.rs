@@ -1,5 +1,5 @@
-//! Every shell sample that a newcomer meets first is run: `sh` blocks by the test of the examples,
-//! and the `console` blocks of "Get started" here.
+//! Runs the `console` blocks of "Get started". Together with the test of the `sh` examples, this covers every
+//! shell sample in the introductory pages.
 
 use std::io::ErrorKind;
 use std::process::{Child, Command, Stdio};
@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use super::markdown::Page;
 use super::session::Session;
 use crate::harness::{
-    Cluster, Node, free_ports, read, run, stator, stdout, succeeds, undisturbed, until,
+    Cluster, Node, assert_success, free_ports, read, rerun_on_stall, run, stator, stdout,
+    wait_until,
 };
 
 const GET_STARTED: &str = "docs/get-started.md";
@@ -25,16 +26,16 @@ fn console_lines(file: &str) -> Vec<String> {
     lines
 }
 
-/// The samples for the running demo, and those that start nodes by hand.
-fn halves() -> (Vec<String>, Vec<String>) {
+/// Splits the samples into those for the running demo and those that start nodes manually.
+fn split_samples() -> (Vec<String>, Vec<String>) {
     let mut lines = console_lines(GET_STARTED);
     let secret = lines.iter().position(|line| line.starts_with("stator secret"));
-    let by_hand = lines.split_off(secret.expect("a new cluster begins with its secret"));
-    (lines, by_hand)
+    let manual = lines.split_off(secret.expect("a new cluster begins with its secret"));
+    (lines, manual)
 }
 
 #[test]
-fn no_sample_escapes_the_tests() {
+fn every_sample_is_tested() {
     for file in ["README.md", GET_STARTED, "docs/recipes.md"] {
         for language in Page::parse(&read(file)).languages() {
             let is_known = ["sh", "console", "text"].contains(&language);
@@ -50,25 +51,28 @@ fn no_sample_escapes_the_tests() {
 }
 
 #[test]
-fn writes_continue_after_a_node_is_killed() {
-    undisturbed(|| {
+fn writes_continue_after_node_is_killed() {
+    rerun_on_stall(|| {
         let mut cluster = Cluster::three();
-        for line in halves().0 {
+        for line in split_samples().0 {
             if line.starts_with("alias ") {
-                assert!(version_through(&line).starts_with("stator "));
+                assert!(version_via_alias(&line).starts_with("stator "));
             } else if line.starts_with("kill -9 ") {
                 assert_finds_only(&line, &cluster.nodes[1]);
                 cluster.nodes[1].kill();
                 cluster.wait_down(0, "n2");
             } else {
-                Session::new(&cluster).execute(&line).unwrap_or_else(|why| panic!("{line}\n{why}"));
+                Session::new(&cluster)
+                    .execute(&line)
+                    .unwrap_or_else(|reason| panic!("{line}\n{reason}"));
             }
         }
     });
 }
 
-/// Runs `stator --version` after the alias, in a folder whose release build is the binary under test.
-fn version_through(alias: &str) -> String {
+/// Runs `stator --version` through the alias, defined in a directory whose release build links to the binary
+/// under test.
+fn version_via_alias(alias: &str) -> String {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let release = dir.path().join("target/release");
     std::fs::create_dir_all(&release).expect("writable");
@@ -76,17 +80,17 @@ fn version_through(alias: &str) -> String {
         .expect("writable");
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("{alias}\ncd /\nstator --version")).current_dir(&dir);
-    succeeds(&run(shell))
+    assert_success(&run(shell))
 }
 
-/// Runs the sample's `pgrep` without its `kill`, so that a wrong pattern ends no other process.
+/// Runs the sample's `pgrep` without its `kill`, so that a wrong pattern can't kill an unrelated process.
 fn assert_finds_only(kill: &str, node: &Node) {
     let pattern = kill.split('\'').nth(1).expect("a quoted pattern");
     assert_eq!(kill, format!("kill -9 \"$(pgrep -f '{pattern}')\""));
     let pattern = pattern.replace("127.0.0.1:7421", &node.http);
     match Command::new("pgrep").args(["-f", &pattern]).output() {
-        Ok(found) => assert_eq!(stdout(&found).trim(), node.pid().to_string()),
-        // The tests need only Rust.
+        Ok(output) => assert_eq!(stdout(&output).trim(), node.pid().to_string()),
+        // `pgrep` is optional: the tests must run with only Rust installed.
         Err(error) => assert_eq!(error.kind(), ErrorKind::NotFound),
     }
 }
@@ -101,7 +105,7 @@ impl Drop for Job {
     }
 }
 
-/// A real shell, in which `stator` is the binary under test and the ports 74xx are free ones.
+/// A real shell in which `stator` is the binary under test, and ports 74xx are remapped to free ones.
 struct Terminal {
     dir: tempfile::TempDir,
     base_port: u16,
@@ -135,12 +139,12 @@ impl Terminal {
 }
 
 #[test]
-fn three_nodes_started_by_hand_form_a_cluster() {
-    undisturbed(|| {
+fn manually_started_nodes_form_cluster() {
+    rerun_on_stall(|| {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut terminal = Terminal { dir, base_port: free_ports(40), exports: vec![] };
         let mut jobs = vec![];
-        for line in halves().1 {
+        for line in split_samples().1 {
             if line.starts_with("export ") {
                 terminal.exports.push(line);
             } else if let Some(server) = line.strip_suffix(" &") {
@@ -148,15 +152,15 @@ fn three_nodes_started_by_hand_form_a_cluster() {
                 command.stdout(Stdio::null()).stderr(Stdio::null());
                 jobs.push(Job(command.spawn().expect("there is a shell")));
             } else if line == "stator cluster plan" {
-                until("both joins are staged", || {
+                wait_until("both joins are staged", || {
                     let plan = terminal.output(&line);
                     (plan.lines().filter(|row| row.starts_with("join ")).count() == 2).then_some(())
                 });
             } else {
-                succeeds(&run(terminal.command(&line)));
+                assert_success(&run(terminal.command(&line)));
             }
         }
-        until("all three nodes store a write", || {
+        wait_until("all three nodes store a write", || {
             let is_member = terminal.output("stator locate carts mia").contains("n3");
             let put = run(terminal.command("stator put carts mia apple -w 3"));
             (is_member && put.status.success()).then_some(())

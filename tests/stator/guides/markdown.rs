@@ -1,56 +1,54 @@
-//! As much of Markdown as the documents use: headings, links, code.
+//! A minimal Markdown parser for the docs: headings, links and code.
 
 use std::collections::BTreeSet;
 
 use super::shell;
 
-/// A document.
+/// A parsed document.
 pub(super) struct Page {
-    /// What `#…` behind a link to it may say.
+    /// The anchors of the headings.
     pub(super) anchors: BTreeSet<String>,
-    /// Where its links lead, images included.
+    /// The targets of all links and images.
     pub(super) links: Vec<String>,
-    /// Its blocks of code.
+    /// Fenced and indented code blocks.
     blocks: Vec<Block>,
-    /// Its code within lines.
+    /// Inline code spans.
     spans: Vec<String>,
 }
 
 struct Block {
-    /// Behind the fence; nothing for indented code.
+    /// The language tag after the fence. Empty for indented code.
     language: String,
     /// Lines that end in a backslash are joined with the next.
     lines: Vec<String>,
 }
 
 impl Page {
-    /// Reads a document.
     pub(super) fn parse(text: &str) -> Self {
         let (prose, blocks) = split(text);
         let mut page = Self { anchors: BTreeSet::new(), links: vec![], blocks, spans: vec![] };
         for line in prose.lines().filter(|line| line.starts_with('#')) {
             page.add_anchor(line.trim_start_matches('#').trim());
         }
-        let pieces: Vec<&str> = prose.split('`').collect();
-        page.spans = pieces.iter().skip(1).step_by(2).map(|span| span.replace('\n', " ")).collect();
-        let without_code: String = pieces.iter().step_by(2).copied().collect();
+        let segments: Vec<&str> = prose.split('`').collect();
+        page.spans =
+            segments.iter().skip(1).step_by(2).map(|span| span.replace('\n', " ")).collect();
+        let without_code: String = segments.iter().step_by(2).copied().collect();
         page.links = links(&without_code);
         page
     }
 
-    /// The anchor that GitHub and mdBook give a heading.
+    /// Adds the anchor that GitHub and mdBook generate for a heading.
     fn add_anchor(&mut self, heading: &str) {
-        let kept = |letter: char| match letter {
+        let slug_char = |c: char| match c {
             ' ' => Some('-'),
-            _ if letter.is_alphanumeric() || matches!(letter, '-' | '_') => {
-                Some(letter.to_ascii_lowercase())
-            }
+            _ if c.is_alphanumeric() || matches!(c, '-' | '_') => Some(c.to_ascii_lowercase()),
             _ => None,
         };
-        let slug: String = heading.chars().filter_map(kept).collect();
+        let slug: String = heading.chars().filter_map(slug_char).collect();
         let numbered = (1..).map(|number| format!("{slug}-{number}"));
-        let free = std::iter::once(slug.clone()).chain(numbered);
-        let anchor = free.into_iter().find(|anchor| !self.anchors.contains(anchor));
+        let candidates = std::iter::once(slug.clone()).chain(numbered);
+        let anchor = candidates.into_iter().find(|anchor| !self.anchors.contains(anchor));
         self.anchors.extend(anchor);
     }
 
@@ -67,13 +65,13 @@ impl Page {
 
     /// The arguments of all `stator` commands.
     pub(super) fn commands(&self) -> Vec<Vec<String>> {
-        let shown = self.blocks.iter().filter(|block| block.language != "text");
-        let lines = shown.flat_map(|block| &block.lines).chain(&self.spans);
+        let code_blocks = self.blocks.iter().filter(|block| block.language != "text");
+        let lines = code_blocks.flat_map(|block| &block.lines).chain(&self.spans);
         lines.flat_map(|line| shell::stator_commands(line)).collect()
     }
 }
 
-/// Prose, and blocks of code.
+/// Separates the prose from the code blocks.
 fn split(text: &str) -> (String, Vec<Block>) {
     let (mut prose, mut blocks) = (String::new(), Vec::<Block>::new());
     let (mut fenced, mut indented, mut after_blank) = (false, false, true);
@@ -115,12 +113,12 @@ impl Block {
 }
 
 fn links(prose: &str) -> Vec<String> {
-    let rests = prose.split("](").skip(1);
-    rests.filter_map(|rest| Some(rest.split_once(')')?.0.to_owned())).collect()
+    let tails = prose.split("](").skip(1);
+    tails.filter_map(|rest| Some(rest.split_once(')')?.0.to_owned())).collect()
 }
 
 #[test]
-fn what_a_page_has_is_found() {
+fn parses_anchors_links_and_commands() {
     let page = Page::parse(
         "# A `b`, c's d\n## Two\n## Two\nsee [x](y.md#z), `[no](no.md)` and `stator get a b`\n\n    \
          stator put a b \\\n        c\n\n```sh\ncurl x # 1\n```\n```text\nstator nothing\n```\n",

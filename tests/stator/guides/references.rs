@@ -1,11 +1,11 @@
-//! The references of commands and settings are generated from the binary's help.
-//! `UPDATE_REFERENCES=1` rewrites them.
+//! Checks the command and settings references, which are generated from the binary's help.
+//! `UPDATE_REFERENCES=1` regenerates them.
 
 use std::fmt::Write;
 
-use crate::harness::{path, read, run, stator, succeeds};
+use crate::harness::{assert_success, path, read, run, stator};
 
-/// An option of at least this many commands is described only once.
+/// An option shared by at least this many commands is described only once.
 const MIN_SHARING_COMMANDS: usize = 10;
 
 const NOTICE: &str = "<!-- Generated from the help of the binary: \
@@ -14,7 +14,7 @@ const NOTICE: &str = "<!-- Generated from the help of the binary: \
 /// The parsed `--help` of one command.
 #[derive(Default)]
 struct Help {
-    /// Such as `stator cluster plan`.
+    /// The full command, such as `stator cluster plan`.
     command: String,
     /// The unindented paragraphs and their examples, in Markdown.
     description: Vec<String>,
@@ -32,10 +32,10 @@ struct Entry {
 }
 
 impl Help {
-    fn of(words: &[&str]) -> Self {
+    fn for_command(words: &[&str]) -> Self {
         let mut command = stator(words);
         command.arg("--help").env_remove("COLUMNS");
-        let text = succeeds(&run(command));
+        let text = assert_success(&run(command));
         let mut help = Self { command: [&["stator"], words].concat().join(" "), ..Self::default() };
         for section in sections(&text) {
             match section.split_once('\n').unwrap_or((&section, "")) {
@@ -53,7 +53,7 @@ impl Help {
                 (_, rest) if rest.contains("  ") => {
                     help.description.push(format!("```text\n{section}\n```"));
                 }
-                _ => help.description.push(escaped(&section)),
+                _ => help.description.push(escape_markdown(&section)),
             }
         }
         help.subcommands.retain(|entry| entry.name != "help");
@@ -61,16 +61,16 @@ impl Help {
         help
     }
 
-    /// This command and all below it, depth first.
+    /// The help of this command and all its subcommands, depth first.
     fn tree(words: &[&str]) -> Vec<Self> {
-        let help = Self::of(words);
-        let below = |entry: &Entry| Self::tree(&[words, &[entry.name.as_str()]].concat());
-        let below: Vec<Self> = help.subcommands.iter().flat_map(below).collect();
-        std::iter::once(help).chain(below).collect()
+        let help = Self::for_command(words);
+        let subtree = |entry: &Entry| Self::tree(&[words, &[entry.name.as_str()]].concat());
+        let descendants: Vec<Self> = help.subcommands.iter().flat_map(subtree).collect();
+        std::iter::once(help).chain(descendants).collect()
     }
 }
 
-/// A section begins with an unindented line after an empty one.
+/// Splits help text into sections. Each starts with an unindented line after a blank one.
 fn sections(text: &str) -> Vec<String> {
     let mut sections: Vec<String> = vec![];
     for paragraph in text.trim_end().split("\n\n") {
@@ -105,13 +105,13 @@ fn entries(list: &str) -> Vec<Entry> {
     entries
 }
 
-/// Keeps Markdown from interpreting the help's text outside of backticks.
-fn escaped(text: &str) -> String {
-    let piece = |(index, piece): (usize, &str)| match index % 2 {
-        0 => piece.replace('*', "\\*").replace('<', "&lt;"),
-        _ => piece.to_owned(),
+/// Escapes Markdown syntax outside of backticks.
+fn escape_markdown(text: &str) -> String {
+    let segment = |(index, segment): (usize, &str)| match index % 2 {
+        0 => segment.replace('*', "\\*").replace('<', "&lt;"),
+        _ => segment.to_owned(),
     };
-    text.split('`').enumerate().map(piece).collect::<Vec<_>>().join("`")
+    text.split('`').enumerate().map(segment).collect::<Vec<_>>().join("`")
 }
 
 /// A description as a table cell.
@@ -122,7 +122,7 @@ fn cell(description: &str) -> String {
         _ => word.to_owned(),
     };
     let lines = description.lines().map(|line| {
-        escaped(&line.split_whitespace().map(without_value).collect::<Vec<_>>().join(" "))
+        escape_markdown(&line.split_whitespace().map(without_value).collect::<Vec<_>>().join(" "))
     });
     lines.collect::<Vec<_>>().join("<br>").replace('|', "\\|")
 }
@@ -154,8 +154,11 @@ fn commands_page() -> String {
     assert!(tree.len() >= 40, "only {} commands were found", tree.len());
     let mut common: Vec<&Entry> = vec![];
     for entry in tree.iter().flat_map(|help| &help.options) {
-        let users = tree.iter().filter(|help| help.options.contains(entry)).count();
-        if users >= MIN_SHARING_COMMANDS && long_flag(entry).is_some() && !common.contains(&entry) {
+        let command_count = tree.iter().filter(|help| help.options.contains(entry)).count();
+        if command_count >= MIN_SHARING_COMMANDS
+            && long_flag(entry).is_some()
+            && !common.contains(&entry)
+        {
             common.push(entry);
         }
     }
@@ -177,10 +180,10 @@ fn commands_page() -> String {
             blocks.push("[Settings](settings.md) lists the options.".to_owned());
             continue;
         }
-        let (shared, own): (Vec<_>, Vec<_>) =
+        let (shared, specific): (Vec<_>, Vec<_>) =
             help.options.iter().partition(|entry| common.contains(entry));
-        if !own.is_empty() {
-            blocks.push(options_table(&own));
+        if !specific.is_empty() {
+            blocks.push(options_table(&specific));
         }
         if !shared.is_empty() {
             let flags: Vec<&str> = shared.into_iter().filter_map(long_flag).collect();
@@ -191,8 +194,8 @@ fn commands_page() -> String {
 }
 
 fn settings_page() -> String {
-    let help = Help::of(&["serve"]);
-    let defaults = succeeds(&run(stator(&["serve", "--print-config"])));
+    let help = Help::for_command(&["serve"]);
+    let defaults = assert_success(&run(stator(&["serve", "--print-config"])));
     let mut page = format!(
         "# Settings\n\n{NOTICE}\n\n{}\n\nThe variable of a setting is its name in upper case after \
          `STATOR_`, such as `STATOR_MAX_BUCKETS`.\nSee also [Planning a cluster](../planning.md#settings).\n\n\
@@ -222,20 +225,20 @@ fn assert_current(file: &str, generated: &str) {
     if std::env::var_os("UPDATE_REFERENCES").is_some() {
         std::fs::write(path(file), generated).expect("the page is writable");
     }
-    let written = read(file);
-    let difference = written.lines().zip(generated.lines()).find(|(old, new)| old != new);
+    let committed = read(file);
+    let difference = committed.lines().zip(generated.lines()).find(|(old, new)| old != new);
     assert!(
-        written == generated,
+        committed == generated,
         "{file} is outdated: run this test with UPDATE_REFERENCES=1. First difference: {difference:#?}"
     );
 }
 
 #[test]
-fn the_reference_of_commands_is_current() {
+fn command_reference_is_current() {
     assert_current("docs/reference/commands.md", &commands_page());
 }
 
 #[test]
-fn the_reference_of_settings_is_current() {
+fn settings_reference_is_current() {
     assert_current("docs/reference/settings.md", &settings_page());
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use stator_client::{Bucket, Decided, Merge, RingClient, RingOptions};
 
 use super::markdown::Page;
-use crate::harness::{Node, read, undisturbed};
+use crate::harness::{Node, read, rerun_on_stall};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Cart {
@@ -41,7 +41,7 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
         println!("this worker holds the lock, with fencing token {}", lock.token());
         lock.release().await?;
     }
-    let version = jobs.get("leader").await?.map_or(0, |found| found.version);
+    let version = jobs.get("leader").await?.map_or(0, |entry| entry.version);
     let decision = jobs.compare_and_set("leader", version, "worker 1").await?;
     assert!(matches!(decision, Decided::Done { .. }));
 
@@ -50,39 +50,42 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
 }
 
 #[test]
-fn the_samples_run() {
-    undisturbed(|| {
-        let (_dir, node) = Node::alone(&[]);
+fn samples_run() {
+    rerun_on_stall(|| {
+        let (_dir, node) = Node::standalone(&[]);
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         runtime.block_on(samples(&format!("http://{}", node.http))).expect("every call succeeds");
     });
 }
 
 #[test]
-fn the_page_shows_these_samples() {
-    let shown = Page::parse(&read("docs/rust.md")).lines_in("rust");
-    assert!(shown.len() >= 20, "only {} lines were found", shown.len());
+fn page_matches_samples() {
+    let documented = Page::parse(&read("docs/rust.md")).lines_in("rust");
+    assert!(documented.len() >= 20, "only {} lines were found", documented.len());
     let mut source = include_str!("rust.rs").lines().map(str::trim);
-    for line in shown {
-        assert!(source.any(|ours| ours == line), "this file lacks, in the page's order: {line}");
+    for line in documented {
+        assert!(
+            source.any(|source_line| source_line == line),
+            "this file lacks, in the page's order: {line}"
+        );
     }
 }
 
 #[test]
-fn the_dependencies_on_the_page_are_those_that_the_samples_are_built_with() {
+fn documented_dependencies_match_workspace() {
     let manifest = |text: &str| text.parse::<toml::Table>().expect("TOML");
-    let shown = manifest(&Page::parse(&read("docs/rust.md")).lines_in("toml").join("\n"));
+    let documented = manifest(&Page::parse(&read("docs/rust.md")).lines_in("toml").join("\n"));
     let workspace = manifest(&read("Cargo.toml"));
-    let dependencies = shown["dependencies"].as_table().expect("a table");
+    let dependencies = documented["dependencies"].as_table().expect("a table");
     assert_eq!(dependencies.keys().collect::<Vec<_>>(), ["serde", "stator-client", "tokio"]);
-    for (name, shown) in dependencies {
-        let ours = &workspace["workspace"]["dependencies"][name];
+    for (name, documented) in dependencies {
+        let actual = &workspace["workspace"]["dependencies"][name];
         let text = |entry: &toml::Value, key| Some(entry.get(key)?.as_str()?.to_owned());
-        if let Some(path) = text(shown, "path") {
-            assert_eq!(path.strip_prefix("../stator/"), text(ours, "path").as_deref());
+        if let Some(path) = text(documented, "path") {
+            assert_eq!(path.strip_prefix("../stator/"), text(actual, "path").as_deref());
         } else {
-            let version = text(ours, "version").expect("a version");
-            assert_eq!(text(shown, "version").as_deref(), version.split('.').next());
+            let version = text(actual, "version").expect("a version");
+            assert_eq!(text(documented, "version").as_deref(), version.split('.').next());
         }
     }
 }

@@ -1,72 +1,76 @@
-//! Carries the guides' examples out against a cluster: `curl` as far as they use it, `stator` as it
-//! is, `redis-cli` over a socket. So the tests need neither curl nor Redis.
+//! Runs the guides' examples against a cluster. `stator` is the real binary, while `curl` and `redis-cli` are
+//! emulated, so that the tests don't depend on them.
 
 use std::collections::BTreeMap;
 
 use super::shell::{self, Variables};
-use crate::harness::{Answer, Cluster, Node, Redis, Request, stderr, stdout};
+use crate::harness::{Cluster, Node, Redis, Request, Response, stderr, stdout};
 
-/// A shell in which the examples are typed one after the other.
+/// An emulated shell session that runs the examples in sequence.
 pub(super) struct Session<'a> {
     cluster: &'a Cluster,
     variables: Variables,
     redis: BTreeMap<String, Redis>,
-    requests: usize,
+    request_count: usize,
 }
 
 impl<'a> Session<'a> {
     pub(super) const fn new(cluster: &'a Cluster) -> Self {
-        Self { cluster, variables: BTreeMap::new(), redis: BTreeMap::new(), requests: 0 }
+        Self { cluster, variables: BTreeMap::new(), redis: BTreeMap::new(), request_count: 0 }
     }
 
     /// How many HTTP requests were made.
-    pub(super) const fn requests(&self) -> usize {
-        self.requests
+    pub(super) const fn request_count(&self) -> usize {
+        self.request_count
     }
 
     /// Runs a line and compares the result with its comment: `200` or `200: BODY` after `curl`,
     /// `exit 5` after `stator`, and `prints TEXT` after `stator` or `redis-cli`.
     pub(super) fn execute(&mut self, line: &str) -> Result<(), String> {
-        if let Some((name, command)) = assignment(line) {
-            let curl = Curl::read(&shell::line(command, &self.variables).words)?;
-            let header = curl.shown_header().ok_or("only a header can be kept in a variable")?;
+        if let Some((name, command)) = parse_assignment(line) {
+            let curl = Curl::parse(&shell::parse_line(command, &self.variables).words)?;
+            let header = curl.output_header().ok_or("only a header can be kept in a variable")?;
             let value = self.request(&curl)?.header(&header);
             let value = value.ok_or(format!("the answer has no {header}"))?;
             self.variables.insert(name.to_owned(), value);
             return Ok(());
         }
-        let line = shell::line(line, &self.variables);
-        let printed = line.comment.strip_prefix("prints ");
+        let line = shell::parse_line(line, &self.variables);
+        let expected_output = line.comment.strip_prefix("prints ");
         match line.words.first().map(String::as_str) {
             Some("curl") => {
-                let answer = self.request(&Curl::read(&line.words)?)?;
-                let body = String::from_utf8_lossy(&answer.body);
+                let response = self.request(&Curl::parse(&line.words)?)?;
+                let body = String::from_utf8_lossy(&response.body);
                 if line.comment.contains(": ") {
-                    return expect(&format!("{}: {}", answer.status, body.trim()), &line.comment);
+                    return compare(
+                        &format!("{}: {}", response.status, body.trim()),
+                        &line.comment,
+                    );
                 }
-                expect(&answer.status.to_string(), &line.comment)
-                    .map_err(|why| format!("{why}: {body}"))
+                compare(&response.status.to_string(), &line.comment)
+                    .map_err(|reason| format!("{reason}: {body}"))
             }
             Some("stator") => {
                 let words: Vec<&str> = line.words[1..].iter().map(String::as_str).collect();
                 let output = self.cluster.nodes[0].cli(&words);
                 let status = format!("exit {}", output.status.code().unwrap_or(-1));
-                let succeeds = line.comment.is_empty() || printed.is_some();
-                let said = if succeeds { "exit 0" } else { &line.comment };
-                expect(&status, said).map_err(|why| format!("{why}: {}", stderr(&output)))?;
-                printed.map_or(Ok(()), |text| expect(stdout(&output).trim(), text))
+                let succeeds = line.comment.is_empty() || expected_output.is_some();
+                let expected = if succeeds { "exit 0" } else { &line.comment };
+                compare(&status, expected)
+                    .map_err(|reason| format!("{reason}: {}", stderr(&output)))?;
+                expected_output.map_or(Ok(()), |text| compare(stdout(&output).trim(), text))
             }
             Some("redis-cli") => {
                 let reply = self.redis_cli(&line.words[1..])?;
-                printed
-                    .map_or(Ok(()), |text| expect(reply.trim_matches(['+', ':', '[', ']']), text))
+                expected_output
+                    .map_or(Ok(()), |text| compare(reply.trim_matches(['+', ':', '[', ']']), text))
             }
             _ => Err("the examples use curl, stator and redis-cli".to_owned()),
         }
     }
 
-    fn request(&mut self, curl: &Curl) -> Result<Answer, String> {
-        self.requests += 1;
+    fn request(&mut self, curl: &Curl) -> Result<Response, String> {
+        self.request_count += 1;
         let node = self.node(&curl.port, '1')?;
         Ok(node.send(&curl.request()?))
     }
@@ -82,13 +86,13 @@ impl<'a> Session<'a> {
             [flag, number, command @ ..] if flag == "-n" => (number.as_str(), command),
             command => ("0", command),
         };
-        client.ask(&["SELECT", database]);
+        client.call(&["SELECT", database]);
         let command: Vec<&str> = command.iter().map(String::as_str).collect();
-        let answer = client.ask(&command);
-        if answer.starts_with('-') { Err(answer) } else { Ok(answer) }
+        let reply = client.call(&command);
+        if reply.starts_with('-') { Err(reply) } else { Ok(reply) }
     }
 
-    /// The node that the demo has at this port: 74k1 is HTTP of node k, 74k2 Redis.
+    /// Maps a demo port to a node: 74k1 is node k's HTTP port, and 74k2 its Redis port.
     fn node(&self, port: &str, api: char) -> Result<&Node, String> {
         let k = port.strip_prefix("74").and_then(|rest| rest.strip_suffix(api));
         let k: Option<usize> = k.and_then(|k| k.parse().ok());
@@ -97,12 +101,16 @@ impl<'a> Session<'a> {
     }
 }
 
-fn expect(found: &str, said: &str) -> Result<(), String> {
-    if found == said { Ok(()) } else { Err(format!("it says {said:?} and was {found:?}")) }
+fn compare(actual: &str, expected: &str) -> Result<(), String> {
+    if actual == expected {
+        Ok(())
+    } else {
+        Err(format!("it says {expected:?} and was {actual:?}"))
+    }
 }
 
-/// `NAME=$(command)`.
-fn assignment(line: &str) -> Option<(&str, &str)> {
+/// Parses `NAME=$(command)`.
+fn parse_assignment(line: &str) -> Option<(&str, &str)> {
     let (name, command) = line.split_once("=$(")?;
     let is_name = name.bytes().all(|byte| byte.is_ascii_lowercase());
     is_name.then_some((name, command.strip_suffix(')')?))
@@ -120,7 +128,7 @@ struct Curl {
 }
 
 impl Curl {
-    fn read(words: &[String]) -> Result<Self, String> {
+    fn parse(words: &[String]) -> Result<Self, String> {
         let mut curl = Self::default();
         let mut words = words.iter().skip(1).cloned();
         while let Some(word) = words.next() {
@@ -137,14 +145,14 @@ impl Curl {
                     let (name, text) = header.split_once(": ").ok_or("a header is NAME: VALUE")?;
                     curl.headers.push((name.to_owned(), text.to_owned()));
                 }
-                _ => (curl.port, curl.target) = address(&word)?,
+                _ => (curl.port, curl.target) = split_url(&word)?,
             }
         }
         Ok(curl)
     }
 
     /// The header that `-w` prints.
-    fn shown_header(&self) -> Option<String> {
+    fn output_header(&self) -> Option<String> {
         Some(self.format.strip_prefix("%header{")?.strip_suffix('}')?.to_owned())
     }
 
@@ -165,13 +173,14 @@ impl Curl {
                 request = request.header("Content-Type", "application/x-www-form-urlencoded");
             }
         }
-        let with = |request: Request, (name, text): &(String, String)| request.header(name, text);
-        Ok(self.headers.iter().fold(request, with))
+        let add_header =
+            |request: Request, (name, text): &(String, String)| request.header(name, text);
+        Ok(self.headers.iter().fold(request, add_header))
     }
 }
 
-/// The port and the target of a URL.
-fn address(url: &str) -> Result<(String, String), String> {
+/// Splits a URL into its port and request target.
+fn split_url(url: &str) -> Result<(String, String), String> {
     let rest = url.strip_prefix("http://127.0.0.1:").ok_or(format!("{url} is no node's"))?;
     let slash = rest.find('/').ok_or("a URL has a path")?;
     Ok((rest[..slash].to_owned(), rest[slash..].to_owned()))

@@ -1,96 +1,96 @@
-//! Nodes that are one cluster, made by hand as the manual says.
+//! Forms a cluster of real nodes with the documented commands.
 
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Node, Request, answered, stderr, stdout, succeeds, until};
+use crate::harness::{Node, Request, assert_success, retry_on_stall, stderr, stdout, wait_until};
 
-/// A cluster; its nodes end with it.
+/// A cluster whose nodes are killed when it is dropped.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) dir: TempDir,
 }
 
 impl Cluster {
-    /// `serve --init`, two `serve --join`, `cluster plan`, `cluster commit`.
+    /// Starts a three-node cluster: `serve --init`, two `serve --join`, `cluster plan` and `cluster commit`.
     pub(crate) fn three() -> Self {
-        Self::of(3)
+        Self::new(3)
     }
 
-    /// The same with so many nodes.
-    pub(crate) fn of(count: usize) -> Self {
-        Self::founded_with(count, &["--init"])
+    /// Starts a cluster of `count` nodes.
+    pub(crate) fn new(count: usize) -> Self {
+        Self::with_founder_flags(count, &["--init"])
     }
 
-    /// The same, whose first node is started with these flags.
-    pub(crate) fn founded_with(count: usize, flags: &[&str]) -> Self {
-        let mut cluster = Self::to_be(count, &[]);
+    /// Like [`Self::new`], but starts the first node with `flags`.
+    pub(crate) fn with_founder_flags(count: usize, flags: &[&str]) -> Self {
+        let mut cluster = Self::unstarted(count, &[]);
         cluster.form(flags);
         cluster
     }
 
-    /// The same, all of whose nodes are always started with these flags.
-    pub(crate) fn of_all_with(count: usize, flags: &[&str]) -> Self {
-        let mut cluster = Self::to_be(count, flags);
+    /// Like [`Self::new`], but passes `flags` to every node on every start.
+    pub(crate) fn with_flags(count: usize, flags: &[&str]) -> Self {
+        let mut cluster = Self::unstarted(count, flags);
         cluster.form(&["--init"]);
         cluster
     }
 
-    /// Nodes that are not started yet, and always will be with these flags.
-    pub(crate) fn to_be(count: usize, flags: &[&str]) -> Self {
+    /// Creates `count` nodes without starting them. `flags` apply to every start.
+    pub(crate) fn unstarted(count: usize, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Self { nodes: Vec::new(), dir };
         cluster.add(count, flags);
         cluster
     }
 
-    /// More of them.
+    /// Adds `count` unstarted nodes.
     pub(crate) fn add(&mut self, count: usize, flags: &[&str]) {
         let numbers = self.nodes.len() + 1..=self.nodes.len() + count;
-        let node = |number| Node::new(self.dir.path(), &format!("n{number}")).with(flags);
+        let node = |number| Node::new(self.dir.path(), &format!("n{number}")).with_flags(flags);
         self.nodes.extend(numbers.map(node));
     }
 
-    /// Makes one cluster of them all. The first is started with these flags.
-    pub(crate) fn form(&mut self, founding: &[&str]) {
+    /// Starts all nodes and forms a cluster. The first node gets `founder_flags`.
+    pub(crate) fn form(&mut self, founder_flags: &[&str]) {
         let seed = self.nodes[0].peer.clone();
-        self.form_through(founding, &seed);
+        self.form_with_seed(founder_flags, &seed);
     }
 
-    /// The same, where the others find the first at this address.
-    pub(crate) fn form_through(&mut self, founding: &[&str], seed: &str) {
-        self.nodes[0].start(founding);
+    /// Like [`Self::form`], but the other nodes join through `seed`.
+    pub(crate) fn form_with_seed(&mut self, founder_flags: &[&str], seed: &str) {
+        self.nodes[0].start(founder_flags);
         self.join(1, seed);
     }
 
-    /// Starts the nodes from this one on, which ask a member to let them in.
-    pub(crate) fn ask_to_join(&mut self, from: usize, seed: &str) {
+    /// Starts `nodes[from..]` with `--join`, without committing the change.
+    pub(crate) fn start_joining(&mut self, from: usize, seed: &str) {
         for node in &mut self.nodes[from..] {
             node.start(&["--join", seed]);
         }
     }
 
-    /// Lets the nodes from this one on join in one change, and waits until all serve.
+    /// Joins `nodes[from..]` in a single ring change, and waits until all nodes are ready.
     pub(crate) fn join(&mut self, from: usize, seed: &str) {
-        self.ask_to_join(from, seed);
-        let version = self.planned(self.nodes.len() - from);
-        succeeds(&self.nodes[0].cli(&["cluster", "commit", "--version", &version]));
+        self.start_joining(from, seed);
+        let version = self.wait_for_plan(self.nodes.len() - from);
+        assert_success(&self.nodes[0].cli(&["cluster", "commit", "--version", &version]));
         self.nodes.iter().for_each(Self::wait_settled);
         self.wait_ready();
     }
 
-    /// Waits until the plan takes in so many joins; the version to commit.
-    fn planned(&self, joins: usize) -> String {
-        until("all joins are staged", || {
+    /// Waits until `joins` joins are staged, and returns the version to commit.
+    fn wait_for_plan(&self, joins: usize) -> String {
+        wait_until("all joins are staged", || {
             let text = stdout(&self.nodes[0].cli(&["cluster", "plan"]));
             let staged = text.lines().filter(|line| line.starts_with("join ")).count();
             version_to_commit(&text).filter(|_| staged >= joins)
         })
     }
 
-    /// Waits until a node is a member and knows that nothing moves any more.
+    /// Waits until a node is a member and sees a settled ring.
     pub(crate) fn wait_settled(node: &Node) {
-        until(&format!("{} sees a settled ring", node.name), || {
+        wait_until(&format!("{} sees a settled ring", node.name), || {
             let document = Self::document(node)?;
             let is_member = document["ring_version"].as_u64()? > 1;
             (is_member && document["transition"].is_null()).then_some(())
@@ -110,7 +110,7 @@ impl Cluster {
 
     fn wait_up_and(&self, is_ready: fn(&Node) -> bool) {
         for node in &self.nodes {
-            until(&format!("{} serves the whole cluster", node.name), || {
+            wait_until(&format!("{} serves the whole cluster", node.name), || {
                 let ready = Request::get("/readyz").try_send(&node.http)?;
                 let members = Self::states(node)?;
                 let all_up = members.len() == self.nodes.len()
@@ -120,39 +120,39 @@ impl Cluster {
         }
     }
 
-    /// Whether a node reaches all replicas of a few absent keys, so that every shard is connected:
-    /// a node is ready before the others have noticed that it is back.
+    /// Reads a few absent keys from all replicas, to check that every shard is connected. A restarted node
+    /// reports ready before its peers have noticed that it is back.
     fn reaches_all(node: &Node) -> bool {
         (0..8).all(|number| {
             let probe = Request::get(format!("/v1/kv/absent/{number}?r=all"));
-            probe.try_send(&node.http).is_some_and(|answer| answer.status == 404)
+            probe.try_send(&node.http).is_some_and(|response| response.status == 404)
         })
     }
 
     /// Waits until a node sees another one as down.
-    pub(crate) fn wait_down(&self, seen_by: usize, down: &str) {
-        let node = &self.nodes[seen_by];
-        until(&format!("{} sees {down} down", node.name), || {
+    pub(crate) fn wait_down(&self, observer: usize, peer: &str) {
+        let node = &self.nodes[observer];
+        wait_until(&format!("{} sees {peer} down", node.name), || {
             let members = Self::states(node)?;
-            members.iter().any(|(name, state)| name == down && state == "down").then_some(())
+            members.iter().any(|(name, state)| name == peer && state == "down").then_some(())
         });
     }
 
     /// The cluster as a node sees it.
     pub(crate) fn document(node: &Node) -> Option<Value> {
-        let answer = Request::get("/v1/cluster").try_send(&node.http)?;
-        serde_json::from_slice(&answer.body).ok()
+        let response = Request::get("/v1/cluster").try_send(&node.http)?;
+        serde_json::from_slice(&response.body).ok()
     }
 
-    /// Waits until `stator verify` finds no hint and no difference between replicas, or says why not.
-    pub(crate) fn converge(&self, within: &str) -> Result<(), String> {
-        let mut verify = self.nodes[0].client(&["verify", "--timeout", within]);
+    /// Waits until `stator verify` passes, or returns its output as the error.
+    pub(crate) fn converge(&self, timeout: &str) -> Result<(), String> {
+        let mut verify = self.nodes[0].cli_command(&["verify", "--timeout", timeout]);
         let verify = || verify.output().expect("the binary was built");
-        let verified = answered(verify, |output| !output.status.success());
-        if verified.status.success() {
+        let output = retry_on_stall(verify, |output| !output.status.success());
+        if output.status.success() {
             return Ok(());
         }
-        Err(format!("not converged after {within}: {}{}", stdout(&verified), stderr(&verified)))
+        Err(format!("not converged after {timeout}: {}{}", stdout(&output), stderr(&output)))
     }
 
     /// Members by name, with their states, as a node sees them.
@@ -166,14 +166,14 @@ impl Cluster {
             .collect()
     }
 
-    /// Keeps data and logs for whoever looks into a failure.
-    pub(crate) fn keep(&mut self) {
+    /// Keeps the nodes' data and logs for debugging.
+    pub(crate) fn keep_data(&mut self) {
         self.dir.disable_cleanup(true);
         eprintln!("data and logs of the nodes are kept in {}", self.dir.path().display());
     }
 }
 
-/// The version in the command that a plan shows, if there is anything to commit.
+/// Extracts the version from the output of `stator cluster plan`, if there is anything to commit.
 pub(crate) fn version_to_commit(plan: &str) -> Option<String> {
     let command = plan.lines().find(|line| line.starts_with("commit it with:"))?;
     Some(command.rsplit_once("--version ")?.1.to_owned())

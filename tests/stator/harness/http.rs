@@ -1,14 +1,14 @@
-//! Raw HTTP/1.1 over a socket: what is sent is exactly what the test wrote.
+//! A raw HTTP/1.1 client that sends requests exactly as the test wrote them.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// How long an answer may take.
-const WITHIN: Duration = Duration::from_secs(30);
+/// How long to wait for a response.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A request.
+/// An HTTP request.
 pub(crate) struct Request {
     method: &'static str,
     target: String,
@@ -16,56 +16,57 @@ pub(crate) struct Request {
     body: Vec<u8>,
 }
 
-/// An answer, with header names in lower case.
+/// An HTTP response, with lowercase header names.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
 }
 
 impl Request {
-    /// A request with this method for this target, sent as it is written here.
+    /// Creates a request. `target` is sent verbatim, without encoding.
     pub(crate) fn new(method: &'static str, target: impl Into<String>) -> Self {
         Self { method, target: target.into(), headers: Vec::new(), body: Vec::new() }
     }
 
-    /// A get.
+    /// Creates a GET request.
     pub(crate) fn get(target: impl Into<String>) -> Self {
         Self::new("GET", target)
     }
 
-    /// A put.
+    /// Creates a PUT request.
     pub(crate) fn put(target: impl Into<String>, body: impl Into<Vec<u8>>) -> Self {
         Self { body: body.into(), ..Self::new("PUT", target) }
     }
 
-    /// The same with another body.
+    /// Sets the body.
     pub(crate) fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
         self.body = body.into();
         self
     }
 
-    /// The same with another header.
+    /// Adds a header.
     pub(crate) fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// The same with the context of an answer.
-    pub(crate) fn context(self, answer: &Answer) -> Self {
-        let context = answer.header("stator-context").expect("the answer has a context");
+    /// Adds the causal context from an earlier response.
+    pub(crate) fn context(self, response: &Response) -> Self {
+        let context = response.header("stator-context").expect("the answer has a context");
         self.header("Stator-Context", &context)
     }
 
-    /// Sends it; none if there is no whole answer.
-    pub(crate) fn try_send(&self, address: &str) -> Option<Answer> {
+    /// Sends the request on a new connection. Returns `None` if there is no valid response.
+    pub(crate) fn try_send(&self, address: &str) -> Option<Response> {
         self.send_over(TcpStream::connect(address).ok()?, address)
     }
 
-    /// The same over a connection that was made, for whoever must know that it was.
-    pub(crate) fn send_over(&self, mut socket: TcpStream, address: &str) -> Option<Answer> {
-        socket.set_read_timeout(Some(WITHIN)).ok()?;
+    /// Like [`Self::try_send`], but on an existing connection, for callers that must distinguish connection
+    /// failures.
+    pub(crate) fn send_over(&self, mut socket: TcpStream, address: &str) -> Option<Response> {
+        socket.set_read_timeout(Some(READ_TIMEOUT)).ok()?;
         let mut head = format!(
             "{} {} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n",
             self.method,
@@ -79,15 +80,15 @@ impl Request {
         socket.write_all(head.as_bytes()).ok()?;
         // A server that refuses a large body may answer before it has read it all.
         let _ = socket.write_all(&self.body);
-        let mut answer = Vec::new();
-        let read = socket.read_to_end(&mut answer);
-        read.is_ok().then_some(()).or((!answer.is_empty()).then_some(()))?;
-        Answer::read(&answer)
+        let mut response = Vec::new();
+        let result = socket.read_to_end(&mut response);
+        result.is_ok().then_some(()).or((!response.is_empty()).then_some(()))?;
+        Response::parse(&response)
     }
 }
 
-impl Answer {
-    fn read(bytes: &[u8]) -> Option<Self> {
+impl Response {
+    fn parse(bytes: &[u8]) -> Option<Self> {
         let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
         let head = std::str::from_utf8(&bytes[..end]).ok()?;
         let mut lines = head.split("\r\n");
@@ -101,8 +102,8 @@ impl Answer {
 
     /// A header's value.
     pub(crate) fn header(&self, name: &str) -> Option<String> {
-        let found = self.headers.iter().find(|(header, _)| header == name)?;
-        Some(found.1.clone())
+        let entry = self.headers.iter().find(|(header, _)| header == name)?;
+        Some(entry.1.clone())
     }
 
     /// The body as JSON.
@@ -111,7 +112,7 @@ impl Answer {
             .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&self.body)))
     }
 
-    /// The last part of a problem's type, and what is known of the write.
+    /// The slug (last segment of `type`) and the `outcome` of a problem response.
     pub(crate) fn problem(&self) -> (String, String) {
         let document = self.json();
         let kind = document["type"].as_str().unwrap_or_default();

@@ -1,35 +1,36 @@
-//! The binary as a command, and ports for it.
+//! Builds commands for the `stator` binary, and allocates ports.
 
 use std::net::TcpListener;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-/// Where blocks of ports begin: below the range from which the system gives ports to outgoing
-/// connections, so that a node that was killed finds its port free when it starts again.
-const FIRST: u16 = 12_000;
-const BLOCKS: u16 = 180;
-const BLOCK: u16 = 100;
+/// All blocks lie below the ephemeral port range, so that a killed node's ports are still free when it
+/// restarts.
+const FIRST_PORT: u16 = 12_000;
+const BLOCK_COUNT: u16 = 180;
+const PORTS_PER_BLOCK: u16 = 100;
 
-/// Ports in a row. Their first is kept open, so that no other run on this machine takes the others.
-struct Block {
+/// A range of consecutive ports. The first stays bound, which reserves the block against other test runs on
+/// this machine.
+struct PortBlock {
     claim: TcpListener,
     used: u16,
 }
 
-/// Those of this process, the newest last.
-static CLAIMED: Mutex<Vec<Block>> = Mutex::new(Vec::new());
+/// The blocks claimed by this process, newest last.
+static CLAIMED_BLOCKS: Mutex<Vec<PortBlock>> = Mutex::new(Vec::new());
 
-impl Block {
+impl PortBlock {
     fn claim() -> Self {
-        let begin = usize::from(std::process::id() as u16 % BLOCKS);
-        let mut blocks = (0..BLOCKS).cycle().skip(begin).take(usize::from(BLOCKS));
-        let claim = blocks.find_map(|block| bind(FIRST + block * BLOCK));
+        let start = usize::from(std::process::id() as u16 % BLOCK_COUNT);
+        let mut blocks = (0..BLOCK_COUNT).cycle().skip(start).take(usize::from(BLOCK_COUNT));
+        let claim = blocks.find_map(|block| bind(FIRST_PORT + block * PORTS_PER_BLOCK));
         Self { claim: claim.expect("a block of ports is free"), used: 1 }
     }
 
-    fn take(&mut self, span: u16) -> u16 {
+    fn take(&mut self, count: u16) -> u16 {
         let first = self.claim.local_addr().expect("it is bound").port() + self.used;
-        self.used += span;
+        self.used += count;
         first
     }
 }
@@ -38,21 +39,21 @@ fn bind(port: u16) -> Option<TcpListener> {
     TcpListener::bind(("127.0.0.1", port)).ok()
 }
 
-/// The first of `span` ports in a row that nobody listens on now.
-pub(crate) fn free_ports(span: u16) -> u16 {
-    let mut claimed = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
+/// Reserves `count` consecutive free ports, and returns the first.
+pub(crate) fn free_ports(count: u16) -> u16 {
+    let mut blocks = CLAIMED_BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        if claimed.last().is_none_or(|block| block.used + span > BLOCK) {
-            claimed.push(Block::claim());
+        if blocks.last().is_none_or(|block| block.used + count > PORTS_PER_BLOCK) {
+            blocks.push(PortBlock::claim());
         }
-        let first = claimed.last_mut().expect("one was claimed").take(span);
-        if (first..first + span).all(|port| bind(port).is_some()) {
+        let first = blocks.last_mut().expect("one was claimed").take(count);
+        if (first..first + count).all(|port| bind(port).is_some()) {
             return first;
         }
     }
 }
 
-/// The binary with these arguments, without the settings that this process's own environment may hold.
+/// Builds a `stator` command that doesn't inherit any `STATOR_*` variables.
 pub(crate) fn stator(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_stator"));
     command.args(arguments);
@@ -64,8 +65,8 @@ pub(crate) fn stator(arguments: &[&str]) -> Command {
     command
 }
 
-/// The same command, from a shell that has run `setup`.
-pub(crate) fn behind(setup: &str, command: &Command) -> Command {
+/// Wraps `command` in a shell that first runs `setup`.
+pub(crate) fn in_shell(setup: &str, command: &Command) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("{setup}; exec \"$0\" \"$@\""));
     shell.arg(command.get_program()).args(command.get_args());

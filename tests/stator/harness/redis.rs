@@ -1,11 +1,11 @@
-//! A client of the Redis protocol: sends commands, reads replies, knows nothing else.
+//! A minimal Redis protocol client.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use crate::harness::{PATIENCE, answered};
+use crate::harness::{TEST_TIMEOUT, retry_on_stall};
 
-/// A connection.
+/// A connection to a node's Redis port.
 pub(crate) struct Redis {
     stream: BufReader<TcpStream>,
 }
@@ -13,21 +13,21 @@ pub(crate) struct Redis {
 impl Redis {
     pub(crate) fn connect(address: &str) -> Self {
         let stream = TcpStream::connect(address).expect("the Redis protocol is served");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout above zero");
         Self { stream: BufReader::new(stream) }
     }
 
     /// Sends a command without waiting for its reply.
-    pub(crate) fn send(&mut self, words: &[&str]) {
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            write!(bytes, "${}\r\n{word}\r\n", word.len()).expect("memory can be written to");
+    pub(crate) fn send(&mut self, args: &[&str]) {
+        let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+        for arg in args {
+            write!(bytes, "${}\r\n{arg}\r\n", arg.len()).expect("memory can be written to");
         }
         self.stream.get_mut().write_all(&bytes).expect("the node reads");
     }
 
-    /// The next reply: an error or a number with its first character, a string as it is, `nil`,
-    /// and several as `[one, other]`.
+    /// Reads the next reply as text. Statuses, errors and integers keep their type prefix, bulk strings are
+    /// returned as is, nulls as `nil`, and arrays as `[a, b]`.
     pub(crate) fn reply(&mut self) -> String {
         let mut line = String::new();
         self.stream.read_line(&mut line).expect("the node answers");
@@ -48,16 +48,16 @@ impl Redis {
     }
 
     /// Sends a command and reads its reply.
-    pub(crate) fn ask(&mut self, words: &[&str]) -> String {
-        let ask = || {
-            self.send(words);
+    pub(crate) fn call(&mut self, args: &[&str]) -> String {
+        let attempt = || {
+            self.send(args);
             self.reply()
         };
-        answered(ask, |reply| reply.starts_with('-'))
+        retry_on_stall(attempt, |reply| reply.starts_with('-'))
     }
 
-    /// The same for words without spaces.
-    pub(crate) fn say(&mut self, line: &str) -> String {
-        self.ask(&line.split(' ').collect::<Vec<_>>())
+    /// Like [`Self::call`], but splits `line` into arguments at spaces.
+    pub(crate) fn command(&mut self, line: &str) -> String {
+        self.call(&line.split(' ').collect::<Vec<_>>())
     }
 }

@@ -1,4 +1,4 @@
-//! The examples do what they say, natively and over HTTP.
+//! Runs the examples over the native protocol and over HTTP.
 
 #[path = "../../../examples/bestsellers.rs"]
 mod bestsellers;
@@ -9,52 +9,52 @@ mod sessions;
 
 use stator_client::RingOptions;
 
-use super::{by_http, natively, runtime};
-use crate::harness::{Cluster, Node, answered};
+use super::{http_options, native_options, runtime};
+use crate::harness::{Cluster, Node, retry_on_stall};
 
-fn both(nodes: &[Node]) -> [RingOptions; 2] {
-    [natively(nodes), by_http(nodes)]
+fn transports(nodes: &[Node]) -> [RingOptions; 2] {
+    [native_options(nodes), http_options(nodes)]
 }
 
 #[test]
-fn the_cart_loses_nothing() {
+fn cart_loses_no_items() {
     let cluster = Cluster::three();
-    for options in both(&cluster.nodes) {
+    for options in transports(&cluster.nodes) {
         let shop = || {
-            let shopped = runtime().block_on(cart::shop(options.clone()));
-            if let Ok(shopped) = &shopped {
-                let lost: Vec<_> = shopped.acknowledged.difference(&shopped.cart.items).collect();
+            let result = runtime().block_on(cart::shop(options.clone()));
+            if let Ok(outcome) = &result {
+                let lost: Vec<_> = outcome.acknowledged.difference(&outcome.cart.items).collect();
                 assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
             }
-            shopped
+            result
         };
-        let is_in_doubt = |shopped: &Result<cart::ShopResult, _>| {
-            shopped.as_ref().is_ok_and(|shopped| shopped.acknowledged.len() < 200)
+        let has_indeterminate = |result: &Result<cart::ShopResult, _>| {
+            result.as_ref().is_ok_and(|outcome| outcome.acknowledged.len() < 200)
         };
-        let shopped = answered(shop, |shopped| shopped.is_err() || is_in_doubt(shopped));
-        let acknowledged = shopped.expect("it shops").acknowledged;
+        let result = retry_on_stall(shop, |result| result.is_err() || has_indeterminate(result));
+        let acknowledged = result.expect("it shops").acknowledged;
         assert_eq!(acknowledged.len(), 200, "nothing failed, so that nothing was in doubt");
     }
 }
 
 #[test]
-fn the_best_sellers_are_counted_right() {
+fn bestseller_counts_are_exact() {
     let cluster = Cluster::three();
-    for options in both(&cluster.nodes) {
+    for options in transports(&cluster.nodes) {
         let sell = || runtime().block_on(bestsellers::sell(options.clone()));
-        let (list, sold) = answered(sell, Result::is_err).expect("it sells");
-        let told: std::collections::BTreeMap<String, u64> =
+        let (list, sold) = retry_on_stall(sell, Result::is_err).expect("it sells");
+        let counts: std::collections::BTreeMap<String, u64> =
             list.into_iter().map(|(count, book)| (book, count)).collect();
-        assert_eq!(told, sold);
+        assert_eq!(counts, sold);
     }
 }
 
 #[test]
 fn users_read_their_own_writes() {
     let cluster = Cluster::three();
-    for options in both(&cluster.nodes) {
+    for options in transports(&cluster.nodes) {
         let browse = || runtime().block_on(sessions::browse(options.clone()));
-        let stale = answered(browse, Result::is_err).expect("users browse");
-        assert_eq!(stale, 0);
+        let stale_reads = retry_on_stall(browse, Result::is_err).expect("users browse");
+        assert_eq!(stale_reads, 0);
     }
 }

@@ -1,18 +1,18 @@
-//! A client goes on while nodes stop, die and come back, and says what it does not know.
+//! The client keeps working while nodes pause, die and restart, and reports indeterminate outcomes.
 
 use std::time::Duration;
 
 use stator_client::{Fetched, Outcome, RequestOptions, RingClient, RingOptions};
 
-use super::ring::proxy_that_hides_native_ports;
+use super::ring::spawn_http_only_proxy;
 use super::{client, key, name, runtime, value};
-use crate::harness::{Cluster, undisturbed};
+use crate::harness::{Cluster, rerun_on_stall};
 
-/// A node that is stopped keeps its connections and answers nothing. With a deadline of a second
-/// only a read that asks another replica in time is answered at all.
+/// A paused node keeps its connections open but never responds, so only a hedged read can meet the one-second
+/// deadline.
 #[test]
-fn reads_of_a_stopped_replica_are_hedged() {
-    undisturbed(|| {
+fn reads_from_paused_replica_are_hedged() {
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let client = client(&cluster.nodes);
         let options =
@@ -23,12 +23,14 @@ fn reads_of_a_stopped_replica_are_hedged() {
                 client.put(name(&key), value(&key), None, &options).await.expect("all are up");
                 client.get(name(&key), &options).await.expect("all are up");
             }
-            // Each of them, so that it does not matter which one the client takes first.
+            // Pause each node in turn, since the client may try any of them first.
             for node in &cluster.nodes {
-                node.stand_still();
-                let read = client.get(name("7"), &options).await;
-                node.go_on();
-                let Ok(Fetched::Object(object)) = read else { panic!("{}: {read:?}", node.name) };
+                node.freeze();
+                let result = client.get(name("7"), &options).await;
+                node.resume();
+                let Ok(Fetched::Object(object)) = result else {
+                    panic!("{}: {result:?}", node.name)
+                };
                 assert_eq!(object.value, "7");
             }
         });
@@ -36,20 +38,20 @@ fn reads_of_a_stopped_replica_are_hedged() {
 }
 
 #[test]
-fn a_client_goes_on_without_the_nodes_that_die_and_with_those_that_come_back() {
-    undisturbed(|| {
+fn client_survives_rolling_restart() {
+    rerun_on_stall(|| {
         let mut cluster = Cluster::three();
         let client = client(&cluster.nodes);
         let (runtime, options) = (runtime(), RequestOptions::default());
         let write = |key: &str| {
             runtime.block_on(async {
-                let mut doubts = 0;
+                let mut retries = 0;
                 loop {
                     match client.put(name(key), value(key), None, &options).await {
-                        Ok(written) => break written,
-                        // Under way when a node died: anything else would be a fault.
-                        Err(error) if error.outcome() == Outcome::Indeterminate && doubts < 3 => {
-                            doubts += 1;
+                        Ok(response) => break response,
+                        // The put was in flight when a node died. Any other error is a bug.
+                        Err(error) if error.outcome() == Outcome::Indeterminate && retries < 3 => {
+                            retries += 1;
                         }
                         Err(error) => panic!("{key}: {error}"),
                     }
@@ -60,32 +62,35 @@ fn a_client_goes_on_without_the_nodes_that_die_and_with_those_that_come_back() {
         for key in &keys {
             write(key);
         }
-        for dead in 0..3 {
-            cluster.nodes[dead].kill();
+        for index in 0..3 {
+            cluster.nodes[index].kill();
             for key in &keys {
                 write(key);
             }
             for key in &keys {
-                let read = runtime.block_on(client.get(name(key), &options));
-                assert!(!matches!(read, Ok(Fetched::NotFound { .. }) | Err(_)), "{key}: {read:?}");
+                let result = runtime.block_on(client.get(name(key), &options));
+                assert!(
+                    !matches!(result, Ok(Fetched::NotFound { .. }) | Err(_)),
+                    "{key}: {result:?}"
+                );
             }
-            cluster.nodes[dead].start(&[]);
+            cluster.nodes[index].start(&[]);
             cluster.wait_ready();
         }
     });
 }
 
-/// Nobody can be reached natively, and HTTP can: a firewall between, or an old cluster.
+/// Only HTTP is reachable, as behind a firewall or with an old cluster.
 #[test]
-fn without_any_native_port_it_speaks_http() {
-    undisturbed(|| {
+fn falls_back_to_http_without_native_ports() {
+    rerun_on_stall(|| {
         let cluster = Cluster::three();
         let native = client(&cluster.nodes);
         runtime().block_on(async {
             let options = RequestOptions::default();
             native.put(name("k"), value("v"), None, &options).await.expect("all are up");
-            // The same cluster, told of by an endpoint whose members' ports lead nowhere.
-            let proxy = proxy_that_hides_native_ports(&cluster.nodes[0].http).await;
+            // Reach the same cluster through a proxy that advertises closed native ports.
+            let proxy = spawn_http_only_proxy(&cluster.nodes[0].http).await;
             let proxy = RingOptions::new(proxy.parse().expect("an endpoint"));
             let client = RingClient::new(proxy.with_key(Some(key())));
             let Ok(Fetched::Object(object)) = client.get(name("k"), &options).await else {

@@ -8,81 +8,82 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{client, name, runtime, value};
-use crate::harness::{Cluster, Node, Request, undisturbed, until};
+use crate::harness::{Cluster, Node, Request, rerun_on_stall, wait_until};
 
-/// Stops every node that is no primary of a key while `ask` runs.
-fn with_primaries_only<T>(nodes: &[Node], key: &str, ask: impl FnOnce() -> T) -> T {
-    let located = nodes[0].send(&Request::get(format!("/v1/locate/things/{key}"))).json();
-    let primaries = located["primaries"].as_array().expect("primaries");
+/// Runs `action` while all nodes except the key's primaries are paused.
+fn with_primaries_only<T>(nodes: &[Node], key: &str, action: impl FnOnce() -> T) -> T {
+    let placement = nodes[0].send(&Request::get(format!("/v1/locate/things/{key}"))).json();
+    let primaries = placement["primaries"].as_array().expect("primaries");
     let is_primary = |node: &&Node| primaries.iter().any(|primary| primary["name"] == node.name);
     let others: Vec<&Node> = nodes.iter().filter(|node| !is_primary(node)).collect();
     assert_eq!(others.len() + 3, nodes.len());
     for node in &others {
-        node.stand_still();
+        node.freeze();
     }
-    let answer = ask();
+    let result = action();
     for node in &others {
-        node.go_on();
+        node.resume();
     }
-    answer
+    result
 }
 
-/// A server that gives the answers of another, with native addresses at which nobody is.
-pub(super) async fn proxy_that_hides_native_ports(to: &str) -> String {
-    let nowhere = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let closed = nowhere.local_addr().expect("it is bound").to_string();
-    drop(nowhere);
+/// Starts an HTTP proxy that replaces the members' native addresses with a closed port. Returns its address.
+pub(super) async fn spawn_http_only_proxy(upstream: &str) -> String {
+    let placeholder = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let closed_addr = placeholder.local_addr().expect("it is bound").to_string();
+    drop(placeholder);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it is bound").to_string();
-    let to = to.to_owned();
+    let upstream = upstream.to_owned();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(relay(stream, to.clone(), closed.clone()));
+            tokio::spawn(relay(stream, upstream.clone(), closed_addr.clone()));
         }
     });
     address
 }
 
-/// Passes on one connection; a cluster's document is changed on the way.
-async fn relay(mut from: TcpStream, to: String, closed: String) {
-    let mut first = vec![0; 16 * 1024];
-    let Ok(read) = from.read(&mut first).await else { return };
-    let Ok(mut node) = TcpStream::connect(&to).await else { return };
-    if !first.starts_with(b"GET /v1/cluster ") {
-        let _ = node.write_all(&first[..read]).await;
-        let _ = tokio::io::copy_bidirectional(&mut from, &mut node).await;
+/// Relays one connection, rewriting the response to `GET /v1/cluster`.
+async fn relay(mut client: TcpStream, upstream: String, closed_addr: String) {
+    let mut buffer = vec![0; 16 * 1024];
+    let Ok(len) = client.read(&mut buffer).await else { return };
+    let Ok(mut node) = TcpStream::connect(&upstream).await else { return };
+    if !buffer.starts_with(b"GET /v1/cluster ") {
+        let _ = node.write_all(&buffer[..len]).await;
+        let _ = tokio::io::copy_bidirectional(&mut client, &mut node).await;
         return;
     }
-    let answer = tokio::task::spawn_blocking(move || Request::get("/v1/cluster").try_send(&to));
-    let mut document: Value = answer.await.ok().flatten().expect("the node answers").json();
+    let response =
+        tokio::task::spawn_blocking(move || Request::get("/v1/cluster").try_send(&upstream));
+    let mut document: Value = response.await.ok().flatten().expect("the node answers").json();
     for member in document["members"].as_array_mut().expect("members") {
-        member["address"] = closed.clone().into();
+        member["address"] = closed_addr.clone().into();
     }
     let body = document.to_string();
     let head =
         format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
-    let _ = from.write_all(format!("{head}{body}").as_bytes()).await;
+    let _ = client.write_all(format!("{head}{body}").as_bytes()).await;
 }
 
-/// Whoever asks a node that is stopped gets no answer in time, and a put that got none is never sent
-/// to another. So all of these come back only if each went to a primary at first.
+/// A put to a paused node times out and is never retried elsewhere, so these puts succeed only if each goes
+/// directly to a primary.
 #[test]
-fn requests_go_straight_to_a_replica() {
-    undisturbed(|| {
-        let cluster = Cluster::of(5);
+fn requests_go_directly_to_primary() {
+    rerun_on_stall(|| {
+        let cluster = Cluster::new(5);
         let (runtime, client) = (runtime(), client(&cluster.nodes));
-        let options = soon();
+        let options = short_timeout();
         runtime.block_on(client.get(name("0"), &options)).expect("the ring is learned");
         for key in keys(12) {
-            let written = with_primaries_only(&cluster.nodes, &key, || {
+            let result = with_primaries_only(&cluster.nodes, &key, || {
                 runtime.block_on(client.put(name(&key), value(&key), None, &options))
             });
-            written.unwrap_or_else(|error| panic!("{key}: {error}"));
+            result.unwrap_or_else(|error| panic!("{key}: {error}"));
         }
     });
 }
 
-fn soon() -> RequestOptions {
+fn short_timeout() -> RequestOptions {
     RequestOptions { timeout: Some(Duration::from_secs(1)), ..RequestOptions::default() }
 }
 
@@ -91,11 +92,11 @@ fn keys(count: u32) -> Vec<String> {
 }
 
 #[test]
-fn a_client_follows_a_change_of_the_ring() {
-    undisturbed(|| {
+fn client_follows_ring_change() {
+    rerun_on_stall(|| {
         let mut cluster = Cluster::three();
         let (runtime, client) = (runtime(), client(&cluster.nodes));
-        let options = soon();
+        let options = short_timeout();
         for key in keys(12) {
             runtime
                 .block_on(client.put(name(&key), value(&key), None, &options))
@@ -105,16 +106,16 @@ fn a_client_follows_a_change_of_the_ring() {
         let seed = cluster.nodes[0].peer.clone();
         cluster.join(3, &seed);
 
-        // Any answer names the new ring, and then the client learns it. From then on it goes to the
+        // Every response carries the ring version, so the client learns the new ring and then routes to the
         // new primaries.
-        until("the client goes to the new primaries", || {
-            let straight = keys(12).iter().all(|key| {
-                let written = with_primaries_only(&cluster.nodes, key, || {
+        wait_until("the client goes to the new primaries", || {
+            let all_direct = keys(12).iter().all(|key| {
+                let result = with_primaries_only(&cluster.nodes, key, || {
                     runtime.block_on(client.put(name(key), value(key), None, &options))
                 });
-                written.is_ok()
+                result.is_ok()
             });
-            straight.then_some(())
+            all_direct.then_some(())
         });
     });
 }

@@ -1,10 +1,11 @@
-//! A source that holds only a part of the data is read completely, or named as partial.
+//! If a source holds only part of the data, the import either reads the rest or reports that it is
+//! incomplete.
 
 use std::io::{BufReader, Write};
 use std::net::TcpListener;
 
-use super::{bulk, command};
-use crate::harness::{Node, stderr, succeeds};
+use super::{bulk, read_command};
+use crate::harness::{Node, assert_success, stderr};
 
 const COMMAND: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$3\r\nnew\r\n";
 
@@ -14,8 +15,8 @@ fn rdb(before_key: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn no_part_of_an_append_only_file_passes_for_the_whole() {
-    let (dir, node) = Node::alone(&[]);
+fn partial_append_only_file_is_rejected() {
+    let (dir, node) = Node::standalone(&[]);
     let preamble = [&rdb(b"\xFA\x0Caof-preamble\xC0\x01")[..], COMMAND].concat();
     let manifest = b"file base.rdb seq 1 type b\nfile incr.aof seq 1 type i\n";
     let files = [
@@ -30,50 +31,53 @@ fn no_part_of_an_append_only_file_passes_for_the_whole() {
     }
     let import = |name| node.cli(&["import", "b", dir.path().join(name).to_str().expect("plain")]);
     for name in files.map(|(name, _)| name).into_iter().chain(["dir"]) {
-        let refused = import(name);
-        assert_eq!(refused.status.code(), Some(2), "{name}");
-        assert!(stderr(&refused).contains("append-only file"), "{name}: {}", stderr(&refused));
+        let output = import(name);
+        assert_eq!(output.status.code(), Some(2), "{name}");
+        assert!(stderr(&output).contains("append-only file"), "{name}: {}", stderr(&output));
     }
     assert_eq!(node.cli(&["get", "b", "a"]).status.code(), Some(4), "no old value was stored");
 
-    let piped = node.cli_with(&["import", "b", "-"], &preamble);
-    assert_eq!(piped.status.code(), Some(1));
-    assert!(stderr(&piped).contains("only in part"), "{}", stderr(&piped));
+    let output = node.cli_with_stdin(&["import", "b", "-"], &preamble);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("only in part"), "{}", stderr(&output));
 
-    // Without later commands, the base is the whole.
+    // With an empty incremental file, the base file is complete.
     std::fs::write(dir.path().join("dir/incr.aof"), "").expect("writable");
-    succeeds(&import("dir/base.rdb"));
+    assert_success(&import("dir/base.rdb"));
 }
 
 #[test]
-fn the_file_of_a_shard_is_named_as_one() {
-    let (_dir, node) = Node::alone(&[]);
-    let import = node.cli_with(&["import", "redis.0", "-"], &rdb(b"\xF4\x01\x01\x00"));
+fn cluster_shard_file_is_reported() {
+    let (_dir, node) = Node::standalone(&[]);
+    let import = node.cli_with_stdin(&["import", "redis.0", "-"], &rdb(b"\xF4\x01\x01\x00"));
     assert!(stderr(&import).contains("one shard of a Redis Cluster"), "{}", stderr(&import));
 }
 
 #[test]
-fn a_key_that_expires_after_the_year_9999_arrives_once() {
-    let (_dir, node) = Node::alone(&[]);
+fn key_expiring_after_year_9999_is_imported_once() {
+    let (_dir, node) = Node::standalone(&[]);
     let file = rdb(&[&[0xFC][..], &i64::MAX.to_le_bytes()].concat());
-    for told in ["1 object,", "1 skipped"] {
-        assert!(succeeds(&node.cli_with(&["import", "b", "-"], &file)).contains(told), "{told}");
+    for expected in ["1 object,", "1 skipped"] {
+        assert!(
+            assert_success(&node.cli_with_stdin(&["import", "b", "-"], &file)).contains(expected),
+            "{expected}"
+        );
     }
-    assert_eq!(succeeds(&node.cli(&["get", "b", "a"])), "old");
+    assert_eq!(assert_success(&node.cli(&["get", "b", "a"])), "old");
 }
 
-/// How a master reveals the other one.
+/// How a client can discover the second master.
 #[derive(Clone, Copy)]
 enum Topology {
     ClusterSlots,
-    /// As to a user who may only read.
+    /// Only through `MOVED` replies, as for a read-only user.
     Redirections,
     /// No master serves the other slots.
-    Alone,
+    SingleMaster,
 }
 
 /// Starts two masters with the keys `first` and `second`. Returns the address of the first.
-fn cluster(topology: Topology) -> String {
+fn spawn_cluster(topology: Topology) -> String {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let ports = listeners.each_ref().map(|listener| listener.local_addr().expect("bound").port());
     for (listener, key) in listeners.into_iter().zip(["first", "second"]) {
@@ -81,8 +85,8 @@ fn cluster(topology: Topology) -> String {
             for stream in listener.incoming() {
                 let mut stream = BufReader::new(stream.expect("a connection"));
                 std::thread::spawn(move || {
-                    while let Some(words) = command(&mut stream) {
-                        let reply = reply(&words, key, topology, ports);
+                    while let Some(args) = read_command(&mut stream) {
+                        let reply = reply(&args, key, topology, ports);
                         let _ = stream.get_mut().write_all(reply.as_bytes());
                     }
                 });
@@ -92,40 +96,42 @@ fn cluster(topology: Topology) -> String {
     format!("redis://127.0.0.1:{}", ports[0])
 }
 
-fn reply(words: &[String], key: &str, topology: Topology, ports: [u16; 2]) -> String {
+fn reply(args: &[String], key: &str, topology: Topology, ports: [u16; 2]) -> String {
     let range = |first, last, port| {
         format!("*3\r\n:{first}\r\n:{last}\r\n*2\r\n{}:{port}\r\n", bulk("127.0.0.1"))
     };
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match (&words[..], topology) {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match (&args[..], topology) {
         (["HELLO", "2"], _) => format!("*2\r\n{}{}", bulk("mode"), bulk("cluster")),
         (["CLUSTER", "SLOTS"], Topology::ClusterSlots) => {
             format!("*2\r\n{}{}", range(0, 8000, ports[0]), range(8001, 16_383, ports[1]))
         }
-        (["CLUSTER", "SLOTS"], Topology::Alone) => format!("*1\r\n{}", range(0, 8000, ports[0])),
+        (["CLUSTER", "SLOTS"], Topology::SingleMaster) => {
+            format!("*1\r\n{}", range(0, 8000, ports[0]))
+        }
         (["SCAN", ..], _) => format!("*2\r\n{}*1\r\n{}", bulk("0"), bulk(key)),
-        (["TYPE", asked], _) if *asked == key => "+string\r\n".to_owned(),
-        (["TYPE", asked], _) if asked.ends_with('7') => {
+        (["TYPE", requested_key], _) if *requested_key == key => "+string\r\n".to_owned(),
+        (["TYPE", requested_key], _) if requested_key.ends_with('7') => {
             format!("-MOVED 1 127.0.0.1:{}\r\n", ports[1])
         }
         (["TYPE", _], _) => "+none\r\n".to_owned(),
         (["GET", _], _) => bulk("value"),
         (["PTTL", _], _) => ":-1\r\n".to_owned(),
-        // Also SELECT.
+        // This includes `SELECT`.
         _ => "-NOPERM this user may only read\r\n".to_owned(),
     }
 }
 
 #[test]
-fn a_redis_cluster_is_read_from_all_masters_or_named_as_partial() {
-    let (_dir, node) = Node::alone(&[]);
+fn cluster_import_reads_all_masters_or_reports_gap() {
+    let (_dir, node) = Node::standalone(&[]);
     for (bucket, topology) in [("a", Topology::ClusterSlots), ("b", Topology::Redirections)] {
-        succeeds(&node.cli(&["import", bucket, &cluster(topology)]));
+        assert_success(&node.cli(&["import", bucket, &spawn_cluster(topology)]));
         for key in ["first", "second"] {
-            assert_eq!(succeeds(&node.cli(&["get", bucket, key])), "value");
+            assert_eq!(assert_success(&node.cli(&["get", bucket, key])), "value");
         }
     }
-    let import = node.cli(&["import", "c", &cluster(Topology::Alone)]);
+    let import = node.cli(&["import", "c", &spawn_cluster(Topology::SingleMaster)]);
     assert_eq!(import.status.code(), Some(1));
     assert!(stderr(&import).contains("no master serves slots 8001-16383"), "{}", stderr(&import));
 }

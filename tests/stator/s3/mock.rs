@@ -21,7 +21,7 @@ pub(super) enum Response {
     Status(u16, Vec<u8>),
     Redirect(String),
     /// Keeps the connection open, and never responds.
-    Silence,
+    Hang,
     /// Executes the request, and closes the connection without a response.
     Lost,
 }
@@ -45,20 +45,20 @@ impl Request {
         self.headers.get(name).map_or("", String::as_str)
     }
 
-    pub(super) fn is(&self, method: &str, path: &str) -> bool {
+    pub(super) fn matches(&self, method: &str, path: &str) -> bool {
         self.method == method && self.target.contains(path)
     }
 
     fn read(stream: &mut impl BufRead) -> Option<Self> {
         let mut lines = stream.lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-        let first = lines.next()?;
-        let mut words = first.split(' ').map(str::to_owned);
+        let request_line = lines.next()?;
+        let mut words = request_line.split(' ').map(str::to_owned);
         let header = |line: String| {
             let (name, value) = line.split_once(": ")?;
             Some((name.to_lowercase(), value.to_owned()))
         };
         let headers: BTreeMap<String, String> = lines.filter_map(header).collect();
-        assert!(!headers.contains_key("transfer-encoding"), "S3 requires a length: {first}");
+        assert!(!headers.contains_key("transfer-encoding"), "S3 requires a length: {request_line}");
         let length = headers.get("content-length").map_or(Some(0), |text| text.parse().ok())?;
         let mut body = vec![0; length];
         stream.read_exact(&mut body).ok()?;
@@ -107,7 +107,7 @@ impl Mock {
         self.state.lock().expect("the mock has not failed")
     }
 
-    /// From now on, this function may respond instead of the store.
+    /// Installs a hook that can override the store's responses.
     pub(super) fn intercept(
         &self,
         fault: impl FnMut(&Request) -> Option<Response> + Send + 'static,
@@ -123,7 +123,7 @@ fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
         let (status, location, body) = match response {
             Response::Status(status, body) => (status, String::new(), body),
             Response::Redirect(url) => (307, format!("Location: {url}\r\n"), Vec::new()),
-            Response::Silence => return io::copy(&mut stream, &mut io::sink()).map(drop),
+            Response::Hang => return io::copy(&mut stream, &mut io::sink()).map(drop),
             Response::Lost => break,
         };
         let head = format!(
@@ -176,7 +176,7 @@ impl State {
         }
     }
 
-    /// All files are old enough to be pruned.
+    /// Lists the files under `prefix`, all with a timestamp old enough to be pruned.
     fn list(&self, prefix: &str) -> Response {
         let mut xml = String::new();
         for (key, bytes) in self.files.iter().filter(|(key, _)| key.starts_with(prefix)) {

@@ -1,4 +1,4 @@
-//! A collector that only takes spans in: OTLP over HTTP/1.1, as protobuf.
+//! A mock collector that records spans, sent as OTLP protobuf over HTTP/1.1.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -10,44 +10,44 @@ use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value::Valu
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, Span};
 use prost::Message;
 
-/// What it was told of one span.
+/// A span that the collector received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct RecordedSpan {
     /// The node's label.
     pub(super) node: String,
-    pub(super) title: String,
-    pub(super) trace: Vec<u8>,
-    pub(super) span: Vec<u8>,
-    /// Empty for none.
-    pub(super) parent: Vec<u8>,
+    pub(super) name: String,
+    pub(super) trace_id: Vec<u8>,
+    pub(super) span_id: Vec<u8>,
+    /// Empty for a root span.
+    pub(super) parent_id: Vec<u8>,
     pub(super) links: Vec<(Vec<u8>, Vec<u8>)>,
-    pub(super) began: u64,
-    pub(super) ended: u64,
+    pub(super) started_at: u64,
+    pub(super) ended_at: u64,
     pub(super) failure: Option<String>,
     attributes: BTreeMap<String, String>,
 }
 
-impl Told {
+impl RecordedSpan {
     pub(super) fn attribute(&self, name: &str) -> Option<&str> {
         self.attributes.get(name).map(String::as_str)
     }
 }
 
-/// A collector, which takes spans for as long as the process runs.
+/// Accepts spans until the test process exits.
 pub(super) struct Collector {
     address: SocketAddr,
-    spans: Arc<Mutex<Vec<Told>>>,
+    spans: Arc<Mutex<Vec<RecordedSpan>>>,
 }
 
 impl Collector {
     pub(super) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         let address = listener.local_addr().expect("it is bound");
-        let spans: Arc<Mutex<Vec<Told>>> = Arc::default();
-        let taken = Arc::clone(&spans);
+        let spans: Arc<Mutex<Vec<RecordedSpan>>> = Arc::default();
+        let shared = Arc::clone(&spans);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let spans = Arc::clone(&taken);
+                let spans = Arc::clone(&shared);
                 std::thread::spawn(move || serve(stream, &spans));
             }
         });
@@ -59,34 +59,34 @@ impl Collector {
     }
 
     /// All spans so far.
-    pub(super) fn spans(&self) -> Vec<Told> {
+    pub(super) fn spans(&self) -> Vec<RecordedSpan> {
         self.spans.lock().expect("nobody panics with it").clone()
     }
 }
 
 /// Reads requests until the node hangs up.
-fn serve(stream: TcpStream, spans: &Mutex<Vec<Told>>) {
-    let mut answers = stream.try_clone().expect("a socket can be shared");
-    let mut requests = BufReader::new(stream);
-    while let Some((head, body)) = request(&mut requests) {
+fn serve(stream: TcpStream, spans: &Mutex<Vec<RecordedSpan>>) {
+    let mut writer = stream.try_clone().expect("a socket can be shared");
+    let mut reader = BufReader::new(stream);
+    while let Some((head, body)) = read_request(&mut reader) {
         let mut status = "400 Bad Request";
         if head[0] == "post /v1/traces http/1.1"
             && head.iter().any(|line| line == "content-type: application/x-protobuf")
             && let Ok(message) = ExportTraceServiceRequest::decode(body.as_slice())
         {
-            let told = message.resource_spans.into_iter().flat_map(told);
-            spans.lock().expect("nobody panics with it").extend(told);
+            let batch = message.resource_spans.into_iter().flat_map(convert_spans);
+            spans.lock().expect("nobody panics with it").extend(batch);
             status = "200 OK";
         }
-        let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
-        if answers.write_all(answer.as_bytes()).is_err() {
+        let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+        if writer.write_all(response.as_bytes()).is_err() {
             return;
         }
     }
 }
 
-/// The lines of a request's head in lower case, and its body.
-fn request(stream: &mut impl BufRead) -> Option<(Vec<String>, Vec<u8>)> {
+/// Reads a request, returning its lowercased header lines and its body.
+fn read_request(stream: &mut impl BufRead) -> Option<(Vec<String>, Vec<u8>)> {
     let mut head = Vec::new();
     loop {
         let mut line = String::new();
@@ -105,24 +105,24 @@ fn request(stream: &mut impl BufRead) -> Option<(Vec<String>, Vec<u8>)> {
     Some((head, body))
 }
 
-fn told(of_node: ResourceSpans) -> Vec<Told> {
-    let resource = attributes(of_node.resource.unwrap_or_default().attributes);
+fn convert_spans(resource_spans: ResourceSpans) -> Vec<RecordedSpan> {
+    let resource = attributes(resource_spans.resource.unwrap_or_default().attributes);
     assert_eq!(resource["service.name"], "stator");
     let node = &resource["service.instance.id"];
-    let spans = of_node.scope_spans.into_iter().flat_map(|scope| scope.spans);
-    spans.map(|span| one(node, span)).collect()
+    let spans = resource_spans.scope_spans.into_iter().flat_map(|scope| scope.spans);
+    spans.map(|span| convert_span(node, span)).collect()
 }
 
-fn one(node: &str, span: Span) -> Told {
-    Told {
+fn convert_span(node: &str, span: Span) -> RecordedSpan {
+    RecordedSpan {
         node: node.to_owned(),
-        title: span.name,
-        trace: span.trace_id,
-        span: span.span_id,
-        parent: span.parent_span_id,
+        name: span.name,
+        trace_id: span.trace_id,
+        span_id: span.span_id,
+        parent_id: span.parent_span_id,
         links: span.links.into_iter().map(|link| (link.trace_id, link.span_id)).collect(),
-        began: span.start_time_unix_nano,
-        ended: span.end_time_unix_nano,
+        started_at: span.start_time_unix_nano,
+        ended_at: span.end_time_unix_nano,
         failure: span.status.filter(|status| status.code == 2).map(|status| status.message),
         attributes: attributes(span.attributes),
     }

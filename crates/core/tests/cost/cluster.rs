@@ -1,5 +1,5 @@
-//! Production's shards, one for each node, with only the wire's codec between them, and disks in
-//! memory. Time stands still once the cluster is founded, so that nothing but requests is done.
+//! A test cluster of production shards, one per node, connected through the wire codec and backed by
+//! in-memory disks. The clock stops once the cluster has settled, so that only requests cause work.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,48 +32,48 @@ use stator_core::token::PartitionCount;
 use stator_wire::hello::PROTOCOL;
 use stator_wire::proto;
 
-/// What people store who keep versions apart.
-pub(crate) const SIBLINGS: &[u8] = b"carts";
+/// A bucket that keeps siblings.
+pub(crate) const SIBLINGS_BUCKET: &[u8] = b"carts";
 /// A database of the Redis protocol, in which the last write wins.
-pub(crate) const LAST_WRITE_WINS: &[u8] = b"redis.0";
-/// Bytes of a value.
-pub(crate) const VALUE: usize = 1024;
+pub(crate) const LWW_BUCKET: &[u8] = b"redis.0";
+/// The size of each value.
+pub(crate) const VALUE_BYTES: usize = 1024;
 /// Enough to cache all objects of a test.
 pub(crate) const CACHE_BYTES: u64 = 1 << 20;
 
 const PARTITIONS: u32 = 16;
-/// Long enough for all that shards do when they start: every partition has its tree.
-const SETTLING: Duration = Duration::from_secs(20);
+/// Long enough for shards to finish their startup work and build every partition's tree.
+const SETTLE_TIME: Duration = Duration::from_secs(20);
 
-/// Somebody who looks on. What is not looked at costs nothing.
-pub(crate) trait Watch {
-    /// A shard takes a step.
+/// Hooks for observing the cluster. The default methods add no overhead.
+pub(crate) trait Observer {
+    /// Wraps each step of a shard.
     fn step(&mut self, work: impl FnOnce()) {
         work();
     }
-    /// A message is encoded, or decoded.
+    /// Wraps the encoding or decoding of a message.
     fn codec(&mut self, work: impl FnOnce()) {
         work();
     }
-    /// A message has so many bytes on its way.
-    fn sent(&mut self, _message: &ShardMessage, _bytes: usize) {}
-    /// A batch goes to a disk.
-    fn written(&mut self, _batch: &Batch) {}
-    /// Objects were looked up on a disk so many times.
-    fn looked_up(&mut self, _times: u64) {}
-    fn timer(&mut self, _timer: Timer) {}
+    /// Called for each message sent, with its encoded size.
+    fn on_send(&mut self, _message: &ShardMessage, _bytes: usize) {}
+    /// Called for each batch written to a disk.
+    fn on_write(&mut self, _batch: &Batch) {}
+    /// Called with the number of disk lookups in a step.
+    fn on_lookups(&mut self, _count: u64) {}
+    fn on_timer(&mut self, _timer: Timer) {}
 }
 
 #[derive(Default)]
 struct Disk {
-    spaces: BTreeMap<Keyspace, BTreeMap<Bytes, Bytes>>,
-    look_ups: Cell<u64>,
+    keyspaces: BTreeMap<Keyspace, BTreeMap<Bytes, Bytes>>,
+    lookups: Cell<u64>,
 }
 
 impl ReadStore for Disk {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.look_ups.set(self.look_ups.get() + 1);
-        Ok(self.spaces.get(&keyspace).and_then(|space| space.get(key)).cloned())
+        self.lookups.set(self.lookups.get() + 1);
+        Ok(self.keyspaces.get(&keyspace).and_then(|space| space.get(key)).cloned())
     }
 
     fn scan(
@@ -82,14 +82,14 @@ impl ReadStore for Disk {
         range: &KeyRange,
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError> {
-        let Some(space) = self.spaces.get(&keyspace) else { return Ok(Vec::new()) };
-        let from = (Bound::Included(range.from.clone()), Bound::Unbounded);
-        let found = space.range(from).take_while(|(key, _)| range.contains(key)).take(limit);
-        let item = |(key, value): (&Bytes, &Bytes)| {
+        let Some(space) = self.keyspaces.get(&keyspace) else { return Ok(Vec::new()) };
+        let bounds = (Bound::Included(range.from.clone()), Bound::Unbounded);
+        let entries = space.range(bounds).take_while(|(key, _)| range.contains(key)).take(limit);
+        let to_item = |(key, value): (&Bytes, &Bytes)| {
             let value = Ok(value.clone());
             ScanItem { key: key.clone(), value }
         };
-        Ok(found.map(item).collect())
+        Ok(entries.map(to_item).collect())
     }
 }
 
@@ -98,10 +98,10 @@ impl Disk {
         for op in batch.into_ops() {
             match op {
                 WriteOp::Put { keyspace, key, value } => {
-                    self.spaces.entry(keyspace).or_default().insert(key, value);
+                    self.keyspaces.entry(keyspace).or_default().insert(key, value);
                 }
                 WriteOp::Delete { keyspace, key } => {
-                    self.spaces.entry(keyspace).or_default().remove(&key);
+                    self.keyspaces.entry(keyspace).or_default().remove(&key);
                 }
             }
         }
@@ -114,42 +114,42 @@ struct Node {
     unsynced: VecDeque<(Ticket, Batch)>,
 }
 
-/// The cluster, and who looks on.
+/// The cluster and its observer.
 pub(crate) struct Cluster<W> {
-    pub(crate) watch: W,
+    pub(crate) observer: W,
     nodes: BTreeMap<NodeId, Node>,
     ring: Arc<Ring>,
-    on_their_way: VecDeque<(NodeId, NodeId, Bytes)>,
-    /// None once time stands still.
+    in_flight: VecDeque<(NodeId, NodeId, Bytes)>,
+    /// `None` once the clock has stopped.
     timers: Option<BTreeSet<(Instant, NodeId, Timer)>>,
     now: Instant,
     effects: Effects,
-    encoded: BytesMut,
-    requests: u64,
-    reply: Option<ClientResult>,
+    encode_buffer: BytesMut,
+    request_count: u64,
+    result: Option<ClientResult>,
 }
 
-impl<W: Watch> Cluster<W> {
-    /// A cluster of so many nodes, three replicas of each partition, that has settled.
-    pub(crate) fn new(nodes: u64, watch: W) -> Self {
-        Self::with_cache(CACHE_BYTES, nodes, watch)
+impl<W: Observer> Cluster<W> {
+    /// A settled cluster with `nodes` nodes and three replicas per partition.
+    pub(crate) fn new(nodes: u64, observer: W) -> Self {
+        Self::with_cache(CACHE_BYTES, nodes, observer)
     }
 
-    /// The same; each node caches objects within so many bytes.
-    pub(crate) fn with_cache(cache_bytes: u64, nodes: u64, watch: W) -> Self {
+    /// Like [`Self::new`], but with an object cache of `cache_bytes` per node.
+    pub(crate) fn with_cache(cache_bytes: u64, nodes: u64, observer: W) -> Self {
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId::new).collect();
         let ring = Arc::new(ring(&ids));
         let mut cluster = Self {
-            watch,
+            observer,
             nodes: ids.iter().map(|&id| (id, node(id, &ring, cache_bytes))).collect(),
             ring,
-            on_their_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             timers: Some(BTreeSet::new()),
             now: Instant::default(),
             effects: Effects::new(),
-            encoded: BytesMut::with_capacity(64 << 10),
-            requests: 0,
-            reply: None,
+            encode_buffer: BytesMut::with_capacity(64 << 10),
+            request_count: 0,
+            result: None,
         };
         for &id in &ids {
             cluster.step(id, Input::Started);
@@ -157,30 +157,30 @@ impl<W: Watch> Cluster<W> {
                 cluster.step(id, Input::LinkUp(peer));
             }
         }
-        cluster.pass(SETTLING);
+        cluster.advance(SETTLE_TIME);
         cluster.timers = None;
         cluster
     }
 
-    /// An object of which this node is a replica, or is none.
+    /// Finds a key for which `node` is or isn't a replica, according to `is_replica`.
     pub(crate) fn key(
         &self,
         bucket: &[u8],
-        number: usize,
+        index: usize,
         (node, is_replica): (u64, bool),
     ) -> ObjectKey {
         let bucket = BucketName::new(Bytes::copy_from_slice(bucket)).expect("a name");
-        let keys = (0..).map(|more| format!("key-{number}-{more}"));
+        let keys = (0..).map(|suffix| format!("key-{index}-{suffix}"));
         let mut keys = keys
             .map(|key| ObjectKey::new(bucket.clone(), Key::new(Bytes::from(key)).expect("a name")));
-        let wanted = |key: &ObjectKey| {
+        let has_placement = |key: &ObjectKey| {
             let partition = self.ring.partition_of(key.token());
             self.ring.owns(NodeId::new(node), partition) == is_replica
         };
-        keys.find(wanted).expect("one of many keys")
+        keys.find(has_placement).expect("one of many keys")
     }
 
-    /// A client's put through this node, and all that comes of it.
+    /// Runs a put through `coordinator` until the cluster is idle.
     pub(crate) fn put(
         &mut self,
         coordinator: u64,
@@ -196,12 +196,12 @@ impl<W: Watch> Cluster<W> {
             precedence: Precedence::Newest,
         };
         match self.request(coordinator, Operation::Put(Box::new(request))) {
-            Response::Put(reply) => reply,
+            Response::Put(response) => response,
             other => panic!("a put was answered with {other:?}"),
         }
     }
 
-    /// A client's get through this node, and all that comes of it.
+    /// Runs a get through `coordinator` until the cluster is idle.
     pub(crate) fn get(
         &mut self,
         coordinator: u64,
@@ -211,29 +211,29 @@ impl<W: Watch> Cluster<W> {
         let operation =
             Operation::Get { key: key.clone(), quorum: QuorumOptions::default(), with_context };
         match self.request(coordinator, operation) {
-            Response::Get(reply) => *reply,
+            Response::Get(response) => *response,
             other => panic!("a get was answered with {other:?}"),
         }
     }
 
     fn request(&mut self, coordinator: u64, operation: Operation) -> Response {
-        self.requests += 1;
-        let id = ClientRequestId(self.requests);
+        self.request_count += 1;
+        let id = ClientRequestId(self.request_count);
         let deadline = Deadline::after(self.now, Duration::from_secs(2));
         self.step(
             NodeId::new(coordinator),
             Input::Client(ClientRequest { id, operation, deadline }),
         );
         self.settle();
-        self.reply.take().expect("a reply").expect("carried out")
+        self.result.take().expect("a reply").expect("carried out")
     }
 
-    /// Until no message is on its way and everything is on disk.
+    /// Runs until no message is in flight and all writes are on disk.
     fn settle(&mut self) {
         loop {
-            while let Some((from, to, bytes)) = self.on_their_way.pop_front() {
+            while let Some((from, to, bytes)) = self.in_flight.pop_front() {
                 let mut message = None;
-                self.watch.codec(|| {
+                self.observer.codec(|| {
                     proto::decode_shard_frame(bytes, |decoded| message = Some(decoded))
                         .expect("it was encoded here");
                 });
@@ -248,13 +248,13 @@ impl<W: Watch> Cluster<W> {
                 node.disk.write(batch);
                 synced = ticket;
             }
-            // As large as after some hours of load.
+            // Use a sync count typical of several hours of load, since it affects message sizes.
             self.step(id, Input::Synced(synced, Mark { boot: BootNumber(1), syncs: 1 << 24 }));
         }
     }
 
-    fn pass(&mut self, time: Duration) {
-        let until = self.now.after(time);
+    fn advance(&mut self, duration: Duration) {
+        let until = self.now.after(duration);
         self.settle();
         while let Some((at, id, timer)) = self.timers.as_mut().and_then(BTreeSet::pop_first) {
             if at > until {
@@ -272,30 +272,31 @@ impl<W: Watch> Cluster<W> {
         let now = Now { instant: self.now, wall };
         let mut effects = std::mem::take(&mut self.effects);
         let Node { shard, disk, .. } = self.nodes.get_mut(&id).expect("a node of the ring");
-        self.watch.step(|| shard.step(now, input, &*disk, &mut effects));
-        self.watch.looked_up(disk.look_ups.take());
+        self.observer.step(|| shard.step(now, input, &*disk, &mut effects));
+        self.observer.on_lookups(disk.lookups.take());
         for effect in effects.drain() {
-            self.carry_out(id, effect);
+            self.execute(id, effect);
         }
         self.effects = effects;
     }
 
-    fn carry_out(&mut self, id: NodeId, effect: Effect) {
+    fn execute(&mut self, id: NodeId, effect: Effect) {
         match effect {
             Effect::Send { to, message } => {
-                self.watch.codec(|| proto::encode_shard_for(PROTOCOL, &message, &mut self.encoded));
-                self.watch.sent(&message, self.encoded.len());
-                self.on_their_way.push_back((id, to, Bytes::copy_from_slice(&self.encoded)));
-                self.encoded.clear();
+                self.observer
+                    .codec(|| proto::encode_shard_for(PROTOCOL, &message, &mut self.encode_buffer));
+                self.observer.on_send(&message, self.encode_buffer.len());
+                self.in_flight.push_back((id, to, Bytes::copy_from_slice(&self.encode_buffer)));
+                self.encode_buffer.clear();
             }
-            Effect::Reply { reply, .. } => self.reply = Some(reply),
+            Effect::Reply { reply, .. } => self.result = Some(reply),
             Effect::Write { batch, ticket } => {
-                self.watch.written(&batch);
+                self.observer.on_write(&batch);
                 let node = self.nodes.get_mut(&id).expect("a node of the ring");
                 node.unsynced.push_back((ticket, batch));
             }
             Effect::SetTimer { at, timer } => {
-                self.watch.timer(timer);
+                self.observer.on_timer(timer);
                 if let Some(timers) = &mut self.timers {
                     timers.insert((at, id, timer));
                 }
@@ -306,10 +307,10 @@ impl<W: Watch> Cluster<W> {
     }
 }
 
-/// A value that no other put stores.
-pub(crate) fn value(number: usize) -> Bytes {
-    let mut bytes = vec![b'x'; VALUE];
-    bytes[..size_of::<usize>()].copy_from_slice(&number.to_be_bytes());
+/// A value that is unique for each `index`.
+pub(crate) fn value(index: usize) -> Bytes {
+    let mut bytes = vec![b'x'; VALUE_BYTES];
+    bytes[..size_of::<usize>()].copy_from_slice(&index.to_be_bytes());
     bytes.into()
 }
 
@@ -329,22 +330,22 @@ fn ring(ids: &[NodeId]) -> Ring {
 }
 
 fn node(id: NodeId, ring: &Arc<Ring>, cache_bytes: u64) -> Node {
-    let made = |name: &[u8]| {
+    let bucket_fact = |name: &[u8]| {
         let name = BucketName::new(Bytes::copy_from_slice(name)).expect("a name");
         let BucketProperties { fixed, mutable } = BucketProperties::defaults(&name, 3);
-        let by = (Stamp::default(), NodeId::new(1));
+        let created_at = (Stamp::default(), NodeId::new(1));
         (
             name,
             BucketFact {
                 cluster_replicas: None,
                 fixed,
-                created_at: by,
+                created_at,
                 mutable,
-                last_changes: LastChanges::all(by),
+                last_changes: LastChanges::all(created_at),
             },
         )
     };
-    let buckets = Arc::new(BTreeMap::from([made(SIBLINGS), made(LAST_WRITE_WINS)]));
+    let buckets = Arc::new(BTreeMap::from([bucket_fact(SIBLINGS_BUCKET), bucket_fact(LWW_BUCKET)]));
     let view = View { ring: Some(Arc::clone(ring)), buckets, ..View::alone(id) };
     let sealer = Sealer::new(ContextKey::derive(b"secret", ring.cluster), Vec::new());
     let config = ShardConfig { cache_bytes, ..ShardConfig::new(id, sealer) };

@@ -1,4 +1,4 @@
-//! What a request costs, counted.
+//! Counters for the cost of a request.
 
 use std::collections::BTreeMap;
 
@@ -6,27 +6,27 @@ use stator_core::protocol::effect::Timer;
 use stator_core::protocol::message::{Purpose, ReadKind, ReadResponse, ShardMessage};
 use stator_core::protocol::store::{Batch, WriteOp};
 
-use crate::cluster::Watch;
+use crate::cluster::Observer;
 
-/// What all nodes together have done.
+/// The total work of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     /// Messages between nodes, by kind.
     pub(crate) messages: BTreeMap<&'static str, u64>,
-    /// Their bytes, encoded, before they are framed and encrypted.
+    /// The encoded size of the messages, before framing and encryption.
     pub(crate) message_bytes: u64,
     /// Batches that are written and synced.
     pub(crate) batches: u64,
-    /// Changes in them.
-    pub(crate) changes: u64,
-    /// Their keys and values, in bytes.
+    /// Write operations in those batches.
+    pub(crate) write_ops: u64,
+    /// The size of the keys and values written.
     pub(crate) written_bytes: u64,
     /// Look-ups in the store.
-    pub(crate) look_ups: u64,
+    pub(crate) lookups: u64,
     pub(crate) timers: u64,
-    /// Allocations of shards in their steps.
+    /// Allocations during shard steps.
     pub(crate) step_allocations: u64,
-    /// Allocations of encoding messages into memory that is there, and of decoding them.
+    /// Allocations for encoding messages into a preallocated buffer, and for decoding them.
     pub(crate) codec_allocations: u64,
 }
 
@@ -36,7 +36,7 @@ impl Counts {
     }
 }
 
-impl Watch for Counts {
+impl Observer for Counts {
     fn step(&mut self, work: impl FnOnce()) {
         self.step_allocations += allocation_counter::measure(work).count_total;
     }
@@ -45,27 +45,27 @@ impl Watch for Counts {
         self.codec_allocations += allocation_counter::measure(work).count_total;
     }
 
-    fn sent(&mut self, message: &ShardMessage, bytes: usize) {
+    fn on_send(&mut self, message: &ShardMessage, bytes: usize) {
         *self.messages.entry(kind(message)).or_default() += 1;
         self.message_bytes += bytes as u64;
     }
 
-    fn written(&mut self, batch: &Batch) {
+    fn on_write(&mut self, batch: &Batch) {
         self.batches += 1;
-        self.changes += batch.len() as u64;
-        self.written_bytes += batch.ops().iter().map(bytes_of).sum::<u64>();
+        self.write_ops += batch.len() as u64;
+        self.written_bytes += batch.ops().iter().map(op_bytes).sum::<u64>();
     }
 
-    fn looked_up(&mut self, times: u64) {
-        self.look_ups += times;
+    fn on_lookups(&mut self, count: u64) {
+        self.lookups += count;
     }
 
-    fn timer(&mut self, _: Timer) {
+    fn on_timer(&mut self, _: Timer) {
         self.timers += 1;
     }
 }
 
-fn bytes_of(op: &WriteOp) -> u64 {
+fn op_bytes(op: &WriteOp) -> u64 {
     match op {
         WriteOp::Put { key, value, .. } => (key.len() + value.len()) as u64,
         WriteOp::Delete { key, .. } => key.len() as u64,
@@ -98,60 +98,59 @@ const fn kind(message: &ShardMessage) -> &'static str {
     }
 }
 
-/// What a request may cost. What is a number of its own is held exactly, since less of it would be
-/// another protocol; bytes and allocations may be fewer.
+/// The allowed cost of a request. Counts must match exactly, since fewer would mean a different protocol;
+/// bytes and allocations are upper bounds.
 #[derive(Debug)]
 pub(crate) struct Bounds {
     pub(crate) messages: &'static [(&'static str, u64)],
-    pub(crate) message_bytes_at_most: u64,
+    pub(crate) max_message_bytes: u64,
     pub(crate) batches: u64,
-    pub(crate) changes: u64,
-    pub(crate) written_bytes_at_most: u64,
-    pub(crate) look_ups: u64,
+    pub(crate) write_ops: u64,
+    pub(crate) max_written_bytes: u64,
+    pub(crate) lookups: u64,
     pub(crate) timers: u64,
-    /// Of the usual request: the one in the middle.
-    pub(crate) step_allocations_at_most: u64,
-    pub(crate) codec_allocations_at_most: u64,
+    /// Applies to the median request.
+    pub(crate) max_step_allocations: u64,
+    pub(crate) max_codec_allocations: u64,
 }
 
 impl Bounds {
-    /// Holds requests of one kind to their bounds. `what` names them and where that is explained.
+    /// Asserts that requests of one kind stay within these bounds. `label` tells the reader of a failure
+    /// where the bounds are defined.
     #[track_caller]
-    pub(crate) fn hold(&self, what: &str, requests: &[Counts]) {
+    pub(crate) fn check(&self, label: &str, requests: &[Counts]) {
         for counts in requests {
-            self.hold_one(what, counts);
+            self.check_one(label, counts);
         }
-        // Maps and lists grow now and then, so that one request in many allocates more.
-        let mut allocations: Vec<u64> = requests.iter().map(|one| one.step_allocations).collect();
+        // Collections grow occasionally, so a few requests allocate more. Use the median.
+        let mut allocations: Vec<u64> =
+            requests.iter().map(|counts| counts.step_allocations).collect();
         allocations.sort_unstable();
-        let (usual, most) = (allocations[allocations.len() / 2], self.step_allocations_at_most);
-        assert!(usual <= most, "{what}: {usual} allocations in steps are usual, {most} at most");
+        let (median, max) = (allocations[allocations.len() / 2], self.max_step_allocations);
+        assert!(median <= max, "{label}: {median} allocations in steps are usual, {max} at most");
     }
 
     #[track_caller]
-    fn hold_one(&self, what: &str, counts: &Counts) {
+    fn check_one(&self, label: &str, counts: &Counts) {
         let messages: Vec<(&str, u64)> =
             counts.messages.iter().map(|(kind, count)| (*kind, *count)).collect();
-        assert_eq!(messages, self.messages, "{what}: messages between nodes");
+        assert_eq!(messages, self.messages, "{label}: messages between nodes");
         let exact = [
             ("batches", counts.batches, self.batches),
-            ("changes in them", counts.changes, self.changes),
-            ("look-ups in the store", counts.look_ups, self.look_ups),
+            ("changes in them", counts.write_ops, self.write_ops),
+            ("look-ups in the store", counts.lookups, self.lookups),
             ("timers", counts.timers, self.timers),
         ];
-        for (name, counted, bound) in exact {
-            assert_eq!(counted, bound, "{what}: {name}, in all: {counts:?}");
+        for (name, actual, bound) in exact {
+            assert_eq!(actual, bound, "{label}: {name}, in all: {counts:?}");
         }
-        let at_most = [
-            ("bytes of messages", counts.message_bytes, self.message_bytes_at_most),
-            ("bytes written", counts.written_bytes, self.written_bytes_at_most),
-            ("allocations of the codec", counts.codec_allocations, self.codec_allocations_at_most),
+        let upper_bounds = [
+            ("bytes of messages", counts.message_bytes, self.max_message_bytes),
+            ("bytes written", counts.written_bytes, self.max_written_bytes),
+            ("allocations of the codec", counts.codec_allocations, self.max_codec_allocations),
         ];
-        for (name, counted, most) in at_most {
-            assert!(
-                counted <= most,
-                "{what}: {counted} {name}, {most} at most, in all: {counts:?}"
-            );
+        for (name, actual, max) in upper_bounds {
+            assert!(actual <= max, "{label}: {actual} {name}, {max} at most, in all: {counts:?}");
         }
     }
 }

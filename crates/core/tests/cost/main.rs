@@ -1,10 +1,9 @@
-//! What a request costs, counted where nothing depends on time or chance: messages and their bytes,
-//! batches, look-ups in the store, timers, allocations.
+//! Deterministic cost tests. They count each request's messages, message bytes, batches, store lookups,
+//! timers and allocations.
 //!
-//! The rule: **a put or a get costs no more than is written down here**, in `requests.rs`, beside the
-//! reason. What is counted here was gained by measuring ("as fast as the machine allows"), and a
-//! change that gives some of it back is to be seen in review as a number that rises. These tests are
-//! a program of their own, since they count with the program's allocator.
+//! **A put or get must not cost more than its bounds** in `requests.rs`, each of which has a rationale. A
+//! performance regression therefore shows up in review as a raised number. These tests are a separate binary
+//! because they replace the global allocator.
 
 mod cluster;
 mod counts;

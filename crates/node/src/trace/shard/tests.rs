@@ -21,7 +21,7 @@ const PEER: NodeId = NodeId::new(2);
 struct RecordingSink(Arc<Mutex<Vec<Span>>>);
 
 impl SpanSink for RecordingSink {
-    fn ended(&self, span: Span) {
+    fn on_end(&self, span: Span) {
         self.0.lock().expect("nobody panics with it").push(span);
     }
 }

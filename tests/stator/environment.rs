@@ -1,46 +1,46 @@
-//! A node among the other programs of its machine: their signals, their end, and the disk that they fill.
+//! How a node reacts to its environment: signals, its parent's exit, and a full disk.
 
 use std::fs;
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::harness::{Node, Request, succeeds, until};
+use crate::harness::{Node, Request, assert_success, wait_until};
 
 fn wait_for_log(node: &Node, text: &str, count: usize) {
-    until(text, || (node.logged().matches(text).count() >= count).then_some(()));
+    wait_until(text, || (node.read_log().matches(text).count() >= count).then_some(()));
 }
 
 #[test]
-fn sighup_reloads_the_log_level_and_reopens_the_audit_log() {
+fn sighup_reloads_log_level_and_reopens_audit_log() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (config, audit) = (dir.path().join("stator.toml"), dir.path().join("audit.log"));
     let configure = |lines: &str| {
         fs::write(&config, format!("audit_log = \"audit.log\"\n{lines}")).expect("writable");
     };
     configure("log = \"error\"");
-    let (_data, mut node) = Node::alone(&["--config", config.to_str().expect("plain")]);
-    assert!(!node.logged().contains("INFO"), "{}", node.logged());
+    let (_data, mut node) = Node::standalone(&["--config", config.to_str().expect("plain")]);
+    assert!(!node.read_log().contains("INFO"), "{}", node.read_log());
 
     fs::rename(&audit, dir.path().join("audit.log.1")).expect("rotated");
     configure("log = \"info\"\nmax_buckets = 7");
     node.signal(Signal::HUP);
     wait_for_log(&node, "SIGHUP: reloaded", 1);
-    assert!(node.logged().contains("a restart is needed for the changes to max_buckets\n"));
+    assert!(node.read_log().contains("a restart is needed for the changes to max_buckets\n"));
     assert!(audit.exists());
 
-    for (count, mistake) in (1..).zip(["log = \"eror\"", "log = ", "lgo = \"off\""]) {
-        configure(mistake);
+    for (count, bad_config) in (1..).zip(["log = \"eror\"", "log = ", "lgo = \"off\""]) {
+        configure(bad_config);
         node.signal(Signal::HUP);
         wait_for_log(&node, "the log level stays as it is", count);
     }
-    succeeds(&node.cli(&["put", "carts", "alice", "milk"]));
+    assert_success(&node.cli(&["put", "carts", "alice", "milk"]));
     assert!(node.stop().success());
-    assert!(node.logged().contains("SIGTERM: finishing requests"), "the level is still info");
+    assert!(node.read_log().contains("SIGTERM: finishing requests"), "the level is still info");
 }
 
 #[test]
-fn a_node_stops_with_a_parent_that_is_killed() {
+fn node_stops_when_parent_is_killed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let node = Node::new(dir.path(), "n1");
     let serve = node.command(&[]);
@@ -51,44 +51,49 @@ fn a_node_stops_with_a_parent_that_is_killed() {
     node.wait_ready();
     parent.kill().expect("the process is ours");
     parent.wait().expect("it ends");
-    until("the node stops", || Request::get("/livez").try_send(&node.http).is_none().then_some(()));
+    wait_until("the node stops", || {
+        Request::get("/livez").try_send(&node.http).is_none().then_some(())
+    });
 }
 
 /// Every write to `/dev/full` fails as on a full disk.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_node_starts_and_serves_without_room_for_its_identity() {
+fn node_serves_without_space_for_identity_files() {
     use crate::harness::{run, stderr};
 
-    let (_dir, mut node) = Node::alone(&[]);
+    let (_dir, mut node) = Node::standalone(&[]);
     for key in ["alice", "bob"] {
-        succeeds(&node.cli(&["put", "carts", key, "milk"]));
+        assert_success(&node.cli(&["put", "carts", key, "milk"]));
     }
     node.stop();
     let identity = node.data.join("identity");
-    let deny = |name: &str| {
+    let make_full = |name: &str| {
         let _ = fs::remove_file(identity.join(name));
         std::os::unix::fs::symlink("/dev/full", identity.join(name)).expect("linked");
     };
     for name in ["node.tmp", "cluster.tmp", "cluster.spare"] {
-        deny(name);
+        make_full(name);
     }
     node.start(&[]);
     node.wait_ready();
     wait_for_log(&node, "wait, since the disk is full", 1);
-    succeeds(&node.cli(&["delete", "carts", "bob"]));
-    assert_eq!(succeeds(&node.cli(&["get", "carts", "alice"])), "milk");
+    assert_success(&node.cli(&["delete", "carts", "bob"]));
+    assert_eq!(assert_success(&node.cli(&["get", "carts", "alice"])), "milk");
     assert!(node.stop().success(), "a save that waits for room does not keep the process");
 
-    // If no released space helps, the start ends with advice and has lost nothing.
-    deny("node.spare");
-    let told = stderr(&run(node.command(&[])));
-    assert!(told.contains("released some") && told.contains("free some disk space"), "{told}");
+    // If releasing the spare file doesn't help, startup fails with advice and loses no data.
+    make_full("node.spare");
+    let errors = stderr(&run(node.command(&[])));
+    assert!(
+        errors.contains("released some") && errors.contains("free some disk space"),
+        "{errors}"
+    );
     for name in ["node.tmp", "node.spare", "cluster.tmp", "cluster.spare"] {
         fs::remove_file(identity.join(name)).expect("removed");
     }
     node.start(&[]);
     node.wait_ready();
-    assert_eq!(succeeds(&node.cli(&["get", "carts", "alice"])), "milk");
+    assert_eq!(assert_success(&node.cli(&["get", "carts", "alice"])), "milk");
     assert_eq!(node.cli(&["get", "carts", "bob"]).status.code(), Some(4));
 }

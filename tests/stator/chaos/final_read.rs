@@ -1,4 +1,4 @@
-//! After healing: every key is read from all its replicas, again and again until they answer.
+//! After healing, reads every key from all its replicas, retrying until they respond.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use stator_sim::client::{Action, PlannedCall};
 use tokio::time::{Instant, sleep};
 
 use super::NODES;
-use super::record::End;
+use super::record::Phase;
 use super::round::Round;
 use super::worker::get;
-use crate::harness::PATIENCE;
+use crate::harness::TEST_TIMEOUT;
 
-/// The client that these gets are noted under.
-const NOBODY: usize = usize::MAX;
+/// The client id under which the final reads are recorded.
+const FINAL_READER: usize = usize::MAX;
 
 /// Reads every key of a round.
 pub(super) async fn read_all(round: &Round) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     for key in 0..round.layout.keys.len() {
         read(round, key, deadline).await;
     }
@@ -30,10 +30,10 @@ async fn read(round: &Round, key: usize, deadline: Instant) {
     for attempt in 0.. {
         let (node, timeout) = ((key + attempt) % NODES, Duration::from_secs(10));
         let intent = PlannedCall { key, node, action: Action::Get, quorum, timeout };
-        match get(round, NOBODY, &intent, End::Last).await {
+        match get(round, FINAL_READER, &intent, Phase::Final).await {
             Ok(_) => return,
-            Err(failed) if Instant::now() >= deadline => {
-                round.record().unreadable(failed);
+            Err(call) if Instant::now() >= deadline => {
+                round.recorder().on_unreadable(call);
                 return;
             }
             Err(_) => sleep(Duration::from_millis(200)).await,

@@ -8,16 +8,16 @@ use stator_bench::{Distribution, LoadPlan, Mix, RespTargets, Servers, Targets};
 use stator_client::{Credentials, Endpoint, Tls};
 
 use crate::cli::{BenchArgs, Protocol, Target};
-use crate::config::client_key_of_environment;
+use crate::config::client_key_from_env;
 use crate::failure::Failure;
 
-const STATOR_RESP: &str = "127.0.0.1:7412";
-const REDIS: &str = "127.0.0.1:6379";
+const DEFAULT_STATOR_RESP_ADDRESS: &str = "127.0.0.1:7412";
+const DEFAULT_REDIS_ADDRESS: &str = "127.0.0.1:6379";
 
 /// The plan, and the servers whose resource usage is reported.
 pub(super) fn plan(args: &BenchArgs) -> Result<(LoadPlan, Servers), Failure> {
     let protocol = protocol(args);
-    check(args, protocol)?;
+    validate(args, protocol)?;
     let plan = LoadPlan {
         targets: targets(args, protocol)?,
         bucket: args.bucket.clone(),
@@ -34,7 +34,7 @@ pub(super) fn plan(args: &BenchArgs) -> Result<(LoadPlan, Servers), Failure> {
         },
         zipf_exponent: args.zipf_exponent,
         mix: args.mix,
-        fill: fills(args, protocol),
+        fill: needs_fill(args, protocol),
         rate: args.rate,
         warm_up: args.warm_up,
         duration: args.duration,
@@ -54,17 +54,17 @@ fn protocol(args: &BenchArgs) -> Protocol {
     }
 }
 
-fn check(args: &BenchArgs, protocol: Protocol) -> Result<(), Failure> {
-    let resp = protocol == Protocol::Resp;
-    if args.pipeline.get() > 1 && !resp {
+fn validate(args: &BenchArgs, protocol: Protocol) -> Result<(), Failure> {
+    let is_resp = protocol == Protocol::Resp;
+    if args.pipeline.get() > 1 && !is_resp {
         return Err(Failure::usage("--pipeline requires --protocol resp")
             .with_advice("raise --conns instead: each connection has one request in progress"));
     }
-    if !args.resp.is_empty() && !resp {
+    if !args.resp.is_empty() && !is_resp {
         return Err(Failure::usage("--resp requires --protocol resp")
             .with_advice("add --protocol resp, or choose nodes with --endpoint"));
     }
-    if args.tls && !resp {
+    if args.tls && !is_resp {
         return Err(Failure::usage("--tls requires --protocol resp")
             .with_advice("name endpoints that begin with https://"));
     }
@@ -78,13 +78,13 @@ fn check(args: &BenchArgs, protocol: Protocol) -> Result<(), Failure> {
         return Err(Failure::usage("--mix load can't be combined with --rate")
             .with_advice("omit --rate, or use --mix put"));
     }
-    if args.no_fill && args.mix.has_blind_puts() && !resp {
+    if args.no_fill && args.mix.has_blind_puts() && !is_resp {
         return Err(Failure::usage(
             "with --no-fill, puts don't know the contexts of the keys and would pile up siblings",
         )
         .with_advice("use --mix get or f, use --protocol resp, or omit --no-fill"));
     }
-    if args.mix.has_writes() && args.mix != Mix::Load && !resp && fewer_keys_than_conns(args) {
+    if args.mix.has_writes() && args.mix != Mix::Load && !is_resp && fewer_keys_than_conns(args) {
         return Err(Failure::usage(format!(
             "{} keys are fewer than {} connections, but each connection writes its own keys",
             args.keys, args.conns
@@ -102,30 +102,34 @@ fn targets(args: &BenchArgs, protocol: Protocol) -> Result<Targets, Failure> {
     Ok(match protocol {
         Protocol::Http => Targets::Http(endpoints(args)?),
         Protocol::Resp => {
-            let usual = if args.target == Target::Redis { REDIS } else { STATOR_RESP };
-            // Expand a port alone, as for `--endpoint`.
-            let here = |address: &String| match address.strip_prefix(':') {
+            let default_address = if args.target == Target::Redis {
+                DEFAULT_REDIS_ADDRESS
+            } else {
+                DEFAULT_STATOR_RESP_ADDRESS
+            };
+            // Expand a bare `:PORT`, as `--endpoint` does.
+            let with_host = |address: &String| match address.strip_prefix(':') {
                 Some(port) => format!("127.0.0.1:{port}"),
                 None => address.clone(),
             };
-            let mut addresses: Vec<String> = args.resp.iter().map(here).collect();
+            let mut addresses: Vec<String> = args.resp.iter().map(with_host).collect();
             if addresses.is_empty() {
-                addresses.push(usual.to_owned());
+                addresses.push(default_address.to_owned());
             }
             let tls = args.tls.then(|| args.certificates.read()).transpose()?;
             let tls = tls.map(|tls| tls.unwrap_or_else(Tls::system));
-            let (dbnum, wait, waits_for_disks) = (args.dbnum, args.wait, args.wait_aof);
+            let (dbnum, wait, wait_aof) = (args.dbnum, args.wait, args.wait_aof);
             Targets::Resp(RespTargets {
                 addresses,
                 dbnum,
                 wait,
-                wait_aof: waits_for_disks,
+                wait_aof,
                 tls,
                 credentials: credentials()?,
             })
         }
         Protocol::Native => {
-            let key = client_key_of_environment()?.ok_or_else(|| {
+            let key = client_key_from_env()?.ok_or_else(|| {
                 Failure::usage("native connections require the client key, which is not set")
                     .with_advice(
                         "run `stator secret --client` where the cluster's secret is, and pass its \
@@ -139,14 +143,14 @@ fn targets(args: &BenchArgs, protocol: Protocol) -> Result<Targets, Failure> {
 
 fn endpoints(args: &BenchArgs) -> Result<Vec<Endpoint>, Failure> {
     let credentials = credentials()?;
-    let signed_in = |endpoint: &Endpoint| {
-        let endpoint = args.certificates.on(endpoint.clone())?;
+    let configure = |endpoint: &Endpoint| {
+        let endpoint = args.certificates.apply(endpoint.clone())?;
         Ok(match &credentials {
             Some(credentials) => endpoint.signed_in(credentials.clone()),
             None => endpoint,
         })
     };
-    args.endpoint.iter().map(signed_in).collect()
+    args.endpoint.iter().map(configure).collect()
 }
 
 fn credentials() -> Result<Option<Credentials>, Failure> {
@@ -161,15 +165,16 @@ fn threads(args: &BenchArgs) -> NonZeroUsize {
     args.threads.unwrap_or_else(quarter).min(args.conns)
 }
 
-/// Whether to store missing keys first. Reads need existing keys, and so do puts to keys of an earlier
-/// run.
-fn fills(args: &BenchArgs, protocol: Protocol) -> bool {
-    let puts_again = args.key_prefix.is_some() && protocol != Protocol::Resp;
-    let wanted = args.mix.has_reads() || puts_again;
-    wanted && args.mix != Mix::Load && !args.no_fill
+/// Whether to store missing keys first. Reads need existing keys, and puts to an earlier run's keys need
+/// their contexts.
+fn needs_fill(args: &BenchArgs, protocol: Protocol) -> bool {
+    let may_overwrite = args.key_prefix.is_some() && protocol != Protocol::Resp;
+    let needs_keys = args.mix.has_reads() || may_overwrite;
+    needs_keys && args.mix != Mix::Load && !args.no_fill
 }
 
-/// The prefix of all keys. Reads need existing keys; pure puts need keys that no earlier run has left.
+/// The key prefix: stable for mixes that read existing keys, and random for put-only mixes, which need fresh
+/// keys.
 fn prefix(args: &BenchArgs) -> String {
     if let Some(prefix) = &args.key_prefix {
         return prefix.clone();
@@ -181,7 +186,7 @@ fn prefix(args: &BenchArgs) -> String {
 }
 
 /// The parameters of a load, for its report.
-pub(super) fn document(args: &BenchArgs, plan: &LoadPlan) -> Value {
+pub(super) fn parameters_json(args: &BenchArgs, plan: &LoadPlan) -> Value {
     let protocol = protocol(args);
     json!({
         "protocol": format!("{protocol:?}").to_lowercase(),

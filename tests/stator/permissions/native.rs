@@ -1,4 +1,4 @@
-//! Native calls, sent one by one: the client of the crate makes several of them for each request.
+//! Sends native calls individually, because the client crate makes several per request.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,68 +19,72 @@ use stator_wire::proto;
 use stator_wire::secret::{ClientKey, Secret};
 use stator_wire::transport::Transport;
 
-use super::requests::Asked;
-use super::{Reply, SECRET};
+use super::requests::Case;
+use super::{SECRET, Verdict};
 
-/// A connection with the client key.
-struct Native {
+/// A connection authenticated with the client key.
+struct NativeConnection {
     stream: TcpStream,
     transport: Transport,
-    raw: BytesMut,
+    read_buffer: BytesMut,
     frames: FrameReader,
-    calls: u64,
+    last_call_id: u64,
 }
 
-impl Native {
+impl NativeConnection {
     fn connect(address: &str) -> Self {
         let mut stream = TcpStream::connect(address).expect("the node listens for peers");
         let key = ClientKey::derive(&Secret::new(SECRET.as_bytes().to_vec()));
         let name = "a test".to_owned();
         let hello = ClientHello { protocols: CLIENT_PROTOCOLS, name, cipher: Cipher::fastest() };
-        let (initiator, first) = ClientInitiator::new(&key, &hello).expect("keys");
-        stream.write_all(&first).expect("the node reads");
-        let mut raw = BytesMut::new();
-        let answer = loop {
-            match take_message(&mut raw).expect("a message") {
-                Some(answer) => break answer,
-                None => receive(&mut stream, &mut raw),
+        let (initiator, handshake) = ClientInitiator::new(&key, &hello).expect("keys");
+        stream.write_all(&handshake).expect("the node reads");
+        let mut read_buffer = BytesMut::new();
+        let response = loop {
+            match take_message(&mut read_buffer).expect("a message") {
+                Some(response) => break response,
+                None => receive(&mut stream, &mut read_buffer),
             }
         };
-        let mut transport = initiator.finish(&answer).expect("the node knows the key").transport;
-        // The first record proves that this handshake is no replay.
+        let mut transport = initiator.finish(&response).expect("the node knows the key").transport;
+        // The first record proves that the handshake is not a replay.
         let mut proof = BytesMut::new();
         transport.sealer.seal(&[], &mut proof).expect("a young connection");
         stream.write_all(&proof).expect("the node reads");
-        Self { stream, transport, raw, frames: FrameReader::new(), calls: 0 }
+        Self { stream, transport, read_buffer, frames: FrameReader::new(), last_call_id: 0 }
     }
 
-    fn call(&mut self, ask: CallRequest) -> NodeResponse {
-        self.calls += 1;
-        let call = ClientCall { id: self.calls, timeout: Duration::from_secs(5), request: ask };
-        let (mut plain, mut sealed) = (BytesMut::new(), BytesMut::new());
-        append_frame(&mut plain, |out| proto::encode_call(&call, out)).expect("it is short");
-        self.transport.sealer.seal(&plain, &mut sealed).expect("a young connection");
+    fn call(&mut self, request: CallRequest) -> NodeResponse {
+        self.last_call_id += 1;
+        let call = ClientCall { id: self.last_call_id, timeout: Duration::from_secs(5), request };
+        let (mut plaintext, mut sealed) = (BytesMut::new(), BytesMut::new());
+        append_frame(&mut plaintext, |out| proto::encode_call(&call, out)).expect("it is short");
+        self.transport.sealer.seal(&plaintext, &mut sealed).expect("a young connection");
         self.stream.write_all(&sealed).expect("the node reads");
         loop {
             if let Some(frame) = self.frames.next_frame().expect("frames") {
                 return proto::decode_response(frame).expect("an answer");
             }
-            receive(&mut self.stream, &mut self.raw);
-            self.transport.opener.feed(&mut self.raw, self.frames.input()).expect("records");
+            receive(&mut self.stream, &mut self.read_buffer);
+            self.transport
+                .opener
+                .feed(&mut self.read_buffer, self.frames.input())
+                .expect("records");
         }
     }
 }
 
-fn receive(stream: &mut TcpStream, raw: &mut BytesMut) {
-    let mut piece = [0; 4096];
-    let length = stream.read(&mut piece).expect("the node answers");
+fn receive(stream: &mut TcpStream, read_buffer: &mut BytesMut) {
+    let mut chunk = [0; 4096];
+    let length = stream.read(&mut chunk).expect("the node answers");
     assert!(length > 0, "the node has closed the connection");
-    raw.extend_from_slice(&piece[..length]);
+    read_buffer.extend_from_slice(&chunk[..length]);
 }
 
-/// The name of a call in the manual. Each kind of call has one, and so a row.
-const fn name(ask: &CallRequest) -> &'static str {
-    match ask {
+/// Returns a call's name in the manual. The match is exhaustive, so that no kind of call is left out of the
+/// table.
+const fn name(request: &CallRequest) -> &'static str {
+    match request {
         CallRequest::Get { .. } => "get",
         CallRequest::Put { .. } => "put",
         CallRequest::Delete { .. } => "delete",
@@ -113,21 +117,22 @@ fn calls(key: &str) -> Vec<CallRequest> {
     ]
 }
 
-pub(super) fn native() -> Vec<Asked> {
-    let row = |place: usize| Asked {
-        what: name(&calls("k")[place]).to_owned(),
-        send: Box::new(move |world, token, key| {
-            // Nobody can connect without the client key, and with it a client is `native`.
-            let Some(token) = token else { return Reply::Denied("sign in".to_owned()) };
-            let mut client = Native::connect(&world.node.peer);
+pub(super) fn native_cases() -> Vec<Case> {
+    let row = |index: usize| Case {
+        label: name(&calls("k")[index]).to_owned(),
+        send: Box::new(move |fixture, token, key| {
+            // Connecting requires the client key, which identifies the user `native`, so no client is
+            // anonymous.
+            let Some(token) = token else { return Verdict::Denied("sign in".to_owned()) };
+            let mut client = NativeConnection::connect(&fixture.node.peer);
             let secret = Bytes::copy_from_slice(token.as_bytes());
-            let signed_in = client.call(CallRequest::SignIn { name: String::new(), secret });
-            assert!(signed_in.outcome.is_ok(), "{signed_in:?}");
-            match client.call(calls(key).swap_remove(place)).outcome {
+            let response = client.call(CallRequest::SignIn { name: String::new(), secret });
+            assert!(response.outcome.is_ok(), "{response:?}");
+            match client.call(calls(key).swap_remove(index)).outcome {
                 Err(CallError::Denied { reason: Denial::SignIn | Denial::NoPermission, text }) => {
-                    Reply::Denied(text)
+                    Verdict::Denied(text)
                 }
-                _ => Reply::Allowed,
+                _ => Verdict::Allowed,
             }
         }),
     };

@@ -1,98 +1,99 @@
-//! The requests of the table. Those that would change the cluster are invalid in a way that a node notices only after
-//! it has checked the client's rights.
+//! The requests in the permission table. Those that would change the cluster are deliberately invalid, in a
+//! way that is detected only after the permission check.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::{Reply, Token, World};
+use super::{Fixture, Token, Verdict};
 use crate::harness::{Redis, Request};
 
-type Send = Box<dyn Fn(&World, Token<'_>, &str) -> Reply>;
+type SendFn = Box<dyn Fn(&Fixture, Token<'_>, &str) -> Verdict>;
 
-/// A kind of request.
-pub(super) struct Asked {
-    /// As it appears in the manual.
-    pub(super) what: String,
-    /// Sends it for an object with this key, if it is about one.
-    pub(super) send: Send,
+/// One kind of request to test.
+pub(super) struct Case {
+    /// The request's name in the manual.
+    pub(super) label: String,
+    /// Sends the request, using the given key if it addresses an object.
+    pub(super) send: SendFn,
 }
 
-fn asked(what: &str, send: impl Fn(&World, Token<'_>, &str) -> Reply + 'static) -> Asked {
-    Asked { what: what.to_owned(), send: Box::new(send) }
+fn case(label: &str, send: impl Fn(&Fixture, Token<'_>, &str) -> Verdict + 'static) -> Case {
+    Case { label: label.to_owned(), send: Box::new(send) }
 }
 
-/// Sends a request over HTTP. A page that leads to the place where people sign in is a refusal, too.
-fn over_http(world: &World, token: Token<'_>, request: Request) -> Reply {
-    let origin = format!("http://{}", world.node.http);
+/// Sends a request over HTTP. A redirect to the sign-in page also counts as a denial.
+fn send_http(fixture: &Fixture, token: Token<'_>, request: Request) -> Verdict {
+    let origin = format!("http://{}", fixture.node.http);
     let request = request.header("Origin", &origin);
     let request = match token {
         Some(token) => request.header("Authorization", &format!("Bearer {token}")),
         None => request,
     };
-    let answer = world.node.send(&request);
-    let text = String::from_utf8_lossy(&answer.body).into_owned();
-    let signs_in =
-        answer.header("location").is_some_and(|place| place.starts_with("/console/sign-in"));
-    if signs_in {
-        return Reply::Denied("sign in".to_owned());
+    let response = fixture.node.send(&request);
+    let text = String::from_utf8_lossy(&response.body).into_owned();
+    let redirects_to_sign_in = response
+        .header("location")
+        .is_some_and(|location| location.starts_with("/console/sign-in"));
+    if redirects_to_sign_in {
+        return Verdict::Denied("sign in".to_owned());
     }
-    // The lines of a batch have problems of their own.
-    let is_line = ["401", "403"]
+    // Each line of a batch response has its own status.
+    let is_line_denied = ["401", "403"]
         .iter()
         .any(|status| text.contains(&format!("{{\"index\":0,\"status\":{status}")));
-    if !matches!(answer.status, 401 | 403) && !is_line {
-        return Reply::Allowed;
+    if !matches!(response.status, 401 | 403) && !is_line_denied {
+        return Verdict::Allowed;
     }
     let detail = serde_json::from_str::<serde_json::Value>(&text).ok();
     let detail = detail.and_then(|problem| Some(problem["detail"].as_str()?.to_owned()));
-    Reply::Denied(detail.unwrap_or(text))
+    Verdict::Denied(detail.unwrap_or(text))
 }
 
-/// A route, with the rest of its target and a body.
+/// Builds the case for an HTTP route, with a query string and a body.
 fn route(
     method: &'static str,
     path: &'static str,
     (query, body): (&'static str, &'static str),
-) -> Asked {
-    asked(&format!("{method} {path}"), move |world, token, key| {
+) -> Case {
+    case(&format!("{method} {path}"), move |fixture, token, key| {
         let target =
             path.replace("{bucket}", "carts").replace("{key}", key).replace("{name}", "nobody");
         let target = target.replace("{partition}", "0");
         let body = body.replace("KEY", key);
-        over_http(world, token, Request::new(method, format!("{target}{query}")).body(body))
+        send_http(fixture, token, Request::new(method, format!("{target}{query}")).body(body))
     })
 }
 
-pub(super) fn http() -> Vec<Asked> {
-    let plain = ("", "");
+pub(super) fn http_cases() -> Vec<Case> {
+    let empty = ("", "");
     let object = "/v1/kv/{bucket}/{key}";
-    let mut all = vec![
-        route("GET", object, plain),
+    let mut cases = vec![
+        route("GET", object, empty),
         route("PUT", object, ("", "2")),
-        route("DELETE", object, plain),
+        route("DELETE", object, empty),
         route("POST", object, ("?add=one", "")),
-        route("GET", "/v1/kv/{bucket}", plain),
+        route("GET", "/v1/kv/{bucket}", empty),
         route("DELETE", "/v1/kv/{bucket}", ("?prefix=none", "")),
-        route("GET", "/v1/locate/{bucket}/{key}", plain),
-        route("GET", "/v1/replica/{bucket}/{key}", plain),
-        route("GET", "/v1/buckets", plain),
-        route("GET", "/v1/buckets/{bucket}", plain),
+        route("GET", "/v1/locate/{bucket}/{key}", empty),
+        route("GET", "/v1/replica/{bucket}/{key}", empty),
+        route("GET", "/v1/buckets", empty),
+        route("GET", "/v1/buckets/{bucket}", empty),
         route("PUT", "/v1/buckets/{bucket}", ("", "{\"ttl\": null}")),
-        route("DELETE", "/v1/buckets/{bucket}", plain),
+        route("DELETE", "/v1/buckets/{bucket}", empty),
         route("GET", "/v1/changes/{bucket}", ("?since=now&follow=false", "")),
-        route("GET", "/v1/stored", plain),
-        route("GET", "/v1/stored/{bucket}", plain),
+        route("GET", "/v1/stored", empty),
+        route("GET", "/v1/stored/{bucket}", empty),
     ];
-    for (what, operation) in [
+    for (label, operation) in [
         ("get", "[{\"op\":\"get\",\"bucket\":\"carts\",\"key\":\"KEY\"}]"),
         ("put", "[{\"op\":\"put\",\"bucket\":\"carts\",\"key\":\"KEY\",\"text\":\"2\"}]"),
         ("delete", "[{\"op\":\"delete\",\"bucket\":\"carts\",\"key\":\"KEY\"}]"),
     ] {
-        let asked = route("POST", "/v1/batch", ("", operation));
-        all.push(Asked { what: format!("POST /v1/batch ({what})"), ..asked });
+        let batch = route("POST", "/v1/batch", ("", operation));
+        cases.push(Case { label: format!("POST /v1/batch ({label})"), ..batch });
     }
-    all.push(asked("POST /v1/batch", |world, token, _| {
-        over_http(world, token, Request::new("POST", "/v1/batch").body(""))
+    cases.push(case("POST /v1/batch", |fixture, token, _| {
+        send_http(fixture, token, Request::new("POST", "/v1/batch").body(""))
     }));
     for path in [
         "/v1/members",
@@ -112,23 +113,23 @@ pub(super) fn http() -> Vec<Asked> {
         "/livez",
         "/readyz",
     ] {
-        all.push(route("GET", path, plain));
+        cases.push(route("GET", path, empty));
     }
     for path in ["stage", "commit", "discard", "recover", "rescue", "make-strong"] {
         let target = format!("/v1/cluster/{path}");
-        all.push(asked(&format!("POST {target}"), move |world, token, _| {
-            over_http(world, token, Request::new("POST", format!("{target}?no=1")).body("{}"))
+        cases.push(case(&format!("POST {target}"), move |fixture, token, _| {
+            send_http(fixture, token, Request::new("POST", format!("{target}?no=1")).body("{}"))
         }));
     }
     let invalid = ("?no=1", "{}");
-    all.push(route("PUT", "/v1/backup", invalid));
-    all.push(route("POST", "/v1/backup/complete", invalid));
-    all.push(route("GET", "/v1/backup/{partition}", plain));
-    all.push(route("DELETE", "/v1/users", invalid));
+    cases.push(route("PUT", "/v1/backup", invalid));
+    cases.push(route("POST", "/v1/backup/complete", invalid));
+    cases.push(route("GET", "/v1/backup/{partition}", empty));
+    cases.push(route("DELETE", "/v1/users", invalid));
     for method in ["POST", "PATCH", "DELETE"] {
-        all.push(route(method, "/v1/users/{name}", invalid));
+        cases.push(route(method, "/v1/users/{name}", invalid));
     }
-    all
+    cases
 }
 
 /// Commands with examples of their arguments. Those that depend on the value are sent to a strong database.
@@ -252,7 +253,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ),
     ("MULTI", &["EXEC", "DISCARD", "UNWATCH"]),
 ];
-const STRONG: &[&str] = &[
+const STRONG_COMMANDS: &[&str] = &[
     "WATCH KEY",
     "SETNX KEY 1",
     "HSETNX KEY f 1",
@@ -275,73 +276,73 @@ const STRONG: &[&str] = &[
     "SCRIPT EXISTS abc",
 ];
 
-fn command(line: &'static str, database: &'static str) -> Asked {
-    let words: Vec<&str> = line.split(' ').collect();
-    let is_subcommand = ["ACL", "CLIENT", "CONFIG", "COMMAND", "SCRIPT"].contains(&words[0]);
-    let what = match words.last() {
+fn command(line: &'static str, database: &'static str) -> Case {
+    let args: Vec<&str> = line.split(' ').collect();
+    let is_subcommand = ["ACL", "CLIENT", "CONFIG", "COMMAND", "SCRIPT"].contains(&args[0]);
+    let label = match args.last() {
         Some(&"NX") => "SET NX".to_owned(),
-        _ if is_subcommand => words[..2].join(" "),
-        _ => words[0].to_owned(),
+        _ if is_subcommand => args[..2].join(" "),
+        _ => args[0].to_owned(),
     };
-    asked(&what, move |world, token, key| {
-        let mut client = Redis::connect(&world.node.resp);
-        let mut say = |line: &str| {
-            let said = |word| match word {
+    case(&label, move |fixture, token, key| {
+        let mut client = Redis::connect(&fixture.node.resp);
+        let mut execute = |line: &str| {
+            let substitute = |word| match word {
                 "KEY" => key,
                 "NOTHING" => "",
                 word => word,
             };
-            let words: Vec<&str> = line.split(' ').map(said).collect();
-            client.send(&words);
+            let args: Vec<&str> = line.split(' ').map(substitute).collect();
+            client.send(&args);
             client.reply()
         };
         if let Some(token) = token {
-            assert_eq!(say(&format!("AUTH {token}")), "+OK");
-            assert_eq!(say(&format!("SELECT {database}")), "+OK");
+            assert_eq!(execute(&format!("AUTH {token}")), "+OK");
+            assert_eq!(execute(&format!("SELECT {database}")), "+OK");
         }
-        let reply = say(line);
+        let reply = execute(line);
         let is_denied = ["-NOAUTH", "-NOPERM"].iter().any(|prefix| reply.starts_with(prefix));
-        if is_denied { Reply::Denied(reply) } else { Reply::Allowed }
+        if is_denied { Verdict::Denied(reply) } else { Verdict::Allowed }
     })
 }
 
-pub(super) fn redis() -> Vec<Asked> {
-    let usual = COMMANDS.iter().flat_map(|(first, more)| [first].into_iter().chain(*more));
-    let usual = usual.map(|line| command(line, "0"));
-    usual.chain(STRONG.iter().map(|line| command(line, "16"))).collect()
+pub(super) fn redis_cases() -> Vec<Case> {
+    let regular = COMMANDS.iter().flat_map(|(first, rest)| [first].into_iter().chain(*rest));
+    let regular = regular.map(|line| command(line, "0"));
+    regular.chain(STRONG_COMMANDS.iter().map(|line| command(line, "16"))).collect()
 }
 
-fn form(what: &str, place: &'static str, body: &'static str) -> Asked {
-    asked(what, move |world, token, key| {
-        let request = Request::new("POST", place)
+fn form(label: &str, path: &'static str, body: &'static str) -> Case {
+    case(label, move |fixture, token, key| {
+        let request = Request::new("POST", path)
             .header("Content-Type", "application/x-www-form-urlencoded")
             .body(body.replace("KEY", key));
-        over_http(world, token, request)
+        send_http(fixture, token, request)
     })
 }
 
-/// A stream of changes, which has no end: only the first line of its answer is read.
-fn events(what: &str, place: &'static str) -> Asked {
-    asked(what, move |world, token, key| {
-        let mut socket = TcpStream::connect(&world.node.http).expect("the node listens");
+/// Builds the case for an event stream. The stream never ends, so only the status line is read.
+fn events(label: &str, path: &'static str) -> Case {
+    case(label, move |fixture, token, key| {
+        let mut socket = TcpStream::connect(&fixture.node.http).expect("the node listens");
         let token =
             token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
-        let (place, host) = (place.replace("KEY", key), &world.node.http);
-        write!(socket, "GET {place} HTTP/1.1\r\nHost: {host}\r\n{token}\r\n")
+        let (path, host) = (path.replace("KEY", key), &fixture.node.http);
+        write!(socket, "GET {path} HTTP/1.1\r\nHost: {host}\r\n{token}\r\n")
             .expect("the node reads");
         let mut line = [0; 12];
         socket.read_exact(&mut line).expect("an answer");
         match &line[9..] {
-            b"401" | b"403" => Reply::Denied("sign in, or ask for the right".to_owned()),
-            _ => Reply::Allowed,
+            b"401" | b"403" => Verdict::Denied("sign in, or ask for the right".to_owned()),
+            _ => Verdict::Allowed,
         }
     })
 }
 
-pub(super) fn console() -> Vec<Asked> {
-    let page = |what: &str, place: &'static str| {
-        asked(what, move |world, token, key| {
-            over_http(world, token, Request::get(place.replace("KEY", key)))
+pub(super) fn console_cases() -> Vec<Case> {
+    let page = |label: &str, path: &'static str| {
+        case(label, move |fixture, token, key| {
+            send_http(fixture, token, Request::get(path.replace("KEY", key)))
         })
     };
     vec![

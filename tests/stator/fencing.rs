@@ -1,4 +1,5 @@
-//! Eight clients hold a lock in turn while nodes die, lose their disks, join and leave. Its tokens guard what they write.
+//! Eight clients contend for a lock while nodes crash, lose their disks, join and leave. Fencing tokens guard
+//! their writes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -6,66 +7,71 @@ use std::time::Duration;
 use stator_client::{RingClient, RingOptions, StrongBucket};
 use tokio::runtime::Runtime;
 
-use crate::harness::{Cluster, Node, stdout, succeeds, until, version_to_commit};
+use crate::harness::{Cluster, Node, assert_success, stdout, version_to_commit, wait_until};
 
 const CLIENTS: usize = 8;
 const TTL: Duration = Duration::from_secs(2);
 
-/// What the lock guards: it refuses tokens below the highest that it has seen.
+/// The resource that the lock guards. It refuses tokens below the highest that it has seen.
 #[derive(Default)]
-struct File {
-    highest: AtomicU64,
+struct FencedFile {
+    highest_token: AtomicU64,
 }
 
-impl File {
+impl FencedFile {
     fn write(&self, token: u64) -> bool {
-        self.highest.fetch_max(token, Ordering::SeqCst) <= token
+        self.highest_token.fetch_max(token, Ordering::SeqCst) <= token
     }
 }
 
-/// Takes the lock again and again, writes, and counts each write. Returns the sums that the counter has shown.
-async fn work(jobs: StrongBucket, file: &File, is_over: &AtomicBool) -> Vec<i64> {
+/// Repeatedly takes the lock, writes, and increments a counter. Returns the counter values that it observed.
+async fn run_client(jobs: StrongBucket, file: &FencedFile, stop: &AtomicBool) -> Vec<i64> {
     let mut sums = Vec::new();
-    while !is_over.load(Ordering::SeqCst) {
-        let seen = file.highest.load(Ordering::SeqCst);
+    while !stop.load(Ordering::SeqCst) {
+        let previous_token = file.highest_token.load(Ordering::SeqCst);
         let Some(lock) = jobs.lock("file", TTL).await.expect("a majority answers in the end")
         else {
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
         };
-        assert!(lock.token() > seen, "{} was given out after {seen}", lock.token());
+        assert!(
+            lock.token() > previous_token,
+            "{} was given out after {previous_token}",
+            lock.token()
+        );
         if file.write(lock.token()) {
             sums.push(jobs.add("writes", 1).await.expect("a majority answers in the end"));
         }
-        // If it expired meanwhile, somebody else may have it.
+        // The lock may have expired and been taken by another client, so ignore whether it was still held.
         lock.release().await.expect("a majority answers in the end");
     }
     sums
 }
 
 #[test]
-fn tokens_only_grow_and_counts_are_exact_while_nodes_come_and_go() {
+fn tokens_increase_and_counts_are_exact_under_churn() {
     let mut cluster = Cluster::three();
     cluster.add(1, &[]);
     let endpoint = |node: &Node| format!("http://{}", node.http).parse().expect("an endpoint");
     let options = RingOptions::new(endpoint(&cluster.nodes[0]));
-    let options =
-        cluster.nodes[1..].iter().fold(options, |all, node| all.and_endpoint(endpoint(node)));
-    let (file, is_over) = (File::default(), AtomicBool::new(false));
+    let options = cluster.nodes[1..]
+        .iter()
+        .fold(options, |options, node| options.and_endpoint(endpoint(node)));
+    let (file, stop) = (FencedFile::default(), AtomicBool::new(false));
     let mut sums: Vec<i64> = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|_| {
-                let (options, file, is_over) = (options.clone(), &file, &is_over);
+                let (options, file, stop) = (options.clone(), &file, &stop);
                 scope.spawn(move || {
                     Runtime::new().expect("threads").block_on(async {
                         let jobs = RingClient::new(options).strong("strong.jobs");
-                        work(jobs.with_timeout(Duration::from_mins(2)), file, is_over).await
+                        run_client(jobs.with_timeout(Duration::from_mins(2)), file, stop).await
                     })
                 })
             })
             .collect();
-        come_and_go(&mut cluster);
-        is_over.store(true, Ordering::SeqCst);
+        churn(&mut cluster);
+        stop.store(true, Ordering::SeqCst);
         clients.into_iter().flat_map(|client| client.join().expect("it does not panic")).collect()
     });
     sums.sort_unstable();
@@ -74,25 +80,25 @@ fn tokens_only_grow_and_counts_are_exact_while_nodes_come_and_go() {
     assert!(sums.len() > 50, "only {} writes", sums.len());
 }
 
-fn come_and_go(cluster: &mut Cluster) {
+fn churn(cluster: &mut Cluster) {
     let pause = || std::thread::sleep(Duration::from_millis(500));
-    for place in 0..3 {
+    for index in 0..3 {
         pause();
-        cluster.nodes[place].kill();
+        cluster.nodes[index].kill();
         pause();
-        if place == 2 {
-            cluster.nodes[place].lose_store();
+        if index == 2 {
+            cluster.nodes[index].lose_store();
         }
-        cluster.nodes[place].start(&[]);
+        cluster.nodes[index].start(&[]);
     }
     let seed = cluster.nodes[0].peer.clone();
     cluster.join(3, &seed);
     let n1 = &cluster.nodes[0];
-    succeeds(&n1.cli(&["cluster", "leave", "n2"]));
+    assert_success(&n1.cli(&["cluster", "leave", "n2"]));
     let version =
-        until("it is staged", || version_to_commit(&stdout(&n1.cli(&["cluster", "plan"]))));
-    succeeds(&n1.cli(&["cluster", "commit", "--version", &version]));
-    until("n2 has left", || {
+        wait_until("it is staged", || version_to_commit(&stdout(&n1.cli(&["cluster", "plan"]))));
+    assert_success(&n1.cli(&["cluster", "commit", "--version", &version]));
+    wait_until("n2 has left", || {
         let document = Cluster::document(n1)?;
         let members = document["members"].as_array()?.len();
         (members == 3 && document["transition"].is_null()).then_some(())

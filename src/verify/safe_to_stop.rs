@@ -1,0 +1,236 @@
+//! Checks whether a node can be stopped without clients noticing: the other nodes must have complete
+//! copies of its data, and enough of them for default quorums.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use serde::Serialize;
+use stator_client::human::counted;
+use stator_client::{Client, ClientError, Detail, MemberDocument, PartitionDocument};
+use stator_tool::survey::{Survey, query_status};
+use tokio::time::{Instant, sleep};
+
+use super::{POLL_INTERVAL, PartitionReports, node_reports, partition_reports};
+use crate::output;
+
+/// Nodes built from `55b3ce5` don't report which copies are in sync. Equal Merkle roots prove it too, but
+/// under write load it may take several polls to observe them.
+const MIN_TIMEOUT_WITH_OLD_NODES: Duration = Duration::from_secs(10);
+
+/// The result of checking whether a node can be stopped.
+#[derive(Clone, Debug)]
+pub(crate) struct StopCheck {
+    pub(crate) node: String,
+    /// What prevents the stop; empty if nothing does.
+    pub(crate) obstacles: Vec<Obstacle>,
+}
+
+/// Why a node should not be stopped yet. Nodes are given by name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub(crate) enum Obstacle {
+    /// Some partitions would be left with too few copies.
+    TooFewCopies {
+        partitions: usize,
+        /// The lowest number of copies that any of these partitions would have left.
+        left: usize,
+        needed: usize,
+        /// Owners that are down or have not caught up.
+        because: Vec<String>,
+    },
+    /// The node has hints for another.
+    Hints {
+        /// The node for which the hints are stored.
+        #[serde(rename = "for")]
+        owner: String,
+        objects: u64,
+        bytes: u64,
+    },
+    /// A change of the ring is in progress.
+    Moving {
+        /// The number of partitions still to be moved.
+        partitions: u64,
+    },
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooFewCopies { partitions, left: remaining, needed, because: causes } => {
+                write!(
+                    f,
+                    "{} would have {remaining} {} in sync of {needed} that are needed",
+                    counted(*partitions as u64, "partition"),
+                    if *remaining == 1 { "copy" } else { "copies" }
+                )?;
+                if causes.is_empty() {
+                    return f.write_str("; add a node, so that the cluster can spare one");
+                }
+                causes.iter().try_for_each(|cause| write!(f, "; {cause}"))
+            }
+            Self::Hints { owner, objects, bytes } => {
+                let size = output::size(*bytes);
+                write!(f, "it holds {} for {owner} ({size})", counted(*objects, "hint"))
+            }
+            Self::Moving { partitions } => {
+                let count = counted(*partitions, "partition");
+                write!(f, "a change of the ring is in progress: {count} still to be moved")
+            }
+        }
+    }
+}
+
+/// Polls until the node can be stopped or `timeout` expires. Returns `None` if there is no such member.
+pub(crate) async fn until_safe_to_stop(
+    client: &Client,
+    node: &str,
+    timeout: Duration,
+) -> Result<Option<StopCheck>, ClientError> {
+    let start = Instant::now();
+    let mut copies = CopyTracker::default();
+    loop {
+        let survey = match query_status(client, Detail::Partitions).await {
+            Ok(survey) => survey,
+            // The contacted node may itself be restarting.
+            Err(_) if start.elapsed() < timeout => {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        let is_target = |member: &&MemberDocument| member.name == node || member.id == node;
+        let Some(member) = survey.cluster.members.iter().find(is_target) else { return Ok(None) };
+        copies.observe(&survey);
+        let obstacles = obstacles(&survey, member, &copies);
+        let max_wait =
+            if copies.all_reported { timeout } else { timeout.max(MIN_TIMEOUT_WITH_OLD_NODES) };
+        if obstacles.is_empty() || start.elapsed() >= max_wait {
+            return Ok(Some(StopCheck { node: member.name.clone(), obstacles }));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The nodes that have complete copies of each partition.
+#[derive(Default)]
+struct CopyTracker {
+    /// The copies of each partition that are in sync.
+    in_sync: BTreeMap<u32, BTreeSet<String>>,
+    /// Replicas that were seen with equal roots, for partitions whose owners do not report the copies in
+    /// sync.
+    matching_roots: BTreeMap<u32, BTreeSet<String>>,
+    /// Whether at least one owner of each partition reports the copies in sync.
+    all_reported: bool,
+}
+
+impl CopyTracker {
+    fn observe(&mut self, survey: &Survey) {
+        let reports: PartitionReports<'_> = partition_reports(survey);
+        let responsive: BTreeSet<&str> =
+            node_reports(&survey.nodes).map(|(name, _)| name).collect();
+        self.all_reported = true;
+        self.in_sync.clear();
+        for (&partition, replicas) in &reports {
+            // A node that has just returned knows only about itself, so use the longest list.
+            let lists = replicas.iter().filter_map(|(_, replica)| replica.in_sync.as_ref());
+            let in_sync = if let Some(longest) = lists.max_by_key(|nodes| nodes.len()) {
+                longest.iter().cloned().collect()
+            } else {
+                self.all_reported = false;
+                let best = self.matching_roots.entry(partition).or_default();
+                best.retain(|node| responsive.contains(&**node));
+                let group = largest_matching_group(replicas);
+                if group.len() > best.len() {
+                    *best = group;
+                }
+                best.clone()
+            };
+            // A refilled replica is complete a few seconds before it becomes readable, and doesn't count
+            // until then.
+            let mut in_sync: BTreeSet<String> = in_sync;
+            for (node, _) in replicas.iter().filter(|(_, replica)| !replica.counts) {
+                in_sync.remove(*node);
+            }
+            self.in_sync.insert(partition, in_sync);
+        }
+    }
+}
+
+/// The largest group of readable replicas with the same root.
+fn largest_matching_group(replicas: &[(&str, &PartitionDocument)]) -> BTreeSet<String> {
+    let mut groups: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (node, replica) in replicas.iter().filter(|(_, replica)| replica.counts) {
+        if let Some(root) = &replica.root {
+            groups.entry(root).or_default().insert((*node).to_owned());
+        }
+    }
+    groups.into_values().max_by_key(BTreeSet::len).unwrap_or_default()
+}
+
+fn obstacles(survey: &Survey, target: &MemberDocument, copies: &CopyTracker) -> Vec<Obstacle> {
+    let mut obstacles = Vec::new();
+    if let Some(change) =
+        survey.cluster.transition.as_ref().filter(|transition| transition.partitions_left > 0)
+    {
+        obstacles.push(Obstacle::Moving { partitions: change.partitions_left });
+    }
+    obstacles.extend(too_few_copies(survey, target, copies));
+    let target_node = survey.nodes.iter().find(|node| node.member.id == target.id);
+    let hints = target_node
+        .and_then(|target_node| target_node.response.as_ref().ok())
+        .map(|report| &report.hints);
+    obstacles.extend(hints.into_iter().flatten().map(|hints| Obstacle::Hints {
+        owner: hints.owner.clone(),
+        objects: hints.objects,
+        bytes: hints.bytes,
+    }));
+    obstacles
+}
+
+fn too_few_copies(
+    survey: &Survey,
+    target: &MemberDocument,
+    copies: &CopyTracker,
+) -> Option<Obstacle> {
+    let mut partitions = 0;
+    let mut worst: Option<(usize, usize)> = None;
+    let mut lagging: BTreeSet<&str> = BTreeSet::new();
+    for (partition, replicas) in partition_reports(survey) {
+        let in_sync = &copies.in_sync[&partition];
+        let owners = || replicas.iter().map(|(node, _)| *node);
+        if !owners().any(|node| node == target.name) && !in_sync.contains(&target.name) {
+            continue;
+        }
+        let wanted = replicas.iter().map(|(_, replica)| replica.wanted as usize).max().unwrap_or(0);
+        let needed = wanted.max(replicas.len()) / 2 + 1;
+        let remaining = in_sync.iter().filter(|node| **node != target.name).count();
+        if remaining < needed {
+            partitions += 1;
+            worst = Some(worst.map_or((remaining, needed), |worst| worst.min((remaining, needed))));
+            lagging
+                .extend(owners().filter(|node| *node != target.name && !in_sync.contains(*node)));
+        }
+    }
+    let (remaining, needed) = worst?;
+    let others = survey.cluster.members.iter().filter(|member| member.id != target.id);
+    let causes = others
+        .filter(|member| member.state == "down" || lagging.contains(&*member.name))
+        .map(describe_cause);
+    Some(Obstacle::TooFewCopies { partitions, left: remaining, needed, because: causes.collect() })
+}
+
+fn describe_cause(member: &MemberDocument) -> String {
+    let name = &member.name;
+    if member.state != "down" {
+        return format!("{name} has not caught up");
+    }
+    let downtime = member.silent_ms.map(|downtime| {
+        let duration = humantime::format_duration(Duration::from_secs(downtime / 1000));
+        format!(" for {duration}")
+    });
+    format!("{name} is down{}", downtime.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests;

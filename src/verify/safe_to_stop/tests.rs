@@ -1,0 +1,167 @@
+use stator_client::{ClusterDocument, HintsDocument, NodeDocument};
+use stator_tool::survey::SurveyEntry;
+
+use super::*;
+
+/// A replica report from a current node, which lists the copies in sync.
+fn replica(in_sync: &[&str]) -> PartitionDocument {
+    PartitionDocument {
+        in_sync: Some(in_sync.iter().map(|&name| name.to_owned()).collect()),
+        wanted: 3,
+        counts: true,
+        ..PartitionDocument::default()
+    }
+}
+
+/// A replica report from an old node, which only has the Merkle root.
+fn legacy_replica(root: &str, is_readable: bool) -> PartitionDocument {
+    PartitionDocument {
+        root: Some(root.to_owned()),
+        counts: is_readable,
+        ..PartitionDocument::default()
+    }
+}
+
+/// A survey of three members with one partition. `None` is a member that is down.
+fn survey(replicas: [Option<PartitionDocument>; 3]) -> Survey {
+    let nodes = replicas.into_iter().zip(1..).map(|(replica, number)| {
+        let name = format!("n{number}");
+        let state = if replica.is_some() { "up" } else { "down" };
+        let member = serde_json::json!({
+            "name": name, "id": name, "state": state, "silent_ms": 65_000,
+        });
+        let report = replica.map(|replica| NodeDocument {
+            ring_version: 2,
+            ring_partitions: 1,
+            partitions: vec![replica],
+            ..NodeDocument::default()
+        });
+        let member = serde_json::from_value(member).expect("a member needs no more");
+        SurveyEntry { member, response: report.ok_or_else(|| "it is down".to_owned()) }
+    });
+    let nodes: Vec<SurveyEntry> = nodes.collect();
+    let cluster = ClusterDocument {
+        ring_version: 2,
+        members: nodes.iter().map(|node| node.member.clone()).collect(),
+        forced_versions: Vec::new(),
+        transition: None,
+        endures: None,
+    };
+    Survey { cluster, nodes }
+}
+
+/// The obstacles to stopping `target` after observing `surveys`, as text.
+fn obstacle_messages(surveys: &[Survey], target: &str) -> Vec<String> {
+    let mut copies = CopyTracker::default();
+    for survey in surveys {
+        copies.observe(survey);
+    }
+    let last = surveys.last().expect("a look");
+    let member = last.cluster.members.iter().find(|member| member.name == target);
+    let result = obstacles(last, member.expect("a member"), &copies);
+    result.iter().map(ToString::to_string).collect()
+}
+
+const ALL: &[&str] = &["n1", "n2", "n3"];
+
+#[test]
+fn stop_is_safe_when_all_copies_are_in_sync() {
+    let healthy = survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
+    assert!(obstacle_messages(&[healthy], "n2").is_empty());
+}
+
+#[test]
+fn stop_is_unsafe_while_peer_is_down_or_lagging() {
+    let down = || survey([Some(replica(&["n1", "n2"])), Some(replica(&["n1", "n2"])), None]);
+    let expected =
+        "1 partition would have 1 copy in sync of 2 that are needed; n3 is down for 1m 5s";
+    assert_eq!(obstacle_messages(&[down()], "n1"), [expected]);
+    assert!(obstacle_messages(&[down()], "n3").is_empty(), "that changes nothing");
+
+    // n3 has returned and knows only about itself.
+    let recovering = survey([
+        Some(replica(&["n1", "n2"])),
+        Some(replica(&["n1", "n2"])),
+        Some(replica(&["n3"])),
+    ]);
+    let messages = obstacle_messages(&[recovering], "n2");
+    assert!(messages[0].ends_with("n3 has not caught up"), "{messages:?}");
+}
+
+#[test]
+fn stop_is_unsafe_in_two_node_cluster() {
+    let replica = || Some(PartitionDocument { wanted: 2, ..replica(&["n1", "n2"]) });
+    let mut two_nodes = survey([replica(), replica(), None]);
+    two_nodes.nodes.pop();
+    two_nodes.cluster.members.pop();
+    let expected = "1 partition would have 1 copy in sync of 2 that are needed; add a node, so \
+                    that the cluster can spare one";
+    assert_eq!(obstacle_messages(&[two_nodes], "n1"), [expected]);
+}
+
+#[test]
+fn hints_and_ring_changes_block_stop() {
+    let healthy = || survey([Some(replica(ALL)), Some(replica(ALL)), Some(replica(ALL))]);
+    let mut with_hints = healthy();
+    let hints = HintsDocument { owner: "n3".to_owned(), objects: 2, ..HintsDocument::default() };
+    with_hints.nodes[0].response.as_mut().expect("it answers").hints.push(hints);
+    assert_eq!(obstacle_messages(&[with_hints], "n1"), ["it holds 2 hints for n3 (0 B)"]);
+    let mut moving = healthy();
+    let change = serde_json::json!({ "version": 3, "partitions": 9, "partitions_left": 4 });
+    moving.cluster.transition = serde_json::from_value(change).expect("a transition");
+    assert!(obstacle_messages(&[moving], "n1")[0].contains("4 partitions still to be moved"));
+}
+
+#[test]
+fn falls_back_to_roots_for_old_nodes() {
+    let with_roots = |first, second, third| {
+        survey([
+            Some(legacy_replica(first, true)),
+            Some(legacy_replica(second, true)),
+            Some(legacy_replica(third, true)),
+        ])
+    };
+    let first_poll = [with_roots("a", "a", "b")];
+    assert_eq!(obstacle_messages(&first_poll, "n1").len(), 1, "n3 was not seen to be alike yet");
+    assert!(
+        obstacle_messages(
+            &[with_roots("a", "a", "b"), with_roots("c", "c", "c"), with_roots("d", "e", "f")],
+            "n1"
+        )
+        .is_empty()
+    );
+    let filling = survey([
+        Some(legacy_replica("a", true)),
+        Some(legacy_replica("a", true)),
+        Some(legacy_replica("a", false)),
+    ]);
+    assert_eq!(obstacle_messages(&[filling], "n1").len(), 1, "n3 does not count in reads");
+}
+
+#[test]
+fn forgets_matching_root_of_down_node() {
+    let healthy = survey([
+        Some(legacy_replica("a", true)),
+        Some(legacy_replica("a", true)),
+        Some(legacy_replica("a", true)),
+    ]);
+    let degraded = survey([Some(legacy_replica("b", true)), Some(legacy_replica("b", true)), None]);
+    assert_eq!(obstacle_messages(&[healthy, degraded], "n1").len(), 1);
+}
+
+#[test]
+fn picks_largest_group_of_equal_roots() {
+    let (a, b) = (legacy_replica("a", true), legacy_replica("b", true));
+    let group = largest_matching_group(&[("n1", &a), ("n2", &b), ("n3", &b)]);
+    assert_eq!(group, BTreeSet::from(["n2".to_owned(), "n3".to_owned()]));
+}
+
+#[test]
+fn unreadable_copy_does_not_count() {
+    let refilled = PartitionDocument { counts: false, ..replica(&["n1", "n2"]) };
+    let in_sync = || Some(replica(ALL));
+    assert_eq!(
+        obstacle_messages(&[survey([in_sync(), in_sync(), Some(refilled)])], "n1"),
+        ["1 partition would have 1 copy in sync of 2 that are needed; n3 has not caught up"]
+    );
+}

@@ -1,0 +1,98 @@
+//! Rolling restarts while clients keep writing on persistent connections.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::harness::{
+    Cluster, DEFAULT_TIMEOUT_FLAGS, Node, Redis, Request, TEST_TIMEOUT, rerun_on_stall, wait_until,
+};
+
+/// One more than the number of replicas, so that some puts are forwarded to a stopping node.
+const NODES: usize = 4;
+const CLIENTS_PER_NODE: usize = 4;
+
+/// Writes until `stop` is set, reconnecting when the node closes the connection, and returns the number of
+/// puts. Every put must succeed. The bucket is last-write-wins, so puts without contexts leave no siblings.
+fn write_until_stopped(address: &str, key: &str, stop: &AtomicBool) -> usize {
+    let mut written = 0;
+    while !stop.load(Ordering::SeqCst) {
+        // Check readiness first, like a load balancer. A refused connection is harmless, since no request was
+        // sent.
+        let ready =
+            Request::get("/readyz").try_send(address).filter(|response| response.status == 200);
+        let Some(Ok(stream)) = ready.map(|_| TcpStream::connect(address)) else {
+            std::thread::sleep(Duration::from_millis(10));
+            continue;
+        };
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout above zero");
+        let mut stream = BufReader::new(stream);
+        while !stop.load(Ordering::SeqCst) {
+            let request = format!(
+                "PUT /v1/kv/redis.0/{key} HTTP/1.1\r\nHost: {address}\r\nContent-Length: 1\r\n\r\nv"
+            );
+            stream.get_mut().write_all(request.as_bytes()).expect("the connection is open");
+            let mut response = Vec::new();
+            while response.last().is_none_or(|line: &String| line != "\r\n") {
+                let mut line = String::new();
+                let read = stream.read_line(&mut line).expect("an answer");
+                assert!(read > 0, "{address} has closed without a word after {written} puts");
+                response.push(line);
+            }
+            assert!(response[0].starts_with("HTTP/1.1 204"), "{response:?}");
+            written += 1;
+            if response.iter().any(|line| line.eq_ignore_ascii_case("connection: close\r\n")) {
+                break;
+            }
+        }
+    }
+    written
+}
+
+#[test]
+fn rolling_restart_fails_no_keep_alive_puts() {
+    rerun_on_stall(|| {
+        let mut cluster = Cluster::with_flags(NODES, &DEFAULT_TIMEOUT_FLAGS);
+        let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.http.clone()).collect();
+        let (stop, written) = (AtomicBool::new(false), AtomicUsize::new(0));
+        std::thread::scope(|scope| {
+            for (number, address) in
+                addresses.iter().cycle().take(CLIENTS_PER_NODE * NODES).enumerate()
+            {
+                let (stop, written) = (&stop, &written);
+                scope.spawn(move || {
+                    let count = write_until_stopped(address, &format!("k{number}"), stop);
+                    written.fetch_add(count, Ordering::SeqCst);
+                });
+            }
+            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                for number in 0..NODES {
+                    assert!(cluster.nodes[number].stop().success());
+                    cluster.nodes[number].start(&[]);
+                    cluster.wait_ready();
+                }
+            }));
+            stop.store(true, Ordering::SeqCst);
+            result.expect("every node is restarted");
+        });
+        assert!(written.load(Ordering::SeqCst) > 0);
+    });
+}
+
+/// `/readyz` must fail while the node is still serving, so that load balancers can drain it.
+#[test]
+fn node_serves_during_shutdown_delay() {
+    let (_dir, mut node) = Node::standalone(&["--shutdown-delay", "1h"]);
+    node.signal(Signal::TERM);
+    wait_until("it says that it stops", || {
+        Request::get("/readyz").try_send(&node.http).filter(|response| response.status == 503)
+    });
+    assert_eq!(node.send(&Request::put("/v1/kv/b/k", "v")).status, 204);
+    assert_eq!(node.send(&Request::get("/livez")).status, 200);
+    assert_eq!(Redis::connect(&node.resp).command("SET k v"), "+OK");
+    node.signal(Signal::TERM);
+    assert!(!node.wait().success(), "a second signal stops it at once");
+}
