@@ -76,7 +76,7 @@ async fn main() -> ExitCode {
     };
     match result {
         Ok(stale) => {
-            println!("{USERS} users looked at {PAGES} pages each; read too old: {stale}");
+            println!("{USERS} users viewed {PAGES} pages each; stale reads: {stale}");
             if stale == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {

@@ -1,4 +1,4 @@
-//! What can be typed: the commands and their flags.
+//! The command line: subcommands and their flags.
 
 mod advice;
 mod backup;
@@ -46,12 +46,12 @@ pub(crate) use user::{UserCommand, UserSettings};
     settings; 3 indeterminate (the write may appear later); 4 not found; 5 siblings found; 6 \
     a condition did not hold, or a lock is taken.")]
 pub(crate) struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// What to do.
+/// The top-level subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a cluster on this machine and take a tour of its features
@@ -74,18 +74,18 @@ pub(crate) enum Command {
     Get(GetArgs),
     /// Store an object
     Put(PutArgs),
-    /// Delete an object, or all with a prefix
+    /// Delete an object, or all objects with a key prefix
     Delete(DeleteArgs),
     /// Add to a counter, and print the sum
     Add(AddArgs),
-    /// Run a command while no other holder of a lock does
+    /// Run a command while holding a distributed lock
     ///
-    /// The lock is a key in a strong bucket. It ends with the command, or soon after this process or its
-    /// machine has died. The command finds the lock's fencing token in STATOR_FENCE: it is higher than
-    /// that of every earlier holder, and strong keys refuse writes that name a lower one. If the lock is
-    /// lost, the command is stopped.
+    /// The lock is a key in a strong bucket. It is released when the command exits, or soon after this
+    /// process or its machine dies. The command receives the lock's fencing token in STATOR_FENCE. The token
+    /// is higher than that of every earlier holder, and strong keys refuse writes with a lower one. If the
+    /// lock is lost, the command is stopped.
     ///
-    /// The exit status is that of the command; 6 if somebody else has the lock, or if it was lost.
+    /// The exit status is that of the command, or 6 if the lock is already held or was lost.
     Lock(LockArgs),
     /// Show where an object lives: token, partition, preference list
     Locate(LocateArgs),
@@ -95,27 +95,27 @@ pub(crate) enum Command {
     Range(RangeArgs),
     /// Show a bucket's objects, and then its changes as they happen
     ///
-    /// Each line has the newest state of a key. Changes that follow each other closely may appear as one, and
-    /// some appear twice. If a node fails, the command continues on another. Long and binary
-    /// values are shown only with --json.
+    /// Each line shows the newest state of a key. Changes in quick succession may be combined, and some may
+    /// appear twice. If a node fails, the command continues on another. Long and binary values are shown only
+    /// with --json.
     Watch(WatchArgs),
     /// Show how much is stored in each bucket, or below each prefix of a bucket's keys
     ///
-    /// Each object counts once, and not once for each replica. The figures of buckets are kept up to date
-    /// with each write. Those of prefixes are read from the keys; if the bucket is too large for that,
-    /// they are estimated from as many keys as can be read within the time limit.
+    /// Each object counts once, regardless of its replicas. Bucket totals are updated on every write. Prefix
+    /// totals come from scanning the keys; if the bucket is too large, they are estimated from the keys
+    /// scanned within the time limit.
     Du(DuArgs),
-    /// Store the files of a folder, the objects of JSON Lines, or the keys of Redis
+    /// Import files from a folder, objects from JSON Lines, or keys from Redis
     ///
-    /// Objects that have the same value already are skipped, so an interrupted import can be run again. Other
-    /// values are replaced. What can't be stored is listed, and never keeps the rest out.
+    /// Objects that already have the same value are skipped, so an interrupted import can be run again. Other
+    /// values are replaced. Items that can't be stored are listed, and don't stop the import.
     ///
-    /// Of a folder, each file becomes an object with the relative path as key. The content type is derived
-    /// from the file's name, and symbolic links are not followed. Objects of an export keep their expiry,
-    /// metadata and content type, and a new bucket gets the properties of the exported one.
+    /// From a folder, each file becomes an object whose key is its relative path. The content type is derived
+    /// from the file name, and symbolic links are not followed. Exported objects keep their expiry, metadata
+    /// and content type, and a new bucket gets the exported bucket's properties.
     ///
-    /// A line of JSON needs a key and a value: {"key": "a", "text": "b"}. It may have everything else that
-    /// an export writes. A new bucket gets the defaults of the cluster.
+    /// Each JSON line needs a key and a value: {"key": "a", "text": "b"}. The other fields that an export
+    /// writes are optional. A new bucket gets the cluster's defaults.
     ///
     /// Keys of a running Redis, or of an RDB file, keep their expiry. The password may also be in
     /// REDISCLI_AUTH. Strings, hashes, sets and sorted sets are imported. Lists and streams are
@@ -123,34 +123,35 @@ pub(crate) enum Command {
     Import(ImportArgs),
     /// Write the objects of a bucket, or of all buckets, as files or as JSON Lines
     ///
-    /// As files: what hasn't changed since the last export to the folder is skipped. Objects whose keys
-    /// would lead to a path outside the folder are not written; their keys are listed. What files can't say
-    /// about their objects, such as when they expire, goes to .stator-manifest.jsonl in the folder,
-    /// and the bucket's properties to .stator-bucket.json.
+    /// As files: objects that haven't changed since the last export to the folder are skipped. Objects whose
+    /// keys would lead to a path outside the folder are listed instead of written. Object attributes, such as
+    /// expiry times, go to .stator-manifest.jsonl in the folder, and the bucket's properties to
+    /// .stator-bucket.json.
     ///
-    /// As JSON Lines: an object on each line, with all its values, metadata and expiry, whatever its key.
+    /// As JSON Lines: one object per line, with all its values, metadata and expiry. This works for any key.
     Export(ExportArgs),
-    /// Back up the whole cluster while it is used
+    /// Back up the whole cluster while it stays online
     ///
-    /// A backup has every write that was acknowledged before it began, with all buckets, users and rights. It
-    /// goes to a folder on this machine, or to an S3-compatible store, whose credentials and address are in the
-    /// usual variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. A second
-    /// backup to the same target copies only what has changed. If a backup is interrupted, the next one goes on.
+    /// A backup contains every write acknowledged before it started, and all buckets, users and permissions.
+    /// The target is a local folder or an S3-compatible store, configured by the standard variables:
+    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Later backups to the same
+    /// target copy only the changes. If a backup is interrupted, the next one resumes it.
     Backup(BackupArgs),
-    /// Store the objects of a backup
+    /// Restore objects from a backup
     ///
-    /// Objects that exist are kept, since they may be newer. What was deleted since the backup is stored again.
-    /// Users and rights are restored with everything, not with single buckets.
+    /// Existing objects are kept, since they may be newer. Objects deleted since the backup are recreated.
+    /// Users and permissions are included only in a full restore, not when restoring individual buckets.
     Restore(RestoreArgs),
     /// Declare that a stopped node's data directory was restored from a snapshot or a copy
     ///
-    /// The restored store is set aside, and the other replicas refill the node after its next start. If
-    /// all nodes were restored, run this with --whole-cluster on each of them before starting any.
+    /// The restored store is quarantined, and the other replicas refill the node after its next start. If all
+    /// nodes were restored, run this with --whole-cluster on each of them before starting any.
     DeclareRestore {
         /// The node's data directory
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
-        /// All nodes were restored: keep the store, and continue strong keys above all lost versions
+        /// All nodes were restored: keep the store, and advance the versions of strong keys past any that
+        /// were lost
         #[arg(long)]
         whole_cluster: bool,
         /// A version or fencing token that later ones must exceed; needed only if a store was lost in
@@ -158,11 +159,11 @@ pub(crate) enum Command {
         #[arg(long, value_name = "VERSION", requires = "whole_cluster", value_parser = clap::value_parser!(u64).range(..1 << 62))]
         above: Option<u64>,
     },
-    /// Let a stopped node go on without data that its disk has lost and no other replica has
+    /// Accept the loss of data that neither a stopped node's disk nor any other replica still has
     ///
-    /// Everything that is readable is kept. Objects that are known to be lost are dropped and listed. If
-    /// writes to unknown keys were lost, objects may be missing or outdated afterwards, and deleted ones
-    /// may be back. Strong keys never repeat a version.
+    /// All readable data is kept. Objects known to be lost are dropped and listed. If writes to unknown keys
+    /// were lost, objects may be missing or outdated afterwards, and deleted ones may reappear. Strong keys
+    /// never repeat a version.
     AcceptLoss {
         /// The node's data directory
         #[arg(long, value_name = "DIR")]
@@ -191,10 +192,10 @@ pub(crate) enum Command {
     Bench(Box<BenchArgs>),
     /// Print a new random cluster secret, and nothing else
     Secret(SecretArgs),
-    /// Create a certificate for TLS, and an authority of its own, to try things out
+    /// Create a TLS certificate and a private CA, for testing
     ///
-    /// The authority and its key stay in the folder, and sign the certificates of other hosts, too: run
-    /// the command once for each node.
+    /// The CA and its key stay in the folder, and are reused to sign certificates for other hosts: run the
+    /// command once for each node.
     Cert(CertArgs),
     /// Print a completion script for a shell
     Completions {
@@ -208,14 +209,14 @@ pub(crate) enum Command {
     },
 }
 
-/// What was typed. If it is wrong, this explains why and ends the process.
+/// Parses the command line. On error, prints an explanation and exits.
 pub(crate) fn parse(args: impl Iterator<Item = OsString>) -> Cli {
     let arguments = dashes::normalize(args.collect());
     Cli::try_parse_from(&arguments)
         .unwrap_or_else(|error| advice::with_advice(error, &arguments).exit())
 }
 
-/// The command that these arguments name, and how many of them do so.
+/// Finds the innermost subcommand, and the number of leading arguments that select it.
 fn find_subcommand(arguments: &[OsString]) -> (clap::Command, usize) {
     let mut command = Cli::command();
     command.build();
@@ -228,35 +229,35 @@ fn find_subcommand(arguments: &[OsString]) -> (clap::Command, usize) {
     (command, depth.min(arguments.len()))
 }
 
-/// Whom to talk to, and how to print.
+/// Connection and output options shared by client commands.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Connection {
-    /// The node to connect to; any member will do. Of several, one that is ready is used
+    /// The node to connect to; any member works. If several are listed, a ready one is used
     #[arg(long, value_name = "URL,…", env = "STATOR_ENDPOINT")]
     #[arg(default_value = "http://127.0.0.1:7411", global = true)]
     pub(crate) endpoint: Vec<Endpoints>,
     /// Print JSON: one document, or one line per item
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// The user to sign in as; the password is in STATOR_PASSWORD or in the file that
-    /// STATOR_PASSWORD_FILE names, or prompted for. Programs can set STATOR_TOKEN or
-    /// STATOR_TOKEN_FILE instead; `operator` signs in with the cluster's secret
+    /// The user to sign in as; the password is read from STATOR_PASSWORD or the file named by
+    /// STATOR_PASSWORD_FILE, or prompted for. Programs can set STATOR_TOKEN or STATOR_TOKEN_FILE instead;
+    /// `operator` signs in with the cluster secret
     #[arg(long, value_name = "NAME", env = "STATOR_USER", global = true)]
     pub(crate) user: Option<String>,
     #[command(flatten)]
     pub(crate) certificates: Certificates,
-    /// Kept, so that a password is asked for only once.
+    /// Cached, so that the password prompt appears only once.
     #[arg(skip)]
     pub(crate) resolved: tokio::sync::OnceCell<Vec<stator_client::Endpoint>>,
 }
 
-/// Files for endpoints that begin with `https://`.
+/// TLS files for `https://` endpoints.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Certificates {
-    /// For https: accept certificates of this authority (PEM) [default: those the system trusts]
+    /// For https: the CA certificate to trust (PEM) [default: the system's CAs]
     #[arg(long, value_name = "FILE", env = "STATOR_CACERT", global = true)]
     pub(crate) cacert: Option<PathBuf>,
-    /// For https: the certificate to show to nodes that require one (PEM)
+    /// For https: the client certificate for nodes that require one (PEM)
     #[arg(long, value_name = "FILE", env = "STATOR_CERT", global = true)]
     pub(crate) cert: Option<PathBuf>,
     /// The private key of --cert, unless it is in the same file
@@ -264,7 +265,7 @@ pub(crate) struct Certificates {
     pub(crate) cert_key: Option<PathBuf>,
 }
 
-/// Parses a length of time, such as 500ms, 1.5s or 7days; a number alone is seconds.
+/// Parses a duration, such as 500ms, 1.5s or 7days. A bare number means seconds.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     human::duration(text, Duration::from_secs)
         .ok_or_else(|| "write a number and its unit, such as 500ms, 30s or 2h".to_owned())

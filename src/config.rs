@@ -1,8 +1,8 @@
 //! A node's settings. Flags override `STATOR_*` variables, which override the settings file, which
 //! overrides the defaults.
 //!
-//! Every layer provides texts by name. Only the text that takes effect is parsed, so that an error can
-//! say where the wrong text came from, and `--print-config` where each right one did.
+//! Each layer maps names to raw strings. Only the effective value is parsed, and it keeps its source for
+//! error messages and `--print-config`.
 
 mod layers;
 mod memory;

@@ -107,7 +107,7 @@ impl BenchNode {
         let clients: Vec<_> = (first..first + concurrency).map(request).collect();
         self.runtime.block_on(async {
             for client in clients {
-                client.await.expect("no panic").expect("carried out");
+                client.await.expect("no panic").expect("the request succeeds");
             }
         });
     }

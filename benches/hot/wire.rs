@@ -53,7 +53,7 @@ fn hello(node: u64, cipher: Cipher) -> Hello {
 
 fn handshake_message(bytes: &[u8]) -> Bytes {
     let message = take_message(&mut BytesMut::from(bytes)).expect("a message");
-    message.expect("all of it")
+    message.expect("a complete message")
 }
 
 /// Each cipher, with a single message and with a full batch.

@@ -1,7 +1,7 @@
-//! Advice for wrong command lines, where clap's own would mislead.
+//! Suggestions for invalid command lines, where clap's own would mislead.
 //!
-//! clap suggests names that are spelt alike. People who come from Redis, etcd or kubectl type other
-//! words, and these are spelt like something else.
+//! clap suggests names by spelling. Users coming from Redis, etcd or kubectl type synonyms instead, whose
+//! closest spelling is often an unrelated command.
 
 use std::ffi::OsString;
 
@@ -10,7 +10,7 @@ use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 
 use super::find_subcommand;
 
-/// Words for subcommands: the command that they are typed after, the words, and what they mean here.
+/// Subcommand synonyms: the parent command, the synonyms, and the subcommand to suggest.
 const COMMAND_SYNONYMS: &[(&str, &str, &str)] = &[
     ("stator", "set mset create add write insert", "put"),
     ("stator", "read cat mget exists", "get"),
@@ -31,7 +31,7 @@ const COMMAND_SYNONYMS: &[(&str, &str, &str)] = &[
     ("cluster", "apply", "commit"),
 ];
 
-/// Words for flags, and what they may mean here, if the command has such flags.
+/// Flag synonyms, and the flags to suggest if the command has them.
 const FLAG_SYNONYMS: &[(&str, &[&str])] = &[
     ("redis redis-port", &["resp"]),
     (
@@ -51,11 +51,11 @@ const FLAG_SYNONYMS: &[(&str, &[&str])] = &[
     ("clients connections concurrency", &["conns"]),
 ];
 
-/// The error for these arguments, with better advice if there is any.
+/// Improves the usage line and suggestions in a clap error.
 pub(super) fn with_advice(mut error: Error, arguments: &[OsString]) -> Error {
     let (mut command, _) = find_subcommand(arguments);
     if error.get(ContextKind::Usage).is_some() {
-        // clap's shows flags that are set by variables as if they were required.
+        // clap's usage line shows flags set through environment variables as if they were required.
         let usage = command.render_usage();
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
     }

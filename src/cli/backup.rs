@@ -1,4 +1,4 @@
-//! Flags of backup and restore.
+//! Flags for `stator backup` and `stator restore`.
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
@@ -21,7 +21,7 @@ pub(crate) struct BackupArgs {
     pub(crate) target: Option<String>,
     #[command(flatten)]
     pub(crate) key: KeyArgs,
-    /// How long to wait for nodes without which the backup would not be complete
+    /// How long to wait for unavailable nodes that a complete backup requires
     #[arg(long, default_value = "5min", value_name = "TIME", value_parser = crate::cli::parse_duration)]
     pub(crate) wait: Duration,
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub(crate) struct BackupArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct KeyArgs {
-    /// The file with the key that encrypts the backups, such as one that `stator secret` has printed
+    /// The file containing the backup encryption key, such as the output of `stator secret`
     #[arg(long, value_name = "FILE", env = "STATOR_BACKUP_KEY_FILE")]
     pub(crate) key_file: Option<PathBuf>,
 }
@@ -58,16 +58,17 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Delete old backups, and what only they needed
+    /// Delete old backups, and the files that no remaining backup needs
     ///
-    /// It may run beside backups and other prunes. Files that no backup needs are deleted when they are a day old.
+    /// Safe to run concurrently with backups and other prunes. Unreferenced files are deleted once they are a
+    /// day old.
     Prune {
         /// The folder, or s3://BUCKET/FOLDER
         target: String,
         /// Keep this many of the latest backups
         #[arg(long, value_name = "N")]
         keep: NonZeroUsize,
-        /// Keep also those that are younger than this, such as 30days
+        /// Also keep backups newer than this, such as 30days
         #[arg(long, value_name = "TIME", value_parser = crate::cli::parse_duration)]
         keep_within: Option<Duration>,
         #[command(flatten)]
@@ -90,10 +91,10 @@ pub(crate) struct RestoreArgs {
     /// latest]
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<Time>,
-    /// Replace what was written since the backup, too
+    /// Also overwrite objects written since the backup
     #[arg(long)]
     pub(crate) replace: bool,
-    /// As --replace, and also delete the keys that were created since the backup, in the buckets that it has
+    /// Like --replace, but also delete keys created in the backup's buckets since it was taken
     #[arg(long)]
     pub(crate) delete: bool,
     /// Restore one bucket under this name

@@ -1,4 +1,4 @@
-//! Flags of bench, and what they are parsed to.
+//! Flags for `stator bench`.
 
 mod load;
 
@@ -23,7 +23,7 @@ pub(crate) enum Protocol {
     Native,
 }
 
-/// What is measured.
+/// The system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Target {
     /// Stator, whose metrics are read to count syncs
@@ -32,14 +32,14 @@ pub(crate) enum Target {
     Redis,
 }
 
-/// Which keys are asked for.
+/// The distribution of requests over keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Distribution {
     /// All keys equally often
     Uniform,
     /// A few keys very often and most of them rarely, like YCSB's scrambled zipfian
     Zipfian,
-    /// All keys in order, again and again
+    /// All keys in order, wrapping around at the end
     Sequential,
 }
 
@@ -89,8 +89,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 0, value_name = "N", help_heading = "Target")]
     pub(crate) dbnum: u8,
 
-    /// put, get, the percentages of both such as 50/50, one of YCSB's workloads a, b, c or f, or
-    /// load, which puts each key once and ends; f is half reads, half read-modify-writes
+    /// The operation mix: put, get, put/get percentages such as 50/50, a YCSB workload (a, b, c or f), or
+    /// load, which puts each key once and exits; f is half reads, half read-modify-writes
     #[arg(long, default_value = "50/50", help_heading = "Load")]
     pub(crate) mix: Mix,
     /// The number of different keys
@@ -116,7 +116,7 @@ pub(crate) struct BenchArgs {
     /// once the previous one has been answered
     #[arg(long, value_name = "R", help_heading = "Load")]
     pub(crate) rate: Option<NonZeroU32>,
-    /// The number of connections; with --protocol native, of concurrent requests
+    /// The number of connections, or of concurrent requests with --protocol native
     #[arg(long, short = 'c', default_value = "64", value_name = "N", help_heading = "Load")]
     pub(crate) conns: NonZeroUsize,
     /// With --protocol resp: the number of requests that a connection sends at once
@@ -128,7 +128,7 @@ pub(crate) struct BenchArgs {
     /// With --wait: send WAITAOF instead, which also waits for the disks of the primary and those replicas (Valkey, Redis 7.2)
     #[arg(long, requires = "wait", help_heading = "Load")]
     pub(crate) wait_aof: bool,
-    /// The number of threads of this program [default: a quarter of the machine's processors]
+    /// The number of client threads [default: a quarter of the machine's processors]
     #[arg(long, value_name = "T", help_heading = "Load")]
     pub(crate) threads: Option<NonZeroUsize>,
 
@@ -143,7 +143,7 @@ pub(crate) struct BenchArgs {
     /// Server processes whose CPU time, memory, disk traffic and context switches to report
     #[arg(long, value_name = "PID,…", value_delimiter = ',', help_heading = "Measurement")]
     pub(crate) pid: Vec<u32>,
-    /// The interval between points in figures over time
+    /// The interval between points in the time series
     #[arg(long, default_value = "1s", value_name = "TIME", help_heading = "Measurement")]
     #[arg(value_parser = load::parse_slot)]
     pub(crate) slot: Duration,
@@ -153,7 +153,7 @@ pub(crate) struct BenchArgs {
     /// Print one JSON document
     #[arg(long, help_heading = "Measurement")]
     pub(crate) json: bool,
-    /// With --json: add the number of operations at each latency, so that runs can be added up
+    /// With --json: include the full latency histogram, so that runs can be combined
     #[arg(long, requires = "json", help_heading = "Measurement")]
     pub(crate) histogram: bool,
 }

@@ -1,4 +1,4 @@
-//! Flags of the commands about buckets.
+//! Flags for `stator bucket`.
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
@@ -36,7 +36,7 @@ pub(crate) enum BucketCommand {
     },
     /// Copy all objects to another bucket, which may have another n or conflict rule
     Copy(CopyArgs),
-    /// Delete a bucket with all its objects and its properties, at once and for good
+    /// Delete a bucket with all its objects and properties, immediately and permanently
     #[command(visible_alias = "rm")]
     Drop {
         /// The bucket
@@ -64,10 +64,10 @@ pub(crate) struct CopyArgs {
     pub(crate) source: OsString,
     /// The bucket to write; a new one gets the source's properties
     pub(crate) target: OsString,
-    /// Properties in which the target differs, as for `stator bucket set`
+    /// Properties to override in the target, as for `stator bucket set`
     #[arg(value_name = "NAME=VALUE", value_parser = name_and_value)]
     pub(crate) settings: Vec<(String, String)>,
-    /// Go on copying later writes and deletes, until Ctrl-C
+    /// Keep copying new writes and deletes until Ctrl-C
     #[arg(long)]
     pub(crate) follow: bool,
     /// The number of objects to store at a time

@@ -1,4 +1,4 @@
-//! Flags of the commands about the cluster.
+//! Flags for `stator cluster`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ pub(crate) struct StatusArgs {
     /// Repeat every two seconds
     #[arg(long)]
     pub(crate) watch: bool,
-    /// List every node, also in a cluster of more than 12, which is otherwise summarised by zone
+    /// List every node; by default, clusters of more than 12 nodes are summarised by zone
     #[arg(long)]
     pub(crate) all: bool,
     #[command(flatten)]
@@ -70,7 +70,7 @@ pub(crate) enum ClusterCommand {
         /// The version shown by `stator cluster plan`
         #[arg(long, value_name = "V")]
         version: u64,
-        /// The digest shown by the plan: if other changes are staged by now, nothing is committed
+        /// The digest shown by the plan; nothing is committed if the staged changes have since changed
         #[arg(long)]
         digest: Option<String>,
         /// Nodes whose data may be lost; required if the plan says DANGER
@@ -79,7 +79,7 @@ pub(crate) enum ClusterCommand {
         /// Return only when all partitions have moved, and the next change can be committed
         #[arg(long)]
         wait: bool,
-        /// Fail if that takes longer; the change goes on [default: no limit]
+        /// Fail if --wait takes longer than this; the change itself continues [default: no limit]
         #[arg(long, value_name = "TIME", requires = "wait", value_parser = crate::cli::parse_duration)]
         timeout: Option<Duration>,
         #[command(flatten)]
@@ -108,7 +108,7 @@ pub(crate) enum ClusterCommand {
         /// The name or id of the dead node
         #[arg(long, value_name = "NODE")]
         dead: String,
-        /// The same node again, to accept that data may be lost with it
+        /// Repeat the node's name or id to confirm that its data may be lost
         #[arg(long, value_name = "NODE")]
         give_up: Option<String>,
         #[command(flatten)]
@@ -128,13 +128,13 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Continue without a majority of the members, which is gone for good
+    /// Recover from the permanent loss of a majority of the members
     ///
     /// Removes every member that the node at --endpoint can't reach. Data that only those members
     /// had is lost. Stop them first: if they are still running and change their ring too, there are
     /// two clusters. The command is refused while a majority can be reached.
     Recover {
-        /// Confirm that these members are gone for good
+        /// Confirm that the unreachable members are permanently gone
         #[arg(long, required = true)]
         force: bool,
         #[command(flatten)]
@@ -171,7 +171,7 @@ pub(crate) enum ClusterCommand {
     },
     /// Stage a ring that spreads the work evenly over the members and their shards
     ///
-    /// Every plan balances the places in the owner lists, which moves no data. This one also moves
-    /// replicas if that relieves a shard. Use it after an upgrade, or after changing --shards.
+    /// Every plan balances the order of the owner lists, which moves no data. A rebalance also moves replicas
+    /// if that relieves a shard. Use it after an upgrade, or after changing --shards.
     Rebalance(Connection),
 }

@@ -1,11 +1,11 @@
 //! Keys and values that begin with a dash, as in `stator put temperatures oslo -5`.
 //!
-//! clap takes them for flags, or, where a value may begin with a dash, even a flag such as `-w3` for
-//! the value. So the arguments of commands with keys are sorted first: flags, `--`, then the rest. And
-//! the value of a flag is joined to it: `--after -x` is `--after=-x`.
+//! clap parses these as flags. If told to allow leading dashes, it instead parses real flags such as `-w3` as
+//! values. So for commands that take keys, the arguments are first reordered: flags, `--`, then positionals.
+//! Flag values are also joined to their flags: `--after -x` becomes `--after=-x`.
 //!
-//! Two dashes and a letter always begin a flag, known or not: it is a slip much more often than a key
-//! or a value, and must not be stored.
+//! Two dashes followed by a letter are always a flag, even an unknown one: it is far more likely a typo than
+//! a key or value, and must not be stored.
 
 use std::ffi::{OsStr, OsString};
 
@@ -16,19 +16,19 @@ use super::find_subcommand;
 /// The commands that take keys.
 const KEY_COMMANDS: [&str; 4] = ["get", "put", "delete", "locate"];
 
-/// What one argument is.
+/// The role of a command-line argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ArgKind {
     Flag,
-    /// Its value is the next argument.
+    /// A flag whose value is the next argument.
     FlagBeforeValue,
     /// A bucket, a key or a value.
     Positional,
-    /// `--`: there are no flags behind it.
+    /// `--`, after which all arguments are positional.
     EndOfFlags,
 }
 
-/// The arguments of this process as clap takes them.
+/// Rewrites the arguments so that clap parses leading dashes as intended.
 pub(super) fn normalize(args: Vec<OsString>) -> Vec<OsString> {
     let (command, depth) = find_subcommand(&args);
     let (name, rest) = args.split_at(depth);
@@ -38,7 +38,7 @@ pub(super) fn normalize(args: Vec<OsString>) -> Vec<OsString> {
     [name, &reordered.unwrap_or(joined)].concat()
 }
 
-/// The same arguments, with each value that begins with a dash joined to its flag.
+/// Joins each flag value that starts with a dash to its flag.
 fn join_flag_values(args: &[OsString], command: &Command) -> Vec<OsString> {
     let mut joined: Vec<OsString> = Vec::with_capacity(args.len());
     let mut previous = ArgKind::Positional;
@@ -63,7 +63,8 @@ fn join_flag_values(args: &[OsString], command: &Command) -> Vec<OsString> {
     joined
 }
 
-/// Flags, `--` and the rest, if that changes anything.
+/// Reorders the arguments as flags, `--`, positionals. Returns `None` if no positional starts with a dash, or
+/// a flag is missing its value.
 fn reorder(args: &[OsString], command: &Command) -> Option<Vec<OsString>> {
     let (mut reordered, mut positionals) = (Vec::new(), Vec::new());
     let mut rest = args.iter().cloned();
@@ -81,7 +82,7 @@ fn reorder(args: &[OsString], command: &Command) -> Option<Vec<OsString>> {
     has_dashes.then_some(reordered)
 }
 
-/// Whether an argument begins with a dash. A dash alone is no flag.
+/// Whether an argument starts with a dash. A lone `-` doesn't count.
 fn has_dash(argument: &OsStr) -> bool {
     argument.len() > 1 && argument.as_encoded_bytes().starts_with(b"-")
 }

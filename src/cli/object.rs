@@ -1,4 +1,4 @@
-//! Flags of the commands that read and write single objects.
+//! Flags for the commands that read and write objects.
 
 use std::ffi::OsString;
 use std::num::ParseIntError;
@@ -18,7 +18,7 @@ use crate::cli::Connection;
 use crate::failure::Failure;
 use crate::key_format::KeyFormat;
 
-/// Which object.
+/// The bucket and key of an object.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ObjectArgs {
     /// The bucket
@@ -39,7 +39,7 @@ impl ObjectArgs {
     }
 }
 
-/// Sloppy or strict, as typed.
+/// The value of `--quorum`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum ModeArg {
     /// The first healthy nodes of the preference list may answer
@@ -48,7 +48,7 @@ pub(crate) enum ModeArg {
     Strict,
 }
 
-/// How long and in which mode.
+/// The quorum mode and timeout of a request.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RequestArgs {
     /// Which nodes may answer [default: the bucket's setting]
@@ -91,7 +91,7 @@ pub(crate) struct ReadArgs {
 }
 
 impl ReadArgs {
-    /// As the client takes it.
+    /// Converts the flags to client options.
     pub(crate) fn options(&self) -> RequestOptions {
         self.patience.to_options(QuorumOptions {
             r: self.r,
@@ -115,43 +115,43 @@ pub(crate) struct WriteArgs {
     pub(crate) dw: Option<Level>,
     #[command(flatten)]
     pub(crate) patience: RequestArgs,
-    /// The context returned by the read of the versions that this write replaces
+    /// The context from an earlier read; this write replaces the versions that it covers
     #[arg(long, value_name = "CONTEXT")]
     pub(crate) context: Option<String>,
 }
 
 impl WriteArgs {
-    /// As the client takes it.
+    /// Converts the flags to client options.
     pub(crate) fn options(&self) -> RequestOptions {
         let quorum =
             QuorumOptions { w: self.w, pw: self.pw, dw: self.dw, ..QuorumOptions::default() };
         self.patience.to_options(quorum)
     }
 
-    /// The context to send back.
+    /// The causal context to send with the write.
     pub(crate) fn context(&self) -> Option<Context> {
         self.context.clone().map(Context)
     }
 }
 
-/// What a write to a strong bucket depends on.
+/// Preconditions for a write to a strong bucket.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct ConditionArgs {
     /// Write only if the key has this version (strong buckets)
     #[arg(long, value_name = "N", conflicts_with = "context", value_parser = parse_version)]
     pub(crate) if_version: Option<u64>,
-    /// Write only if no earlier write has named a higher fencing token (strong buckets)
+    /// Write only if no earlier write has used a higher fencing token (strong buckets)
     #[arg(long, value_name = "TOKEN", conflicts_with = "context")]
     pub(crate) fence: Option<u64>,
 }
 
-/// Parses a version, which an entity tag has in quotes.
+/// Parses a version, optionally quoted like an entity tag.
 fn parse_version(text: &str) -> Result<u64, ParseIntError> {
     text.trim_matches('"').parse()
 }
 
 impl ConditionArgs {
-    /// As the client takes them, if a majority is to decide about the write.
+    /// The conditions for a strong write, or `None` if this is an ordinary quorum write.
     pub(crate) fn conditions(
         self,
         if_absent: bool,
@@ -231,12 +231,12 @@ pub(crate) struct LocateArgs {
     pub(crate) connection: Connection,
 }
 
-/// `stator keys`. Keys are printed as --key-format percent reads them.
+/// `stator keys`. Keys are printed percent-encoded, as --key-format percent accepts them.
 #[derive(Args, Debug)]
 pub(crate) struct KeysArgs {
     /// The bucket
     pub(crate) bucket: OsString,
-    /// Only keys that begin like this, in key order; '' lists all keys in that order
+    /// Only keys with this prefix, in key order; '' lists all keys in that order
     pub(crate) prefix: Option<OsString>,
     /// The same as PREFIX
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
@@ -265,10 +265,10 @@ pub(crate) struct KeysArgs {
 pub(crate) struct RangeArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// The lowest score; write (5 to leave out 5 itself
+    /// The lowest score; write (5 to exclude 5 itself
     #[arg(long, value_name = "SCORE", value_parser = parse_score_bound, allow_hyphen_values = true)]
     pub(crate) min: Option<Bound<f64>>,
-    /// The highest score; write (5 to leave out 5 itself
+    /// The highest score; write (5 to exclude 5 itself
     #[arg(long, value_name = "SCORE", value_parser = parse_score_bound, allow_hyphen_values = true)]
     pub(crate) max: Option<Bound<f64>>,
     /// Begin with the highest score
@@ -291,21 +291,21 @@ fn parse_score_bound(text: &str) -> Result<Bound<f64>, &'static str> {
 pub(crate) struct WatchArgs {
     /// The bucket
     pub(crate) bucket: OsString,
-    /// Only keys that begin like this
+    /// Only keys with this prefix
     pub(crate) prefix: Option<OsString>,
     /// The same as PREFIX
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
     pub(crate) prefix_flag: Option<OsString>,
-    /// `now` to leave out the objects that exist, or a position that --json has shown
+    /// Where to start: `now` to skip existing objects, or a position printed by --json
     #[arg(long, value_name = "POSITION")]
     pub(crate) since: Option<String>,
-    /// Keep the position in this file, and continue from it if it exists, whatever --since says
+    /// Save the position in this file; if it exists, resume from it and ignore --since
     #[arg(long, value_name = "FILE")]
     pub(crate) position_file: Option<PathBuf>,
-    /// End once all changes so far are shown
+    /// Exit after showing all changes so far
     #[arg(long)]
     pub(crate) once: bool,
-    /// Show only the changed members of a set or a map, in place of all of it
+    /// Show only the changed members of a set or map, instead of the whole value
     #[arg(long)]
     pub(crate) members: bool,
     #[command(flatten)]
@@ -317,9 +317,9 @@ pub(crate) struct WatchArgs {
 pub(crate) struct DuArgs {
     /// The bucket; without one, all buckets are shown
     pub(crate) bucket: Option<OsString>,
-    /// Only keys that begin like this
+    /// Only keys with this prefix
     pub(crate) prefix: Option<OsString>,
-    /// What ends a prefix [default: /]
+    /// The delimiter that ends a prefix [default: /]
     #[arg(long, value_name = "TEXT", requires = "bucket")]
     pub(crate) delimiter: Option<String>,
     /// The format of the prefix on the command line

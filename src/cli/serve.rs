@@ -1,5 +1,5 @@
-//! Flags of `stator serve`. Each may also be a `STATOR_*` variable or a line of the settings file;
-//! `config` brings the three together.
+//! Flags for `stator serve`. Each can also be set by a `STATOR_*` variable or in the settings file; `config`
+//! merges the three sources.
 
 use std::path::PathBuf;
 
@@ -18,7 +18,7 @@ pub(crate) struct ServeArgs {
     /// Print every setting and its source, and exit
     #[arg(long)]
     pub(crate) print_config: bool,
-    /// Stop when the process that started this one ends, however it ends
+    /// Stop when the parent process exits for any reason
     #[arg(long, hide = true, value_name = "PID")]
     pub(crate) stop_with_parent: Option<i32>,
     /// Start a new cluster, unless the data directory already belongs to one
@@ -30,8 +30,8 @@ pub(crate) struct ServeArgs {
     /// The data directory
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<String>,
-    /// Members of the cluster to join; a node that is a member also finds the others through them
-    /// if addresses have changed
+    /// Members of the cluster to join; an existing member also uses them to find its peers after addresses
+    /// change
     #[arg(long, value_name = "HOST:PORT,…")]
     pub(crate) join: Option<String>,
     /// The host at which peers and clients reach this node; the port, if any, is for peers only
@@ -61,18 +61,18 @@ pub(crate) struct ServeArgs {
     /// The private key of the certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_key: Option<String>,
-    /// The authority of the other nodes' certificates (PEM), which the console asks over TLS where
-    /// that is required [default: those the system trusts]
+    /// The CA of the other nodes' certificates (PEM), used when the console must query them over TLS
+    /// [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_ca: Option<String>,
-    /// Require clients to show a certificate of this authority (PEM)
+    /// Require client certificates signed by this CA (PEM)
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_client_ca: Option<String>,
-    /// Note who changes users, rights, buckets and the ring, and who is refused, as lines of JSON in
-    /// this file; - for stderr, which systemd keeps in its journal
+    /// Log changes to users, permissions, buckets and the ring, and denied requests, to this file as JSON
+    /// Lines; - for stderr, which systemd keeps in its journal
     #[arg(long, value_name = "FILE")]
     pub(crate) audit_log: Option<String>,
-    /// Also note each write of an object there
+    /// Also record every object write in the audit log
     #[arg(long)]
     pub(crate) audit_writes: bool,
     /// With --init: the number of partitions, a power of two, which can't be changed later
@@ -81,11 +81,11 @@ pub(crate) struct ServeArgs {
     /// With --init: the number of replicas of each partition; `stator cluster replicas` changes it
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<String>,
-    /// With --init: a majority agrees on each change in all databases of the Redis protocol, so that
-    /// SET NX and INCR work in database 0, too; later, use `stator bucket make-strong`
+    /// With --init: make all Redis databases strong (a majority agrees on each change), so that SET NX and
+    /// INCR also work in database 0; for an existing cluster, use `stator bucket make-strong`
     #[arg(long)]
     pub(crate) strong_databases: bool,
-    /// The number of threads that each serve a part of the keys; 0 for one less than there are cores
+    /// The number of threads that each serve a share of the keys; 0 means the number of cores minus one
     #[arg(long, value_name = "S")]
     pub(crate) shards: Option<String>,
     /// Where the node stores objects: disk or memory (lost at exit)
@@ -94,7 +94,7 @@ pub(crate) struct ServeArgs {
     /// The maximum number of concurrent requests per shard; further ones are refused
     #[arg(long, value_name = "N")]
     pub(crate) max_requests: Option<String>,
-    /// The deadline of requests that name none, up to 10s; the default unit is seconds [default: 2s]
+    /// The timeout for requests that don't set one, up to 10s; the default unit is seconds [default: 2s]
     #[arg(long, value_name = "TIME")]
     pub(crate) request_timeout: Option<String>,
     /// The maximum size of a key, up to 64KiB
@@ -116,12 +116,12 @@ pub(crate) struct ServeArgs {
     /// How often to read and verify every stored object, such as 12h; the default unit is seconds
     #[arg(long, value_name = "TIME")]
     pub(crate) scrub_interval: Option<String>,
-    /// How long a reader of the change feed may be away and still continue, such as 72h; the default
-    /// unit is seconds
+    /// How long a change feed reader may be offline and still resume, such as 72h; the default unit is
+    /// seconds
     #[arg(long, value_name = "TIME")]
     pub(crate) change_retention: Option<String>,
-    /// How much the node may read and send in the background while requests are fast, to deliver
-    /// hints, compare and refill replicas, and verify objects
+    /// The I/O rate allowed for background work (delivering hints, comparing and refilling replicas,
+    /// verifying objects) while request latency is low
     #[arg(long, value_name = "SIZE")]
     pub(crate) background_bytes_per_second: Option<String>,
     /// Refuse new values while less disk space than this is free [default: 2 GiB, at most 5 %]
@@ -131,8 +131,8 @@ pub(crate) struct ServeArgs {
     /// logs none
     #[arg(long, value_name = "TIME")]
     pub(crate) slow_request_ms: Option<String>,
-    /// How long to keep serving after a signal to stop, while /readyz fails, so that load balancers
-    /// send no more requests when the ports close; the default unit is seconds
+    /// How long to keep serving after a stop signal, with /readyz failing, so that load balancers drain the
+    /// node before its ports close; the default unit is seconds
     #[arg(long, value_name = "SECONDS")]
     pub(crate) shutdown_delay: Option<String>,
     /// The collector to send traces to, by OTLP over HTTP; requires a build with --features otlp

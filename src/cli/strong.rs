@@ -1,4 +1,4 @@
-//! Flags of the commands for strong buckets.
+//! Flags for the commands on strong buckets.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::cli::Connection;
 pub(crate) struct AddArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// What to add; may be negative
+    /// The amount to add; may be negative
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     pub(crate) number: i64,
     /// How long to try, such as 500ms or 30s
@@ -28,10 +28,10 @@ pub(crate) struct AddArgs {
 pub(crate) struct LockArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// How long the lock stays if this process dies, in whole seconds
+    /// How long until the lock expires if this process dies, in whole seconds
     #[arg(long, value_name = "TIME", value_parser = stator_tool::text::ttl, default_value = "30s")]
     pub(crate) ttl: Duration,
-    /// How long to wait for a lock that somebody else has [default: not at all]
+    /// How long to wait if the lock is already held [default: don't wait]
     #[arg(long, value_name = "TIME", value_parser = crate::cli::parse_duration)]
     pub(crate) wait: Option<Duration>,
     /// The command and its arguments, after --

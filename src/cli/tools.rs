@@ -10,7 +10,7 @@ use stator_backup::import::{Encoding, is_separator};
 
 use crate::cli::Connection;
 
-/// The form of what is exported or imported.
+/// The format of an import or export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// A folder with a file for each object
@@ -29,10 +29,10 @@ pub(crate) struct ImportArgs {
     /// A folder, a .jsonl, .json or .csv file, an RDB file, redis://USER:PASSWORD@HOST:PORT/DB, or - for stdin
     #[arg(required = true)]
     pub(crate) source: PathBuf,
-    /// What the source is [default: as it looks]
+    /// The format of the source [default: detected]
     #[arg(long, value_enum)]
     pub(crate) format: Option<Format>,
-    /// JSON Lines: store each object in the bucket that its line names
+    /// JSON Lines: store each object in the bucket given on its line
     #[arg(long, conflicts_with = "bucket")]
     pub(crate) all: bool,
     /// CSV or plain JSON records: store each record as JSON, under the key in this column or field
@@ -81,7 +81,7 @@ pub(crate) struct ExportArgs {
     /// - for stdout
     #[arg(required = true, value_name = "DIR|FILE")]
     pub(crate) target: PathBuf,
-    /// What to write [default: jsonl for a name that ends so and for - (stdout), otherwise files]
+    /// The output format [default: jsonl for a .jsonl file and for - (stdout), otherwise files]
     #[arg(long, value_enum)]
     pub(crate) format: Option<Format>,
     /// Export all buckets, each to a folder of the same name, or all to one .jsonl file
@@ -94,8 +94,8 @@ pub(crate) struct ExportArgs {
     pub(crate) connection: Connection,
 }
 
-/// `stator verify`. Every member is asked again and again until the Merkle roots of each partition
-/// are the same at all its replicas and no hints are held anywhere, or until the time is over.
+/// `stator verify`. Polls all members until the replicas of each partition have equal Merkle roots and no
+/// node holds hints, or until the timeout.
 #[derive(Args, Debug)]
 #[command(after_help = "Exit status: 0 if the cluster has converged; 1 if not, with the reasons.")]
 pub(crate) struct VerifyArgs {
@@ -136,8 +136,8 @@ pub(crate) struct SecretArgs {
     /// holder to join as a node
     #[arg(long)]
     pub(crate) client: bool,
-    /// Print the admin token instead, derived in the same way. Its holder may do everything over HTTP,
-    /// also in a cluster with users
+    /// Print the admin token instead, derived in the same way. It grants full access over HTTP, even in a
+    /// cluster with users
     #[arg(long, conflicts_with = "client")]
     pub(crate) admin: bool,
     /// Derive the secret from a passphrase, which is prompted for or read from stdin. The result is

@@ -1,4 +1,4 @@
-//! Flags of the commands about users.
+//! Flags for `stator user`.
 
 use std::path::PathBuf;
 
@@ -12,9 +12,9 @@ use crate::cli::Connection;
 pub(crate) enum UserCommand {
     /// Create a user
     ///
-    /// With the first user, everybody else has to sign in, except for what the user anonymous may do.
-    /// Clients with the client key are the user native. Without --password-file or --token, this asks
-    /// for a password.
+    /// Once a user exists, clients must sign in, except for requests permitted to the user anonymous. Clients
+    /// with the client key act as the user native. Without --password-file or --token, this prompts for a
+    /// password.
     #[command(after_help = "Examples:\n  \
         stator user add ann --grant all:* --grant cluster\n  \
         stator user add billing --token --grant read,write,delete,list:invoices > token")]
@@ -26,9 +26,9 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Change a user; what is not named stays as it is
+    /// Change a user; unspecified settings are kept
     ///
-    /// A new password ends the old ones unless you add --keep-passwords. Tokens stay valid until you
+    /// A new password invalidates the old ones unless you add --keep-passwords. Tokens stay valid until you
     /// remove them.
     #[command(after_help = "Examples:\n  \
         stator user set ann --grant write:carts --revoke read:orders\n  \
@@ -39,43 +39,43 @@ pub(crate) enum UserCommand {
         name: String,
         #[command(flatten)]
         settings: UserSettings,
-        /// Take these rights back; may be repeated
+        /// Revoke these permissions; may be repeated
         #[arg(long, value_name = "RIGHTS:KEYS")]
         revoke: Vec<String>,
-        /// Let old passwords stay valid beside a new one, until they are removed
+        /// Keep old passwords valid alongside the new one, until they are removed
         #[arg(long)]
         keep_passwords: bool,
-        /// Remove a password or a token, named as in the list; may be repeated
+        /// Remove a password or token by the id that `stator user list` shows; may be repeated
         #[arg(long, value_name = "ID")]
         remove_secret: Vec<String>,
         #[command(flatten)]
         connection: Connection,
     },
-    /// Remove a user, also from open connections
+    /// Remove a user; this also applies to open connections
     #[command(visible_alias = "rm", alias = "delete")]
     Remove {
         /// The user's name
         #[arg(required_unless_present = "all")]
         name: Option<String>,
-        /// Remove all users: then everybody may do everything again
+        /// Remove all users, which turns access control off
         #[arg(long, conflicts_with = "name")]
         all: bool,
         #[command(flatten)]
         connection: Connection,
     },
-    /// List all users with their rights, passwords and tokens
+    /// List all users with their permissions, passwords and tokens
     #[command(visible_alias = "ls")]
     List(Connection),
 }
 
-/// What a user is given.
+/// A user's permissions, credentials and limits.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UserSettings {
-    /// Rights and the keys that they are about, such as read:carts, read,write:carts/eu/ or all:*;
-    /// may be repeated
+    /// Permissions and the keys that they apply to, such as read:carts, read,write:carts/eu/ or all:*; may be
+    /// repeated
     ///
-    /// Rights on keys are read, write, delete and list, and on buckets admin; all stands for these
-    /// five. The rights monitor, backup and cluster are about the cluster and stand alone.
+    /// read, write, delete and list apply to keys, and admin to buckets; all means these five. monitor,
+    /// backup and cluster apply to the whole cluster and take no keys.
     #[arg(long, value_name = "RIGHTS:KEYS")]
     pub(crate) grant: Vec<String>,
     /// A file with the user's password in its first line; - reads stdin
@@ -84,7 +84,7 @@ pub(crate) struct UserSettings {
     /// Create a token for a program, and print it
     #[arg(long, conflicts_with = "password_file")]
     pub(crate) token: bool,
-    /// How many requests a second the user may send to each node; 0 for any number
+    /// The user's limit of requests per second on each node; 0 for no limit
     #[arg(long, value_name = "N")]
     pub(crate) requests_per_second: Option<u32>,
     /// The largest value that the user may store, such as 64KiB; 0 for the nodes' own limit

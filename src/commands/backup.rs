@@ -86,7 +86,7 @@ async fn create(args: &BackupArgs) -> CommandResult {
     let started = Instant::now();
     let location = args.target.clone().unwrap_or_default();
     if COMMAND_LIKE_NAMES.contains(&&*location) && !std::path::Path::new(&location).exists() {
-        return Err(Failure::usage(format!("`stator backup {location}` is no command")).with_advice(format!(
+        return Err(Failure::usage(format!("`stator backup {location}` is not a command")).with_advice(format!(
             "see `stator backup --help` and `stator restore --help`; for a new folder of that name, write ./{location}"
         )));
     }
@@ -100,7 +100,7 @@ async fn create(args: &BackupArgs) -> CommandResult {
             Outage::Waiting(cause) => anstream::eprintln!("note: waiting up to {wait}: {cause}"),
             Outage::Resolved => anstream::eprintln!("note: the backup continues"),
             Outage::Conflict(cause) => anstream::eprintln!(
-                "note: the backup begins again, with what it has copied: {cause}"
+                "note: the backup is restarting, and keeps the data copied so far: {cause}"
             ),
         });
     };
@@ -171,7 +171,7 @@ async fn list(target: &Target, json: bool) -> CommandResult {
     if let Some(backup) = target.unfinished(times.last().copied()).await {
         let time = backup.started_at();
         anstream::eprintln!(
-            "note: the backup of {time} is under way or was interrupted; `stator backup` continues it"
+            "note: the backup of {time} is in progress or was interrupted; `stator backup` continues it"
         );
     }
     unreadable.map_or(Ok(Exit::Success), Err)
@@ -214,7 +214,7 @@ async fn verify(target: &Target, only: Option<Time>) -> CommandResult {
     }
     let advice = match damage.unreadable.iter().find_map(Failure::advice) {
         Some(advice) => advice,
-        None if damage.damaged.is_empty() => "correct what is named above, and verify again",
+        None if damage.damaged.is_empty() => "fix the errors above, and verify again",
         None => {
             "move the damaged files away and make a new backup, which copies their objects again; \
              use another folder if the disk fails"

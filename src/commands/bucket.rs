@@ -94,7 +94,7 @@ async fn list(connection: &Connection) -> CommandResult {
     let storage = client.stored().await.unwrap_or_else(|error| {
         // Nodes of the first release don't count objects.
         if !matches!(&error, ClientError::Problem(problem) if problem.status == 404) {
-            anstream::eprintln!("note: what is stored is not known: {error}");
+            anstream::eprintln!("note: storage usage is unavailable: {error}");
         }
         StoredBucketsDocument::default()
     });

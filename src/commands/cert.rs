@@ -28,7 +28,7 @@ pub(super) fn run(args: &CertArgs) -> CommandResult {
         .map_err(|error| Failure::new(format!("can't create {}: {error}", dir.display())))?;
     let [path, key_path] = output_paths(args);
     if path == dir.join(CA_FILE) {
-        return Err(Failure::usage(format!("{} is the authority's", path.display()))
+        return Err(Failure::usage(format!("{} is reserved for the CA", path.display()))
             .with_advice("name another host first, such as the node's whole name or its address"));
     }
     if let Some(existing) = [&path, &key_path].into_iter().find(|path| path.exists())
@@ -95,7 +95,7 @@ fn load_or_create_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     }
     let read = |path: &Path| {
         credential_file::read_pem(path).map_err(|error| {
-            Failure::new(format!("can't read the authority's {}: {error}", path.display()))
+            Failure::new(format!("can't read the CA file {}: {error}", path.display()))
                 .with_advice("restore the file, or choose another folder with --dir")
         })
     };

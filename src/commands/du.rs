@@ -111,7 +111,7 @@ fn print_level(level: &StoredLevelDocument) -> Result<(), Failure> {
     output::print_table(&table)?;
     if !level.exact && level.read_percent >= 100.0 {
         anstream::eprintln!(
-            "note: sizes are estimated, since nodes of an earlier version don't tell them"
+            "note: sizes are estimated, since nodes of an earlier version don't report them"
         );
     } else if !level.exact {
         anstream::eprintln!(

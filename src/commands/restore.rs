@@ -196,7 +196,7 @@ fn report(
                 if args.replace || args.delete {
                     "they are as in the backup"
                 } else {
-                    "they exist, and may be newer (--replace takes them back)"
+                    "they exist, and may be newer (--replace overwrites them)"
                 }
             ))?;
         }
@@ -211,12 +211,12 @@ fn report(
     let count = counted(totals.failed + totals.damaged, "object");
     if failures.len() as u64 == totals.failed {
         return Err(Failure::new(format!("{count} could not be restored"))
-            .with_advice(format!("correct what is named above, and {RETRY_ADVICE}")));
+            .with_advice(format!("fix the errors above, and {RETRY_ADVICE}")));
     }
     // An unreadable pack's buckets are unknown, so for a partial restore the count is an upper bound.
     let qualifier = if args.only.is_empty() { "" } else { "up to " };
     if let Some(failure) = &totals.unreadable {
-        let advice = failure.advice().unwrap_or("correct what is named above");
+        let advice = failure.advice().unwrap_or("fix the errors above");
         return Err(Failure::new(format!(
             "{qualifier}{count} could not be restored: packs can't be read"
         ))
@@ -224,6 +224,6 @@ fn report(
     }
     Err(Failure::new(format!("{qualifier}{count} could not be restored: the backup is damaged"))
         .with_advice(
-            "find a whole one with `stator backup verify`, and restore the rest with --at",
+            "find an intact one with `stator backup verify`, and restore the rest with --at",
         ))
 }

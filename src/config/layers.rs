@@ -1,4 +1,4 @@
-//! The layers that the texts of settings come from.
+//! The sources of raw setting values: flags, the environment and the settings file.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -33,11 +33,10 @@ const OTHER_VARIABLES: &[&str] = &[
     OTLP_VARIABLE,
 ];
 
-/// The standard variable of OpenTelemetry for a collector's address. Used for `otlp_endpoint` if nothing
-/// else sets that.
+/// OpenTelemetry's standard variable for the collector's address. It is the fallback for `otlp_endpoint`.
 pub(crate) const OTLP_VARIABLE: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 
-/// The origin of a setting's text.
+/// Where a setting's value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// A flag, named with its dashes.
@@ -59,7 +58,7 @@ impl fmt::Display for Source {
     }
 }
 
-/// The texts of one layer, by setting.
+/// One layer's unparsed values, by setting name.
 type RawValues = BTreeMap<String, String>;
 
 /// All layers, not yet parsed.
@@ -68,7 +67,7 @@ pub(crate) struct Layers {
     flags: RawValues,
     environment: RawValues,
     file: Option<(PathBuf, RawValues)>,
-    /// Variables that start like Stator's but are unknown, each with the one that was probably meant.
+    /// Unknown `STATOR_*` variables, each with the closest known name, if any.
     pub(crate) unknown_variables: Vec<(String, Option<String>)>,
 }
 
@@ -105,7 +104,7 @@ impl Layers {
         Ok(layers)
     }
 
-    /// The same flags and variables, with the settings file as it is now.
+    /// Returns a copy with the settings file reread.
     pub(crate) fn reload(&self) -> Result<Self, Failure> {
         let mut layers = self.clone();
         // A pipe can be read only once.
@@ -116,7 +115,7 @@ impl Layers {
         Ok(layers)
     }
 
-    /// The settings that have another text in `other`.
+    /// The names of the settings whose values differ in `other`.
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
         let settings =
             SETTINGS.iter().map(|spec| (spec.name, spec.default)).chain([(SECRET_FILE, "")]);
@@ -125,7 +124,7 @@ impl Layers {
         settings.filter(|(name, default)| differs(name, default)).map(|(name, _)| name).collect()
     }
 
-    /// The text of a setting that takes effect, and where it came from.
+    /// A setting's effective raw value, and its source.
     pub(crate) fn resolve(&self, name: &str, default: &str) -> (String, Source) {
         if let Some(text) = self.flags.get(name) {
             return (text.clone(), Source::Flag(flag_name(name)));
@@ -168,7 +167,7 @@ pub(crate) fn misspelt_variables() -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// The variable that a misspelt one probably stands for.
+/// The known variable closest to a misspelt `name`.
 fn suggest_variable(name: &str) -> Option<String> {
     let settings: Vec<String> = SETTINGS.iter().map(|spec| variable_name(spec.name)).collect();
     let candidates = settings.iter().map(String::as_str).chain(OTHER_VARIABLES.iter().copied());
@@ -179,7 +178,7 @@ fn suggest_variable(name: &str) -> Option<String> {
     Some(variable_name(closest))
 }
 
-/// The flags that were given, by the settings whose names their fields have.
+/// Collects the flags that are set. The fields of `ServeArgs` are named after their settings.
 fn flag_values(flags: &ServeArgs) -> RawValues {
     let fields = serde_json::json!(flags);
     let values = SETTINGS.iter().filter_map(|spec| {
@@ -215,7 +214,7 @@ fn read_file(path: &Path) -> Result<RawValues, Failure> {
 }
 
 fn parse_entry(path: &Path, key: &str, value: toml::Value) -> Result<(String, String), Failure> {
-    // Accept names as flags spell them.
+    // Also accept the hyphenated spelling that flags use.
     let name = key.replace('-', "_");
     let names = || SETTINGS.iter().map(|spec| spec.name).chain([SECRET_FILE]);
     if !names().any(|candidate| candidate == name) {

@@ -1,4 +1,4 @@
-//! The memory that the node may assume: the machine's, or the limit of its control group if that is less.
+//! Detects the memory available to the node: the machine's total, or its cgroup limit if that is lower.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ const MIB: u64 = 1 << 20;
 /// The assumed memory if the system does not report it.
 const FALLBACK_MEMORY_BYTES: u64 = 1024 * MIB;
 
-/// The default caches take one part in this many, so that three nodes and other programs still fit on a
+/// By default the caches use an eighth of the memory, so that three nodes and other programs fit on one
 /// machine.
 const CACHE_DIVISOR: u64 = 8;
 
@@ -24,22 +24,22 @@ fn of_kernel() -> Option<u64> {
     u64::try_from(u128::from(memory.totalram) * u128::from(memory.mem_unit)).ok()
 }
 
-/// The same on macOS, where the system call would need unsafe code.
+/// The machine's memory in bytes, on macOS. Runs `sysctl`, because the system call would need unsafe code.
 #[cfg(not(target_os = "linux"))]
 fn of_kernel() -> Option<u64> {
     let output = std::process::Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output();
     String::from_utf8(output.ok()?.stdout).ok()?.trim().parse().ok()
 }
 
-/// The memory of the system whose files are below `root`, in bytes. A sandbox, such as that of the packaged
-/// service, may hide `/proc/meminfo`: then the kernel is asked.
+/// The available memory in bytes, according to the system files under `root`. Falls back to `kernel` if a
+/// sandbox, such as the packaged service's, hides `/proc/meminfo`.
 fn available_memory(root: &Path, kernel: fn() -> Option<u64>) -> u64 {
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
     let machine = read("proc/meminfo").and_then(|text| parse_mem_total(&text)).or_else(kernel);
     let groups = read("proc/self/cgroup").unwrap_or_default();
     let mounts = read("proc/self/mountinfo").unwrap_or_default();
     let files = HIERARCHIES.iter().flat_map(|hierarchy| hierarchy.limit_files(&groups, &mounts));
-    // Without a limit, version 1 has a number above all memory, and version 2 has a word.
+    // Without a limit, cgroup v1 reports a huge number and v2 reports `max`.
     let limits =
         files.filter_map(|path| fs::read_to_string(root.join(path)).ok()?.trim().parse().ok());
     machine.into_iter().chain(limits).min().unwrap_or(FALLBACK_MEMORY_BYTES)
@@ -48,7 +48,7 @@ fn available_memory(root: &Path, kernel: fn() -> Option<u64>) -> u64 {
 /// A tree of control groups that can limit memory.
 struct Hierarchy {
     file_system: &'static str,
-    /// Its name in `/proc/self/cgroup`; empty for version 2.
+    /// The controller's name in `/proc/self/cgroup`. Empty for cgroup v2.
     controller: &'static str,
     default_mount: &'static str,
     limits: &'static [&'static str],
@@ -87,7 +87,7 @@ impl Hierarchy {
         groups.flat_map(|group| self.limits.iter().map(move |name| group.join(name))).collect()
     }
 
-    /// `4:memory:/system.slice/stator.service`
+    /// Parses the group from a line such as `4:memory:/system.slice/stator.service`.
     fn parse_group<'a>(&self, line: &'a str) -> Option<&'a str> {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         controllers.split(',').any(|name| name == self.controller).then_some(group)
@@ -106,7 +106,7 @@ impl Hierarchy {
     }
 }
 
-/// `MemTotal:       24036404 kB`
+/// Parses the total in bytes from a line such as `MemTotal: 24036404 kB`.
 fn parse_mem_total(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)

@@ -1,4 +1,4 @@
-//! The cluster secret: where it is read from, and which secrets are refused.
+//! Loads, validates and generates the cluster secret.
 
 use std::io::{Error, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
@@ -17,12 +17,12 @@ use crate::cli::ServeArgs;
 use crate::config::{Layers, SECRET_FILE, Source};
 use crate::failure::Failure;
 
-/// Separates secrets derived from passphrases from every other use of the same words.
+/// A fixed salt that separates this derivation from any other use of the same passphrase.
 const PASSPHRASE_SALT: &[u8] = b"stator 2026-12-18 secret of a passphrase";
-/// The cost of a guess at a passphrase: memory in KiB, and the number of passes over it.
+/// Argon2's memory in KiB and number of passes.
 const KDF_COST: (u32, u32) = (64 << 10, 10);
-/// A secret of 16 random bytes takes more than ten to the power of this many guesses. Secrets that
-/// people make up mostly take fewer.
+/// The minimum strength of a secret, as log10 of the estimated guesses. 16 random bytes exceed it; most
+/// human-chosen secrets don't.
 const MIN_GUESSES_LOG10: f64 = 20.5;
 
 /// The warning about a secret that can be guessed.
@@ -30,12 +30,12 @@ pub(crate) const WEAK_SECRET_WARNING: &str = "the cluster secret can be guessed:
      key, or just a context, can test guesses on their own machine, and becomes an administrator \
      with the right one. Use a secret from `stator secret`, or from `stator secret --passphrase`";
 
-/// A secret file has a few lines. A longer file is a mistake.
+/// A secret file has only a few lines, so a larger file must be the wrong one.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 /// The cluster's secrets, and where they came from.
 pub(crate) struct SecretSource {
-    /// The node's current secret; none if there is none.
+    /// The node's current secret, if one is configured.
     pub(crate) current: Option<String>,
     /// Other secrets that the node accepts.
     pub(crate) older: Vec<String>,
@@ -67,7 +67,7 @@ impl SecretSource {
     }
 }
 
-/// A path in the settings file is relative to that file.
+/// Resolves `path` relative to the settings `file` that contains it.
 pub(super) fn relative_to(file: &Path, path: &str) -> PathBuf {
     file.parent().unwrap_or(Path::new("")).join(path)
 }
@@ -76,7 +76,7 @@ fn read_secret_file(path: &Path, source: Source) -> Result<SecretSource, Failure
     parse(&read_private_file(path, "secret")?, source)
 }
 
-/// The text of a file that only its owner can read.
+/// Reads a file, failing unless only its owner can access it.
 fn read_private_file(path: &Path, label: &str) -> Result<String, Failure> {
     let read_error = |error: Error| {
         let failure =
@@ -106,8 +106,8 @@ fn read_private_file(path: &Path, label: &str) -> Result<String, Failure> {
     credential_file::read(path).map_err(read_error)
 }
 
-/// What to do about a file that can't be read. The command that creates one would overwrite a file that
-/// exists.
+/// Advice for an unreadable file. Suggests creating it only if it is missing, because that command would
+/// overwrite an existing file.
 fn advice(path: &Path, label: &str, error: ErrorKind) -> Option<String> {
     let flag = if label == "secret" { "" } else { "--client " };
     match error {
@@ -142,7 +142,7 @@ fn parse(text: &str, source: Source) -> Result<SecretSource, Failure> {
     Ok(SecretSource { current: Some(current), older, source })
 }
 
-/// The token that administration requires from other machines.
+/// The token required for administration from other machines.
 pub(crate) fn admin_token(secret: &str) -> String {
     Secret::new(secret.as_bytes()).admin_token()
 }
@@ -185,10 +185,10 @@ pub(crate) fn generate() -> Result<String, Failure> {
     Ok(URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// Whether a secret is so short or common that it can be found by trial.
+/// Whether a secret is short or common enough to be brute-forced.
 pub(crate) fn is_guessable(secret: &str) -> bool {
     let guesses = |text: &str| zxcvbn(text, &["stator"]).guesses_log10();
-    // The estimate is limited to 2^64 guesses, so long secrets are judged in two halves.
+    // zxcvbn's estimate is capped at 2^64 guesses, so also rate the two halves separately.
     let (first, second) = secret.split_at(secret.floor_char_boundary(secret.len() / 2));
     guesses(secret) < 19.0 || guesses(first) + guesses(second) < MIN_GUESSES_LOG10
 }

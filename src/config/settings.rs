@@ -18,12 +18,12 @@ use crate::failure::Failure;
 
 /// The advice for an invalid size.
 const SIZE_ADVICE: &str = "write bytes, or a size such as 64MB or 64MiB";
-/// The port for an address like `--join n1.example`.
+/// The port used when a peer address has none, as in `--join n1.example`.
 const DEFAULT_PEER_PORT: u16 = 7410;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines.
     Text,
     /// One JSON document per line.
     Json,
@@ -38,11 +38,11 @@ pub(crate) enum EngineChoice {
     Memory,
 }
 
-/// The address of the Redis protocol.
+/// Where to listen for the Redis protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RespListener {
     Off,
-    /// The default address. If another node on this machine uses it already, this node does without.
+    /// The default address. If it is in use, e.g. by another local node, the protocol is disabled.
     Default(SocketAddr),
     /// The address that the operator chose; if it is taken, the node does not start.
     Explicit(SocketAddr),
@@ -76,7 +76,7 @@ pub(crate) struct Settings {
     pub(crate) resp: RespListener,
     /// None if clients can only connect without encryption.
     pub(crate) tls: Option<TlsSettings>,
-    /// The file for the audit log; none without one.
+    /// The path of the audit log, if enabled.
     pub(crate) audit_log: Option<PathBuf>,
     pub(crate) audit_writes: bool,
     pub(crate) partitions: PartitionCount,
@@ -90,16 +90,16 @@ pub(crate) struct Settings {
     pub(crate) max_key_bytes: usize,
     pub(crate) max_object_bytes: usize,
     pub(crate) max_buckets: usize,
-    /// For the whole node.
+    /// The limit on hints, across all shards.
     pub(crate) max_hint_bytes: u64,
-    /// For the whole node, including its engine.
+    /// The cache size across all shards, including the engine's cache.
     pub(crate) cache_bytes: u64,
     pub(crate) scrub_interval: Duration,
     pub(crate) change_retention: Duration,
-    /// For the whole node.
+    /// The rate limit for background work, across all shards.
     pub(crate) background_rate: BytesPerSecond,
     pub(crate) disk_reserve: DiskReserve,
-    /// None logs no slow requests.
+    /// Requests that take at least this long are logged. `None` disables the log.
     pub(crate) slow_threshold: Option<Duration>,
     /// How long the node continues to serve after it has announced that it will stop.
     pub(crate) shutdown_delay: Duration,
@@ -280,8 +280,8 @@ impl Settings {
         settings.resolve_advertise(layers)
     }
 
-    /// Requires an advertised host if a listener accepts connections on every address, since others need
-    /// an address to dial.
+    /// Determines the advertised host. It must be set explicitly if the peer listener binds all interfaces,
+    /// since peers need an address to dial.
     fn resolve_advertise(mut self, layers: &Layers) -> Result<Self, Failure> {
         if !self.advertise.is_empty() {
             let advice = "write HOST, or HOST:PORT if peers use another port than that of --peer";
@@ -301,7 +301,7 @@ impl Settings {
         Ok(self)
     }
 
-    /// Requires a secret if other machines can reach the node, and an explicit choice of its cluster.
+    /// If other machines can reach the node, requires a secret and, for a new node, `--init` or `--join`.
     pub(crate) fn check_exposure(
         &self,
         secret: &SecretSource,
@@ -331,14 +331,14 @@ impl Settings {
         Ok(())
     }
 
-    /// Where clients on other machines can connect without encryption.
+    /// The addresses on which remote clients can connect without TLS.
     pub(crate) fn unencrypted_addresses(&self) -> Vec<String> {
         let listeners = [Some(self.http), self.resp.address()].into_iter().flatten();
         let is_open = |address: &SocketAddr| !address.ip().is_loopback() && !self.requires_tls();
         listeners.filter(is_open).map(|address| address.to_string()).collect()
     }
 
-    /// Where anybody on other machines can connect, with or without encryption.
+    /// The addresses on which remote clients can connect without a client certificate.
     pub(crate) fn exposed_addresses(&self) -> Vec<String> {
         let requires_client_cert =
             self.tls.as_ref().is_some_and(|tls| tls.files.client_ca.is_some());
@@ -347,7 +347,7 @@ impl Settings {
         listeners.filter(is_open).map(|address| address.to_string()).collect()
     }
 
-    /// Whether clients are served over TLS, for the log.
+    /// The TLS mode, for logging.
     pub(crate) const fn tls_mode(&self) -> &'static str {
         match &self.tls {
             None => "off",
@@ -435,7 +435,7 @@ fn parse_listen_address(text: &str) -> Option<SocketAddr> {
     let port = port.parse().ok()?;
     match host {
         "" | "*" => Some(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
-        // The address that clients use by default, even if the name has others too.
+        // Use 127.0.0.1, the clients' default, even if `localhost` also resolves to other addresses.
         "localhost" => Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
         _ => (host, port).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6),
     }
@@ -458,7 +458,7 @@ fn parse_seeds(text: &str) -> Option<Vec<String>> {
 
 fn parse_data_dir(layers: &Layers) -> Result<PathBuf, Failure> {
     let text = raw_value(layers, "data");
-    // An unset variable of a script, for instance.
+    // An empty value usually comes from an unset shell variable.
     if text.trim().is_empty() {
         return Err(invalid_setting(layers, "data", "name a folder, such as stator-data"));
     }
@@ -488,9 +488,8 @@ fn parse_resp_listener(layers: &Layers) -> Result<RespListener, Failure> {
     })
 }
 
-/// Parses the address for spans, if there is one. The standard path is appended to a collector's address
-/// unless it is there already.
-#[expect(clippy::option_option, reason = "a wrong text, no text, an address")]
+/// Parses the optional OTLP endpoint, appending the standard traces path if it is missing.
+#[expect(clippy::option_option, reason = "the value is invalid, unset or an address")]
 fn parse_otlp_endpoint(text: &str) -> Option<Option<String>> {
     const PATH: &str = "/v1/traces";
     if text.is_empty() {
@@ -513,7 +512,7 @@ fn parse_size(text: &str) -> Option<usize> {
     human::bytes(text)?.try_into().ok().filter(|&bytes| bytes > 0)
 }
 
-/// Parses a number of shards; 0 is one for each core but one, which is left to the store's threads.
+/// Parses a shard count. 0 means the number of cores minus one, which leaves a core for the store's threads.
 fn parse_shards(text: &str) -> Option<u8> {
     let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     Some(match text.parse().ok()? {
@@ -522,7 +521,7 @@ fn parse_shards(text: &str) -> Option<u8> {
     })
 }
 
-/// Prints every setting with its origin, one a line, as TOML with comments.
+/// Renders all settings as TOML, with each one's source in a comment.
 pub(crate) fn render(layers: &Layers, secret: &SecretSource) -> String {
     let mut lines: Vec<String> = SETTINGS
         .iter()

@@ -1,4 +1,4 @@
-//! The settings for TLS on the ports for clients.
+//! TLS settings for the client ports.
 
 use std::path::PathBuf;
 
@@ -13,12 +13,12 @@ use crate::failure::Failure;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TlsSettings {
     pub(crate) files: TlsFiles,
-    /// Whether clients may not connect without it.
+    /// Whether plaintext connections are refused.
     pub(crate) is_required: bool,
 }
 
 impl TlsSettings {
-    /// None if there is no certificate.
+    /// Returns `None` if no certificate is configured.
     pub(super) fn parse(layers: &Layers) -> Result<Option<Self>, Failure> {
         let is_required =
             parse_setting(layers, "tls", "write optional or required", |text| match text {
@@ -30,7 +30,7 @@ impl TlsSettings {
         let (client_ca, ca) = (file("tls_client_ca")?, file("tls_ca")?);
         let (certificate, key) = match (file("tls_cert")?, file("tls_key")?) {
             (Some(certificate), Some(key)) => (certificate, key),
-            // Both may be in one file.
+            // The certificate file may also contain the key.
             (Some(certificate), None) => (certificate.clone(), certificate),
             (None, key)
                 if is_required || [&key, &client_ca, &ca].into_iter().any(Option::is_some) =>
@@ -43,17 +43,17 @@ impl TlsSettings {
         };
         if client_ca.is_some() && !is_required {
             let text =
-                "with --tls-client-ca, clients could still connect without TLS and show nothing";
+                "with --tls-client-ca, clients could still connect without TLS or a certificate";
             return Err(Failure::usage(text).with_advice("add --tls required"));
         }
         Ok(Some(Self { files: TlsFiles { certificate, key, client_ca, ca }, is_required }))
     }
 }
 
-/// The file that a setting names; none if it names none.
+/// The path in a setting, or `None` if it is unset.
 pub(super) fn path_setting(layers: &Layers, name: &str) -> Result<Option<PathBuf>, Failure> {
     Ok(match layers.resolve(name, default_value(name)) {
-        // Such as that of a variable of the shell that is not set.
+        // An empty flag usually comes from an unset shell variable.
         (path, Source::Flag(flag)) if path.is_empty() => {
             return Err(Failure::usage(format!("{flag} is empty")).with_advice("name a file"));
         }

@@ -45,7 +45,7 @@ fn survey(reports: impl IntoIterator<Item = Result<NodeDocument, String>>) -> Su
 
 fn member(name: &str, state: &str) -> MemberDocument {
     serde_json::from_value(serde_json::json!({ "name": name, "id": name, "state": state }))
-        .expect("a member needs no more")
+        .expect("a valid member")
 }
 
 /// The problems found by a single poll.
@@ -53,7 +53,7 @@ fn check(survey: &Survey) -> Vec<Reason> {
     match ConvergenceTracker::default().observe(survey, Instant::now()) {
         Convergence::Blocked(reasons) => reasons,
         Convergence::Unconfirmed => Vec::new(),
-        Convergence::Converged => panic!("one look is not believed"),
+        Convergence::Converged => panic!("a single poll must not prove convergence"),
     }
 }
 
@@ -120,7 +120,7 @@ fn incomplete_node_state_blocks_convergence() {
     assert_eq!(
         building,
         [Reason::BuildingTrees { node: "n2".to_owned(), partitions: 1 }],
-        "a tree that is being built is neither alike nor different"
+        "a tree that is being built is neither equal nor different"
     );
 }
 
@@ -172,7 +172,7 @@ fn convergence_requires_poll_after_hints_drain() {
     assert_eq!(
         statuses[1..],
         [Convergence::Unconfirmed, Convergence::Converged],
-        "what was alike before does not count"
+        "earlier agreement does not count"
     );
 }
 
@@ -219,7 +219,7 @@ fn busy_partition_converges_after_recent_exchange() {
     let statuses = observe_all(&[busy("a1", 500), busy("a2", 5_000), busy("a3", 1_000)]);
     assert!(
         matches!(statuses[1], Convergence::Blocked(_)),
-        "that was before the question: {statuses:?}"
+        "the exchange predates the check: {statuses:?}"
     );
     assert_eq!(statuses[2], Convergence::Converged);
 }

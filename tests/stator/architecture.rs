@@ -47,7 +47,7 @@ fn documented_paths_exist() {
         let text = read(&document);
         let missing: Vec<_> =
             paths(&text).into_iter().filter(|reference| !path(reference).exists()).collect();
-        assert!(missing.is_empty(), "{} names what is not there: {missing:?}", document.display());
+        assert!(missing.is_empty(), "{} mentions missing paths: {missing:?}", document.display());
     }
 }
 

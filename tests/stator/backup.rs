@@ -297,7 +297,7 @@ fn backup_recopies_only_lost_packs() {
     assert_eq!(node.cli(&["backup", &target]).status.code(), Some(1));
     node.start(&[]);
     node.wait_ready();
-    assert_eq!(added_bytes(&node), 0, "a failed backup leaves the last one to begin with");
+    assert_eq!(added_bytes(&node), 0, "a failed backup keeps the previous one as the base");
     std::fs::remove_dir_all(dir.path().join("target/packs")).expect("it is there");
     assert_eq!(added_bytes(&node), first);
     assert_success(&node.cli(&["backup", "verify", &target]));

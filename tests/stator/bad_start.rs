@@ -46,7 +46,7 @@ fn invalid_settings_are_reported() {
     let mut command = node.command(&[]);
     command.env("STATOR_REPLICAS", "none");
     assert_fails(command, 2, "environment STATOR_REPLICAS");
-    assert!(!node.data.exists(), "nothing is made before the settings are right");
+    assert!(!node.data.exists(), "invalid settings must not create the data directory");
 }
 
 #[test]
@@ -140,11 +140,11 @@ fn wrong_secret_cannot_join_and_init_is_idempotent() {
     joiner.start(&["--join", &founder.peer.clone(), "--config", &good_config]);
 
     // n2 started first, so by the time n3 is staged, n2 has been rejected.
-    wait_until("the friend is staged", || {
+    wait_until("n3 is staged", || {
         let states = Cluster::states(&founder)?;
         states.iter().any(|(name, _)| name == "n3").then_some(())
     });
-    wait_until("the stranger says what is wrong", || {
+    wait_until("n2 logs the secret mismatch", || {
         outsider.read_log().contains("secret").then_some(())
     });
     let states = Cluster::states(&founder).expect("it answers");
@@ -182,7 +182,7 @@ fn member_with_wrong_secret_cannot_force_recovery() {
     let node = &mut cluster.nodes[2];
     node.kill();
     node.start(&[]);
-    wait_until("it says what is wrong", || {
+    wait_until("the node reports the secret mismatch", || {
         unready_reason(node)?.contains("another cluster secret").then_some(())
     });
     let output = node.cli(&["cluster", "recover", "--force"]);
@@ -231,7 +231,7 @@ fn first_signal_interrupts_startup() {
         command.stderr(Stdio::null());
         let mut child = KillOnDrop(command.spawn().expect("the binary was built"));
         // The node binds its port only after installing its signal handlers.
-        wait_until("it has begun", || TcpStream::connect(&node.http).ok());
+        wait_until("the port is bound", || TcpStream::connect(&node.http).ok());
         kill_process(Pid::from_child(&child.0), signal).expect("the process is ours");
         let status = wait_until("it ends", || child.0.try_wait().expect("the process is ours"));
         assert!(status.success(), "{status}");

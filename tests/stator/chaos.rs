@@ -141,7 +141,7 @@ fn run_round(
         violations.iter().map(ToString::to_string).chain(recorder.anomalies.iter().cloned());
     let messages: Vec<String> = messages.take(20).collect();
     panic!(
-        "{} violations, {} odd answers:\n{}",
+        "{} violations, {} unexpected responses:\n{}",
         violations.len(),
         recorder.anomalies.len(),
         messages.join("\n")

@@ -129,7 +129,7 @@ fn print_config_shows_sources() {
 #[test]
 fn single_node_serves_and_warns_of_misspelt_variable() {
     let (dir, node) = Node::standalone(&[]);
-    wait_until("it says how to grow", || node.read_log().contains("--join").then_some(()));
+    wait_until("the log explains --join", || node.read_log().contains("--join").then_some(()));
     assert!(node.cli(&["put", "b", "k", "v"]).status.success());
     assert_eq!(node.cli(&["get", "b", "k"]).stdout, b"v");
 

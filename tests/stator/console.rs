@@ -19,7 +19,7 @@ fn pages_render_with_one_node_down() {
     let program = match Browser::find() {
         Ok(program) => program,
         Err(reason) => {
-            eprintln!("skipped: the console is not looked at in a browser, since {reason}");
+            eprintln!("skipped: the console is not tested in a browser, since {reason}");
             return;
         }
     };
@@ -127,7 +127,7 @@ impl Console {
             let script =
                 "document.documentElement.scrollWidth - document.documentElement.clientWidth";
             let overflow = self.browser.eval_int(script);
-            assert!(overflow <= 0, "{name}, {}: {overflow} pixels stick out", viewport.name);
+            assert!(overflow <= 0, "{name}, {}: {overflow} pixels overflow", viewport.name);
             if let Some(dir) = &screenshots {
                 std::fs::create_dir_all(dir).expect("the directory can be made");
                 let file = dir.join(format!("{name}-{}.png", viewport.name));
@@ -287,7 +287,7 @@ impl Console {
         self.browser.wait_for_text("state A");
         let response = cluster.nodes[0].send(&Request::get("/v1/kv/carts/alice"));
         assert_eq!(response.status, 200, "one version is left");
-        assert_eq!(response.json(), serde_json::json!(suggested), "what was shown is what was put");
+        assert_eq!(response.json(), serde_json::json!(suggested), "the suggested merge was stored");
         self.browser.follow("document.querySelector('a.strong').click()");
         self.browser.follow("document.querySelector('button[value=delete]').click()");
         self.browser.wait_for_text("tombstone");

@@ -58,7 +58,7 @@ fn w2_succeeds_and_w3_fails_with_one_node_down() {
         let response = send(&cluster, &Request::put("/v1/kv/b/two?w=2", "x"));
         (response.status == 204).then_some(response)
     });
-    let replicas = w2.header("stator-replicas").expect("who has it");
+    let replicas = w2.header("stator-replicas").expect("a replicas header");
     assert!(replicas.starts_with("acked=2"), "{replicas}");
 
     cluster.wait_down(0, "n3");
@@ -71,10 +71,10 @@ fn w2_succeeds_and_w3_fails_with_one_node_down() {
         match w3.status {
             503 => assert_eq!(outcome, "refused", "{slug}"),
             504 => assert_eq!(outcome, "indeterminate", "{slug}"),
-            other => panic!("three of two acknowledged? status {other}"),
+            other => panic!("w=3 must fail with two nodes up: status {other}"),
         }
         let read_status = send(&cluster, &Request::get(format!("{path}-all?r=2"))).status;
-        assert!(w3.status != 503 || read_status == 404, "refused, and yet it is there");
+        assert!(w3.status != 503 || read_status == 404, "a refused write was stored");
     }
 
     let put = cluster.nodes[0].cli(&["put", "b", "cli", "x", "-w", "3"]);

@@ -129,7 +129,7 @@ fn commit_waits_until_ring_settles() {
     // The change can never settle if the joining node has died.
     Cluster::wait_settled(&cluster.nodes[0]);
     cluster.nodes[4].start(&["--join", &seed]);
-    wait_until("n5 asks", || {
+    wait_until("n5's join is staged", || {
         stdout(&cluster.nodes[0].cli(&["cluster", "plan"])).contains("join n5").then_some(())
     });
     cluster.nodes[4].kill();

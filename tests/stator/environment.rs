@@ -80,7 +80,7 @@ fn node_serves_without_space_for_identity_files() {
     wait_for_log(&node, "wait, since the disk is full", 1);
     assert_success(&node.cli(&["delete", "carts", "bob"]));
     assert_eq!(assert_success(&node.cli(&["get", "carts", "alice"])), "milk");
-    assert!(node.stop().success(), "a save that waits for room does not keep the process");
+    assert!(node.stop().success(), "a save that waits for space must not block shutdown");
 
     // If releasing the spare file doesn't help, startup fails with advice and loses no data.
     make_full("node.spare");

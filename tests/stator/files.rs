@@ -146,7 +146,7 @@ fn import_continues_past_oversized_files() {
     write(&source_dir, b"node_modules/a/b.js", b"x");
     write(&source_dir, b"x.tmp", b"x");
     let sparse = std::fs::File::create(source_dir.join("huge.img")).expect("writable");
-    sparse.set_len(1 << 40).expect("it takes no room");
+    sparse.set_len(1 << 40).expect("the file is sparse");
     let source = source_dir.to_str().expect("plain");
 
     let import = ["import", "b", source, "--exclude", "*.tmp", "--exclude", "node_modules"];

@@ -50,7 +50,7 @@ fn link_error(pages: &BTreeMap<PathBuf, Page>, from: &Path, link: &str) -> Optio
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { from.to_owned() } else { resolve_link(from, file) };
     if !path(&target).exists() {
-        return Some(format!("{} is not there", target.display()));
+        return Some(format!("{} does not exist", target.display()));
     }
     let has_anchor = pages.get(&target).is_none_or(|page| page.anchors.contains(anchor));
     (!anchor.is_empty() && !has_anchor)

@@ -49,7 +49,7 @@ fn run_once(command: &mut Command, stdin: &[u8]) -> Output {
         let _ = kill_process(pid, Signal::KILL);
         panic!("{command:?} did not end within {} s", 2 * TEST_TIMEOUT.as_secs())
     });
-    stdin_writer.join().expect("feeding does not panic");
+    stdin_writer.join().expect("the stdin writer does not panic");
     output.expect("the command's output can be read")
 }
 

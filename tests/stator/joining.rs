@@ -75,7 +75,11 @@ fn removing_dead_joiner_loses_no_data() {
     let version = plan["version"].as_u64().expect("a version").to_string();
     let output = cluster.nodes[2].cli(&["cluster", "commit", "--version", &version]);
     assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
-    assert!(stderr(&output).contains("n4"), "it says who holds it up: {}", stderr(&output));
+    assert!(
+        stderr(&output).contains("n4"),
+        "the error names the blocking node: {}",
+        stderr(&output)
+    );
     assert_success(&cluster.nodes[2].cli(&["cluster", "discard"]));
 
     let removal = ["cluster", "remove", "--dead", "n4"];
@@ -144,11 +148,11 @@ fn duplicate_node_name_does_not_displace_member() {
     let mut twin = Node::new(dir.path(), "twin");
     twin.name = "n1".to_owned();
     twin.start(&["--join", &first.peer]);
-    let reason = wait_until("it says why it waits", || {
+    let reason = wait_until("the twin reports the name conflict", || {
         unready_reason(&twin).filter(|reason| reason.contains("another node called n1 is up"))
     });
     assert!(reason.contains("--name") && twin.read_log().contains(&reason), "{reason}");
-    wait_until("an operator is told", || {
+    wait_until("the plan shows the name conflict", || {
         let plan = stdout(&first.cli(&["cluster", "plan"]));
         (plan.contains("nothing is staged") && plan.contains("another node")).then_some(())
     });
@@ -157,7 +161,8 @@ fn duplicate_node_name_does_not_displace_member() {
     // An operator can still replace the running node explicitly.
     let status = first.send(&Request::get("/v1/cluster")).json();
     let members = status["members"].as_array().expect("members").clone();
-    let joiner = members.iter().find(|member| member["state"] == "joining").expect("it is shown");
+    let joiner =
+        members.iter().find(|member| member["state"] == "joining").expect("a joining member");
     let id = joiner["id"].as_str().expect("an id");
     assert_success(&first.cli(&["cluster", "replace", "n1", id]));
     commit(&first);
@@ -203,7 +208,9 @@ fn rescue_recovers_data_from_removed_node() {
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
     let put = Request::put("/v1/kv/ledger/alone?w=1&timeout=5s", "n3 has it");
-    wait_until("n3 takes it alone", || (cluster.nodes[2].send(&put).status == 204).then_some(()));
+    wait_until("n3 accepts the write", || {
+        (cluster.nodes[2].send(&put).status == 204).then_some(())
+    });
     cluster.nodes[2].kill();
     cluster.nodes[0].start(&[]);
     cluster.nodes[1].start(&[]);
@@ -221,7 +228,7 @@ fn rescue_recovers_data_from_removed_node() {
         unready_reason(third).filter(|reason| reason.contains("removed"))
     });
     let response = third.send(&Request::get("/v1/kv/ledger/before/1"));
-    assert_eq!(response.status, 503, "it takes no part any more");
+    assert_eq!(response.status, 503, "a removed node serves no requests");
     cluster.nodes[2].kill();
     let (first, data) = (&cluster.nodes[0], cluster.nodes[2].data.clone());
     let data = data.to_str().expect("a plain path");

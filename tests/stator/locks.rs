@@ -36,7 +36,7 @@ fn single_key_transaction_is_atomic() {
         for line in ["MULTI", "SET n 100"] {
             first.command(line);
         }
-        assert_eq!(first.command("EXEC"), "nil", "somebody else has changed the key");
+        assert_eq!(first.command("EXEC"), "nil", "another client changed the key");
         assert_eq!(second.command("GET n"), "2");
 
         for line in
@@ -55,7 +55,7 @@ fn single_key_transaction_is_atomic() {
             first.command("APPEND n y").starts_with("-ERR APPEND depends on the current value")
         );
         assert!(first.command("EXEC").starts_with("-EXECABORT "));
-        assert_eq!(second.command("GET n"), "7x", "it was not carried out in database 16 either");
+        assert_eq!(second.command("GET n"), "7x", "it was not executed in database 16 either");
 
         assert!(first.command("WATCH a b").starts_with("-ERR WATCH supports one key"));
         assert_eq!(first.command("MULTI"), "+OK");
@@ -97,7 +97,7 @@ fn single_key_script_is_atomic() {
                 scope.spawn(|| {
                     for _ in 0..CALLS_PER_CLIENT {
                         // Under contention a script can be refused, so retry.
-                        let reply = wait_until("it is counted", || {
+                        let reply = wait_until("the script succeeds", || {
                             let reply =
                                 client.call(&["EVAL", COUNTER_SCRIPT, "1", "hits", "60000"]);
                             (!reply.starts_with("-REFUSED ")).then_some(reply)
@@ -122,7 +122,7 @@ fn single_key_script_is_atomic() {
             let reply = redis[0].call(&args);
             assert!(reply.starts_with(expected), "{script}: {reply}");
         }
-        assert_eq!(redis[0].command("EXISTS a"), ":0", "what failed has written nothing");
+        assert_eq!(redis[0].command("EXISTS a"), ":0", "failed scripts write nothing");
     });
 }
 
@@ -174,7 +174,7 @@ fn lock_command_runs_job_under_lock() {
             |node, command: &str| run_line(node, &format!("lock strong.jobs report {command}"));
         let token = |output: &Output| -> u64 { stdout(output).trim().parse().expect("a number") };
         let first = token(&lock(n1, "-- printenv STATOR_FENCE"));
-        assert_eq!(lock(n2, "-- false").status.code(), Some(1), "that of the command");
+        assert_eq!(lock(n2, "-- false").status.code(), Some(1), "the job's exit code");
         assert!(token(&lock(n3, "-- printenv STATOR_FENCE")) > first);
 
         let path = "/v1/kv/strong.jobs/report";
@@ -295,7 +295,7 @@ async fn check_client_lock() {
     tokio::time::sleep(TTL + Duration::from_secs(1)).await;
     let first_token = lock.token();
     let is_taken = jobs.lock("report", TTL).await.expect("answered").is_none();
-    assert!(is_taken || !lock.is_surely_held(), "two hold the lock");
+    assert!(is_taken || !lock.is_surely_held(), "the lock has two holders");
     drop(lock);
 
     let next = loop {
@@ -312,7 +312,7 @@ async fn check_client_lock() {
     assert!(matches!(write(next.token()).await, Ok(Decided::Done { .. })));
     assert!(
         matches!(write(first_token).await, Ok(Decided::Refused { .. })),
-        "the former holder is late"
+        "the former holder is fenced off"
     );
     next.release().await.expect("answered");
 }

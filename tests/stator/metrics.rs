@@ -201,7 +201,7 @@ fn reports_comparison_and_hint_ages() {
     // A restarted node compares its replicas immediately instead of after a minute.
     cluster.nodes[0].kill();
     cluster.nodes[0].start(&[]);
-    wait_until("all comparisons have come about once", || {
+    wait_until("every replica has been compared", || {
         let page = MetricsPage::scrape(&cluster.nodes[0]);
         // Until the shards have a ring, no comparisons are outstanding either.
         let has_ring = page.count("stator_replicas", &[]) == replicas;
@@ -354,7 +354,7 @@ fn alerts_and_dashboard_use_documented_metrics() {
         let names = metric_names(&read(file), &documented);
         assert!(names.len() >= 15, "{file} names only {names:?}");
         let unknown: Vec<_> = names.iter().filter(|name| !documented.contains_key(*name)).collect();
-        assert!(unknown.is_empty(), "{file} asks for what no node serves: {unknown:?}");
+        assert!(unknown.is_empty(), "{file} uses unknown metrics: {unknown:?}");
     }
 }
 
@@ -377,7 +377,7 @@ fn dashboard_panels_have_ids_titles_and_queries() {
     let panels = dashboard["panels"].as_array().expect("panels");
     let mut ids = BTreeSet::new();
     for panel in panels {
-        assert!(ids.insert(panel["id"].as_u64()), "an id twice: {panel}");
+        assert!(ids.insert(panel["id"].as_u64()), "duplicate id: {panel}");
         assert_ne!(panel["title"].as_str().unwrap_or_default(), "", "{panel}");
         if panel["type"] != "row" {
             let targets = panel["targets"].as_array().expect("targets");

@@ -50,7 +50,7 @@ fn raw_http_puts_gets_and_deletes_with_contexts() {
     let put = Request::put(path, "milk").header("Content-Type", "text/plain");
     let put = n1.send(&put.header("Stator-Meta-Phone", "blue"));
     assert_eq!(put.status, 204);
-    let replicas = put.header("stator-replicas").expect("who has it");
+    let replicas = put.header("stator-replicas").expect("a replicas header");
     assert!(replicas.contains("acked=") && replicas.contains("durable="), "{replicas}");
 
     let get = n2.send(&Request::get(path));
@@ -128,7 +128,7 @@ fn bucket_properties_can_be_set_and_read() {
     let cluster = Cluster::three();
     let [n1, n2, _] = &cluster.nodes[..] else { panic!("three nodes") };
     assert_success(&n1.cli(&["bucket", "set", "sessions", "w=2", "ttl=3600", "--json"]));
-    let properties = wait_until("the other node hears of it", || {
+    let properties = wait_until("the change reaches the other node", || {
         let get = n2.cli(&["bucket", "get", "sessions", "--json"]);
         let document: serde_json::Value = serde_json::from_slice(&get.stdout).ok()?;
         (document["ttl"] == 3600).then_some(document)

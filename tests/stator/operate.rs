@@ -73,7 +73,7 @@ fn staleness_estimate_covers_every_coordinator() {
     assert_ne!(output.status.code(), Some(0));
     assert!(stderr(&output).contains("w=4 can't be met"), "{}", stderr(&output));
     // The empty estimate for the default settings is still cached from the first query.
-    wait_until("the usual settings are told anew", || {
+    wait_until("the default estimate is refreshed", || {
         let output = stdout(&cluster.nodes[0].cli(&["cluster", "staleness"]));
         (output.contains("PUTS MEASURED") && output.contains("99.9 % AFTER")).then_some(())
     });
@@ -155,7 +155,7 @@ fn status_shows_node_details_and_unreachable_nodes() {
         (&member("n3")["hints"], &member("n3")["node"]["replicas"]),
         (&0.into(), &256.into())
     );
-    assert_eq!(member("n2")["hints"], Value::Null, "nobody can know");
+    assert_eq!(member("n2")["hints"], Value::Null, "unknown for a dead node");
     assert!(member("n2")["node"]["error"].is_string());
 
     cluster.wait_down(0, "n2");

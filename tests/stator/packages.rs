@@ -39,7 +39,7 @@ fn settings_file_parses_as_shipped_and_uncommented() {
     };
     let uncommented: Vec<String> = original.lines().map(uncomment).collect();
     let path = dir.path().join("stator.toml");
-    let config_path = path.to_str().expect("a path of letters");
+    let config_path = path.to_str().expect("a UTF-8 path");
 
     std::fs::write(&path, &original).expect("the directory is writable");
     assert!(settings(&["--config", config_path], &[]).contains("data = \"/var/lib/stator\""));
@@ -116,7 +116,7 @@ fn pods_list_all_peers_and_first_initializes() {
         shell.envs([("POD_NAME", pod), ("POD_NAMESPACE", "ns"), ("FOUNDERS", founders)]);
         shell.env("CONFIG", &path).env("ZONE", zone);
         assert_success(&run(shell));
-        let config_path = path.to_str().expect("a path of letters");
+        let config_path = path.to_str().expect("a UTF-8 path");
         let config = settings(&["--config", config_path, "--name", pod, "--advertise", pod], &[]);
         let is_founder = config.contains("init = \"true\"");
         assert_eq!(is_founder, pod == "stator-0", "{config}");

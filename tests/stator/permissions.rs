@@ -123,7 +123,7 @@ impl Fixture {
             PERMISSIONS.map(|permission| self.is_allowed(case, Some(self.token(permission))));
         assert!(
             !any_user || !sufficient.contains(&false),
-            "{}: a right takes something away",
+            "{}: a permission reduces access",
             case.label
         );
         let is_required =
@@ -184,7 +184,7 @@ fn required_permissions_match_manual() {
     assert_eq!(
         documented.trim(),
         measured.trim(),
-        "run this test with UPDATE_RIGHTS=1, and look at the difference"
+        "run this test with UPDATE_RIGHTS=1 and review the diff"
     );
 }
 

@@ -99,7 +99,7 @@ fn audit_log_omits_tokens_and_limits_line_length() {
     assert_eq!(client.call(&["AUTH", &token]), "+OK");
     assert_eq!(client.call(&["SET", &"k".repeat(50_000), "v"]), "+OK");
 
-    let text = wait_until("all of it is noted", || {
+    let text = wait_until("all events are logged", || {
         let text = std::fs::read_to_string(&log).ok()?;
         (text.contains("kkkk") && text.ends_with('\n')).then_some(text)
     });

@@ -95,7 +95,7 @@ fn node_becomes_ready_at_quorum_and_stays_ready() {
     let mut cluster = Cluster::with_flags(3, &DEFAULT_TIMEOUT_FLAGS);
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[0].start(&[]);
-    wait_until("its peers are dialled in vain", || {
+    wait_until("the node finds its peers unreachable", || {
         let response = cluster.nodes[0].send(&Request::get("/readyz"));
         let body = String::from_utf8_lossy(&response.body).into_owned();
         assert_eq!(response.status, 503, "{body}");
@@ -111,5 +111,5 @@ fn node_becomes_ready_at_quorum_and_stays_ready() {
     wait_until("no quorum can be reached", || {
         (put(&cluster.nodes[0], "alone").0 == 503).then_some(())
     });
-    assert!(is_ready(&cluster.nodes[0]), "it answers for itself");
+    assert!(is_ready(&cluster.nodes[0]), "the node stays ready without a quorum");
 }

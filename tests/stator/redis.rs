@@ -32,7 +32,7 @@ fn objects_match_across_nodes_and_apis() {
     assert!(!redis[1].call(&["STATOR.PUT", "carts", "bob", "", "pear"]).starts_with('-'));
     let conflict = cluster.nodes[2].send(&Request::get("/v1/kv/carts/bob"));
     assert_eq!(conflict.status, 300);
-    let context = conflict.header("stator-context").expect("what was seen");
+    let context = conflict.header("stator-context").expect("a context");
     let merged_context =
         redis[2].call(&["STATOR.PUT", "carts", "bob", &context, "apple and pear", "W", "3"]);
     let reply = redis[0].call(&["STATOR.GET", "carts", "bob", "R", "3"]);

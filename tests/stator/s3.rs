@@ -90,7 +90,7 @@ fn backup_survives_errors_timeouts_and_lost_responses() {
     put(&node, "pear");
     assert_success(&cli(&node, &store, &["backup", TARGET]));
     assert_success(&cli(&node, &store, &["backup", "prune", TARGET, "--keep", "1"]));
-    assert_eq!(store.state().files.len(), 3, "the mark, a backup and its pack");
+    assert_eq!(store.state().files.len(), 3, "the marker, a backup and its pack");
     assert_success(&cli(&node, &store, &["backup", "verify", TARGET]));
     put(&node, "plum");
     assert_success(&cli(&node, &store, &["restore", TARGET, "--replace"]));

@@ -72,7 +72,7 @@ fn rolled_back_store_is_detected_and_refilled() {
     let n3 = &mut cluster.nodes[2];
     roll_back(n3, &old);
     n3.start(&[]);
-    wait_until("n3 sets its store aside", || has_quarantined_store(n3).then_some(()));
+    wait_until("n3 quarantines its store", || has_quarantined_store(n3).then_some(()));
     n3.wait_ready();
     assert!(n3.read_log().contains("restored from a snapshot"), "{}", n3.read_log());
     assert!(matches!(read_from_all(n3, CART), 200 | 300));

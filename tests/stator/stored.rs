@@ -24,7 +24,7 @@ fn usage(node: &Node, bucket: &str) -> Option<(u64, u64, u64, bool)> {
 fn wait_for_usage(cluster: &Cluster, nodes: &[usize], bucket: &str, expected: (u64, u64, u64)) {
     let (objects, conflicts, deletions) = expected;
     for &index in nodes {
-        wait_until("the node tells what is stored", || {
+        wait_until("the node reports the expected usage", || {
             let actual = usage(&cluster.nodes[index], bucket);
             (actual == Some((objects, conflicts, deletions, true))).then_some(())
         });

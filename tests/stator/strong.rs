@@ -104,7 +104,7 @@ fn counter_is_exact_despite_node_failure() {
                     let add = Request::new("POST", "/v1/kv/strong.counters/visits?add=1");
                     let add = add.header("Idempotency-Key", &idempotency_key());
                     let mut index = client + number;
-                    wait_until("somebody answers", || {
+                    wait_until("the increment succeeds", || {
                         index += 1;
                         let response = add.try_send(&addresses[index % addresses.len()])?;
                         (response.status == 200).then_some(())
@@ -134,7 +134,7 @@ fn idempotency_key_cannot_be_reused() {
         };
         let add = |amount: u32| Request::new("POST", format!("{path}?add={amount}"));
         assert_eq!(send(0, add(10)), (200, "10".to_owned()));
-        assert_eq!(send(1, add(10)), (200, "10".to_owned()), "it is repeated");
+        assert_eq!(send(1, add(10)), (200, "10".to_owned()), "a retry has no effect");
         let others = [add(20), Request::new("DELETE", path), Request::put(path, "10")];
         for (index, other) in others.into_iter().enumerate() {
             let (status, body) = send(index, other);

@@ -160,7 +160,7 @@ fn incomplete_tls_settings_are_rejected() {
             "{flags:?}: {errors}"
         );
     }
-    assert!(!node.data.exists(), "nothing is made before the settings are right");
+    assert!(!node.data.exists(), "invalid settings create no files");
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn renewed_certificate_keeps_ca_and_is_reloaded() {
         list_buckets().status.success().then_some(())
     });
     assert!(node.read_log().contains("using a renewed certificate"), "{}", node.read_log());
-    assert!(Request::get("/readyz").try_send(&node.http).is_some(), "both kinds are served");
+    assert!(Request::get("/readyz").try_send(&node.http).is_some(), "plaintext is still served");
 
     // The periodic check reports a broken file once, and each SIGHUP does so again.
     std::fs::write(certificate.cert(), "half of it").expect("writable");

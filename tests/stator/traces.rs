@@ -179,10 +179,10 @@ fn unreachable_collector_is_logged_and_harmless() {
     // Nothing listens on this port.
     let dead_endpoint = format!("http://127.0.0.1:{}", crate::harness::free_ports(1));
     node.start(&["--otlp-endpoint", &dead_endpoint, "--trace-ratio", "1"]);
-    wait_until("a put is taken", || {
+    wait_until("a put succeeds", || {
         (node.send(&Request::put("/v1/kv/carts/milk", b"two")).status < 300).then_some(())
     });
-    wait_until("the node says so", || {
+    wait_until("the failure is logged", || {
         node.read_log().contains("the collector did not accept spans").then_some(())
     });
     assert_eq!(node.send(&Request::get("/v1/kv/carts/milk")).status, 200);

@@ -134,10 +134,10 @@ fn status_summarizes_health_and_counts_replicas() {
         let text = stdout(&cluster.nodes[0].cli(&["cluster", "status"]));
         text.lines().next().unwrap_or_default().to_owned()
     };
-    wait_until("all is well", || {
+    wait_until("the cluster is healthy", || {
         first_line(&cluster).starts_with("Healthy: all 3 nodes").then_some(())
     });
-    wait_until("the root says so, and where objects are", || {
+    wait_until("the root page shows health and the object path", || {
         let root = cluster.nodes[0].send(&Request::get("/"));
         let body = String::from_utf8_lossy(&root.body).into_owned();
         (body.contains("Healthy: all 3 nodes") && body.contains("/v1/kv/BUCKET/KEY")).then_some(())
@@ -164,7 +164,7 @@ fn status_summarizes_health_and_counts_replicas() {
     let under_replicated = status["health"]["under_replicated"].as_array().expect("a list");
     assert_eq!(under_replicated.len(), 256);
     assert_eq!(under_replicated[0]["in_sync"], serde_json::json!(["n1", "n2"]));
-    wait_until("everything has its copies again", || {
+    wait_until("all data is fully replicated again", || {
         first_line(&cluster).starts_with("Healthy").then_some(())
     });
     let log = wait_until("the log says that n3 is filled", || {

@@ -46,7 +46,7 @@ fn user_changes_reach_nodes_that_were_down() {
     assert!(stderr(&output).contains("nobody could administer"), "{}", stderr(&output));
     assert_success(&first.cli(&[&add("root", "all:*")[..], &["--grant", "cluster"]].concat()));
     for node in &cluster.nodes {
-        wait_until("nobody else gets in", || {
+        wait_until("anonymous requests are refused", || {
             let output = node.cli(&["get", "carts", "alice"]);
             stderr(&output).contains("not-signed-in").then_some(())
         });
@@ -62,7 +62,7 @@ fn user_changes_reach_nodes_that_were_down() {
     let token = token.trim();
     cluster.nodes[2].start(&[]);
     let get = ["get", "carts", "alice"];
-    wait_until("the node hears of the new user", || {
+    wait_until("the node learns of the new user", || {
         with_token(&cluster.nodes[2], token, &get).status.success().then_some(())
     });
 
@@ -76,14 +76,16 @@ fn user_changes_reach_nodes_that_were_down() {
         connection.reply().starts_with("-NOAUTH the user bob was removed").then_some(())
     });
     cluster.nodes[2].start(&[]);
-    wait_until("the node hears of the removal", || {
+    wait_until("the node learns of the removal", || {
         stderr(&with_token(&cluster.nodes[2], token, &get)).contains("wrong-password").then_some(())
     });
 
     let output = run_as(&cluster.nodes[0], "root", &["user", "remove", "root"]);
     assert!(stderr(&output).contains("nobody could administer"), "{}", stderr(&output));
     assert_success(&run_as(&cluster.nodes[1], "root", &["user", "remove", "--all"]));
-    wait_until("everybody gets in", || cluster.nodes[0].cli(&get).status.success().then_some(()));
+    wait_until("anonymous requests succeed", || {
+        cluster.nodes[0].cli(&get).status.success().then_some(())
+    });
 }
 
 #[test]
@@ -216,7 +218,7 @@ fn audit_log_records_changes_and_denials() {
         let probe = Request::get(path).header("Authorization", "Bearer none");
         assert_eq!(node.send(&probe).status, 200, "probes need no user, even with an old token");
     }
-    let lines = wait_until("all of it is noted", || {
+    let lines = wait_until("all events are logged", || {
         let text = std::fs::read_to_string(log).ok()?;
         let lines: Vec<Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect();

@@ -385,7 +385,7 @@ mod tests {
         let decoded = Backup::decode(&backup.encode_to_vec()[..]).expect("it was encoded");
         let names: Vec<&str> = decoded.packs.iter().map(|pack| &*pack.name).collect();
         assert_eq!(names, ["a", "c"]);
-        let contents = decoded.contents().expect("it is whole");
+        let contents = decoded.contents().expect("a valid index");
         assert_eq!(contents.partitions[&3].leaves[&7], Leaf { pack: 1, ..leaf(2) });
         assert_eq!((contents.objects(), contents.bytes(), contents.max_version()), (4, 6, 9));
         assert_eq!(decoded.started_at().to_string().parse(), Ok(decoded.started_at()));

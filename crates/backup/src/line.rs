@@ -78,7 +78,8 @@ struct OutputValue<'a> {
 
 /// Encodes an object as a line, including the newline. `has_ttl` is whether its bucket has a default TTL.
 pub(crate) fn write(name: ObjectName<'_>, object: &StoredObject, has_ttl: bool) -> Vec<u8> {
-    let mut text = serde_json::to_vec(&document(name, object, has_ttl)).expect("texts are JSON");
+    let mut text =
+        serde_json::to_vec(&document(name, object, has_ttl)).expect("strings always serialize");
     text.push(b'\n');
     text
 }

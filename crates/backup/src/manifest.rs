@@ -134,7 +134,7 @@ impl Manifest {
     pub(crate) fn encode(&self) -> String {
         let line = |(key, entry): (&Vec<u8>, &Entry)| {
             let line = Line { key: format_key(key), entry: entry.clone() };
-            serde_json::to_string(&line).expect("texts are JSON") + "\n"
+            serde_json::to_string(&line).expect("strings always serialize") + "\n"
         };
         self.0.iter().map(line).collect()
     }

@@ -39,7 +39,7 @@ pub(crate) fn encode(bucket: &BucketDocument, defaults: &BucketDocument) -> Stri
     }
     let mut overrides = overrides(bucket, defaults);
     overrides.extend(bucket.get(NAME_FIELD).map(|name| (NAME_FIELD.to_owned(), name.clone())));
-    serde_json::to_string_pretty(&overrides).expect("texts are JSON") + "\n"
+    serde_json::to_string_pretty(&overrides).expect("a JSON map always serializes") + "\n"
 }
 
 /// Formats the overrides as arguments for `stator bucket set`. Empty if the bucket was never created.

@@ -340,7 +340,9 @@ fn stopped_error(totals: &Totals, error: &ClientError) -> Failure {
     let stored = counted(totals.objects, "object");
     let remedy = match error {
         ClientError::Unreachable { .. } => "the --endpoint of a node that runs",
-        _ => "the token of a user who has the right cluster, and may read and write these buckets",
+        _ => {
+            "the token of a user who has the cluster permission, and may read and write these buckets"
+        }
     };
     Failure::new(format!("the restore has stopped after {stored}: {error}"))
         .with_advice(format!("run it again with {remedy}: what was restored is kept"))

@@ -105,7 +105,7 @@ pub async fn save(
         };
         if conflicts == MAX_CONFLICTS {
             return Err(Failure::new(format!(
-                "the backup has begun {conflicts} times: {conflict}"
+                "the backup was restarted {conflicts} times: {conflict}"
             ))
             .with_advice("run fewer backups and prunes at a time, and check the target"));
         }

@@ -192,7 +192,7 @@ impl Target {
     pub(crate) async fn read_pack(&self, name: &str) -> Result<Pack, ReadError> {
         let file = format!("packs/{name}");
         let Ok(hash) = blake3::Hash::from_hex(name) else {
-            return Err(self.damaged("a backup", "it has an invalid name of a pack"));
+            return Err(self.damaged("a backup", "it contains an invalid pack name"));
         };
         let Some(bytes) = self.store.read(&file).await.map_err(ReadError::Unreadable)? else {
             return Err(self.damaged(&file, "it is missing"));

@@ -72,7 +72,7 @@ impl KeyGenerator {
 /// Replaces the contents of `out` with the key's name.
 pub(crate) fn write_name(prefix: &str, key: u32, out: &mut String) {
     out.clear();
-    write!(out, "{prefix}{key:08}").expect("a text takes what is written");
+    write!(out, "{prefix}{key:08}").expect("writing to a String can't fail");
 }
 
 #[cfg(test)]

@@ -149,7 +149,7 @@ fn x_position(fraction: f64) -> f64 {
 }
 
 fn append(out: &mut String, args: std::fmt::Arguments<'_>) {
-    out.write_fmt(args).expect("a text takes what is written");
+    out.write_fmt(args).expect("writing to a String can't fail");
 }
 
 fn line(out: &mut String, [x1, y1, x2, y2]: [f64; 4], colour: &str) {

@@ -38,7 +38,7 @@ pub struct Slot {
 
 impl Default for Slot {
     fn default() -> Self {
-        let latencies = Histogram::new(2).expect("two digits are what the histogram takes");
+        let latencies = Histogram::new(2).expect("valid precision");
         Self { latencies, errors: 0 }
     }
 }
@@ -47,7 +47,7 @@ impl Default for Tally {
     fn default() -> Self {
         let histogram = || {
             Histogram::new_with_bounds(1, MAX_LATENCY_MICROS, 3)
-                .expect("the bounds and the digits are ones that the histogram takes")
+                .expect("valid bounds and precision")
         };
         Self {
             puts: histogram(),
@@ -102,7 +102,7 @@ impl Tally {
         }
         let slot = &mut self.slots[slot];
         if succeeded {
-            let message = "a histogram that grows takes what is no longer than the longest";
+            let message = "the histogram resizes automatically";
             slot.latencies.record(micros(latency)).expect(message);
         } else {
             slot.errors += 1;
@@ -111,7 +111,7 @@ impl Tally {
 
     /// Adds the measurements of another worker.
     pub(crate) fn merge(&mut self, other: &Self) {
-        let message = "histograms of the same bounds, or ones that grow, can be added";
+        let message = "the histograms have equal bounds or resize automatically";
         self.puts.add(&other.puts).expect(message);
         self.gets.add(&other.gets).expect(message);
         self.modifies.add(&other.modifies).expect(message);

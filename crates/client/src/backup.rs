@@ -68,12 +68,12 @@ impl Client {
                     last = next;
                 }
                 let comma = if leaves.peek().is_some() { "," } else { "" };
-                write!(path, "{first}-{last}{comma}").expect("memory can be written to");
+                write!(path, "{first}-{last}{comma}").expect("writing to a String can't fail");
             }
             if let Some(from) = from {
                 path.push_str("&from=");
                 from.iter().for_each(|byte| {
-                    write!(path, "{byte:02x}").expect("memory can be written to");
+                    write!(path, "{byte:02x}").expect("writing to a String can't fail");
                 });
             }
         }

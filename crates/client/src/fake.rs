@@ -227,7 +227,7 @@ async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Opti
 async fn respond(stream: &mut TcpStream, transport: &mut Transport, response: &NodeResponse) {
     let (mut plain, mut sealed) = (BytesMut::new(), BytesMut::new());
     append_frame(&mut plain, |out| proto::encode_response(response, out)).expect("it is short");
-    transport.sealer.seal(&plain, &mut sealed).expect("a young connection");
+    transport.sealer.seal(&plain, &mut sealed).expect("nonces remain");
     // The client may have closed the connection.
     let _ = stream.write_all(&sealed).await;
 }

@@ -78,7 +78,7 @@ impl Lines {
         if self.unread.len() > self.max_line_bytes {
             return Err(self
                 .client
-                .protocol_error("a line is longer than any can be", self.effect));
+                .protocol_error("a line exceeds the maximum length", self.effect));
         }
         let Some(frame) = self.body.frame().await else {
             let cause = if !self.unread.is_empty() {

@@ -10,7 +10,7 @@ use crate::transport::{Call, Client};
 /// A node's condition, which only the node itself knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-#[expect(clippy::struct_excessive_bools, reason = "each is a field of the answer")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a field of the response")]
 pub struct NodeDocument {
     /// Its label.
     pub name: String,

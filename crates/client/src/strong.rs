@@ -242,7 +242,7 @@ impl StrongBucket {
         let id = Uuid::now_v7().to_string();
         headers.insert(
             IDEMPOTENCY_KEY,
-            HeaderValue::try_from(id).expect("a UUID is a header's value"),
+            HeaderValue::try_from(id).expect("a UUID is a valid header value"),
         );
         let call = Call {
             headers,

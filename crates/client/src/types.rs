@@ -220,8 +220,7 @@ impl TypedObject {
         match document {
             None => Ok(0),
             Some(Document::Counter(amount)) => amount.whole().ok_or_else(|| {
-                self.node()
-                    .protocol_error("the counter is no whole number of 64 bits", Effect::Read)
+                self.node().protocol_error("the counter is not a 64-bit integer", Effect::Read)
             }),
             Some(other) => Err(self.wrong_type(&other, Kind::Counter)),
         }

@@ -174,6 +174,8 @@ impl Drop for RequestBudget {
 
 impl std::fmt::Debug for RequestBudget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Budget").field("held", &self.held_bytes).finish_non_exhaustive()
+        f.debug_struct("RequestBudget")
+            .field("held_bytes", &self.held_bytes)
+            .finish_non_exhaustive()
     }
 }

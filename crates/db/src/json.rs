@@ -49,7 +49,7 @@ pub fn bytes(text: &str) -> Result<Bytes, TypeError> {
     match text.strip_prefix(BASE64_PREFIX).map(|encoded| STANDARD.decode(encoded)) {
         None => Ok(Bytes::copy_from_slice(text.as_bytes())),
         Some(Ok(bytes)) => Ok(bytes.into()),
-        Some(Err(_)) => invalid("what follows base64: is not base64"),
+        Some(Err(_)) => invalid("the text after base64: is not valid base64"),
     }
 }
 
@@ -189,7 +189,7 @@ pub fn read_update(json: &[u8]) -> Result<Update, TypeError> {
 
 fn parse_document(value: &Json<'_>) -> Result<Document, TypeError> {
     Ok(match value {
-        Json::Null => return invalid("null is no value: remove the field instead"),
+        Json::Null => return invalid("null is not a value: remove the field instead"),
         Json::Bool(flag) => Document::Flag(*flag),
         Json::Number(_) => Document::Counter(parse_amount(value, "a counter")?),
         Json::String(text) => Document::Register(bytes(text)?),
@@ -269,7 +269,7 @@ fn parse_update(operation: &Fields<'_>) -> Result<Update, TypeError> {
                 r#"fields takes an object, such as {"name": "Bob", "visits": {"add": 1}}"#,
             );
         }
-        _ => return invalid(format!("{name:?} is no operation: use {OPERATIONS}")),
+        _ => return invalid(format!("{name:?} is not an operation: use {OPERATIONS}")),
     })
 }
 
@@ -306,7 +306,7 @@ fn parse_names(value: &Json<'_>, label: &str) -> Result<Vec<Bytes>, TypeError> {
         _ => None,
     };
     let Some(strings) = strings else {
-        return invalid(format!(r#"{label} takes a list of texts, such as ["apple", "7"]"#));
+        return invalid(format!(r#"{label} takes a list of strings, such as ["apple", "7"]"#));
     };
     strings.into_iter().map(bytes).collect()
 }
@@ -407,11 +407,11 @@ mod tests {
             ("[1]", "a JSON object"),
             (r#"{"add": "1"}"#, "without quotes"),
             (r#"{"add": 1, "max": 2}"#, "one operation"),
-            (r#"{"insert": [1]}"#, "a list of texts"),
+            (r#"{"insert": [1]}"#, "a list of strings"),
             (r#"{"insert": ["a"], "remove": ["a"]}"#, "both inserted and removed"),
             (
                 r#"{"fields": {"home": {"city": "Oslo"}}}"#,
-                r#"in the field "home": "city" is no operation"#,
+                r#"in the field "home": "city" is not an operation"#,
             ),
             (r#"{"tally": {"total": 1}}"#, "a writer"),
             (r#"{"add": 1e400}"#, "at most 64 bits"),

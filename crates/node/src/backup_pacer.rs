@@ -131,7 +131,7 @@ mod tests {
             pacer
                 .run_paced(work, (arrived_at + MAX_PAGE_WAIT, Headroom::NONE), None)
                 .await
-                .expect("an answer")
+                .expect("a response")
         };
         tokio::join!(biased; page(), page(), page()).into()
     }

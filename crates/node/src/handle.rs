@@ -404,9 +404,15 @@ mod tests {
         let in_flight = InFlight::default();
         let guard = in_flight.enter().expect("open");
         let mut closing = std::pin::pin!(in_flight.close());
-        assert!(timeout(Duration::from_millis(20), &mut closing).await.is_err(), "one is inside");
+        assert!(
+            timeout(Duration::from_millis(20), &mut closing).await.is_err(),
+            "a request is active"
+        );
         assert!(in_flight.enter().is_none());
         drop(guard);
-        assert!(timeout(Duration::from_secs(5), closing).await.is_ok(), "all have left");
+        assert!(
+            timeout(Duration::from_secs(5), closing).await.is_ok(),
+            "all requests have finished"
+        );
     }
 }

@@ -58,7 +58,11 @@ mod tests {
         let results: Vec<_> = (0..5).map(|_| limit.try_acquire(start)).collect();
         assert_eq!(results, [Some(0), Some(0), None, None, None]);
         assert_eq!(limit.try_acquire(start + WINDOW / 2), None);
-        assert_eq!(limit.try_acquire(start + WINDOW), Some(4), "and the next line says so");
+        assert_eq!(
+            limit.try_acquire(start + WINDOW),
+            Some(4),
+            "the next line reports the suppressed count"
+        );
         assert_eq!(limit.try_acquire(start + WINDOW), Some(0));
     }
 }

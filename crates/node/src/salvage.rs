@@ -107,7 +107,7 @@ pub(crate) fn salvage(
         let quarantine_path = data_dir.quarantine_store(identity.store_boot)?;
         tracing::error!(
             why = %reason, aside = %quarantine_path.display(),
-            "the store is damaged, and nobody can tell what it has lost: it was set aside, not deleted; \
+            "the store is damaged, and the extent of the loss is unknown: it was set aside, not deleted; \
              the node starts with an empty one, which the other replicas refill"
         );
         return Ok((open_on_disk(&data_dir.store(), settings)?.store, Some(quarantine_path)));

@@ -197,7 +197,7 @@ fn errors_include_cause_and_line() {
         );
     }
     let Err(ScriptError::Raised(text)) = check(b"return (", Duration::ZERO) else {
-        panic!("that is not Lua")
+        panic!("expected a syntax error")
     };
     assert!(
         text.starts_with("ERR Error compiling script (new function): user_script:1: "),

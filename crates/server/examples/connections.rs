@@ -27,10 +27,10 @@ const DISCONNECT_DELAY: Duration = Duration::from_secs(45);
 async fn main() -> BenchResult<()> {
     let mut arguments = std::env::args().skip(1);
     let (Some(address), Some(pid)) = (arguments.next(), arguments.next()) else {
-        return Err("say the node's HTTP address and its process id".into());
+        return Err("pass the node's HTTP address and its process id".into());
     };
     let node = Node { address: address.parse()?, pid: pid.parse()? };
-    measure_idle(&node, "idle, nothing said", 1000, b"").await?;
+    measure_idle(&node, "idle, no request", 1000, b"").await?;
     measure_idle(&node, "idle after one request", 1000, LIVEZ_REQUEST).await?;
     measure_idle(&node, "idle after one request", 5000, LIVEZ_REQUEST).await?;
     for number in 0..40 {
@@ -141,7 +141,7 @@ async fn measure_slow_readers(node: &Node, count: u64) -> BenchResult<()> {
         streams.push(stream);
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
-    report("readers of 8 MiB that take nothing", count, before, node.resident_kib()?);
+    report("stalled readers of 8 MiB", count, before, node.resident_kib()?);
     tokio::time::sleep(DISCONNECT_DELAY).await;
     let mut complete_count = 0;
     for stream in &mut streams {

@@ -160,15 +160,15 @@ impl fmt::Display for DisplayEvent<'_> {
                 write!(f, "call #{} is answered: ", call.0)?;
                 fmt_result(response, f)
             }
-            Event::NextCall(client) => write!(f, "client {client} goes on"),
-            Event::NextStrongCall(client) => write!(f, "client {client} of strong keys goes on"),
+            Event::NextCall(client) => write!(f, "client {client} continues"),
+            Event::NextStrongCall(client) => write!(f, "client {client} of strong keys continues"),
             Event::StrongResponse(number, response) => {
                 write!(f, "request {number} is answered: ")?;
                 fmt_result(response, f)
             }
-            Event::StrongTimeout(number) => write!(f, "request {number} is waited for no longer"),
+            Event::StrongTimeout(number) => write!(f, "request {number} times out"),
             Event::ConnectionLost(call) => write!(f, "call #{} loses its connection", call.0),
-            Event::ClientTimeout(call) => write!(f, "call #{} is waited for no longer", call.0),
+            Event::ClientTimeout(call) => write!(f, "call #{} times out", call.0),
             Event::Committed(process) => {
                 write!(f, "n{}.{} has committed", process.node + 1, process.boot)
             }
@@ -176,10 +176,10 @@ impl fmt::Display for DisplayEvent<'_> {
                 write!(f, "n{}.{} has synced", process.node + 1, process.boot)
             }
             Event::CheckLink(direction) => {
-                write!(f, "n{} looks at n{}", direction.from + 1, direction.to + 1)
+                write!(f, "n{} checks its link to n{}", direction.from + 1, direction.to + 1)
             }
             Event::Detect(direction) => {
-                write!(f, "n{} judges n{}", direction.from + 1, direction.to + 1)
+                write!(f, "n{} evaluates n{}", direction.from + 1, direction.to + 1)
             }
             Event::InjectFault(kind) => write!(f, "fault {}", name_of(kind)),
             Event::Cut(direction, until) => {
@@ -193,7 +193,7 @@ impl fmt::Display for DisplayEvent<'_> {
             }
             Event::Recover(node) => write!(f, "n{} recovers", node + 1),
             Event::RollBack(process) => {
-                write!(f, "n{}.{} is put back to a snapshot", process.node + 1, process.boot)
+                write!(f, "n{}.{} is rolled back to a snapshot", process.node + 1, process.boot)
             }
             Event::Stop(process) => write!(f, "n{}.{} stops", process.node + 1, process.boot),
             Event::Start(node) => write!(f, "n{} is started", node + 1),
@@ -206,16 +206,16 @@ impl fmt::Display for DisplayEvent<'_> {
             }
             Event::Tick(process, _) => write!(f, "n{}.{} is woken", process.node + 1, process.boot),
             Event::Operate(action) => write!(f, "an operator: {action:?}"),
-            Event::NextTypedCall(client) => write!(f, "client {client} of typed objects goes on"),
+            Event::NextTypedCall(client) => write!(f, "client {client} of typed objects continues"),
             Event::StartSession => write!(f, "a session begins"),
             Event::NextLifecycleCall(client) => {
-                write!(f, "client {client} of dropped buckets goes on")
+                write!(f, "client {client} of dropped buckets continues")
             }
-            Event::NextCommand(client) => write!(f, "client {client} of Redis goes on"),
+            Event::NextCommand(client) => write!(f, "client {client} of Redis continues"),
             Event::WakeTask(wait) => write!(f, "the sleep {wait:x} ends"),
             Event::TaskTimeout(wait) => write!(f, "the wait for request {wait:x} ends"),
-            Event::Consume(consumer) => write!(f, "consumer {consumer} goes on"),
-            Event::BackupStep => write!(f, "a backup goes on"),
+            Event::Consume(consumer) => write!(f, "consumer {consumer} continues"),
+            Event::BackupStep => write!(f, "a backup continues"),
         }
     }
 }
@@ -235,7 +235,7 @@ impl fmt::Display for DisplayGossip<'_> {
                 let versions: Vec<_> = versions.collect();
                 write!(f, "facts: ring {ring:?}, {:?}, of {versions:?}", facts.change.settled)
             }
-            MembershipMessage::PushAck { number } => write!(f, "has what push {number} told"),
+            MembershipMessage::PushAck { number } => write!(f, "ack of push {number}"),
             MembershipMessage::Register { base, message } => {
                 let kind = format!("{message:?}");
                 let kind = kind.split([' ', '(']).next().unwrap_or_default();

@@ -108,7 +108,7 @@ impl Layout {
     }
 
     pub fn index_of(&self, node: NodeId) -> usize {
-        self.nodes.iter().position(|&id| id == node).expect("every node has its place")
+        self.nodes.iter().position(|&id| id == node).expect("the node is in the layout")
     }
 
     pub fn properties(&self, key: usize) -> BucketProperties {

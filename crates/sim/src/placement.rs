@@ -25,7 +25,7 @@ pub(crate) fn check(ring: &Ring) -> Vec<&'static str> {
         violations.push("gives a member more than one partition above or below its share");
     }
     if ring.members.keys().any(|&member| has_uneven_positions(ring, member, copies)) {
-        violations.push("gives a member a place in the owner lists too often or too rarely");
+        violations.push("gives a member a position in the owner lists too often or too rarely");
     }
     violations
 }

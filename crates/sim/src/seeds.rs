@@ -44,7 +44,9 @@ pub fn parse_range(text: &str) -> Result<Range<u64>, String> {
     let bounds =
         text.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
     bounds.filter(|range| !range.is_empty()).ok_or_else(|| {
-        format!("{text:?} is no range of seeds: write two numbers, the first below the second, as 0..100")
+        format!(
+            "{text:?} is not a seed range: expected START..END with START below END, such as 0..100"
+        )
     })
 }
 

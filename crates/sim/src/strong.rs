@@ -95,7 +95,7 @@ impl StrongHistory {
     pub fn check(&self) -> Vec<String> {
         let unanswered = self.unanswered.iter();
         let unanswered =
-            unanswered.map(|call| format!("#{call} had no answer although everything was well"));
+            unanswered.map(|call| format!("#{call} got no response from a healthy cluster"));
         let keys = 0..self.append_only.len();
         let violations = keys.flat_map(|key| {
             let messages = self.check_key(key).into_iter();
@@ -141,7 +141,7 @@ impl StrongHistory {
             let writes: BTreeSet<usize> = seen.writes().iter().copied().collect();
             let number = seen.number;
             if writes.len() < seen.writes().len() {
-                violations.push(format!("#{number} was shown a write twice: {:?}", seen.writes()));
+                violations.push(format!("#{number} saw a write twice: {:?}", seen.writes()));
             }
             let was_refused = |write: &&usize| {
                 matches!(
@@ -150,7 +150,7 @@ impl StrongHistory {
                 )
             };
             if let Some(write) = writes.iter().find(was_refused) {
-                violations.push(format!("#{number} was shown #{write}, which had been refused"));
+                violations.push(format!("#{number} saw #{write}, which had been refused"));
             }
             let is_append = matches!(seen.call.op, StrongOp::Append | StrongOp::AppendIf(_));
             let is_done = matches!(seen.call.outcome, ObservedOutcome::State(_));
@@ -172,7 +172,7 @@ impl StrongHistory {
                 later.filter(|seen| !seen.writes().contains(&number)).map(|seen| seen.number);
             stale_calls
                 .min()
-                .map(|stale| format!("#{number} was acknowledged, and #{stale} lacks it"))
+                .map(|stale| format!("#{number} was acknowledged, and #{stale} is missing it"))
         });
         violations.collect()
     }
@@ -228,7 +228,7 @@ impl StrongHistory {
                         .all(|(_, at)| at.after(self.max_skew) < seen.call.started_at)
             };
             let (late, set) = (observations.iter().find(is_late)?.number, set.number);
-            Some(format!("#{late} was shown a value after the expiry that #{set} had set"))
+            Some(format!("#{late} saw a value after the expiry that #{set} had set"))
         });
         violations.collect()
     }
@@ -241,7 +241,7 @@ impl StrongHistory {
         for seen in observations.iter().filter(|seen| seen.state.version > 0) {
             let first = values.entry(seen.state.version).or_insert(seen.state);
             if *first != seen.state {
-                violations.push(format!("version {} stands for two values", seen.state.version));
+                violations.push(format!("version {} has two values", seen.state.version));
             }
         }
         for (earlier, later) in real_time_pairs(observations, |seen| seen.state.version) {
@@ -272,7 +272,7 @@ impl StrongHistory {
 
 fn describe_conflict(earlier: &Observation<'_>, later: &Observation<'_>) -> String {
     let state = |seen: &Observation<'_>| format!("#{} {:?}", seen.number, seen.state);
-    format!("{} was shown before {}", state(earlier), state(later))
+    format!("{} was observed before {}", state(earlier), state(later))
 }
 
 /// Checks that each value is a prefix of all later ones.

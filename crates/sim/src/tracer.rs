@@ -50,7 +50,7 @@ impl Tracer {
         self.events += 1;
         self.line.clear();
         write!(self.line, "{:>14} {text}", DisplayTime(at))
-            .expect("a string takes all that is written");
+            .expect("writing to a string can't fail");
         self.hasher.update(self.line.as_bytes()).update(b"\n");
         if self.is_enabled(subject) {
             self.lines.push(self.line.clone());

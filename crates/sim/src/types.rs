@@ -142,7 +142,7 @@ impl ValueHistory {
         let mut required = self.writes().filter(|(_, call)| self.must_be_visible(call, read));
         let missing = |(number, call): (u32, &TypedCall)| {
             format!(
-                "shows {:?} and lacks write {number} of {}",
+                "shows {:?} and is missing write {number} of {}",
                 read.value,
                 DisplayTime(call.started_at)
             )

@@ -112,7 +112,7 @@ impl SingleNode {
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect("no test has panicked with it")
+        self.state.lock().expect("not poisoned")
     }
 
     fn run(&self, database: u8, call: impl AsyncFnOnce(Client<'_>) -> CommandResult) -> Reply {
@@ -154,7 +154,7 @@ impl Node for SingleNode {
             let (id, operation) = (ClientRequestId(1), operation.clone());
             reply = state.step(Input::Client(ClientRequest { id, operation, deadline }));
         });
-        let copy = reply.clone().expect("a single node waits for nobody");
+        let copy = reply.clone().expect("a single node responds synchronously");
         allocation_counter::opt_out(|| drop(reply));
         ready(copy).boxed()
     }

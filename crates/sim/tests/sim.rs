@@ -160,18 +160,13 @@ const NO_CACHE: Option<Tuning> = Some(Tuning { cache_bytes: 0, ..Tuning::DEFAULT
 
 /// Regression cases: seed, minutes, tuning, and the bug that the seed found.
 const REGRESSIONS: [(u64, u64, Option<Tuning>, &str); 10] = [
-    (
-        1023,
-        5,
-        NO_CACHE,
-        "a frame that a cut held came after the healing had ended (the simulator's fault)",
-    ),
+    (1023, 5, NO_CACHE, "a frame delayed by a cut arrived after healing had ended (simulator bug)"),
     (4, 10, NO_CACHE, "a damaged object with no name of its own was written over and never healed"),
     (
         413,
         10,
         NO_CACHE,
-        "an object was damaged after a look had passed it: its leaf kept what it had been",
+        "an object was damaged after a scrub had passed it, and its leaf kept the old digest",
     ),
     (
         739,
@@ -195,13 +190,13 @@ const REGRESSIONS: [(u64, u64, Option<Tuning>, &str); 10] = [
         898,
         3,
         None,
-        "two deletes of a key were forwarded in one turn and taken for one (the simulator's fault)",
+        "two deletes of a key were forwarded in one step and treated as one (simulator bug)",
     ),
     (
         58,
         1,
         None,
-        "one of two deletes was let go on by a broken connection, and taken for the other (the simulator's fault)",
+        "one of two deletes was resumed by a broken connection and mistaken for the other (simulator bug)",
     ),
     (
         445,
@@ -209,7 +204,7 @@ const REGRESSIONS: [(u64, u64, Option<Tuning>, &str); 10] = [
         None,
         "fallbacks that were full had refused a put, and a primary that was cut off was believed instead",
     ),
-    (239, 3, None, "looks that came often left out the last partitions, and damage there"),
+    (239, 3, None, "frequent scrubs skipped the last partitions and missed their damage"),
 ];
 
 #[test]

@@ -487,7 +487,7 @@ impl Engine {
     fn handle_io_error(&self, operation: &str, error: &io::Error) -> StoreError {
         match error.kind() {
             _ if is_full(error) => {
-                StoreError::Engine(format!("there is no room for {operation}: {error}"))
+                StoreError::Engine(format!("no space left for {operation}: {error}"))
             }
             io::ErrorKind::InvalidData => {
                 self.poison.set_cause(format!("{operation} failed: {error}"));

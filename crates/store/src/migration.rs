@@ -68,7 +68,7 @@ impl MigratingStore {
         } else {
             let old_dir = directory::old_dir(dir);
             if !FjallStore::exists_in(&old_dir) {
-                let detail = "its folder \"fjall\" is missing, of which only a part was copied";
+                let detail = "its directory \"fjall\" is missing, but was only partly copied";
                 return Err(OpenError::damaged(dir, detail.to_owned()));
             }
             let result = FjallStore::open(&old_dir, &settings.fjall);
@@ -224,7 +224,10 @@ impl Store for MigratingStore {
 
 impl fmt::Debug for MigratingStore {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("MovingStore").field("dir", &self.stores.dir).finish_non_exhaustive()
+        formatter
+            .debug_struct("MigratingStore")
+            .field("dir", &self.stores.dir)
+            .finish_non_exhaustive()
     }
 }
 

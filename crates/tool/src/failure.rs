@@ -1,4 +1,4 @@
-//! How a command ends: its exit status, and if it failed, the cause and what to try next.
+//! A command's result: its exit status and, on failure, the cause and advice.
 
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -23,7 +23,7 @@ pub enum Exit {
     Siblings,
     /// A condition did not hold: nothing was written.
     ConditionFailed,
-    /// That of a command which this one has run.
+    /// The exit status of a child process.
     Child(u8),
 }
 
@@ -67,8 +67,7 @@ impl Failure {
         Self { exit: Exit::Usage, ..Self::new(cause) }
     }
 
-    /// The silent end of a command whose output is no longer read, for instance by `head`. This is no
-    /// failure.
+    /// Ends a command silently and successfully because its output was closed, for instance by `head`.
     pub fn broken_pipe() -> Self {
         Self { cause: String::new(), advice: None, exit: Exit::Success }
     }
@@ -89,13 +88,13 @@ impl Failure {
         &self.cause
     }
 
-    /// What to try next, if there is advice.
+    /// The suggested next step, if any.
     pub fn advice(&self) -> Option<&str> {
         self.advice.as_deref()
     }
 }
 
-/// Headers that nodes name in their reasons, and the flags that set them.
+/// Maps the header names in server errors to the flags that set them.
 const HEADER_FLAGS: [(&str, &str); 4] = [
     ("Stator-Context", "--context"),
     ("Stator-TTL", "--ttl"),

@@ -8,16 +8,16 @@ use bytes::Bytes;
 
 use crate::failure::Failure;
 
-/// The bytes that a percent-encoded text stands for.
+/// Decodes a percent-encoded key.
 pub fn from_percent(text: &OsStr) -> Result<Bytes, Failure> {
     let input = text.as_bytes();
-    // Listings over HTTP name the keys `.` and `..` like this: no URL's path can carry them.
+    // HTTP listings use this form for the keys `.` and `..`, which a URL path can't carry.
     let is_dots = matches!(input, b"?key=%2E" | b"?key=%2E%2E");
     let input = if is_dots { &input[5..] } else { input };
     decode(input, Decoder::Percent).map_err(|reason| invalid(text, &reason))
 }
 
-/// The bytes that pairs of hexadecimal digits stand for.
+/// Decodes a hex-encoded key.
 pub fn from_hex(text: &OsStr) -> Result<Bytes, Failure> {
     decode(text.as_bytes(), Decoder::Hex).map_err(|reason| invalid(text, &reason))
 }
@@ -60,8 +60,8 @@ fn digit(byte: u8) -> Option<u8> {
     (byte as char).to_digit(16).map(|digit| digit as u8)
 }
 
-/// Shows a key for people: text as it is, and what can't be seen (and `%`) percent-encoded. What is
-/// shown can be given back with `--key-format percent`, and as it is where it has no `%`.
+/// Formats a key for display, percent-encoding `%` and unprintable bytes. The result is valid input for
+/// `--key-format percent`, and also as a raw key if it has no `%`.
 pub fn format_key(key: &[u8]) -> String {
     let mut text = String::with_capacity(key.len());
     let encode = |text: &mut String, bytes: &[u8]| {
@@ -87,7 +87,7 @@ pub fn format_key(key: &[u8]) -> String {
     text
 }
 
-/// Whether a letter is seen for what it is, and stays what it is when it is copied.
+/// Whether a character displays unambiguously and survives copy and paste.
 fn is_printable(c: char) -> bool {
     let is_blank = c.is_whitespace() && c != ' ';
     let is_hidden = matches!(

@@ -1,5 +1,5 @@
-//! What the commands of `stator` share with the crates behind them, `stator-backup` and `stator-bench`. Nothing here
-//! prints or parses flags.
+//! Code shared by the `stator` commands, `stator-backup` and `stator-bench`. Nothing here prints or parses
+//! flags.
 //!
 //! ```text
 //! failure  exit statuses; a failure's cause and advice

@@ -1,4 +1,4 @@
-//! The members' own copies of an object, which say more than a get does.
+//! Reads the members' local copies of an object, which have more detail than a get.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -13,12 +13,12 @@ use crate::survey;
 /// The members of a cluster that can be reached from here.
 pub struct Owners {
     client: Client,
-    /// By id.
+    /// A client for each member, by node id.
     members: BTreeMap<String, Client>,
 }
 
 impl Owners {
-    /// Asks this node for the members, and keeps those that answer.
+    /// Lists the members through `client`, and keeps those that respond.
     pub async fn discover(client: &Client) -> Result<Self, ClientError> {
         let reachable: Vec<MemberDocument> = match survey::query_status(client, Detail::Sums).await
         {
@@ -26,7 +26,7 @@ impl Owners {
                 let reachable = survey.nodes.into_iter().filter(|node| node.response.is_ok());
                 reachable.map(|node| node.member).collect()
             }
-            // Whoever may not see the state of the cluster may still export.
+            // A user may be allowed to export without being allowed to see the cluster's status.
             Err(ClientError::Problem(problem)) if problem.status == 403 => {
                 client.members().await?.into_iter().filter(|member| member.state == "up").collect()
             }
@@ -39,7 +39,7 @@ impl Owners {
         Ok(Self { client: client.clone(), members: members.collect() })
     }
 
-    /// What each replica of the object has, without replicas that can't be asked.
+    /// Returns the object's copy from each reachable and readable replica.
     pub async fn copies(&self, name: ObjectName<'_>) -> Result<Vec<ReplicaDocument>, String> {
         let location = self.client.locate(name).await.map_err(|error| error.to_string())?;
         let mut copies = Vec::new();
@@ -57,14 +57,14 @@ impl Owners {
         if copies.is_empty() { Err(reason) } else { Ok(copies) }
     }
 
-    /// When the object that a get has found expires, in RFC 3339; none if never.
+    /// Returns the expiry of a fetched object in RFC 3339, or `None` if it never expires.
     pub async fn expiry(
         &self,
         name: ObjectName<'_>,
         head: &Head,
     ) -> Result<Option<String>, String> {
-        // The entity tag of an object with one version is the digest of its state. The first node
-        // usually has that state, and then no other one has to be asked.
+        // The ETag of a single-version object is its state's digest. The first node usually has that state,
+        // which saves querying the others.
         let tag = head.etag.as_deref().unwrap_or_default().trim_matches('"');
         let local = self.client.replica(name).await.map_err(|error| error.to_string())?;
         if let Some(state) = local.state.filter(|state| state.digest == tag) {

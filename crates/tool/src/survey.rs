@@ -1,7 +1,7 @@
-//! Asks every member of a cluster about itself: one node lists the members, and then each is asked,
-//! since only a node itself knows what it has.
+//! Queries every member of a cluster. One node lists the members, and each is then queried directly, since
+//! only a node knows its own state.
 //!
-//! A node that can't be asked is reported as such. The others' answers are still used.
+//! An unreachable node is reported as such, and doesn't fail the survey.
 
 use std::time::Duration;
 
@@ -11,39 +11,39 @@ use stator_client::{
 };
 use tokio::time::timeout;
 
-/// How long a node may take to answer.
+/// The timeout for each node's response.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The answers of all members.
+/// The responses of all members.
 pub struct Survey<T = NodeDocument> {
-    /// The cluster, as the node that was asked first sees it.
+    /// The cluster as the first node sees it.
     pub cluster: ClusterDocument,
-    /// All members and nodes that want to join, in the same order.
+    /// All members and joining nodes, in the order of `cluster.members`.
     pub nodes: Vec<SurveyEntry<T>>,
 }
 
-/// A node and its answer.
+/// A node and its response.
 #[derive(Clone, Debug)]
 pub struct SurveyEntry<T = NodeDocument> {
-    /// The node, as another one sees it.
+    /// The node's entry in the member list.
     pub member: MemberDocument,
-    /// The node's answer, or why it could not be asked.
+    /// The node's response, or why it could not be queried.
     pub response: Result<T, String>,
 }
 
 impl<T> Survey<T> {
-    /// The answers of the nodes that could be asked.
+    /// The successful responses.
     pub fn responses(&self) -> impl Iterator<Item = &T> {
         self.nodes.iter().filter_map(|node| node.response.as_ref().ok())
     }
 }
 
-/// Asks one node for the members, and then all of them for their condition.
+/// Lists the members through `seed`, then fetches the status of each.
 pub async fn query_status(seed: &Client, detail: Detail) -> Result<Survey, ClientError> {
     query_reports(seed, detail).await.map(Survey::from)
 }
 
-/// Like [`query_status`], with the condition of each machine.
+/// Like [`query_status`], but includes each machine's clock and disk health.
 pub async fn query_reports(
     seed: &Client,
     detail: Detail,
@@ -53,7 +53,7 @@ pub async fn query_reports(
 }
 
 impl From<Survey<NodeReport>> for Survey {
-    /// A node whose disk hangs counts as one that can't be asked, since nothing may rely on its copies.
+    /// Treats a node with a stalled disk as unreachable, since its copies can't be relied on.
     fn from(reports: Survey<NodeReport>) -> Self {
         let check_disk = |report: NodeReport| {
             if report.disk_stalled {
@@ -71,16 +71,15 @@ impl From<Survey<NodeReport>> for Survey {
     }
 }
 
-/// Asks one node for the members, and then all of them the same question at once. `identify` reads the id and
-/// the name of a node in its answer, so that no node is taken for another.
+/// Lists the members through `seed`, then runs `query` on all of them concurrently. `identify` extracts the
+/// node's id and name from a response, to detect the wrong node at an address.
 pub async fn query_all<T: Clone>(
     seed: &Client,
     query: impl AsyncFn(Client) -> Result<T, ClientError>,
     identify: fn(&T) -> (&str, &str),
 ) -> Result<Survey<T>, ClientError> {
     let cluster = seed.cluster().await?;
-    // Ask the first node at the address given here: the one that it advertises may not be reachable from
-    // this machine.
+    // Query the seed at the given address, since its advertised one may be unreachable from this machine.
     let seed_response = query_node(seed.clone(), &query).await;
     let queries = cluster.members.iter().map(async |member| {
         let response = match &seed_response {

@@ -1,13 +1,13 @@
-//! Sizes, lists of partitions and times to live, as people read and write them.
+//! Human-readable sizes, partition lists and TTLs.
 
 use std::time::Duration;
 
 use stator_client::human;
 
-/// How many partitions, or ranges of them, are listed for people.
+/// The maximum number of partition ranges to list.
 const MAX_LISTED_RANGES: usize = 8;
 
-/// Formats a number of bytes for people, in powers of 1024.
+/// Formats a byte count in binary units.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;

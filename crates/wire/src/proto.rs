@@ -171,7 +171,7 @@ pub fn decode_votes(bytes: Bytes) -> Result<Votes, WireError> {
 
 fn append(message: &impl Message, out: &mut BytesMut) {
     out.reserve(message.encoded_len());
-    message.encode(out).expect("a buffer that grows has room for everything");
+    message.encode(out).expect("BytesMut grows on demand");
 }
 
 #[cfg(test)]

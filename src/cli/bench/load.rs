@@ -1,4 +1,4 @@
-//! Parses the numbers that shape a load.
+//! Value parsers for the load's numeric flags.
 
 use std::time::Duration;
 

@@ -55,7 +55,7 @@ pub(super) async fn copy(args: CopyArgs) -> CommandResult {
     if totals.failed > 0 {
         let failure =
             Failure::new(format!("{} could not be copied", counted(totals.failed, "object")));
-        return Err(failure.with_advice(format!("correct what is named above, and {RETRY_ADVICE}")));
+        return Err(failure.with_advice(format!("fix the errors above, and {RETRY_ADVICE}")));
     }
     Ok(Exit::Success)
 }

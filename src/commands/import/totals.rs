@@ -51,7 +51,7 @@ pub(super) fn exit_status(totals: &Totals) -> CommandResult {
         let failure = failure.with_advice(if totals.denied > 0 {
             PERMISSION_ADVICE
         } else {
-            "correct what is named above, and run the same import again: objects already \
+            "fix the errors above, and run the same import again: objects already \
                  stored are skipped"
         });
         let is_indeterminate = totals.indeterminate == totals.failed;

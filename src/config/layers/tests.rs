@@ -49,7 +49,7 @@ fn file_accepts_hyphenated_keys_and_rejects_duplicates() {
     };
     let layers = read("max-object-bytes = \"64MB\"\n").expect("known");
     assert_eq!(Settings::parse(&layers).expect("valid").max_object_bytes, 64_000_000);
-    let failure = read("max-object-bytes = 1\nmax_object_bytes = 2\n").expect_err("which?");
+    let failure = read("max-object-bytes = 1\nmax_object_bytes = 2\n").expect_err("duplicate key");
     assert!(failure.to_string().contains("twice"), "{failure}");
 }
 

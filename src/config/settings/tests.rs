@@ -97,7 +97,7 @@ fn render_lists_all_settings_and_hides_secret() {
     assert!(cache.ends_with(&format!("# default: {} MiB", bytes >> 20)), "{cache}");
 }
 
-/// The default port may be taken by another node, but not one that the operator chose.
+/// The distinction matters because a node tolerates a busy default port, but not a busy explicit one.
 #[test]
 fn resp_listener_is_default_explicit_or_off() {
     let resp = |text: Option<&str>| {
@@ -141,7 +141,7 @@ fn accepts_units_and_shorthands() {
         log_format: Some("JSON".into()),
         ..ServeArgs::default()
     };
-    let parsed = settings(&flags).expect("all can be meant");
+    let parsed = settings(&flags).expect("all are valid");
     assert_eq!(parsed.peer.to_string(), "127.0.0.1:7410");
     assert_eq!(parsed.http.to_string(), "127.0.0.1:7411");
     let peers = ["n2.example:7410", "n3.example:7420", "127.0.0.1:7430", "[::1]:7410"];
@@ -163,7 +163,7 @@ fn accepts_units_and_shorthands() {
         slow_request_ms: Some("250".into()),
         ..ServeArgs::default()
     };
-    let parsed = settings(&unitless).expect("numbers have the unit of their name");
+    let parsed = settings(&unitless).expect("bare numbers use the default unit");
     assert_eq!(parsed.shutdown_delay, Duration::ZERO);
     assert_eq!(parsed.request_timeout, Duration::from_secs(2));
     assert_eq!(parsed.http.to_string(), "0.0.0.0:7411");

@@ -36,7 +36,7 @@ fn survey(replicas: [Option<PartitionDocument>; 3]) -> Survey {
             partitions: vec![replica],
             ..NodeDocument::default()
         });
-        let member = serde_json::from_value(member).expect("a member needs no more");
+        let member = serde_json::from_value(member).expect("a valid member");
         SurveyEntry { member, response: report.ok_or_else(|| "it is down".to_owned()) }
     });
     let nodes: Vec<SurveyEntry> = nodes.collect();
@@ -56,7 +56,7 @@ fn obstacle_messages(surveys: &[Survey], target: &str) -> Vec<String> {
     for survey in surveys {
         copies.observe(survey);
     }
-    let last = surveys.last().expect("a look");
+    let last = surveys.last().expect("at least one survey");
     let member = last.cluster.members.iter().find(|member| member.name == target);
     let result = obstacles(last, member.expect("a member"), &copies);
     result.iter().map(ToString::to_string).collect()
@@ -76,7 +76,7 @@ fn stop_is_unsafe_while_peer_is_down_or_lagging() {
     let expected =
         "1 partition would have 1 copy in sync of 2 that are needed; n3 is down for 1m 5s";
     assert_eq!(obstacle_messages(&[down()], "n1"), [expected]);
-    assert!(obstacle_messages(&[down()], "n3").is_empty(), "that changes nothing");
+    assert!(obstacle_messages(&[down()], "n3").is_empty(), "n3 is already down");
 
     // n3 has returned and knows only about itself.
     let recovering = survey([
@@ -122,7 +122,7 @@ fn falls_back_to_roots_for_old_nodes() {
         ])
     };
     let first_poll = [with_roots("a", "a", "b")];
-    assert_eq!(obstacle_messages(&first_poll, "n1").len(), 1, "n3 was not seen to be alike yet");
+    assert_eq!(obstacle_messages(&first_poll, "n1").len(), 1, "n3's root has not matched yet");
     assert!(
         obstacle_messages(
             &[with_roots("a", "a", "b"), with_roots("c", "c", "c"), with_roots("d", "e", "f")],

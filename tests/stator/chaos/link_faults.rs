@@ -33,7 +33,7 @@ fn every_link_fault_affects_peer_traffic() {
             Request::put("/v1/kv/b/k?w=3&timeout=10000", "x").try_send(&cluster.nodes()[0].http);
         (put?.status == 204).then(|| started_at.elapsed())
     });
-    assert!(elapsed >= 2 * delay, "there and back in {elapsed:?}");
+    assert!(elapsed >= 2 * delay, "the round trip took only {elapsed:?}");
 }
 
 pub(super) fn set_links(cluster: &ChaosCluster, link: LinkState, filter: impl Fn(Route) -> bool) {

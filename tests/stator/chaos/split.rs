@@ -41,7 +41,7 @@ fn only_majority_commits_during_split_and_writes_continue() {
         assert_success(&majority.cli(&["cluster", "weight", "n3", "150"]));
         let (minority_version, majority_version) =
             (planned_version(minority), planned_version(majority));
-        assert_eq!(minority_version, majority_version, "both plan the ring after the same one");
+        assert_eq!(minority_version, majority_version, "both sides plan the same ring version");
         let minority_commit = threads
             .spawn(move || minority.cli(&["cluster", "commit", "--version", &minority_version]));
         assert_success(&majority.cli(&["cluster", "commit", "--version", &majority_version]));

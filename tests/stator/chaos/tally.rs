@@ -93,7 +93,7 @@ impl fmt::Display for Tally {
             write!(f, " {}={count}", fault.name())?;
         }
         write!(f, " stores lost={}", self.stores_lost)?;
-        writeln!(f, "\n  keys judged: {}; violations: {}", self.keys, self.violations)?;
+        writeln!(f, "\n  keys checked: {}; violations: {}", self.keys, self.violations)?;
         write!(
             f,
             "  longest time without an acknowledged write: {:.1} s, without an answered read: {:.1} s",

@@ -57,8 +57,9 @@ pub(super) async fn get(
     let key = &round.layout.keys[intent.key];
     let properties = round.layout.properties(intent.key);
     let replica_count = round.layout.replicas(intent.key);
-    let quorum: ReadQuorum =
-        properties.read_quorum(replica_count, &intent.quorum).expect("clients ask for what can be");
+    let quorum: ReadQuorum = properties
+        .read_quorum(replica_count, &intent.quorum)
+        .expect("clients request valid quorums");
     let (call, watch) = {
         let mut recorder = round.recorder();
         let start = recorder.call_start(intent.key, client, intent.node);
@@ -82,7 +83,7 @@ async fn write(round: &Round, client: usize, intent: PlannedCall) -> Option<Save
     let properties = round.layout.properties(key);
     let replica_count = round.layout.replicas(key);
     let write_quorum: WriteQuorum =
-        properties.write_quorum(replica_count, &quorum).expect("clients ask for what can be");
+        properties.write_quorum(replica_count, &quorum).expect("clients request valid quorums");
     let (kind, observed) = match action {
         Action::Put { len, saved } => (WriteKind::Value(len), saved),
         Action::Delete(observed) => (WriteKind::Tombstone, Some(observed)),

@@ -39,7 +39,10 @@ fn write_until_stopped(address: &str, key: &str, stop: &AtomicBool) -> usize {
             while response.last().is_none_or(|line: &String| line != "\r\n") {
                 let mut line = String::new();
                 let read = stream.read_line(&mut line).expect("an answer");
-                assert!(read > 0, "{address} has closed without a word after {written} puts");
+                assert!(
+                    read > 0,
+                    "{address} closed the connection without a response after {written} puts"
+                );
                 response.push(line);
             }
             assert!(response[0].starts_with("HTTP/1.1 204"), "{response:?}");
@@ -87,7 +90,7 @@ fn rolling_restart_fails_no_keep_alive_puts() {
 fn node_serves_during_shutdown_delay() {
     let (_dir, mut node) = Node::standalone(&["--shutdown-delay", "1h"]);
     node.signal(Signal::TERM);
-    wait_until("it says that it stops", || {
+    wait_until("/readyz fails", || {
         Request::get("/readyz").try_send(&node.http).filter(|response| response.status == 503)
     });
     assert_eq!(node.send(&Request::put("/v1/kv/b/k", "v")).status, 204);

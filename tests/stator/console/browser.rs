@@ -199,7 +199,7 @@ impl Browser {
             let text = self.try_eval("document.body.innerText");
             assert!(
                 Instant::now() < deadline,
-                "{description}: not so, but {result:?}, in {text:?}"
+                "{description}: timed out with {result:?}, in {text:?}"
             );
             std::thread::sleep(Duration::from_millis(50));
         }

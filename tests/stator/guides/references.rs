@@ -216,7 +216,7 @@ fn settings_page() -> String {
             entry.name,
             cell(&entry.description)
         )
-        .expect("a string grows");
+        .expect("writing to a String can't fail");
     }
     format!("{page}\n## Only on the command line\n\n{}\n", options_table(&flags))
 }

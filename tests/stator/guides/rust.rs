@@ -66,7 +66,7 @@ fn page_matches_samples() {
     for line in documented {
         assert!(
             source.any(|source_line| source_line == line),
-            "this file lacks, in the page's order: {line}"
+            "this line is missing or out of order in this file: {line}"
         );
     }
 }

@@ -102,11 +102,7 @@ impl<'a> Session<'a> {
 }
 
 fn compare(actual: &str, expected: &str) -> Result<(), String> {
-    if actual == expected {
-        Ok(())
-    } else {
-        Err(format!("it says {expected:?} and was {actual:?}"))
-    }
+    if actual == expected { Ok(()) } else { Err(format!("expected {expected:?}, got {actual:?}")) }
 }
 
 /// Parses `NAME=$(command)`.
@@ -181,7 +177,7 @@ impl Curl {
 
 /// Splits a URL into its port and request target.
 fn split_url(url: &str) -> Result<(String, String), String> {
-    let rest = url.strip_prefix("http://127.0.0.1:").ok_or(format!("{url} is no node's"))?;
+    let rest = url.strip_prefix("http://127.0.0.1:").ok_or(format!("{url} is not a node's URL"))?;
     let slash = rest.find('/').ok_or("a URL has a path")?;
     Ok((rest[..slash].to_owned(), rest[slash..].to_owned()))
 }

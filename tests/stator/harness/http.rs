@@ -54,7 +54,7 @@ impl Request {
 
     /// Adds the causal context from an earlier response.
     pub(crate) fn context(self, response: &Response) -> Self {
-        let context = response.header("stator-context").expect("the answer has a context");
+        let context = response.header("stator-context").expect("the response has a context");
         self.header("Stator-Context", &context)
     }
 

@@ -130,7 +130,7 @@ impl Node {
     /// Sends SIGSTOP and waits until every thread has stopped, since signals are delivered asynchronously.
     pub(crate) fn freeze(&self) {
         self.signal(Signal::STOP);
-        wait_until("every thread stands still", || {
+        wait_until("every thread has stopped", || {
             if !cfg!(target_os = "linux") {
                 let mut ps = Command::new("ps");
                 ps.args(["-o", "state=", "-p", &self.pid().to_string()]);

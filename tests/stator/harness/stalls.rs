@@ -38,7 +38,7 @@ static MONITOR: LazyLock<Mutex<Monitor>> = LazyLock::new(|| {
 });
 
 fn monitor() -> MutexGuard<'static, Monitor> {
-    MONITOR.lock().expect("nobody panics with it")
+    MONITOR.lock().expect("the lock is not poisoned")
 }
 
 /// Detects machine stalls from a given time on.
@@ -68,7 +68,7 @@ pub(crate) fn rerun_on_stall(test: impl Fn()) {
         match catch_unwind(AssertUnwindSafe(&test)) {
             Ok(()) => return,
             Err(_) if watch.has_stalled() => {
-                eprintln!("the machine stood still: this is done again");
+                eprintln!("the machine stalled: rerunning the test");
             }
             Err(payload) => resume_unwind(payload),
         }

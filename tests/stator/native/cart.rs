@@ -69,11 +69,11 @@ fn cart_loses_no_item_when_two_of_five_nodes_die() {
     wait_for_acks(100, "devices shop");
     cluster.nodes[1].kill();
     cluster.nodes[3].kill();
-    wait_for_acks(300, "they go on while two are dead");
+    wait_for_acks(300, "writes continue with two nodes down");
     for index in [1, 3] {
         cluster.nodes[index].start(&[]);
     }
-    wait_for_acks(200, "they go on when those are back");
+    wait_for_acks(200, "writes continue after the restart");
     workload.stop.store(true, Ordering::SeqCst);
     let mut acknowledged: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for device in devices {

@@ -32,8 +32,8 @@ fn cart_loses_no_items() {
             result.as_ref().is_ok_and(|outcome| outcome.acknowledged.len() < 200)
         };
         let result = retry_on_stall(shop, |result| result.is_err() || has_indeterminate(result));
-        let acknowledged = result.expect("it shops").acknowledged;
-        assert_eq!(acknowledged.len(), 200, "nothing failed, so that nothing was in doubt");
+        let acknowledged = result.expect("the example succeeds").acknowledged;
+        assert_eq!(acknowledged.len(), 200, "without failures, every write is acknowledged");
     }
 }
 
@@ -42,7 +42,7 @@ fn bestseller_counts_are_exact() {
     let cluster = Cluster::three();
     for options in transports(&cluster.nodes) {
         let sell = || runtime().block_on(bestsellers::sell(options.clone()));
-        let (list, sold) = retry_on_stall(sell, Result::is_err).expect("it sells");
+        let (list, sold) = retry_on_stall(sell, Result::is_err).expect("the example succeeds");
         let counts: std::collections::BTreeMap<String, u64> =
             list.into_iter().map(|(count, book)| (book, count)).collect();
         assert_eq!(counts, sold);

@@ -49,7 +49,7 @@ impl NativeConnection {
         let mut transport = initiator.finish(&response).expect("the node knows the key").transport;
         // The first record proves that the handshake is not a replay.
         let mut proof = BytesMut::new();
-        transport.sealer.seal(&[], &mut proof).expect("a young connection");
+        transport.sealer.seal(&[], &mut proof).expect("nonces are not exhausted");
         stream.write_all(&proof).expect("the node reads");
         Self { stream, transport, read_buffer, frames: FrameReader::new(), last_call_id: 0 }
     }
@@ -59,7 +59,7 @@ impl NativeConnection {
         let call = ClientCall { id: self.last_call_id, timeout: Duration::from_secs(5), request };
         let (mut plaintext, mut sealed) = (BytesMut::new(), BytesMut::new());
         append_frame(&mut plaintext, |out| proto::encode_call(&call, out)).expect("it is short");
-        self.transport.sealer.seal(&plaintext, &mut sealed).expect("a young connection");
+        self.transport.sealer.seal(&plaintext, &mut sealed).expect("nonces are not exhausted");
         self.stream.write_all(&sealed).expect("the node reads");
         loop {
             if let Some(frame) = self.frames.next_frame().expect("frames") {

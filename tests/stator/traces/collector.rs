@@ -60,7 +60,7 @@ impl Collector {
 
     /// All spans so far.
     pub(super) fn spans(&self) -> Vec<RecordedSpan> {
-        self.spans.lock().expect("nobody panics with it").clone()
+        self.spans.lock().expect("not poisoned").clone()
     }
 }
 
@@ -75,7 +75,7 @@ fn serve(stream: TcpStream, spans: &Mutex<Vec<RecordedSpan>>) {
             && let Ok(message) = ExportTraceServiceRequest::decode(body.as_slice())
         {
             let batch = message.resource_spans.into_iter().flat_map(convert_spans);
-            spans.lock().expect("nobody panics with it").extend(batch);
+            spans.lock().expect("not poisoned").extend(batch);
             status = "200 OK";
         }
         let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");

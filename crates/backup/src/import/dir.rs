@@ -287,7 +287,7 @@ impl Import {
             return Err(FileError { is_too_large: true, ..FileError::refused(reason) });
         }
         let kib = ((size >> 10) as u32 + 1).min(MAX_BUFFERED_KIB);
-        let _permit = self.memory.acquire_many(kib).await.expect("nobody closes it");
+        let _permit = self.memory.acquire_many(kib).await.expect("the semaphore is never closed");
         let content = tokio::fs::read(file).await.map_err(unreadable)?;
         let key = files::path_to_key(&self.dir, file)
             .ok_or_else(|| FileError::refused("is outside the folder".to_owned()))?;

@@ -61,9 +61,9 @@ impl Destination {
     fn mixed_buckets_error(&self, location: &str, line: &Line) -> Failure {
         let [first, other] = [&self.source_bucket, &line.bucket]
             .map(|name| format_key(name.as_deref().unwrap_or_default()));
-        Failure::usage(format!("{location} is of the bucket {other}, and those before of {first}"))
-            .with_advice(
-                "import each object to the bucket that it names: `stator import --all FILE`",
-            )
+        Failure::usage(format!(
+            "{location} belongs to the bucket {other}, but earlier records belong to {first}"
+        ))
+        .with_advice("import each object to the bucket that it names: `stator import --all FILE`")
     }
 }

@@ -50,7 +50,7 @@ fn entries(text: &str) -> serde_json::Result<Vec<(String, &RawValue)>> {
 pub(crate) fn members(text: &str) -> Result<Vec<(String, &RawValue)>, String> {
     let text = text.trim();
     if !text.starts_with('{') {
-        return Err("it is no JSON object, such as {\"key\": \"a\", \"text\": \"b\"}".to_owned());
+        return Err("it is not a JSON object, such as {\"key\": \"a\", \"text\": \"b\"}".to_owned());
     }
     entries(text).map_err(|error| {
         if error.is_eof() {

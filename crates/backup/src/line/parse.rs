@@ -79,10 +79,7 @@ const fn is_exported(value: &StoredValue) -> bool {
 /// Decodes a percent-encoded bucket name or key.
 fn decode_name(text: &str) -> Result<Bytes, String> {
     from_percent(OsStr::new(text)).map_err(|_| {
-        format!(
-            "{} has a % that begins no byte: write it as %25, as `stator keys` does",
-            quoted(text)
-        )
+        format!("{} has an invalid % escape: write it as %25, as `stator keys` does", quoted(text))
     })
 }
 

@@ -79,9 +79,9 @@ fn only_key_and_value_are_required() {
 #[test]
 fn invalid_lines_report_reason() {
     for (line, reason) in [
-        ("key,text", "it is no JSON object"),
+        ("key,text", "it is not a JSON object"),
         ("{\"key\":\"a\",", "write each object on one line"),
-        ("[{\"key\":\"a\"}]", "it is no JSON object"),
+        ("[{\"key\":\"a\"}]", "it is not a JSON object"),
         (r#"{"key":"a","text":"b",}"#, "trailing comma at column"),
         (r#"{"text":"b"}"#, "it has no key"),
         (r#"{"key":"a"}"#, "it has no value"),

@@ -150,7 +150,7 @@ async fn backup_and_prune_racing_for_pack_detect_each_other() {
     for schedule in
         schedules.flat_map(|(a, b)| [[a, b, usize::MAX], [0, a, b], [DRAFT_STEPS, a, b]])
     {
-        let (store, context) = (MemoryStore::default(), format!("turns {schedule:?}"));
+        let (store, context) = (MemoryStore::default(), format!("schedule {schedule:?}"));
         store.files().clone_from(&initial.files());
         let backup = Process::new(&store, |store| back_up(store, 30, [1, 1]));
         let mut processes = [Some(backup), Some(Process::new(&store, prune_to_one))];

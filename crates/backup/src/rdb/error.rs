@@ -51,7 +51,7 @@ impl Display for RdbError {
                 write!(f, "byte {offset} begins a value of type {kind}, which is unknown here")
             }
             RdbErrorKind::BadChecksum => {
-                f.write_str("it is damaged: its checksum is not that of its content")
+                f.write_str("it is damaged: its checksum does not match its content")
             }
         }
     }

@@ -9,7 +9,7 @@ impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::String(_) | Self::Set(_) | Self::SortedSet(_) | Self::Hash(_) => {
-                Err(S::Error::custom("it is stored as what it is"))
+                Err(S::Error::custom("this type is stored natively, not as JSON"))
             }
             Self::List(items) => serializer.collect_seq(items.iter().map(|item| Text(item))),
             Self::Stream(entries) => serializer.collect_seq(entries),

@@ -74,7 +74,7 @@ fn lists_and_streams_match_redis_cli_json() {
     for (server, file) in FILES {
         let entries = read(file, true).expect(server);
         let json = |key: &str| {
-            serde_json::to_value(value(&entries, key.as_bytes())).expect("it can be expressed")
+            serde_json::to_value(value(&entries, key.as_bytes())).expect("serializable")
         };
         assert_eq!(json("list"), json!(["a", "-3", "70000", "12345678901", "é".repeat(40)]));
         assert_eq!(json("nodes"), json!(["a", "b", "c", "ddddddddd"]), "{server}");
@@ -82,7 +82,7 @@ fn lists_and_streams_match_redis_cli_json() {
         assert_eq!(json("stream"), entries, "{server}");
     }
     let newest = read(FILES[2].1, true).expect("Redis 8.8");
-    let array = serde_json::to_value(value(&newest, b"array")).expect("it can be expressed");
+    let array = serde_json::to_value(value(&newest, b"array")).expect("serializable");
     assert_eq!(array, json!([[0, "x"], [7, "42"]]));
 }
 
@@ -188,7 +188,7 @@ fn backlen_accepts_old_and_new_widths() {
         (2_097_146, b"\x7F\xFF\xFF"),
     ] {
         let fields = vec![(b"a".to_vec(), vec![b'x'; length]), (b"b".to_vec(), b"tail".to_vec())];
-        let entries = hash(length, size).expect("a sound file");
+        let entries = hash(length, size).expect("a valid file");
         assert!(entries[0].value == Value::Hash(fields), "{length} bytes, {size:?}");
     }
     assert!(hash(16_378, b"\x7F\xFE").is_err(), "it is not the size of the item");
@@ -213,7 +213,7 @@ fn oversized_values_are_skipped() {
         &packed,
         b"\0\x01e\x01x",
     ]);
-    let values = read(&file, false).expect("a sound file").into_iter().map(|entry| entry.value);
+    let values = read(&file, false).expect("a valid file").into_iter().map(|entry| entry.value);
     let expected = ["string", "hash", "set"].map(Value::TooLarge).into_iter();
     assert!(values.eq(expected.chain([Value::List(Vec::new()), Value::String(b"x".to_vec())])));
 }
@@ -222,7 +222,7 @@ fn oversized_values_are_skipped() {
 fn detects_shards_and_aof_parts() {
     let inspect = |file: &[u8]| {
         let mut file = Rdb::open(file, false).expect("a header");
-        while file.next().expect("a sound file").is_some() {}
+        while file.next().expect("a valid file").is_some() {}
         (file.origin(), file.has_tail().expect("it is in memory"))
     };
     for (server, file) in FILES {

@@ -245,7 +245,7 @@ impl<R: Read> ValueReader<R> {
 /// Converts a small hash (since Redis 7.4) from triples of field, value and expiry.
 fn packed_hash(items: &[Vec<u8>]) -> Result<Value, RdbErrorKind> {
     let (fields, []) = items.as_chunks::<3>() else {
-        return Err(RdbErrorKind::Damaged("a hash lacks a value"));
+        return Err(RdbErrorKind::Damaged("a hash is missing a value"));
     };
     if fields.iter().any(|[_, _, time]| time != b"0") {
         return Ok(Value::ExpiringHash);
@@ -258,7 +258,8 @@ fn pairs(items: Vec<Vec<u8>>) -> Result<Vec<Field>, RdbErrorKind> {
     let mut pairs = Vec::with_capacity(items.len() / 2);
     let mut items = items.into_iter();
     while let Some(first) = items.next() {
-        let second = items.next().ok_or(RdbErrorKind::Damaged("a collection lacks a value"))?;
+        let second =
+            items.next().ok_or(RdbErrorKind::Damaged("a collection is missing a value"))?;
         pairs.push((first, second));
     }
     Ok(pairs)

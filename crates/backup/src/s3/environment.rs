@@ -120,7 +120,7 @@ impl Setting {
         if is_printable(&self.value) {
             return Ok(self.value);
         }
-        Err(self.invalid("it has a line end or another character that is not printable ASCII"))
+        Err(self.invalid("it contains a newline or another character that is not printable ASCII"))
     }
 
     pub(super) fn url(&self) -> Result<Url, Failure> {

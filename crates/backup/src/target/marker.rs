@@ -128,7 +128,7 @@ impl Marker {
             (marker.salt, marker.check) =
                 (Some(STANDARD.encode(salt)), Some(STANDARD.encode(check)));
         }
-        let text = serde_json::to_vec(&marker).expect("a document has texts for names");
+        let text = serde_json::to_vec(&marker).expect("all keys are strings");
         Ok(create_once(store, MARKER_FILE, text.into()).await?.then_some(seal))
     }
 

@@ -270,7 +270,7 @@ async fn send_setup_command(
 }
 
 fn encode_command(out: &mut Vec<u8>, args: &[&[u8]]) {
-    const INFALLIBLE: &str = "a vector takes what is written";
+    const INFALLIBLE: &str = "writing to a Vec can't fail";
     write!(out, "*{}\r\n", args.len()).expect(INFALLIBLE);
     for arg in args {
         write!(out, "${}\r\n", arg.len()).expect(INFALLIBLE);

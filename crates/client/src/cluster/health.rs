@@ -258,7 +258,7 @@ impl Assessment<'_> {
         if state == HealthState::Healthy {
             problems.push(match self.members.len() {
                 1 => "the only node is up and has the only copy of all data".to_owned(),
-                nodes => format!("all {nodes} nodes are up, and everything has all its copies"),
+                nodes => format!("all {nodes} nodes are up, and all data is fully replicated"),
             });
         }
         if problems.is_empty() {

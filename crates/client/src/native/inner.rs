@@ -37,7 +37,7 @@ pub(crate) struct Inner {
 pub(crate) fn unexpected_response(reply: &SourcedResponse, effect: Effect) -> ClientError {
     ClientError::Protocol {
         endpoint: reply.node.to_string(),
-        detail: "it answers a different request".to_owned(),
+        detail: "the response does not match the request".to_owned(),
         outcome: effect.unacked_outcome(),
     }
 }

@@ -218,7 +218,7 @@ impl Link {
                 Err(LinkError::NotSent(reason))
             }
             Err(LinkError::TimedOut) if !sent.load(Ordering::SeqCst) => Err(LinkError::NotSent(
-                "the connection had no room for another call before the deadline".to_owned(),
+                "the connection had no capacity for another call before the deadline".to_owned(),
             )),
             outcome => outcome,
         }

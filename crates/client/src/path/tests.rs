@@ -6,7 +6,7 @@ use super::*;
 fn all_bytes_round_trip() {
     let key: Vec<u8> = (0..=255).collect();
     let path = object_path(b"carts", &key);
-    let encoded = path.strip_prefix("/v1/kv/carts/").expect("the path begins so");
+    let encoded = path.strip_prefix("/v1/kv/carts/").expect("the bucket prefix");
     assert!(encoded.bytes().all(|byte| byte.is_ascii_graphic()));
     assert_eq!(percent_decode_str(encoded).collect::<Vec<u8>>(), key);
     assert!(path.parse::<http::uri::PathAndQuery>().is_ok());

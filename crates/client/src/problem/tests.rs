@@ -33,7 +33,7 @@ fn too_many_siblings_is_not_retryable() {
     assert!(problem.advice().is_some_and(|advice| advice.contains("merge its siblings")));
     let retryable = |problem| crate::ClientError::Problem(Box::new(problem)).is_retryable();
     assert!(!retryable(problem));
-    assert!(retryable(parse(429, "slow down", Effect::Write)), "a proxy's own limit passes");
+    assert!(retryable(parse(429, "slow down", Effect::Write)), "a proxy's rate limit is transient");
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn unreachable_majority_gets_cluster_advice() {
         let body = format!(
             r#"{{"type":"https://stator.invalid/problems/unreachable","outcome":"{outcome}"}}"#
         );
-        let advice = parse(504, &body, Effect::Write).advice().expect("there is something to do");
+        let advice = parse(504, &body, Effect::Write).advice().expect("advice");
         assert!(advice.contains("stator cluster status"), "{advice}");
     }
 }

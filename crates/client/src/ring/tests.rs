@@ -62,7 +62,7 @@ async fn refused_write_is_retried_on_another_replica() {
     }
     let client = client(&fakes);
     for _ in 0..10 {
-        put(&client).await.expect("the third takes it");
+        put(&client).await.expect("the third node accepts it");
     }
     assert_eq!(fakes[2].requests().len(), 10);
 }
@@ -85,7 +85,7 @@ async fn unanswered_write_is_not_retried() {
         // On a busy machine, the deadline may pass before the call is sent.
         for _ in 0..MAX_ATTEMPTS {
             let result = client.put(NAME, NewObject::default(), None, &options).await;
-            outcome = result.expect_err("nobody answered").outcome();
+            outcome = result.expect_err("no response").outcome();
             if outcome != Outcome::Refused {
                 break;
             }
@@ -104,7 +104,7 @@ async fn write_unread_by_stopping_node_is_retried() {
     let fakes = cluster(3).await;
     fakes[0].set_handler(|_| Action::Close);
     let client = client(&fakes);
-    put(&client).await.expect("the second takes it");
+    put(&client).await.expect("the second node accepts it");
     assert_eq!((fakes[0].requests().len(), request_count(&fakes)), (1, 2));
 }
 
@@ -184,14 +184,14 @@ async fn newer_ring_version_triggers_refresh() {
 async fn refused_client_key_is_error() {
     let fakes = cluster(1).await;
     let other = ClientKey::derive(&stator_wire::secret::Secret::new(*b"other"));
-    let error = put(&fake::client(&fakes[0].address, other)).await.expect_err("a stranger");
+    let error = put(&fake::client(&fakes[0].address, other)).await.expect_err("wrong key");
     assert!(matches!(error, ClientError::KeyRefused { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn unreachable_cluster_counts_as_refused() {
     let client = fake::client("127.0.0.1:1", key());
-    let error = put(&client).await.expect_err("nobody is there");
+    let error = put(&client).await.expect_err("no listener");
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
     assert_eq!(error.outcome(), Outcome::Refused);
 }

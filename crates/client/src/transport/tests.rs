@@ -40,7 +40,7 @@ async fn closed_port_is_unreachable_and_refused() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
     let address = listener.local_addr().expect("it is bound");
     drop(listener);
-    let error = put(&client(address)).await.expect_err("nobody answers");
+    let error = put(&client(address)).await.expect_err("no listener");
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
     assert_eq!(error.outcome(), Outcome::Refused);
     assert!(error.advice().is_some_and(|advice| advice.contains("--endpoint")));
@@ -49,7 +49,7 @@ async fn closed_port_is_unreachable_and_refused() {
 #[tokio::test]
 async fn broken_connection_makes_only_writes_indeterminate() {
     let (writer, _server) = serve_once(b"").await;
-    let error = put(&writer).await.expect_err("no answer came");
+    let error = put(&writer).await.expect_err("no response");
     assert!(matches!(error, ClientError::Broken { .. }), "{error:?}");
     assert_eq!(error.outcome(), Outcome::Indeterminate);
 
@@ -118,7 +118,7 @@ async fn foreign_server_response_is_rejected() {
         assert!(error.to_string().contains(client.endpoint().authority()), "{error}");
     }
     let (client, _server) = serve_once(page).await;
-    let error = put(&client).await.expect_err("nothing says that it was stored");
+    let error = put(&client).await.expect_err("no acknowledgement");
     assert_eq!(error.outcome(), Outcome::Indeterminate, "{error}");
 }
 
@@ -128,7 +128,7 @@ async fn not_found_may_carry_context() {
         b"HTTP/1.1 404 Not Found\r\nStator-Context: grave\r\nContent-Length: 2\r\n\r\n{}",
     )
     .await;
-    let fetched = client.get(NAME, &RequestOptions::default()).await.expect("an answer");
+    let fetched = client.get(NAME, &RequestOptions::default()).await.expect("a response");
     assert_eq!(fetched, Fetched::NotFound { context: Some(Context("grave".to_owned())) });
 }
 
@@ -139,7 +139,7 @@ async fn failover_switches_node_without_retrying() {
     let (first, _server) = serve_once(b"").await;
     let (second, server) = serve_once(OK_RESPONSE).await;
     let client = first.clone().with_failover([&first, &second].map(|node| node.endpoint().clone()));
-    let error = put(&client).await.expect_err("no answer came");
+    let error = put(&client).await.expect_err("no response");
     assert!(error.to_string().contains(first.endpoint().authority()), "{error}");
     client.ready().await.expect("the second node answers");
     assert!(server.await.expect("no panic").starts_with("GET /readyz "));

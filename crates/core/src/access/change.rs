@@ -51,7 +51,7 @@ pub enum ChangeError {
     #[error("{name} has no right {grant}, so nothing was changed")]
     NotGranted { name: UserName, grant: Grant },
     #[error(
-        "{name} has the right {wider}, of which {grant} is a part, so nothing was changed: take {wider} back, and grant what is left"
+        "{name} has the right {wider}, which includes {grant}, so nothing was changed: revoke {wider}, then grant the parts to keep"
     )]
     WiderGrant { name: UserName, grant: Grant, wider: Box<Grant> },
     #[error(

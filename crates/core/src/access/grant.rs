@@ -166,7 +166,7 @@ impl FromStr for Scope {
         let prefix = prefix.strip_suffix('*').unwrap_or(prefix);
         if prefix.contains('*') {
             return Err(InvalidGrant(format!(
-                "{text:?}: a prefix has no star in it, unless that is a part of the keys: then write %2A"
+                "{text:?}: a prefix can't contain a wildcard; write %2A for a literal *"
             )));
         }
         let decode = |text: &str| Bytes::from(percent_decode_str(text).collect::<Vec<u8>>());
@@ -229,10 +229,10 @@ fn resolve_scope(permission: Permission, scope: Option<&Scope>) -> Result<Scope,
         None if permission.is_cluster_wide() => Ok(Scope::Everything),
         None => Err(missing_scope_error(permission.name())),
         Some(scope) if permission.is_cluster_wide() && *scope != Scope::Everything => {
-            Err(InvalidGrant(format!("{permission} is about no bucket: write {permission} alone")))
+            Err(InvalidGrant(format!("{permission} takes no bucket: write {permission} alone")))
         }
         Some(scope) if permission == Permission::Admin && scope.is_prefix() => {
-            Err(InvalidGrant(format!("admin is about whole buckets, and {scope} is a part of one")))
+            Err(InvalidGrant(format!("admin applies to whole buckets, but {scope} is a prefix")))
         }
         Some(scope) => Ok(scope.clone()),
     }
@@ -292,10 +292,10 @@ mod tests {
             ("read:cart*", "only * alone"),
             ("read:carts,orders", "one bucket"),
             ("read:carts/a,b", "%2C"),
-            ("read:carts/*/x", "has no star in it"),
-            ("backup:carts", "is about no bucket"),
-            ("cluster:carts", "is about no bucket"),
-            ("admin:carts/eu/", "is about whole buckets"),
+            ("read:carts/*/x", "can't contain a wildcard"),
+            ("backup:carts", "takes no bucket"),
+            ("cluster:carts", "takes no bucket"),
+            ("admin:carts/eu/", "applies to whole buckets"),
         ] {
             assert!(normalize(text).contains(reason), "{text}: {}", normalize(text));
         }

@@ -245,7 +245,7 @@ fn impossible_changes_are_refused() {
     assert!(error(&access, &change("ann", true)).contains("a user ann already"));
     let revocation =
         |text| UserChange { revoked_grants: vec![grant(text)], ..change("ann", false) };
-    assert!(error(&access, &revocation("read:carts")).contains("of which read:carts is a part"));
+    assert!(error(&access, &revocation("read:carts")).contains("which includes read:carts"));
     assert!(error(&access, &revocation("write:*")).contains("has no right write:*"));
     let revoked =
         UserChange { revoked_secrets: Revocation::Ids(vec![SecretId(7)]), ..change("ann", false) };

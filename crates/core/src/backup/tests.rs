@@ -277,7 +277,7 @@ fn waits_for_busy_owner_only_on_divergent_leaves() {
     let mut requests = 0;
     let copied = owners.copy(Vec::new(), |_, _| {
         requests += 1;
-        assert!(requests < 10, "it waits for a busy owner");
+        assert!(requests < 10, "the copy is waiting for a busy owner");
     });
     assert_eq!(objects(&copied.expect("copied")), owners.stores[&node(3)]);
 

@@ -17,8 +17,8 @@ fn earliest_creation_and_latest_change_win_in_any_order() {
     let (first, second) = (fact(1, 3, 1, 100), fact(2, 5, 7, 9));
     let expected = fact(1, 3, 7, 9);
     for (mut local, remote) in [(first, second), (second, first)] {
-        assert!(local.merge(&remote), "it is news");
+        assert!(local.merge(&remote), "the first merge changes the fact");
         assert_eq!(local, expected);
-        assert!(!local.merge(&remote), "it is none any more");
+        assert!(!local.merge(&remote), "the second merge is a no-op");
     }
 }

@@ -210,7 +210,7 @@ impl LogsPosition {
         for _ in 0..reader.number()? {
             let index = usize::try_from(reader.number()?).ok();
             let node = index.and_then(|index| self.nodes.get_mut(index));
-            let node = node.ok_or(DecodeError::NotCanonical("a checkpoint of no node"))?;
+            let node = node.ok_or(DecodeError::NotCanonical("a checkpoint for an unknown node"))?;
             let shard = reader.byte()?;
             let offset = Offset { boot: reader.number()?, micros: reader.number()? };
             let written_at = WallTime::from_millis(reader.number()?);

@@ -153,7 +153,7 @@ fn state_lost_in_crash_is_corrected() {
     let mut cluster = Cluster::new();
     cluster.write(1);
     cluster.version = 2;
-    assert_eq!(cluster.read(), Ok(vec![2]), "a get has seen it before its sync");
+    assert_eq!(cluster.read(), Ok(vec![2]), "a get sees the unsynced version");
     cluster.version = 1;
     assert_eq!(cluster.read(), Ok(vec![1]));
 }

@@ -131,7 +131,7 @@ fn actor_of(minted: &MintedWrite, text: &str) -> ActorId {
         Content::Value(value) => value.bytes == text.as_bytes(),
         Content::Tombstone => false,
     });
-    sibling.expect("what was written").dot.actor
+    sibling.expect("the written sibling").dot.actor
 }
 
 #[test]
@@ -148,13 +148,9 @@ fn read_merges_hints_and_only_synced_hints_survive() {
     assert_eq!(merged.siblings().len(), 2);
     assert_eq!((node.hint_count(ALICE), node.hint_count(BOB)), (1, 1));
     node.restart();
-    assert!(node.hints.may_hold(PARTITIONS, PARTITION), "nobody has counted yet");
+    assert!(node.hints.may_hold(PARTITIONS, PARTITION), "the hints are not counted yet");
     node.count();
-    assert_eq!(
-        (node.hint_count(ALICE), node.hint_count(BOB)),
-        (1, 0),
-        "what was not synced is gone"
-    );
+    assert_eq!((node.hint_count(ALICE), node.hint_count(BOB)), (1, 0), "the unsynced hint is lost");
     assert_eq!(node.read(&key), Some(apple));
 }
 
@@ -165,10 +161,10 @@ fn hint_changed_in_flight_is_kept() {
     let mut node = Fallback::new(HintLimits::default());
     let key = object("cart");
     let (apple, pear) = (state(101, "apple"), state(102, "pear"));
-    node.insert(ALICE, &key, &apple).expect("taken");
+    node.insert(ALICE, &key, &apple).expect("stored");
     let sent_digest = apple.digest();
-    node.insert(ALICE, &key, &pear).expect("taken");
-    assert!(!node.deliver(ALICE, &key, sent_digest), "the owner lacks the pear");
+    node.insert(ALICE, &key, &pear).expect("stored");
+    assert!(!node.deliver(ALICE, &key, sent_digest), "the owner is missing the second write");
     let current = node.read(&key).expect("still held");
     node.sync();
     assert!(node.deliver(ALICE, &key, current.digest()));
@@ -177,7 +173,7 @@ fn hint_changed_in_flight_is_kept() {
     assert!(node.hints.may_hold(PARTITIONS, PARTITION), "its deletion is not on disk");
     node.sync();
     assert!(!node.hints.may_hold(PARTITIONS, PARTITION));
-    assert!(!node.deliver(ALICE, &key, current.digest()), "an acknowledgement that comes twice");
+    assert!(!node.deliver(ALICE, &key, current.digest()), "a duplicate acknowledgement");
 }
 
 /// Rule 1: an actor id belongs to one hint, and ends with the hint or the process.
@@ -192,26 +188,22 @@ fn each_hint_gets_fresh_actor_id() {
     assert_ne!(actor_of(&other, "c"), actor_of(&second, "b"));
     assert!(node.deliver(ALICE, &key1, second.encoded.digest()));
     let after_delivery = node.mint(&key1, "d", Context::default()).expect("minted");
-    assert_ne!(actor_of(&after_delivery, "d"), actor_of(&second, "b"), "the hint had gone");
+    assert_ne!(actor_of(&after_delivery, "d"), actor_of(&second, "b"), "the hint was deleted");
     node.sync();
     node.restart();
     node.count();
     let after_restart = node.mint(&key1, "e", Context::default()).expect("minted");
-    assert_ne!(
-        actor_of(&after_restart, "e"),
-        actor_of(&after_delivery, "d"),
-        "the process had gone"
-    );
+    assert_ne!(actor_of(&after_restart, "e"), actor_of(&after_delivery, "d"), "the node restarted");
     let siblings = after_restart.encoded.decode().expect("a state").siblings().len();
-    assert_eq!(siblings, 2, "it was minted over what the hint held");
+    assert_eq!(siblings, 2, "the existing sibling is kept");
 }
 
 #[test]
 fn mint_reads_all_hints_and_enforces_max_siblings() {
     let mut node = Fallback::new(HintLimits::default());
     let key = object("cart");
-    node.insert(BOB, &key, &state(101, "apple")).expect("taken");
-    node.insert(BOB, &key, &state(102, "pear")).expect("taken");
+    node.insert(BOB, &key, &state(101, "apple")).expect("stored");
+    node.insert(BOB, &key, &state(102, "pear")).expect("stored");
     let third = node.mint(&key, "plum", Context::default()).expect("minted");
     let merged = third.encoded.decode().expect("a state");
     assert_eq!(merged.siblings().len(), 3);
@@ -251,7 +243,7 @@ proptest! {
             let (owner, key) = (NodeId::new(owner), object(&number.to_string()));
             if op == 0 {
                 let state = state(100 + number as u8, "x");
-                node.insert(owner, &key, &state).expect("taken");
+                node.insert(owner, &key, &state).expect("stored");
                 expected.insert((owner, number), state);
             } else if let Some(state) = expected.remove(&(owner, number)) {
                 assert!(node.deliver(owner, &key, state.digest()));
@@ -289,7 +281,7 @@ proptest! {
             match op {
                 0 | 1 => {
                     let state = state(100 + number as u8, "x");
-                    node.insert(owner, &key, &state).expect("taken");
+                    node.insert(owner, &key, &state).expect("stored");
                     expected.insert((owner, key), state);
                 }
                 2 => {
@@ -333,15 +325,15 @@ proptest! {
 fn damaged_hint_is_reported_as_error() {
     let mut node = Fallback::new(HintLimits::default());
     let (key1, key2) = (object("one"), object("two"));
-    node.insert(ALICE, &key1, &state(101, "apple")).expect("taken");
-    node.insert(BOB, &key1, &state(102, "pear")).expect("taken");
-    node.insert(ALICE, &key2, &state(103, "plum")).expect("taken");
+    node.insert(ALICE, &key1, &state(101, "apple")).expect("stored");
+    node.insert(BOB, &key1, &state(102, "pear")).expect("stored");
+    node.insert(ALICE, &key2, &state(103, "plum")).expect("stored");
     node.sync();
     let hint_key = HintKey::new(ALICE, &key1);
     node.disk
         .synced
         .insert((Keyspace::Hints, hint_key.as_bytes().clone()), Bytes::from_static(b"rot"));
-    assert!(node.hints.read(&key1, &node.disk).is_err(), "what is left is not all of it");
+    assert!(node.hints.read(&key1, &node.disk).is_err(), "the remaining hints are incomplete");
     assert!(matches!(node.mint(&key1, "x", Context::default()), Err(MintError::Unreadable(_))));
     assert!(node.hints.read(&key2, &node.disk).is_ok(), "others are served");
     let page = node
@@ -349,5 +341,5 @@ fn damaged_hint_is_reported_as_error() {
         .stored
         .page(PARTITIONS.range_of(PARTITION), None, 10, &node.disk)
         .expect("readable");
-    assert_eq!(page.hints.len(), 2, "it holds up nobody's way home");
+    assert_eq!(page.hints.len(), 2, "the damaged hint doesn't block the others");
 }

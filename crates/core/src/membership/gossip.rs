@@ -42,7 +42,7 @@ impl PartialEq for FactBase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidFacts {
     /// The facts belong to another cluster.
-    #[error("these facts are of cluster {0}, to which this node does not belong")]
+    #[error("these facts are from cluster {0}, to which this node does not belong")]
     Foreign(ClusterId),
     /// The ring is inconsistent.
     #[error("ring {} does not give each partition replicas among its members", .0.0)]

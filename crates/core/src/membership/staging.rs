@@ -66,7 +66,9 @@ pub fn validation_error(facts: &Facts, node: NodeId, change: &StagedChange) -> O
             let is_known = facts.nodes.contains_key(other);
             member_error(ring, node).or_else(|| {
                 (!is_known || ring.members.contains_key(other)).then(|| {
-                    format!("node {other} can't replace one: start it with --join, then try again")
+                    format!(
+                        "node {other} can't replace a member: start it with --join, then try again"
+                    )
                 })
             })
         }
@@ -123,7 +125,7 @@ mod tests {
     const OTHER: NodeId = NodeId::new(2);
 
     fn weight(number: u32) -> Weight {
-        Weight::new(number).expect("no weight is nothing")
+        Weight::new(number).expect("a nonzero weight")
     }
 
     fn facts(staged: &[(NodeId, StagedChange)]) -> Facts {

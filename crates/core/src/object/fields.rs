@@ -99,7 +99,7 @@ impl<B: Buf> Reader<B> {
         self.0.try_get_u64().map_err(|_| DecodeError::Truncated)
     }
 
-    #[expect(clippy::inline_always, reason = "a call costs more than the usual number of one byte")]
+    #[expect(clippy::inline_always, reason = "a call costs more than decoding a one-byte number")]
     #[inline(always)]
     pub(crate) fn number(&mut self) -> Result<u64, DecodeError> {
         let (number, len) = match self.0.chunk() {
@@ -112,7 +112,7 @@ impl<B: Buf> Reader<B> {
 
     /// Reads the number of items that follow, each of at least `min_item_len` bytes. The count is checked
     /// against the remaining bytes, so that it never causes an allocation larger than the input.
-    #[expect(clippy::inline_always, reason = "a call costs more than the usual number of one byte")]
+    #[expect(clippy::inline_always, reason = "a call costs more than decoding a one-byte number")]
     #[inline(always)]
     pub(crate) fn count(&mut self, min_item_len: usize) -> Result<usize, DecodeError> {
         let count = self.number()?;

@@ -231,7 +231,7 @@ proptest! {
         world.run(&ops);
         let state = world.converged();
         let encoded = state.encode();
-        let decoded = ObjectState::decode(&encoded).expect("what was encoded");
+        let decoded = ObjectState::decode(&encoded).expect("a valid encoding");
         prop_assert_eq!(&decoded, &state);
         prop_assert_eq!(decoded.encode(), encoded.clone());
         prop_assert_eq!(ObjectState::decode_versions(&encoded), Ok(state.without_contents()));
@@ -413,7 +413,7 @@ fn outline_removes_only_value_bytes() {
     assert_eq!(outline.siblings()[1], state.siblings()[1]);
     let metadata = |state: &ObjectState| match &state.siblings()[0].content {
         Content::Value(value) => (value.bytes.len(), value.metadata.clone()),
-        Content::Tombstone => panic!("it is a value"),
+        Content::Tombstone => panic!("expected a value"),
     };
     assert_eq!(metadata(&outline), (0, metadata(&state).1));
 }

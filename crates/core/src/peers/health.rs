@@ -206,7 +206,7 @@ impl Peers {
 
     /// Whether a peer is expected to respond: it is connected, and suspected neither by this shard nor by the
     /// node's failure detector.
-    #[expect(clippy::inline_always, reason = "every request asks about each of its replicas")]
+    #[expect(clippy::inline_always, reason = "every request checks each of its replicas")]
     #[inline(always)]
     pub fn is_healthy(&self, view: &View, now: Instant, peer: NodeId) -> bool {
         self.is_connected(peer)
@@ -400,7 +400,7 @@ mod tests {
         peers.link_up(PEER);
         assert!(peers.is_healthy(&view, now, PEER));
         assert!(peers.suspect(now, PEER));
-        assert!(!peers.suspect(now, PEER), "a second suspicion is no news");
+        assert!(!peers.suspect(now, PEER), "already suspected");
         assert!(!peers.is_healthy(&view, now, PEER));
         assert!(peers.is_healthy(&view, now.after(SUSPICION_PERIOD), PEER), "it is tried again");
         peers.clear_suspicion(PEER);
@@ -419,7 +419,7 @@ mod tests {
         assert!(!peers.is_reachable(&view, PEER));
         view.suspected = Arc::new(BTreeMap::from([(PEER, Suspicion::Doubted)]));
         assert!(!peers.is_healthy(&view, Instant::default(), PEER));
-        assert!(peers.is_reachable(&view, PEER), "a doubt refuses nothing");
+        assert!(peers.is_reachable(&view, PEER), "a doubted peer is still reachable");
         assert_eq!(peers.doubted(&view, Instant::default(), &[PEER]), [PEER]);
     }
 
@@ -430,13 +430,13 @@ mod tests {
         let delay = |peers: &Peers| peers.hedge_delay(now, (PEER, RequestKind::Read));
         assert_eq!(delay(&peers), Duration::from_micros(LatencyEstimate::UNKNOWN_MICROS));
         peers.record_latency(now, (PEER, RequestKind::Read), Duration::from_millis(20));
-        assert_eq!(delay(&peers), Duration::from_millis(60), "one answer says little");
+        assert_eq!(delay(&peers), Duration::from_millis(60), "one sample has a wide margin");
         for _ in 0..100 {
             peers.record_latency(now, (PEER, RequestKind::Read), Duration::from_millis(20));
             peers.record_latency(now, (PEER, RequestKind::Put), Duration::from_secs(1));
         }
         let expected = Duration::from_millis(20)..Duration::from_millis(30);
-        assert!(expected.contains(&delay(&peers)), "puts say nothing of reads");
+        assert!(expected.contains(&delay(&peers)), "puts don't affect the read estimate");
         for _ in 0..100 {
             peers.record_latency(now, (PEER, RequestKind::Read), Duration::from_millis(80));
         }

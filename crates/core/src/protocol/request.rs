@@ -427,7 +427,7 @@ pub enum RequestError {
     /// A strong write was retried too late, or after too many other writes, to be deduplicated. The retry
     /// wrote nothing.
     #[error(
-        "this write may have been carried out before, and nobody can tell any more: nothing was written now, and repeating it won't help. Read the object to see"
+        "this write is too old to deduplicate and may already have been applied: this attempt wrote nothing, and retrying won't help. Read the object to check"
     )]
     Forgotten,
     /// A read received too few responses before its deadline.

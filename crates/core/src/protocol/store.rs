@@ -199,7 +199,7 @@ pub enum StoreError {
     #[error("the storage engine failed: {0}")]
     Engine(String),
     /// The disk is full. The write may be partly applied, and can be retried in full.
-    #[error("there is no room on the disk: {0}")]
+    #[error("no space left on the disk: {0}")]
     Full(String),
     /// An earlier write or sync failed, and the store accepts no more writes.
     #[error("the store stopped after an earlier failure: {0}")]

@@ -63,8 +63,7 @@ fn error_names_impossible_option() {
         WriteQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("dw is more than w");
     assert_eq!(error.to_string(), "dw=2 can't be met: the request waits for only w=1 answers");
     let requested = QuorumOptions { r: Some(Level::Count(0)), ..defaults };
-    let error =
-        ReadQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("r is nothing");
+    let error = ReadQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("r is zero");
     assert_eq!(error.to_string(), "r=0 waits for no replica: use at least 1");
 }
 
@@ -85,7 +84,7 @@ fn levels_parse_from_numbers_and_keywords() {
         assert_eq!(level.to_string(), text);
     }
     for text in ["", "-1", "256", "most", "1.5"] {
-        assert!(text.parse::<Level>().is_err(), "{text} is no level");
+        assert!(text.parse::<Level>().is_err(), "{text} is not a level");
     }
 }
 
@@ -95,8 +94,8 @@ fn write_quorum_is_capped_for_smaller_ring() {
     let requested =
         QuorumOptions { w: Some(Level::Count(3)), r: Some(Level::Count(3)), ..defaults };
     let count = ReplicaCount { configured: 3, existing: 1 };
-    let quorum =
-        WriteQuorum::resolve(count, &requested.capped_to(1), &defaults).expect("it has one");
+    let quorum = WriteQuorum::resolve(count, &requested.capped_to(1), &defaults)
+        .expect("one replica exists");
     assert_eq!((quorum.w(), quorum.dw()), (1, 1));
-    assert_eq!(requested.capped_to(1).r, requested.r, "reads are another matter");
+    assert_eq!(requested.capped_to(1).r, requested.r, "reads are not capped");
 }

@@ -100,7 +100,7 @@ mod tests {
         assert!(replica.is_synced(PARTITION));
         let put = write(&key, "x", Context::default(), 100);
         replica.mint(WallTime::default(), put, WAITER, &disk, &mut out).expect("minted");
-        assert!(!replica.is_synced(PARTITION), "it could come to lie before what is dropped");
+        assert!(!replica.is_synced(PARTITION), "the write could land behind the purge cursor");
         let ticket = disk.apply(&mut out).expect("it was written");
         replica.on_synced(ticket);
         assert!(replica.is_synced(PARTITION));

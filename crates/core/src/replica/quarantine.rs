@@ -347,7 +347,7 @@ impl Replica {
         }
         let entry = self.quarantine.objects.get(&store_key);
         if entry.is_some_and(|entry| entry.healable_from.is_none()) {
-            let message = "what was written since it was set aside is damaged as well";
+            let message = "the data written since it was quarantined is damaged too";
             return Err(MergeError::Unreadable(Unreadable(message.to_owned())));
         }
         let ticket = self.release(&store_key, out);

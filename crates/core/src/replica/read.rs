@@ -47,7 +47,7 @@ impl Replica {
         if self.quarantine.contains(store_key) {
             self.learn_name(store_key, key, out);
             return Err(Unreadable(
-                "it is damaged and set aside until the other replicas replace it".to_owned(),
+                "it is damaged and quarantined until the other replicas replace it".to_owned(),
             ));
         }
         if let Some((_, pending)) = self.buffer.get(store_key.as_bytes()) {

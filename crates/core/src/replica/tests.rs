@@ -73,7 +73,7 @@ pub(super) fn mint(
             disk,
             &mut out,
         )
-        .expect("nothing stands against it");
+        .expect("the write is valid");
     if let Some(ticket) = disk.apply(&mut out) {
         replica.on_synced(ticket);
     }
@@ -209,7 +209,7 @@ fn damaged_object_is_writable_but_unreadable_until_healed() {
     assert_eq!(restarted.quarantined_count(Partition::new(0)), 1);
     assert_eq!(healable(&mut restarted, Instant::default()), std::slice::from_ref(&key));
     restarted.heal(&key, Some(&before), WAITER, &disk, &mut out).expect("healed");
-    let healed = restarted.read(&key, &disk, &mut out).expect("readable").expect("there");
+    let healed = restarted.read(&key, &disk, &mut out).expect("readable").expect("exists");
     assert_eq!(healed.decode().expect("a state").siblings().len(), 2);
     assert_eq!(restarted.damage_counts().1, 1);
     disk.apply(&mut out);
@@ -231,7 +231,10 @@ fn sibling_is_refused_above_size_limit() {
     let error = put(Context::default()).err();
     assert_eq!(error, Some(MintError::TooManySiblings { siblings: 5, max: 4 }));
     let state = writes[3].encoded.decode().expect("a state");
-    assert!(put(Context::from_state(&state)).is_ok(), "what resolves siblings is never refused");
+    assert!(
+        put(Context::from_state(&state)).is_ok(),
+        "a put that resolves siblings is never refused"
+    );
 }
 
 /// The trap "sibling explosion": the limit refuses a put that adds a sibling, but never one that resolves
@@ -311,7 +314,7 @@ fn max_siblings_is_inclusive_and_allows_replacement() {
     assert!(replica.mint(WallTime::default(), second, WAITER, &disk, &mut out).is_ok());
     let replacing = write(&key, "plum", Context::from_state(&first), 1);
     let minted = replica.mint(WallTime::default(), replacing, WAITER, &disk, &mut out);
-    let state = minted.expect("two siblings were and are").encoded.decode().expect("a state");
+    let state = minted.expect("the sibling count is unchanged").encoded.decode().expect("a state");
     assert_eq!(state.siblings().len(), 2);
 }
 

@@ -69,7 +69,11 @@ fn fill(table: &[Vec<NodeId>], old_table: &[Vec<NodeId>], position: usize) -> Ve
         }
     }
     let placed = network.push_up_to(partitions.into());
-    debug_assert_eq!(placed, u64::from(partitions), "every partition has an owner for the place");
+    debug_assert_eq!(
+        placed,
+        u64::from(partitions),
+        "every partition has an owner for the position"
+    );
 
     let to_assignment = |(from, to): (Vertex, Vertex)| {
         let node = nodes[to.0.checked_sub(first_member)? as usize];

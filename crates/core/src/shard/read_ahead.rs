@@ -73,7 +73,7 @@ mod tests {
         assert_eq!(
             take(&mut read_ahead, page(b"b", 2)),
             (None, 1),
-            "it may have left memory since"
+            "the page may have been evicted since"
         );
     }
 }

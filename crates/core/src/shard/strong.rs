@@ -284,7 +284,7 @@ impl StrongKeys {
             {
                 debug_assert!(
                     matches!(executor, Executor::Local(_)),
-                    "a proposer of this node executes it"
+                    "the request must belong to a local proposer"
                 );
                 let result = reply::result_of(outcome, majority(host.view(), &call.key));
                 call.reply(result, host);

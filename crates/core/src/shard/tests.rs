@@ -28,7 +28,7 @@ fn golden_scripts_match() {
             continue;
         }
         checked += 1;
-        assert_eq!(actual, expected, "{} tells another story", path.display());
+        assert_eq!(actual, expected, "{} has different output", path.display());
     }
     assert!(
         checked != 0,

@@ -61,11 +61,11 @@ fn model() -> StalenessModel {
         ReplicaDelays { round_trips: round_trips(exponential), syncs: constant(SYNC_TIME) };
     let replicas = [2, 3].map(|node| (NodeId::new(node), replica.clone()));
     let delays = WriteDelays { own_syncs: constant(SYNC_TIME), replicas: replicas.into() };
-    StalenessModel::from_delays(&delays).expect("it was watched")
+    StalenessModel::from_delays(&delays).expect("there are samples")
 }
 
 fn setting(n: u8, r: u8, w: u8) -> QuorumSetting {
-    QuorumSetting::new(n, r, w, None).expect("it can be met")
+    QuorumSetting::new(n, r, w, None).expect("a valid quorum")
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn histogram_error_is_within_25_percent() {
         for fraction in [0.0, 1.0] {
             let reported = delays.quantile(fraction).expect("there is one").as_secs_f64() * 1e6;
             let error = (reported - micros as f64).abs();
-            assert!(error <= (micros as f64 / 4.0).max(1.0), "{micros} µs told as {reported}");
+            assert!(error <= (micros as f64 / 4.0).max(1.0), "{micros} µs reported as {reported}");
         }
     }
     let mut overflow = DelayHistogram::default();
@@ -161,10 +161,10 @@ fn estimates_match_closed_form() {
 #[test]
 fn lower_dw_increases_staleness() {
     let model = model();
-    let dw0 = QuorumSetting::new(3, 1, 1, Some(0)).expect("it can be met");
+    let dw0 = QuorumSetting::new(3, 1, 1, Some(0)).expect("a valid quorum");
     let stale = model.estimate(dw0, 3, &mut random()).stale_probability(Duration::from_millis(10));
     assert!((stale - 0.368).abs() < 0.03, "{stale}");
-    let dw1 = QuorumSetting::new(3, 1, 2, Some(1)).expect("it can be met");
+    let dw1 = QuorumSetting::new(3, 1, 2, Some(1)).expect("a valid quorum");
     let (dw1_stale, dw2_stale) = (
         model.estimate(dw1, 3, &mut random()).stale_probability(Duration::ZERO),
         model.estimate(setting(3, 1, 2), 3, &mut random()).stale_probability(Duration::ZERO),
@@ -228,7 +228,7 @@ fn sampler_records_sync_and_round_trip_times() {
     sampler.on_response(at(1400), (PEER, put), (Ok(AckStage::Received), Some(Duration::ZERO)));
     sampler.on_synced(at(3000), put);
     sampler.on_response(at(4000), (PEER, put), durable_ack(2000));
-    assert_eq!(sampler.delays().replicas.get(&OTHER), None, "it is waited for");
+    assert_eq!(sampler.delays().replicas.get(&OTHER), None, "no response yet");
     sampler.on_response(at(900_000), (OTHER, put), durable_ack(100));
     sampler.on_response(at(900_000), (OTHER, put), durable_ack(100));
     let delays = sampler.delays();

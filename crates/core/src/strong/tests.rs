@@ -119,7 +119,7 @@ impl World {
     }
 
     fn node(&mut self, id: NodeId) -> &mut Node {
-        self.nodes.get_mut(&id).expect("it exists")
+        self.nodes.get_mut(&id).expect("the node exists")
     }
 
     fn chance(&mut self, percent: u32) -> bool {
@@ -298,7 +298,7 @@ impl World {
                 PaxosResponse::Accepted
             }
             AcceptorAction::AwaitSync => return node.pending_acks.push((from, rpc_id)),
-            AcceptorAction::RaiseCeiling(_) => panic!("it was raised"),
+            AcceptorAction::RaiseCeiling(_) => panic!("the ceiling was just raised"),
         };
         self.in_flight.push((to, from, Message::Response(rpc_id, response)));
     }
@@ -385,7 +385,7 @@ impl World {
                 self.propose(id, Proposer::on_timer);
             }
         }
-        Err("the last read never ends".to_owned())
+        Err("the final read never completed".to_owned())
     }
 
     fn check(&self) -> Result<usize, String> {
@@ -394,16 +394,16 @@ impl World {
         for pair in by_version.windows(2) {
             let [first, second] = pair else { continue };
             if first.version == second.version && first.value != second.value {
-                return Err(format!("version {} stands for two values", first.version));
+                return Err(format!("version {} has two values", first.version));
             }
         }
         for result in &self.history {
             let numbers: BTreeSet<u8> = result.value.iter().copied().collect();
             if numbers.len() < result.value.len() {
-                return Err(format!("carried out twice: {:?}", result.value));
+                return Err(format!("applied twice: {:?}", result.value));
             }
             if let Some(number) = numbers.intersection(&self.refused).next() {
-                return Err(format!("{number} was refused and is written"));
+                return Err(format!("{number} was refused but written"));
             }
         }
         for earlier in &self.history {
@@ -426,7 +426,7 @@ fn results_are_totally_ordered_under_faults() {
             .run()
             .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
-    assert!(completed > 15_000, "only {completed} answers");
+    assert!(completed > 15_000, "only {completed} results");
 }
 
 #[test]
@@ -435,7 +435,7 @@ fn detects_each_injected_bug() {
         [Bug::AckUnsynced, Bug::ReadUnsynced, Bug::NoCeiling, Bug::SameDraw, Bug::ForgetWrites]
     {
         let failing_seed = (0..20_000).find(|&seed| World::new(seed, bug).run().is_err());
-        assert!(failing_seed.is_some(), "{bug:?} was not found");
+        assert!(failing_seed.is_some(), "{bug:?} was not detected");
     }
 }
 
@@ -464,10 +464,10 @@ fn new_version_exceeds_replaced_version() {
     );
     let ballot = Ballot { round: 1, draw: 0 };
     let state = StrongState { ballot, version: 50, ..StrongState::default() };
-    let rpc_id = step.outgoing.pop().expect("it prepares").id;
+    let rpc_id = step.outgoing.pop().expect("a prepare is sent").id;
     let response = PaxosResponse::State { state, is_durable: true };
     proposer.on_response(me, (rpc_id, response), 7, now, &mut step);
-    let next = step.outgoing.pop().expect("it asks again").request;
+    let next = step.outgoing.pop().expect("a second request is sent").request;
     assert!(matches!(next, PaxosRequest::Prepare(ballot) if ballot.round > 50), "{next:?}");
 }
 

@@ -364,7 +364,7 @@ impl Update {
                 invalid("the sequence of a tally begins at 1")
             }
             Self::Tally(tally) if tally.since.after(RETRY_WINDOW) <= now => invalid(
-                "this increment's id is older than ten minutes (a tally's since is in milliseconds), so nobody can tell whether it has counted: read the counter, and go on with a new id",
+                "this increment's id is older than ten minutes (a tally's since is in milliseconds), so it may or may not have been applied: read the counter, and continue with a new id",
             ),
             Self::Members(members) => members.keys().try_for_each(check_name),
             Self::Fields(fields) => fields.iter().try_for_each(|(name, update)| {

@@ -225,7 +225,7 @@ impl<W: Observer> Cluster<W> {
             Input::Client(ClientRequest { id, operation, deadline }),
         );
         self.settle();
-        self.result.take().expect("a reply").expect("carried out")
+        self.result.take().expect("a reply").expect("the request succeeds")
     }
 
     /// Runs until no message is in flight and all writes are on disk.
@@ -237,7 +237,7 @@ impl<W: Observer> Cluster<W> {
                     proto::decode_shard_frame(bytes, |decoded| message = Some(decoded))
                         .expect("it was encoded here");
                 });
-                let message = message.expect("what an encoder wrote");
+                let message = message.expect("the frame has a message");
                 self.step(to, Input::Peer { from, message });
             }
             let unsynced = self.nodes.iter().find(|(_, node)| !node.unsynced.is_empty());
@@ -302,7 +302,7 @@ impl<W: Observer> Cluster<W> {
                 }
             }
             Effect::Observe(_) | Effect::Moved(_) => {}
-            other => panic!("all is well and known, and yet {other:?}"),
+            other => panic!("unexpected effect in a healthy cluster: {other:?}"),
         }
     }
 }

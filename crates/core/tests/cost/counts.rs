@@ -127,7 +127,7 @@ impl Bounds {
             requests.iter().map(|counts| counts.step_allocations).collect();
         allocations.sort_unstable();
         let (median, max) = (allocations[allocations.len() / 2], self.max_step_allocations);
-        assert!(median <= max, "{label}: {median} allocations in steps are usual, {max} at most");
+        assert!(median <= max, "{label}: {median} step allocations in the median, {max} at most");
     }
 
     #[track_caller]
@@ -137,7 +137,7 @@ impl Bounds {
         assert_eq!(messages, self.messages, "{label}: messages between nodes");
         let exact = [
             ("batches", counts.batches, self.batches),
-            ("changes in them", counts.write_ops, self.write_ops),
+            ("write operations", counts.write_ops, self.write_ops),
             ("look-ups in the store", counts.lookups, self.lookups),
             ("timers", counts.timers, self.timers),
         ];

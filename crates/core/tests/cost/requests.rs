@@ -244,7 +244,7 @@ fn put_with_context_needs_no_lookup() {
 #[test]
 fn lww_put_without_context_needs_no_lookup() {
     let mut fixture = Fixture::at_replica(LWW_BUCKET);
-    LWW_PUT.check("LAST_WRITE in requests.rs", &fixture.measure_puts(|_| None));
+    LWW_PUT.check("LWW_PUT in requests.rs", &fixture.measure_puts(|_| None));
     GET.check("GET in requests.rs", &fixture.measure_gets(|index| value(OBJECTS + index)));
 }
 
@@ -289,5 +289,5 @@ fn put_at_non_replica_is_forwarded_once() {
 #[test]
 fn get_at_non_replica_fetches_one_state() {
     let mut fixture = Fixture::at_non_replica(SIBLINGS_BUCKET);
-    NON_REPLICA_GET.check("GET_ELSEWHERE in requests.rs", &fixture.measure_gets(value));
+    NON_REPLICA_GET.check("NON_REPLICA_GET in requests.rs", &fixture.measure_gets(value));
 }

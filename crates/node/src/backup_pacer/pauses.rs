@@ -82,7 +82,7 @@ mod tests {
             let disk = Duration::from_millis(millis);
             let started_at = now + disk;
             pauses.start(started_at, PageTiming { disk, shard: Duration::ZERO }, Headroom::NONE);
-            now = pauses.resume_at().expect("it has begun");
+            now = pauses.resume_at().expect("a pause has started");
             (now - started_at).as_millis() as u64
         };
         reads.into_iter().map(pause).collect()
@@ -97,7 +97,7 @@ mod tests {
                 PageTiming { disk: millis(read_millis), shard: Duration::ZERO },
             );
             pauses.start(now, timing, Headroom::from_busy_time(millis(busy_millis), millis(1_000)));
-            (pauses.resume_at().expect("it has begun") - now).as_millis()
+            (pauses.resume_at().expect("a pause has started") - now).as_millis()
         };
         assert_eq!([0, 250, 500, 1_000].map(|busy| pause(1, busy)), [1, 8, 15, 15]);
         assert_eq!([0, 250, 500, 1_000].map(|busy| pause(5, busy)), [2, 11, 20, 20]);

@@ -152,7 +152,7 @@ pub(super) fn reserve(directory: &Path, kind: FileKind) {
     if missing > 0
         && let Err(error) = extend()
     {
-        tracing::debug!(%error, path = %spare.display(), "no room is reserved");
+        tracing::debug!(%error, path = %spare.display(), "failed to reserve space for the spare file");
     }
 }
 

@@ -52,7 +52,7 @@ async fn listen() -> (TcpListener, BTreeMap<NodeId, String>) {
 
 async fn accept_one(listener: &TcpListener, me: &Me) -> Result<AcceptedConnection, ConnectError> {
     let (stream, _) = listener.accept().await.expect("a connection");
-    accept(stream, me).await.map(|peer| peer.expect("it is no client"))
+    accept(stream, me).await.map(|peer| peer.expect("a peer, not a client"))
 }
 
 /// Accepts until a handshake succeeds, since a link redials after every refusal.
@@ -224,9 +224,9 @@ async fn wrong_secret_is_reported_on_both_sides() {
         let address = &addresses[&B];
         let (dial_result, accept_result) =
             tokio::join!(dial(address, Lane::Membership, &a), accept_one(&listener, &b));
-        let accept_error = accept_result.expect_err("a stranger").to_string();
+        let accept_error = accept_result.expect_err("wrong secret").to_string();
         assert!(accept_error.contains("secret"), "{accept_error}");
-        let dial_error = dial_result.expect_err("a stranger").to_string();
+        let dial_error = dial_result.expect_err("wrong secret").to_string();
         assert!(dial_error.contains("secret"), "{dial_error}");
     })
     .await;

@@ -118,7 +118,7 @@ fn accepts_node_that_just_left() {
     set_view(Some(&change), &[]);
     assert_eq!(me.check_peer(&peer_hello()), Ok(()));
     set_view(Some(&change), &[PEER]);
-    assert!(me.check_peer(&peer_hello()).is_err(), "nobody waits for it any more");
+    assert!(me.check_peer(&peer_hello()).is_err(), "it was declared dead");
     set_view(None, &[]);
     assert!(me.check_peer(&peer_hello()).is_err(), "another ring has followed");
 }
@@ -145,7 +145,7 @@ fn refuses_older_or_duplicate_boot() {
         assert!(refusal.text.contains("copy"), "{}", refusal.text);
     }
     me.record_peer(&hello(6, 60));
-    assert!(me.check_peer(&hello(5, 50)).is_err(), "a later start was met");
+    assert!(me.check_peer(&hello(5, 50)).is_err(), "a later boot is known");
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn refuses_new_boot_while_previous_is_up() {
     let hello = |boot| Hello { boot: BootNumber(boot), nonce: BootNonce(boot), ..peer_hello() };
     me.record_peer(&hello(5));
     assert_eq!(me.check_peer(&hello(6)), Ok(()), "there is no connection to the earlier one");
-    let token = me.liveness_token(&hello(5)).expect("it was met");
+    let token = me.liveness_token(&hello(5)).expect("a known peer");
     let refusal = me.check_peer(&hello(6)).expect_err("a copy");
     assert_eq!(refusal.code, RefusalCode::StillUp);
     assert!(refusal.text.contains("copy"), "{}", refusal.text);

@@ -60,7 +60,7 @@ mod tests {
         gate.check(&view, &no_peers, &all_peers);
         assert!(!gate.is_open(), "a member was not tried");
         gate.check(&view, &all_peers, &no_peers);
-        assert!(!gate.is_open(), "its answers have no way back");
+        assert!(!gate.is_open(), "the member has not connected back");
         gate.check(&view, &all_peers, &all_peers);
         assert!(gate.is_open());
         gate.check(&view, &no_peers, &no_peers);
@@ -69,6 +69,6 @@ mod tests {
         let gate = ReadinessGate::default();
         let suspected = Arc::new([(peer, Suspicion::Doubted)].into());
         gate.check(&View { suspected, ..view }, &all_peers, &no_peers);
-        assert!(gate.is_open(), "one that can't be reached is not waited for");
+        assert!(gate.is_open(), "a suspected member doesn't block the gate");
     }
 }

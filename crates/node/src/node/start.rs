@@ -103,7 +103,7 @@ fn validate(config: &NodeConfig) -> Result<(), StartError> {
         if condition { Ok(()) } else { Err(StartError::Config(message.to_owned())) }
     };
     ensure(config.shards > 0, "a node needs at least 1 shard")?;
-    ensure(config.max_requests > 0, "a node needs room for at least 1 request under way")?;
+    ensure(config.max_requests > 0, "a node must allow at least 1 request in flight")?;
     ensure(config.replicas > 0, "a cluster needs at least 1 replica of each partition")
 }
 

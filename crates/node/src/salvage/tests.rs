@@ -94,7 +94,7 @@ impl Fixture {
     /// Changes a byte of one value in each table that has it, and lets the store find the damage.
     fn damage(&self, kind: &str, partition: Partition) {
         let tables = self.tables_with(&value(kind, partition, PER_PARTITION / 2));
-        assert!(!tables.is_empty(), "the value lies in no table");
+        assert!(!tables.is_empty(), "no table contains the value");
         for (table, mut content, offset) in tables {
             content[offset] ^= 0x10;
             fs::write(&table, content).expect("written");
@@ -105,7 +105,7 @@ impl Fixture {
             _ => Keyspace::Meta,
         };
         let result = self.open().store.scan(keyspace, &full_range(), usize::MAX);
-        assert!(result.is_err(), "the damage is not met");
+        assert!(result.is_err(), "the scan should hit the damage");
     }
 
     fn salvage(&self) -> Arc<dyn Store> {
@@ -216,7 +216,7 @@ fn only_damaged_partition_is_dropped_and_marked() {
     assert_eq!(
         all_keys(&*fixture.open().store, Keyspace::Objects).len() as u64,
         TOTAL_OBJECTS - PER_PARTITION,
-        "for good"
+        "after reopening"
     );
 }
 
@@ -271,7 +271,7 @@ fn fully_readable_suspect_store_is_used_unchanged() {
         .collect();
     fixture.damage("objects", DAMAGED_PARTITION);
     for (path, content) in intact {
-        fs::write(path, content).expect("the disk comes to its senses");
+        fs::write(path, content).expect("the table is restored");
     }
     let store = fixture.salvage();
     assert_eq!(all_keys(&*store, Keyspace::Objects).len() as u64, TOTAL_OBJECTS);

@@ -51,14 +51,18 @@ mod tests {
         assert!(measure_wait(&mut alarm, SHORT).await <= SHORT);
         assert_eq!(measure_wait(&mut alarm, LONG).await, LONG);
         assert!(tokio::time::timeout(SHORT, measure_wait(&mut alarm, LONG)).await.is_err());
-        assert_eq!(measure_wait(&mut alarm, SHORT).await, SHORT, "what is due earlier counts");
+        assert_eq!(
+            measure_wait(&mut alarm, SHORT).await,
+            SHORT,
+            "an earlier deadline resets the alarm"
+        );
         assert!(tokio::time::timeout(SHORT / 2, measure_wait(&mut alarm, SHORT)).await.is_err());
         assert_eq!(
             measure_wait(&mut alarm, LONG).await,
             SHORT / 2,
-            "it rings for who waited before"
+            "the previous deadline still fires"
         );
-        assert_eq!(measure_wait(&mut alarm, LONG).await, LONG, "and then is in time again");
+        assert_eq!(measure_wait(&mut alarm, LONG).await, LONG, "the next wait is exact again");
         assert!(tokio::time::timeout(LONG, alarm.wait_until(None)).await.is_err());
     }
 }

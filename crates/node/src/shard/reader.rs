@@ -150,7 +150,7 @@ impl Reader {
                     local_inputs.push_back(Input::Peer { from, message })
                 }
                 RouteTarget::Unknown => {
-                    tracing::debug!(peer = %self.me.name_of(from), "an answer is for an unknown shard");
+                    tracing::debug!(peer = %self.me.name_of(from), "dropping a response for an unknown shard");
                 }
             }
         };

@@ -95,11 +95,7 @@ mod tests {
         assert_eq!(timers.wake_at(|_| true), Some(Instant::from_micros(10)));
         let is_needed = |timer| timer <= deadline(1);
         assert_eq!(timers.wake_at(is_needed), Some(Instant::from_micros(50)));
-        assert_eq!(
-            timers.pop_due(Instant::from_micros(49)),
-            None,
-            "forgotten, not only passed over"
-        );
+        assert_eq!(timers.pop_due(Instant::from_micros(49)), None, "dropped, not just skipped");
         assert_eq!(timers.pop_due(Instant::from_micros(60)), Some(deadline(1)));
         assert_eq!(timers.wake_at(|timer| timer != deadline(0)), None);
     }

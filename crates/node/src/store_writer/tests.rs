@@ -128,7 +128,7 @@ fn failed_sync_fails_node_and_stops_acks() {
     assert!(failure.has_failed());
     store.should_fail.store(false, Ordering::SeqCst);
     queue.push(job(0, 2));
-    assert!(synced_rx.recv_timeout(TEST_TIMEOUT).is_err(), "the sender is gone without a word");
+    assert!(synced_rx.recv_timeout(TEST_TIMEOUT).is_err(), "nothing is reported as synced");
 }
 
 #[test]

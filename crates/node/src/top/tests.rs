@@ -64,7 +64,7 @@ fn merges_shards_and_sorts_by_count() {
     let keys = top.keys(10, at(1));
     assert_eq!(counts(&keys.reads), [("a", 3), ("b", 1)]);
     assert_eq!(counts(&keys.writes), [("b", 2), ("c", 1)]);
-    assert_eq!(counts(&keys.bytes), [("b", 5), ("c", 1)], "what is refused moves nothing");
+    assert_eq!(counts(&keys.bytes), [("b", 5), ("c", 1)], "refused requests count no bytes");
     assert_eq!(counts(&top.keys(1, at(1)).reads), [("a", 3)]);
     assert_eq!(keys.period, Duration::from_mins(1));
 }
@@ -76,9 +76,9 @@ fn counts_expire_after_two_windows() {
     count(&top, 0, &get("new"), &REFUSED, 11);
     let keys = top.keys(10, at(12));
     assert_eq!(counts(&keys.reads).len(), 2);
-    assert_eq!(keys.period, Duration::from_mins(11), "a minute, and the span before");
+    assert_eq!(keys.period, Duration::from_mins(11), "one minute plus the previous window");
     assert_eq!(counts(&top.keys(10, at(22)).reads), [("new", 1)]);
-    assert_eq!(counts(&top.keys(10, at(60)).reads), [], "nothing was asked since");
+    assert_eq!(counts(&top.keys(10, at(60)).reads), [], "no recent requests");
 }
 
 #[test]

@@ -247,11 +247,13 @@ impl ShardTracer {
             ShardMessage::ReadResponse { request, response, .. } => {
                 let is_readable =
                     matches!(response, ReadResponse::State(_) | ReadResponse::Digest(_));
-                let refusal = (!is_readable).then(|| "it can't tell what it has".to_owned());
+                let refusal =
+                    (!is_readable).then(|| "the replica can't serve this read".to_owned());
                 self.end_replica_span(to, *request, refusal);
             }
             ShardMessage::ListResponse { request, page } => {
-                let refusal = page.is_none().then(|| "it can't tell what it has".to_owned());
+                let refusal =
+                    page.is_none().then(|| "the replica can't serve this read".to_owned());
                 self.end_replica_span(to, *request, refusal);
             }
             ShardMessage::PutResponse { request, result } => {

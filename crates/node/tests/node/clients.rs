@@ -36,7 +36,7 @@ async fn round_trip(stream: &mut TcpStream, bytes: &[u8]) -> Option<Bytes> {
     stream.write_all(bytes).await.expect("the node listens");
     let mut raw = BytesMut::new();
     loop {
-        if let Some(message) = take_message(&mut raw).expect("an answer is a message") {
+        if let Some(message) = take_message(&mut raw).expect("a valid handshake message") {
             return Some(message);
         }
         let result = timeout(TEST_TIMEOUT, stream.read_buf(&mut raw)).await.expect("in time");
@@ -63,7 +63,7 @@ async fn client_is_handed_to_api_with_buffered_data() {
     let mut clients = node.clients().expect("the channel of clients");
     assert!(node.clients().is_none(), "there is one such channel");
     let (mut stream, result) = dial(node.peer_address(), b"secret").await.expect("it is answered");
-    let mut established = result.expect("it is let in");
+    let mut established = result.expect("the client is accepted");
     assert_eq!(established.welcome.name, "n1");
     assert_eq!(established.welcome.node, node.handle().me());
     let mut sealed = BytesMut::new();
@@ -93,7 +93,7 @@ async fn wrong_key_gets_no_response() {
     let dir = temp_dir();
     let node = start_ready(config("n1", dir.path())).await;
     let _clients = node.clients().expect("the channel of clients");
-    assert!(dial(node.peer_address(), b"guess").await.is_none(), "a stranger was answered");
+    assert!(dial(node.peer_address(), b"guess").await.is_none(), "a wrong key got a response");
     node.stop().await;
 }
 
@@ -131,7 +131,7 @@ async fn replayed_hello_is_rejected() {
     let mut rest = Vec::new();
     let result =
         timeout(TEST_TIMEOUT, stream.read_to_end(&mut rest)).await.expect("the node hangs up");
-    assert!(matches!(result, Ok(0) | Err(_)), "it was told something: {rest:?}");
-    assert!(clients.try_recv().is_err(), "a recording was let in");
+    assert!(matches!(result, Ok(0) | Err(_)), "unexpected data: {rest:?}");
+    assert!(clients.try_recv().is_err(), "a replay was accepted");
     node.stop().await;
 }

@@ -193,7 +193,7 @@ async fn repeatedly_started_copy_does_not_stop_original() {
     }
     for node in &cluster.nodes {
         assert_eq!(node.handle().readiness(), Readiness::Ready);
-        put(&node.handle(), "cart", b"milk").await.expect("all go on");
+        put(&node.handle(), "cart", b"milk").await.expect("all nodes keep serving");
     }
     cluster.stop().await;
 }
@@ -218,8 +218,10 @@ async fn duplicate_identity_is_detected() {
         }
     };
     assert!(reason.contains("identity"), "{reason}");
-    wait_until("the others go on", async || put(&cluster.handle(0), "cart", b"milk").await.ok())
-        .await;
+    wait_until("the other nodes keep serving", async || {
+        put(&cluster.handle(0), "cart", b"milk").await.ok()
+    })
+    .await;
     cluster.nodes.extend([original, copy]);
     cluster.stop().await;
 }

@@ -81,13 +81,12 @@ async fn damaged_block_stops_node_until_loss_is_accepted() {
     }
 
     let node = start_ready(config(dir.path())).await;
-    let reason =
-        timeout(FAILURE_TIMEOUT, node.failed()).await.expect("nobody writes, and it stops");
+    let reason = timeout(FAILURE_TIMEOUT, node.failed()).await.expect("even an idle node stops");
     assert!(reason.contains("part of the store can't be read"), "{reason}");
     assert!(reason.contains("start the node again"), "{reason}");
     node.stop().await;
 
-    let error = Node::start(config(dir.path())).await.expect_err("nobody knows the lost keys");
+    let error = Node::start(config(dir.path())).await.expect_err("the lost keys are unknown");
     assert!(matches!(error, StartError::DataLost { .. }), "{error}");
     accept_loss(dir.path()).expect("accepted");
 

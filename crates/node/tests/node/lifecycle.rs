@@ -37,7 +37,7 @@ async fn single_node_keeps_acknowledged_writes_across_restart() {
     assert!(stats.store.syncs > 0);
     let before = actors(&handle, "cart0").await;
     node.stop().await;
-    assert!(put(&handle, "late", b"bread").await.is_err(), "a stopped node takes nothing");
+    assert!(put(&handle, "late", b"bread").await.is_err(), "a stopped node refuses writes");
 
     let node = start_ready(disk_config("n1", dir.path())).await;
     let handle = node.handle();
@@ -47,7 +47,7 @@ async fn single_node_keeps_acknowledged_writes_across_restart() {
         assert_eq!(values(&handle, &format!("cart{number}")).await, [b"milk".to_vec()]);
     }
     let context = get(&handle, "cart0").await.expect("answered").context;
-    put_with(&handle, "cart0", b"bread", context, w(1)).await.expect("its context still opens");
+    put_with(&handle, "cart0", b"bread", context, w(1)).await.expect("the context is still valid");
     assert_eq!(values(&handle, "cart0").await, [b"bread".to_vec()]);
     let after = actors(&handle, "cart0").await;
     let new_actors: Vec<_> = after.difference(&before).collect();
@@ -105,8 +105,8 @@ async fn full_shard_refuses_with_overloaded() {
             Err(other) => panic!("{other:?}"),
         }
     }
-    assert!(refused > 0, "50 at once do not fit into room for 1");
-    assert!(put(&handle, "later", b"milk").await.is_ok(), "and it goes on");
+    assert!(refused > 0, "50 concurrent puts exceed a limit of 1");
+    assert!(put(&handle, "later", b"milk").await.is_ok(), "the node keeps serving");
     node.stop().await;
 }
 

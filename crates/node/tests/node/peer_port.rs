@@ -44,8 +44,8 @@ async fn invalid_frames_close_only_their_connection() {
         let response = tokio::task::spawn_blocking(move || send_raw(address, bytes, shutdown))
             .await
             .unwrap_or_else(|error| panic!("{label}: {error}"));
-        assert!(response.is_empty(), "{label}: a stranger is told nothing, not {response:?}");
-        put(&node.handle(), "cart", b"milk").await.expect("the node goes on");
+        assert!(response.is_empty(), "{label}: expected no response, got {response:?}");
+        put(&node.handle(), "cart", b"milk").await.expect("the node keeps serving");
     }
     node.stop().await;
 }

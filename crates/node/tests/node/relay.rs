@@ -207,7 +207,7 @@ impl Forwarder {
                 let refusal = responder.refuse(&Refusal { code, text }).expect("it fits");
                 return inbound.write_all(&refusal).await;
             }
-            Err(error) => panic!("the node does not answer as it should: {error}"),
+            Err(error) => panic!("unexpected handshake response: {error}"),
         };
         let reply = responder.reply(&self.rewrite_hello(&outbound_session.hello)).expect("it fits");
         inbound.write_all(&reply.message).await?;
@@ -261,7 +261,7 @@ impl Forwarder {
                 }
             }
             let mut sealed = BytesMut::new();
-            sealer.seal(&plaintext, &mut sealed).expect("there are numbers left");
+            sealer.seal(&plaintext, &mut sealed).expect("nonces are not exhausted");
             outbound.write_all(&sealed).await?;
         }
     }

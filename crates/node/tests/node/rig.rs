@@ -151,7 +151,7 @@ pub(crate) async fn wait_until<T, F: Future<Output = Option<T>>>(
         }
         assert!(
             tokio::time::Instant::now() < deadline,
-            "not within {WAIT_TIMEOUT:?}: {description}"
+            "timed out after {WAIT_TIMEOUT:?}: {description}"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -31,7 +31,7 @@ async fn directory_in_use_is_refused() {
     let error = start_error(config("n2", dir.path())).await;
     assert!(matches!(error, StartError::InUse { .. }), "{error}");
     assert!(error.to_string().contains("--data"), "{error}");
-    put(&node.handle(), "cart", b"milk").await.expect("the first goes on");
+    put(&node.handle(), "cart", b"milk").await.expect("the first node keeps serving");
     node.stop().await;
     start_ready(config("n1", dir.path())).await.stop().await;
 }
@@ -71,7 +71,7 @@ async fn stale_store_is_quarantined_and_replaced() {
     fs::rename(&copy, &store).expect("renamed");
     start_ready(disk_config("n1", dir.path())).await.stop().await;
     let quarantine_dir = dir.path().join("store.aside-1-0");
-    assert!(quarantine_dir.is_dir(), "nothing of it is deleted");
+    assert!(quarantine_dir.is_dir(), "the stale store is kept");
     start_ready(disk_config("n1", dir.path())).await.stop().await;
 }
 

@@ -117,9 +117,9 @@ async fn node_ignores_unknown_fields_and_message_kinds() {
         assert_eq!(
             pair.closed_connections(),
             closed_before,
-            "no connection ends for what is not known"
+            "unknown messages close no connection"
         );
-        assert_eq!(pair.connections(), connections_before, "so none is made anew");
+        assert_eq!(pair.connections(), connections_before, "no reconnects");
         pair.stop().await;
     }
     for (kind, min_count) in [("shard_message.kind", 100), ("membership_message.kind", 3)] {
@@ -171,7 +171,7 @@ async fn incompatible_peer_is_refused_with_both_versions() {
         (log::count_lines(&["WARN", "the peer port", &expected_message]) > 0).then_some(())
     })
     .await;
-    put(&node.handle(), "cart", b"milk").await.expect("the node goes on");
+    put(&node.handle(), "cart", b"milk").await.expect("the node keeps serving");
     node.stop().await;
 }
 

@@ -56,13 +56,8 @@ pub(crate) const SERVER_COMMANDS: &[Command] = &[
         "Names the nodes, as a Sentinel does",
         SessionCommand::Sentinel,
     ),
-    session(
-        "SCRIPT",
-        AtLeast(2),
-        "Keeps scripts, and tells which are known",
-        SessionCommand::Script,
-    )
-    .permissions(RequiredPermissions::AnyKey(&[Permission::Read, Permission::Write])),
+    session("SCRIPT", AtLeast(2), "Manages the script cache", SessionCommand::Script)
+        .permissions(RequiredPermissions::AnyKey(&[Permission::Read, Permission::Write])),
 ];
 
 const fn function(

@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::read("HLEN", Exactly(2), "Counts the fields", |call| {
         members::count(call, Kind::Map).boxed()
     }),
-    Command::read("HEXISTS", Exactly(3), "Says whether a field exists", |call| {
+    Command::read("HEXISTS", Exactly(3), "Checks whether a field exists", |call| {
         hexists(call).boxed()
     }),
     Command::read("HSTRLEN", Exactly(3), "Returns the length of a field", |call| {

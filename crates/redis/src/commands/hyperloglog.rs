@@ -15,7 +15,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     }),
     Command::read("PFCOUNT", AtLeast(2), "Estimates a count", |call| pfcount(call).boxed())
         .keys(KeySpec::All),
-    Command::write("PFMERGE", AtLeast(2), "Unites counters", |call| pfmerge(call).boxed())
+    Command::write("PFMERGE", AtLeast(2), "Merges distinct counters", |call| pfmerge(call).boxed())
         .keys(KeySpec::All),
 ];
 

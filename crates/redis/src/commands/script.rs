@@ -23,11 +23,9 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::write("EVAL", AtLeast(3), "Runs a script on one key", |call| eval(call).boxed())
         .keys(KEYS)
         .strong_only(),
-    Command::write("EVALSHA", AtLeast(3), "Runs a script that the node knows", |call| {
-        evalsha(call).boxed()
-    })
-    .keys(KEYS)
-    .strong_only(),
+    Command::write("EVALSHA", AtLeast(3), "Runs a cached script", |call| evalsha(call).boxed())
+        .keys(KEYS)
+        .strong_only(),
 ];
 
 const KEYS: KeySpec = KeySpec::Counted(2);

@@ -20,10 +20,10 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::write("SMOVE", Exactly(4), "Moves a member", |call| smove(call).boxed())
         .keys(KeySpec::Two),
     Command::read("SMEMBERS", Exactly(2), "Returns all members", |call| smembers(call).boxed()),
-    Command::read("SISMEMBER", Exactly(3), "Says whether a member exists", |call| {
+    Command::read("SISMEMBER", Exactly(3), "Checks whether a member exists", |call| {
         sismember(call).boxed()
     }),
-    Command::read("SMISMEMBER", AtLeast(3), "Says which members exist", |call| {
+    Command::read("SMISMEMBER", AtLeast(3), "Checks which members exist", |call| {
         smismember(call).boxed()
     }),
     Command::read("SCARD", Exactly(2), "Counts the members", |call| {

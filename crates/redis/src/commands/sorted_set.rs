@@ -57,7 +57,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::read("ZRANGEBYSCORE", AtLeast(4), "Returns members by score", |call| {
         zrange(call, Some((RangeBy::Score, Ascending))).boxed()
     }),
-    Command::read("ZREVRANGEBYSCORE", AtLeast(4), "The same from the top", |call| {
+    Command::read("ZREVRANGEBYSCORE", AtLeast(4), "Returns members by score, descending", |call| {
         zrange(call, Some((RangeBy::Score, Descending))).boxed()
     }),
     Command::read("ZSCAN", AtLeast(3), "Iterates over the members", |call| {

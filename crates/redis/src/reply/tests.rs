@@ -27,7 +27,7 @@ fn encode_sample(protocol: Protocol) -> BytesMut {
 #[test]
 fn resp2_round_trips() {
     let mut out = encode_sample(Protocol::Resp2);
-    let (frame, consumed, _) = decode2(&mut out).expect("it is RESP2").expect("it is whole");
+    let (frame, consumed, _) = decode2(&mut out).expect("it is RESP2").expect("a complete frame");
     assert!(consumed > 0 && out.is_empty());
     let bulk = |bytes: &'static [u8]| Frame2::BulkString(Bytes::from_static(bytes));
     let map = vec![bulk(b"a"), Frame2::Integer(1), bulk(b"b"), Frame2::Array(Vec::new())];
@@ -45,7 +45,7 @@ fn resp2_round_trips() {
 #[test]
 fn resp3_round_trips() {
     let mut out = encode_sample(Protocol::Resp3);
-    let (frame, _, _) = decode3(&mut out).expect("it is RESP3").expect("it is whole");
+    let (frame, _, _) = decode3(&mut out).expect("it is RESP3").expect("a complete frame");
     assert!(out.is_empty());
     let Frame3::Array { data, .. } = frame else { panic!("{frame:?}") };
     assert_eq!(data[4], Frame3::Null);

@@ -24,7 +24,7 @@ fn unknown_command_error_matches_redis() {
         "unknown command 'LPUSH', with args beginning with: 'list' 'a' 'b' "
     );
     let long = format!("{} {}", "x".repeat(1000), "y".repeat(1000));
-    assert!(error_text(&long).len() < 400, "an error repeats no more than a little");
+    assert!(error_text(&long).len() < 400, "the echoed input is truncated");
 }
 
 #[test]

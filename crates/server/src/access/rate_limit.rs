@@ -94,7 +94,7 @@ mod tests {
             limiter.admit(vec![demand("carts", 1, 1), demand("ann", 200, 1)], at(0)),
             Err(expected)
         );
-        assert!(limiter.allows("carts", 1, at(0)), "a refused request counts for nobody");
+        assert!(limiter.allows("carts", 1, at(0)), "a refused request uses no tokens");
         assert!(!limiter.allows("ann", 200, at(2400)) && limiter.allows("ann", 200, at(2600)));
     }
 
@@ -112,10 +112,7 @@ mod tests {
             let times = (from..to).map(|milli| start + Duration::from_millis(milli));
             times.filter(|&now| limiter.allows("ann", 100, now)).count()
         };
-        assert!(
-            (195..=200).contains(&count_admitted(0, 1000)),
-            "a full second's room comes on top"
-        );
+        assert!((195..=200).contains(&count_admitted(0, 1000)), "the bucket starts full");
         assert!((99..=101).contains(&count_admitted(1000, 2000)));
         assert!(limiter.allows("bob", 1, start) && !limiter.allows("bob", 1, start));
     }

@@ -93,7 +93,7 @@ async fn wrong_password_is_rejected_after_delay() {
 async fn revoking_invalidates_cached_password() {
     let (control, mut access) = (control(b"s3cret"), users());
     let credentials = Credentials::Password("ann", b"first");
-    let caller = control.sign_in(&access, credentials, LOCALHOST).await.expect("it is right");
+    let caller = control.sign_in(&access, credentials, LOCALHOST).await.expect("a valid password");
     let object = object("carts", "eu/7");
     assert_eq!(caller.authorize(&access, access::Permission::Read, Resource::Key(&object)), Ok(()));
 

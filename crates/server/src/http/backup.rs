@@ -171,7 +171,8 @@ fn parse_leaves(text: &str) -> Result<BTreeSet<LeafIndex>, Problem> {
 }
 
 fn parse_hex(text: &str) -> Result<Bytes, Problem> {
-    let invalid = || Problem::new(kind::QUERY_INVALID, "from has pairs of hexadecimal digits");
+    let invalid =
+        || Problem::new(kind::QUERY_INVALID, "from must consist of pairs of hexadecimal digits");
     if !text.is_ascii() || !text.len().is_multiple_of(2) {
         return Err(invalid());
     }

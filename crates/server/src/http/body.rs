@@ -32,7 +32,7 @@ pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const MAX_DOCUMENT_BYTES: usize = 256 * 1024;
 
 pub(super) fn no_memory() -> Problem {
-    let detail = "the bodies of other requests use all the memory reserved for them: try again \
+    let detail = "the memory reserved for request bodies is exhausted: try again \
                   shortly";
     Problem::new(kind::OVERLOADED, detail)
 }

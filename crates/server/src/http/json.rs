@@ -8,7 +8,7 @@ use serde::Serialize;
 
 /// Serialises a document. Infallible, since all map keys in the API's documents are strings.
 pub(super) fn to_vec(document: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(document).expect("a document has texts for names and fails at nothing")
+    serde_json::to_vec(document).expect("documents have only string keys")
 }
 
 pub(super) fn response(status: StatusCode, document: &impl Serialize) -> Response {

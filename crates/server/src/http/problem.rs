@@ -180,7 +180,7 @@ impl Problem {
         let mut response =
             Response::new(Body::from(json::to_vec(&self.document_with_id(intent, tag))));
         let status = StatusCode::from_u16(self.kind.status);
-        *response.status_mut() = status.expect("the table of kinds names statuses that exist");
+        *response.status_mut() = status.expect("problem kinds have valid status codes");
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));

@@ -86,7 +86,7 @@ impl RequestTracker {
 
     fn log(&self, tag: RequestTag, method: &Method, detail: &str) {
         let Some(left_out) = self.log_limit.try_acquire(Instant::now()) else { return };
-        tracing::warn!(request_id = tag.as_str(), %method, detail, left_out, "not carried out");
+        tracing::warn!(request_id = tag.as_str(), %method, detail, left_out, "request failed");
     }
 }
 

@@ -12,7 +12,7 @@ fn reservation_holds_memory_until_dropped() {
     assert!(reservation.grow_to(100 * KIB));
     assert!(memory.try_reserve(20 * KIB).is_none());
     assert!(!reservation.grow_to(100 * KIB + 1));
-    assert!(reservation.grow_to(5), "what is there already need not be asked for");
+    assert!(reservation.grow_to(5), "already reserved");
     drop(reservation);
     assert!(memory.try_reserve(100 * KIB).is_some());
 }
@@ -31,8 +31,8 @@ fn small_requests_have_separate_pool() {
     assert!(!small.grow_to(16 * KIB + 1), "it is no longer small");
     drop(large);
     assert!(small.grow_to(60 * KIB));
-    assert!(memory.try_reserve(40 * KIB + 1).is_none(), "all of it is held among the large ones");
-    assert!(memory.try_reserve(16 * KIB).is_some(), "and nothing among the small ones");
+    assert!(memory.try_reserve(40 * KIB + 1).is_none(), "it moved to the large pool");
+    assert!(memory.try_reserve(16 * KIB).is_some(), "the small pool is free again");
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn evicts_only_longest_stalled_client() {
     assert!(reservation.is_some());
     for client in &clients[1..] {
         let eviction = tokio::time::timeout(Duration::ZERO, client.evicted());
-        assert!(eviction.await.is_err(), "it moves on");
+        assert!(eviction.await.is_err(), "an active client is not evicted");
     }
 }
 

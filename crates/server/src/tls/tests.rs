@@ -60,7 +60,7 @@ async fn read_flushes_data_buffered_by_try_write() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let trusted = write(&files(&dir));
     let tls = Tls::Required(Identity::read(files(&dir)).expect("usable"));
-    let (mut client, mut socket) = connect(&tls, trusted).await.expect("they agree");
+    let (mut client, mut socket) = connect(&tls, trusted).await.expect("the handshake succeeds");
     // Too large for one write, so some of it stays in the TLS buffer.
     let value = vec![7; 300_000];
     let write = async {
@@ -101,7 +101,7 @@ async fn reload_accepts_renewed_and_rejects_broken_certificate() {
     connect(&tls, first.clone()).await.expect("the first one is still in use");
 
     write_valid(&files(&dir), 2000, 2020);
-    let error = identity.refresh().expect_err("nobody would accept it").to_string();
+    let error = identity.refresh().expect_err("an expired certificate").to_string();
     assert!(error.contains("has expired"), "{error}");
     connect(&tls, first.clone()).await.expect("the first one is still in use");
 
@@ -143,6 +143,6 @@ async fn reads_pem_with_bom_crlf_and_utf16() {
         let ca = Some(files.certificate.clone());
         Identity::read(TlsFiles { client_ca: ca.clone(), ca, ..files.clone() }).expect("CA files");
         let tls = Tls::Required(Identity::read(files).expect("usable"));
-        connect(&tls, trusted).await.expect("they agree");
+        connect(&tls, trusted).await.expect("the handshake succeeds");
     }
 }

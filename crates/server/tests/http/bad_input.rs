@@ -238,8 +238,8 @@ async fn truncated_body_writes_nothing() {
         let fake = Fake::new();
         let mut api = Api::open(fake.clone()).await;
         let mut stream = api.connect().await;
-        stream.write_all(format!("{head}{partial}").as_bytes()).await.expect("it is taken");
-        stream.shutdown().await.expect("half of it is closed");
+        stream.write_all(format!("{head}{partial}").as_bytes()).await.expect("the write succeeds");
+        stream.shutdown().await.expect("the write side closes");
         let response = read_all(&mut stream).await;
         assert_eq!((response.status, response.slug().as_str()), (400, "body-incomplete"));
         // Stop the server first, so that any operation it would send has been sent.

@@ -211,7 +211,7 @@ async fn operations_fail_independently_with_outcome() {
         assert!(problem(index, "detail").as_str().is_some_and(|text| text.len() > 10));
     }
     assert_eq!(problem(3, "type"), "https://stator.invalid/problems/object-too-large");
-    assert_eq!(fake.operations().len(), 4, "what can't be done is not asked");
+    assert_eq!(fake.operations().len(), 4, "invalid operations never reach the node");
 }
 
 #[tokio::test]
@@ -343,7 +343,7 @@ async fn gets_exceeding_memory_fail_individually() {
         assert_eq!(result["problem"]["outcome"], Value::Null);
     }
     let retry = batch(&api, &json!(gets[..1])).await;
-    assert_eq!(retry[0]["status"], 200, "the room comes back");
+    assert_eq!(retry[0]["status"], 200, "the memory is released");
 }
 
 async fn spawn_batch(node: &Arc<Fake>, operations: Value) -> tokio::task::JoinHandle<RawResponse> {

@@ -123,7 +123,7 @@ pub(crate) struct RawResponse {
 
 impl RawResponse {
     pub(crate) fn parse(bytes: &[u8]) -> Self {
-        let end = find(bytes, b"\r\n\r\n").expect("an answer has a head");
+        let end = find(bytes, b"\r\n\r\n").expect("a response has a head");
         let mut lines = bytes[..end].split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii_end);
         let line = String::from_utf8_lossy(lines.next().unwrap_or_default()).into_owned();
         let status = line.split(' ').nth(1).and_then(|code| code.parse().ok());
@@ -133,7 +133,7 @@ impl RawResponse {
             (name, line[colon + 2..].to_vec())
         });
         let mut response = Self {
-            status: status.expect("an answer begins with its status"),
+            status: status.expect("a response begins with its status"),
             headers: headers.collect(),
             body: bytes[end + 4..].to_vec(),
             is_complete: true,
@@ -179,7 +179,7 @@ impl RawResponse {
             return String::new();
         }
         let name = self.json()["type"].as_str().unwrap_or_default().to_owned();
-        assert_eq!(self.json()["status"], self.status, "the document tells the status");
+        assert_eq!(self.json()["status"], self.status, "the document repeats the status");
         name.strip_prefix("https://stator.invalid/problems/").unwrap_or_default().to_owned()
     }
 

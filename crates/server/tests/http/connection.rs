@@ -32,7 +32,7 @@ async fn max_length_key_works_plain_and_escaped() {
     assert!(puts[1].key.key().as_bytes().iter().all(|&byte| byte == 0xfe));
     for put in puts {
         assert_eq!(put.key.key().as_bytes().len(), Key::MAX_LEN);
-        assert!(put.quorum.w.is_some(), "the query behind the key counts");
+        assert!(put.quorum.w.is_some(), "the query after the key is parsed");
         let NewValue::Value(value) = put.value else { panic!("a value") };
         assert_eq!(value.bytes, &b"value"[..]);
     }
@@ -54,7 +54,7 @@ async fn one_connection_serves_many_requests() {
     let mut stream = api.connect().await;
     let put = b"PUT /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv";
     let last = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    stream.write_all(&[&put[..], put, last].concat()).await.expect("they are taken");
+    stream.write_all(&[&put[..], put, last].concat()).await.expect("the write succeeds");
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).await.expect("they are answered");
     let text = String::from_utf8_lossy(&bytes);
@@ -83,7 +83,7 @@ async fn connection_above_limit_gets_503() {
 async fn keep_alive_connection(api: &Api) -> TcpStream {
     let mut stream = api.connect().await;
     let request = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    stream.write_all(request).await.expect("it is taken");
+    stream.write_all(request).await.expect("the write succeeds");
     let mut response = [0; 12];
     stream.read_exact(&mut response).await.expect("it is answered");
     assert_eq!(&response, b"HTTP/1.1 200");
@@ -97,7 +97,7 @@ async fn incomplete_head_times_out() {
     let api = Api::with_config(Fake::new(), HttpConfig::default(), limits).await;
     for partial in ["", "PRI * HT", "GET /livez HTTP/1.1\r\nHost: loc", "GET /livez"] {
         let mut stream = api.connect().await;
-        stream.write_all(partial.as_bytes()).await.expect("it is taken");
+        stream.write_all(partial.as_bytes()).await.expect("the write succeeds");
         let mut bytes = Vec::new();
         let closed = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut bytes));
         closed.await.expect("the API closes it").ok();
@@ -110,12 +110,12 @@ async fn shutdown_finishes_requests_and_stops_accepting() {
     let mut api = Api::open(fake.clone()).await;
     let mut stream = api.connect().await;
     let head = b"PUT /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\n\r\nha";
-    stream.write_all(head).await.expect("it is taken");
+    stream.write_all(head).await.expect("the write succeeds");
     // Connections share one thread, so this response proves that the first request has started.
     assert_eq!(api.get("/livez").await.status, 200);
     drop(api.stop.take());
     while TcpStream::connect(api.address).await.is_ok() {}
-    stream.write_all(b"lf").await.expect("it is taken");
+    stream.write_all(b"lf").await.expect("the write succeeds");
     let response: RawResponse = read_all(&mut stream).await;
     assert_eq!((response.status, fake.operations().len()), (204, 1));
     api.server_task.await.expect("it ended").expect("it served");

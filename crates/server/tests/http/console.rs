@@ -69,7 +69,7 @@ async fn send(api: &Api, page: &str, form: &str) -> RawResponse {
 }
 
 fn put_request(fake: &Fake) -> PutRequest {
-    let last = fake.operations().pop().expect("something was asked");
+    let last = fake.operations().pop().expect("an operation");
     let Operation::Put(request) = last else { panic!("{last:?}") };
     *request
 }
@@ -100,7 +100,7 @@ async fn pages_work_without_script_and_have_strict_csp() {
         assert_eq!(response.status, 200, "{page}: {}", response.text());
         assert!(
             response.text().contains(expected),
-            "{page} does not say {expected}: {}",
+            "{page} does not contain {expected}: {}",
             response.text()
         );
         let policy = response.header("content-security-policy").expect("a policy");
@@ -149,9 +149,12 @@ async fn viewing_key_makes_no_quorum_read() {
     let api = Api::open(fake.clone()).await;
     api.get("/console/key?bucket=carts&key=alice").await;
     first_event(&api, "/console/events/key?bucket=carts&key=alice&edit=yes").await;
-    assert!(fake.operations().is_empty(), "it might repair what is looked at");
+    assert!(fake.operations().is_empty(), "a get could trigger read repair");
     let edit_page = api.get("/console/key?bucket=carts&key=alice&edit=yes").await;
-    assert!(edit_page.text().contains(SEALED), "the form carries the context of what is shown");
+    assert!(
+        edit_page.text().contains(SEALED),
+        "the form carries the context of the displayed value"
+    );
     assert!(matches!(fake.operations()[..], [Operation::Get { .. }]));
 }
 
@@ -264,7 +267,7 @@ async fn put_form_sends_context_and_value() {
          &content_type=text%2Fplain&value=one%0D%0Atwo+%26+three"
     );
     let response = send(&api, "key", &form).await;
-    let location = response.header("location").expect("where to look").to_owned();
+    let location = response.header("location").expect("a redirect").to_owned();
     assert_eq!(response.status, 303);
     assert_eq!(
         location,
@@ -274,7 +277,7 @@ async fn put_form_sends_context_and_value() {
     assert_eq!(request.key, fake::key("carts", b"a b"));
     assert_eq!((request.context, request.quorum.w), (Some(sealed()), Some(Level::All)));
     let NewValue::Value(stored) = request.value else { panic!("a value") };
-    assert_eq!(stored.bytes, "one\ntwo & three", "line ends as they were typed");
+    assert_eq!(stored.bytes, "one\ntwo & three", "CRLF is converted back to LF");
     assert_eq!(stored.metadata.content_type, "text/plain");
     let page = api.get(&location).await;
     assert!(page.text().contains("2 primaries and 1 fallbacks"), "{}", page.text());
@@ -333,7 +336,7 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
     assert_eq!(send(&api, "key", &form).await.status, 303);
     let request = put_request(&fake);
     let form_context = SealedContext::new(vec![0, 1, 2].into());
-    assert_eq!(request.context, Some(form_context), "of what was shown, not of what is there now");
+    assert_eq!(request.context, Some(form_context), "the form's context, not the current one");
     assert_eq!(request.value, value(b"\xff\x00tea").into(), "byte for byte, with its metadata");
 
     let stale_form = format!("bucket=carts&key=alice&context={SEALED}&action=keep&etag=%22x%22");
@@ -410,7 +413,7 @@ async fn form_requires_token_off_loopback() {
     assert_eq!(discard("action=discard&token=t0ken").await, 303);
     assert_eq!(fake.admin_requests(), [AdminRequest::Discard]);
     let page = api.send("GET /console/changes", &same_origin, b"").await;
-    assert!(page.text().contains("type=\"password\""), "there is a field for it");
+    assert!(page.text().contains("type=\"password\""), "the form has a token field");
 }
 
 #[tokio::test]
@@ -467,11 +470,13 @@ async fn event_stream_sends_page_blocks_and_ends_on_shutdown() {
     drop(api.stop.take());
     let mut rest = Vec::new();
     let shutdown = async {
-        stream.read_to_end(&mut rest).await.expect("it ends in good order");
+        stream.read_to_end(&mut rest).await.expect("a clean close");
         (&mut api.server_task).await.expect("it ends").expect("without an error");
     };
-    tokio::time::timeout(Duration::from_secs(5), shutdown).await.expect("streams hold up no end");
-    assert!(rest.ends_with(b"0\r\n\r\n"), "the last piece was sent");
+    tokio::time::timeout(Duration::from_secs(5), shutdown)
+        .await
+        .expect("streams must not delay shutdown");
+    assert!(rest.ends_with(b"0\r\n\r\n"), "the last chunk was sent");
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ impl Gate {
         let mut started = self.started.subscribe();
         let wait = started.wait_for(|started| started.len() >= count);
         let started = tokio::time::timeout(TIMEOUT, wait).await;
-        started.expect("they begin").expect("the node is there").clone()
+        started.expect("requests start in time").expect("the gate is alive").clone()
     }
 
     /// Waits until `count` requests are in flight at once.
@@ -53,7 +53,7 @@ impl Gate {
         let mut in_flight = self.in_flight.subscribe();
         let wait = in_flight.wait_for(|in_flight| *in_flight >= count);
         let result = tokio::time::timeout(TIMEOUT, wait).await;
-        result.expect("they are asked").expect("the node is there");
+        result.expect("requests arrive in time").expect("the gate is alive");
     }
 
     /// The peak number of requests in flight since the last reset.

@@ -56,8 +56,8 @@ async fn admin_requires_token_off_loopback() {
 
     let valid_headers = [("Authorization", "Bearer t0ken"), ("Host", "n1.example")];
     assert_eq!(api.send(discard, &valid_headers, b"").await.status, 204);
-    assert_eq!(api.get("/v1/cluster").await.status, 200, "reading is free");
-    assert_eq!(api.put("/v1/kv/b/k", b"v").await.status, 204, "data is");
+    assert_eq!(api.get("/v1/cluster").await.status, 200, "reads need no token");
+    assert_eq!(api.put("/v1/kv/b/k", b"v").await.status, 204, "data requests need no token");
 }
 
 /// Any web page can send this request without a CORS preflight.

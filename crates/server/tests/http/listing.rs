@@ -107,7 +107,7 @@ async fn keys_come_in_token_order_from_all_partitions() {
         .collect();
     let first_requests =
         (0..4).map(|number| partitions.iter().position(|partition| partition.get() == number));
-    assert!(first_requests.is_sorted(), "partitions are begun in token order");
+    assert!(first_requests.is_sorted(), "partitions are started in token order");
     assert_eq!(
         (partitions[0], partitions[partitions.len() - 1]),
         (Partition::new(0), Partition::new(3))

@@ -33,7 +33,7 @@ async fn metrics_are_partial_when_membership_is_busy() {
     let text = page.text();
     assert!(text.contains("\nstator_ring_version 1"), "{text}");
     assert!(text.contains("\nstator_tolerable_node_losses{keeps=\"data\"} 0"), "{text}");
-    assert!(!text.contains("\nstator_peer_phi{"), "nothing is made up");
+    assert!(!text.contains("\nstator_peer_phi{"), "unknown values are omitted");
 }
 
 #[tokio::test]

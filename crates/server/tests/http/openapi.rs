@@ -79,7 +79,7 @@ async fn spec_is_openapi_3_1_and_references_resolve() {
     let references = description.references();
     assert!(references.len() > 100);
     for reference in references {
-        let pointer = reference.strip_prefix('#').expect("it leads into the document");
+        let pointer = reference.strip_prefix('#').expect("a local reference");
         assert!(description.spec.pointer(pointer).is_some(), "{reference}");
     }
     let schemes = &description.spec["components"]["securitySchemes"];
@@ -89,7 +89,7 @@ async fn spec_is_openapi_3_1_and_references_resolve() {
     let count = names.len();
     names.sort_by_key(|name| name.as_str());
     names.dedup();
-    assert_eq!(names.len(), count, "each operation has a name of its own");
+    assert_eq!(names.len(), count, "operation ids are unique");
 }
 
 /// Catches methods that are described but not served, and the reverse. A test of the generator catches routes
@@ -113,7 +113,7 @@ async fn described_methods_match_served_methods() {
             );
             assert_eq!(response.status != 405, is_described, "{method} {path}");
             if !is_described {
-                let allowed = response.header("allow").expect("what is allowed").split(", ");
+                let allowed = response.header("allow").expect("an Allow header").split(", ");
                 let mut allowed: Vec<_> = allowed.map(str::to_lowercase).collect();
                 allowed.sort();
                 let mut documented: Vec<_> = item.as_object().expect("an item").keys().collect();
@@ -290,7 +290,7 @@ async fn real_node_responses_match_spec() {
     let paths: std::collections::BTreeSet<_> = cases.iter().map(|case| case.path).collect();
     let all_paths: std::collections::BTreeSet<_> =
         description.paths().map(|(path, _)| path).collect();
-    assert_eq!(paths, all_paths, "every path is asked for here");
+    assert_eq!(paths, all_paths, "every path is covered");
     for Case { line, path, headers, body, status } in cases {
         let response = api.send(&line, &headers, body.as_bytes()).await;
         assert_eq!(response.status, status, "{line}: {}", String::from_utf8_lossy(&response.body));

@@ -118,7 +118,7 @@ async fn key_may_be_query_parameter() {
         Operation::Get { key, .. } | Operation::Delete { key, .. } => key,
         Operation::Put(request) => request.key,
         Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) | Operation::Strong(_) => {
-            panic!("it is no strong key, but a key is named")
+            panic!("expected a get, put or delete")
         }
     });
     assert!(keys.eq(requests.map(|(_, key)| key)));
@@ -231,7 +231,7 @@ async fn siblings_are_returned_as_multipart() {
     let response = Api::open(Fake::with_state(siblings)).await.get("/v1/kv/b/k").await;
     assert_eq!((response.status, response.header("stator-context")), (300, Some(SEALED)));
     assert_eq!(response.header("stator-versions"), Some("values=2; deletions=2"));
-    assert!(response.is_complete, "the length that was told is the length that came");
+    assert!(response.is_complete, "the body matches Content-Length");
     assert!(response.header("content-length").is_some());
     assert_eq!(response.header("vary"), Some("accept"));
 
@@ -263,7 +263,7 @@ async fn tombstones_and_duplicates_are_not_conflicts() {
         let response = api.get("/v1/kv/b/k").await;
         assert_eq!((response.status, response.text()), (200, "v"));
         assert_eq!(response.header("stator-versions"), expected);
-        assert_eq!(response.header("stator-context"), Some(SEALED), "it covers all of them");
+        assert_eq!(response.header("stator-context"), Some(SEALED), "it covers all versions");
     }
 }
 

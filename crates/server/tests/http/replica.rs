@@ -71,7 +71,7 @@ async fn long_value_is_truncated_and_damage_is_reported() {
     let document = api.get("/v1/replica/b/k").await.json();
     assert_eq!(document["unreadable"], "its checksum does not match");
     assert!(document["state"].is_null());
-    assert_eq!(document["hints"].as_array().map(Vec::len), Some(1), "hints are told all the same");
+    assert_eq!(document["hints"].as_array().map(Vec::len), Some(1), "hints are still reported");
 }
 
 #[tokio::test]

@@ -36,6 +36,6 @@ async fn valid_client_id_is_reused() {
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     assert_eq!(id_for("traceparent", trace).await, "0af7651916cd43dd8448eb211c80319c");
     for invalid in ["x".repeat(65).as_str(), "two words", "<script>"] {
-        assert_eq!(id_for("X-Request-Id", invalid).await.len(), 16, "{invalid} is not taken over");
+        assert_eq!(id_for("X-Request-Id", invalid).await.len(), 16, "{invalid} is not reused");
     }
 }

@@ -97,5 +97,5 @@ async fn default_estimates_are_cached() {
     let metrics = String::from_utf8(api.get("/metrics").await.body).expect("text");
     assert!(metrics.contains("stator_staleness_watched_puts 50"), "{metrics}");
     let custom = api.get("/v1/cluster/staleness?r=1").await.json();
-    assert_eq!(custom["watched_puts"], 0, "what is asked for by name is made anew");
+    assert_eq!(custom["watched_puts"], 0, "explicit parameters bypass the cache");
 }

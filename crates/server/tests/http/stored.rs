@@ -131,7 +131,7 @@ async fn usage_is_grouped_by_next_prefix() {
     let root = get(&api, "/v1/stored/b").await;
     let prefixes = root["prefixes"].as_array().expect("prefixes").iter();
     let names: Vec<&Value> = prefixes.map(|child| &child["prefix"]).collect();
-    assert_eq!(names, ["2025/", "2026/", "%FF/"], "bytes that are no text, too");
+    assert_eq!(names, ["2025/", "2026/", "%FF/"], "binary prefixes are included");
     assert_eq!(get(&api, "/v1/stored/b?prefix=%FF").await["stored"], counts(1, 0, 0));
     assert_eq!(get(&api, "/v1/stored/b?delimiter=").await["keys"], root["stored"]);
     assert_eq!(get(&api, "/v1/stored/b?prefix=2027").await["stored"], counts(0, 0, 0));
@@ -296,6 +296,6 @@ async fn key_search_is_recursive_and_paginated() {
     assert_eq!(
         api.get("/console/events/buckets?bucket=b").await.status,
         404,
-        "nothing reads it again and again"
+        "the page has no live updates"
     );
 }

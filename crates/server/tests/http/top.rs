@@ -70,5 +70,5 @@ async fn node_counts_requests_per_key() {
     // Each value has five bytes. `a`: one write and three reads. `b`: two writes and one read of both
     // siblings. `c`: three writes.
     assert_eq!(sorted(counts("bytes")), expected(&[("a", 20), ("b", 20), ("c", 15)]));
-    assert_eq!(counts("siblings"), expected(&[("b", 2)]), "nobody has read those of c");
+    assert_eq!(counts("siblings"), expected(&[("b", 2)]), "c's siblings were never read");
 }

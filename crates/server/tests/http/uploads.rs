@@ -19,19 +19,19 @@ const LARGE_BYTES: usize = 16 * 1024 * 1024;
 async fn send_head(api: &Api, line: &str, headers: &str) -> TcpStream {
     let mut stream = api.connect().await;
     let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n");
-    stream.write_all(head.as_bytes()).await.expect("it is taken");
+    stream.write_all(head.as_bytes()).await.expect("write succeeds");
     stream
 }
 
 /// Sends the whole body before reading the response, as many clients do.
 async fn finish(mut stream: TcpStream, body: &[u8]) -> RawResponse {
-    stream.write_all(body).await.expect("all of it is taken");
+    stream.write_all(body).await.expect("the whole body is read");
     read_all(&mut stream).await
 }
 
 async fn expect_continue(stream: &mut TcpStream) {
     let mut response = [0; CONTINUE.len()];
-    stream.read_exact(&mut response).await.expect("an answer");
+    stream.read_exact(&mut response).await.expect("a response");
     assert_eq!(&response[..], CONTINUE);
 }
 

@@ -71,7 +71,7 @@ async fn bodies_up_to_limit_are_stored_intact() {
         let body: Vec<u8> = (0..size).map(|i: usize| (i % 251) as u8).collect();
         let response = Api::open(fake.clone()).await.put("/v1/kv/b/k", &body).await;
         assert_eq!(response.status, 204, "{size}");
-        assert!(stored_value(&fake).bytes == body, "{size} bytes came as others");
+        assert!(stored_value(&fake).bytes == body, "{size} bytes were corrupted");
     }
 }
 
@@ -133,7 +133,7 @@ async fn expires_header_round_trips() {
     };
     let value = Content::Value(Value { bytes: "v".into(), metadata: metadata.clone() });
     let response = Api::open(Fake::with_state(state([value]))).await.get("/v1/kv/b/k").await;
-    let expires = response.header("stator-expires").expect("it is shown");
+    let expires = response.header("stator-expires").expect("the header");
     assert_eq!(expires, "2100-01-01T00:00:00.123Z");
     for (header, expected) in [(expires, metadata.expires_at), ("never", None)] {
         let fake = Fake::new();

@@ -45,7 +45,7 @@ fn check_siblings(history: &History, key: &KeyHistory, final_read: &ReadResult) 
         .filter(|&index| !covered.contains(index))
         .map(|index| {
             format!(
-                "the acknowledged write {} is lost: at the end there is {}, and none of that had seen it",
+                "the acknowledged write {} is lost: the final read returned {}, none of which supersedes it",
                 format_writes(key, [index]),
                 format_writes(key, final_read.writes()),
             )

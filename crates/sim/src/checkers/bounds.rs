@@ -44,7 +44,7 @@ pub(super) fn check_run(history: &History) -> Vec<String> {
     }
     if history.unattributed_mints > 0 {
         violations.push(format!(
-            "{} writes were minted in a turn that belongs to no call",
+            "{} writes were minted in a step that belongs to no call",
             history.unattributed_mints
         ));
     }

@@ -9,8 +9,10 @@ pub(super) fn check(key: &KeyHistory) -> Vec<String> {
     for read in &key.reads {
         for version in &read.versions {
             if let Origin::Invalid(reason) = &version.origin {
-                violations
-                    .push(format!("the get #{} returned what nobody wrote: {reason}", read.call.0));
+                violations.push(format!(
+                    "the get #{} returned a value that was never written: {reason}",
+                    read.call.0
+                ));
             }
         }
     }

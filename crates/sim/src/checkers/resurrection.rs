@@ -14,7 +14,7 @@ pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
         });
         if let Some(successor) = superseded_by {
             violations.push(format!(
-                "{} is there at the end, although the acknowledged {} superseded it",
+                "{} is in the final read, although the acknowledged {} superseded it",
                 format_writes(key, [survivor]),
                 format_writes(key, [successor]),
             ));

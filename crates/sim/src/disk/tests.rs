@@ -30,7 +30,7 @@ fn crash_keeps_synced_data_and_prefix_of_unsynced() {
     commit_all(&[(2, put("a", "2")), (3, put("b", "1")), (4, put("a", "3"))], &mut disk);
     disk.enqueue(0, Ticket(5), put("c", "1"));
     assert_eq!(value(&disk, "a").as_deref(), Some(&b"3"[..]));
-    assert_eq!(value(&disk, "c"), None, "what waits is not visible");
+    assert_eq!(value(&disk, "c"), None, "pending writes are not visible");
     assert_eq!(disk.crash(CrashPoint { survivors: 2, torn: true }), 2);
     assert_eq!(value(&disk, "a").as_deref(), Some(&b"2"[..]));
     assert_eq!(value(&disk, "b").as_deref(), Some(&b"1"[..]));

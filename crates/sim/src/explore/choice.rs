@@ -55,12 +55,12 @@ impl fmt::Display for Choice {
             Self::Call(client) => write!(f, "client {client} calls"),
             Self::Fire(node, Timer::Deadline(_)) => write!(f, "a deadline passes at n{}", node + 1),
             Self::Fire(node, Timer::Hedge(_)) => {
-                write!(f, "n{} waits for a read no longer than usual", node + 1)
+                write!(f, "n{} hedges a read", node + 1)
             }
             Self::Fire(node, Timer::Retry(_)) => write!(f, "n{} tries again", node + 1),
-            Self::Fire(node, Timer::Tick) => write!(f, "n{} looks around", node + 1),
-            Self::Fire(node, Timer::Move) => write!(f, "n{} goes on moving", node + 1),
-            Self::Fire(node, Timer::Budget) => write!(f, "n{} goes on", node + 1),
+            Self::Fire(node, Timer::Tick) => write!(f, "n{} ticks", node + 1),
+            Self::Fire(node, Timer::Move) => write!(f, "n{} continues a move", node + 1),
+            Self::Fire(node, Timer::Budget) => write!(f, "n{} resumes background work", node + 1),
             Self::Fire(node, Timer::Probe | Timer::ForgetForwarded) => {
                 write!(f, "n{} forgets", node + 1)
             }

@@ -287,7 +287,7 @@ impl Cluster {
     /// Removes an in-flight frame.
     fn take(&mut self, fingerprint: Fingerprint) -> Arc<Frame> {
         let position = self.frames.binary_search_by_key(&fingerprint, |frame| frame.fingerprint);
-        self.frames.remove(position.expect("only frames under way are chosen"))
+        self.frames.remove(position.expect("only in-flight frames are chosen"))
     }
 
     fn deliver(&mut self, fingerprint: Fingerprint) {

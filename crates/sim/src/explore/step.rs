@@ -181,7 +181,7 @@ impl Cluster {
         let (kind, requested_quorum) = match operation {
             Operation::Get { quorum, .. } => {
                 let read =
-                    properties.read_quorum(replicas, quorum).expect("scripts ask for what can be");
+                    properties.read_quorum(replicas, quorum).expect("scripts use valid quorums");
                 self.history_mut().start_get(start, (read.r(), read.pr()), read.mode());
                 return;
             }
@@ -197,9 +197,8 @@ impl Cluster {
             | Operation::Changes(_)
             | Operation::Strong(_) => return,
         };
-        let write = properties
-            .write_quorum(replicas, requested_quorum)
-            .expect("scripts ask for what can be");
+        let write =
+            properties.write_quorum(replicas, requested_quorum).expect("scripts use valid quorums");
         let quorum =
             RequiredAcks { w: write.w(), dw: write.dw(), pw: write.pw(), mode: write.mode() };
         self.history_mut().start_write(start, kind, quorum, seen);

@@ -93,7 +93,7 @@ fn trace(history: &History, key: usize, dot: Dot, content: &Content) -> Origin {
         Some((write_key, _)) if write_key != key => {
             Origin::Invalid(format!("#{} was written to {}", call.0, history.keys[write_key].name))
         }
-        Some(_) => Origin::Invalid(format!("#{} stands under another write's {dot:?}", call.0)),
-        None => Origin::Invalid(format!("#{} is no write", call.0)),
+        Some(_) => Origin::Invalid(format!("#{} has another write's {dot:?}", call.0)),
+        None => Origin::Invalid(format!("#{} is not a write", call.0)),
     }
 }

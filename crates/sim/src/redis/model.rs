@@ -203,7 +203,7 @@ impl Model {
             ),
             ["HDEL", key, ref names @ ..] => self.remove(key, "hash", names)?,
             ["HINCRBY", key, field, delta] => Reply::Integer(self.add(key, "hash", field, delta)?),
-            _ => panic!("the model lacks {args:?}"),
+            _ => panic!("the model doesn't support {args:?}"),
         })
     }
 
@@ -244,7 +244,7 @@ impl Model {
                 self.members(to, "set")?.extend(member);
                 is_moved
             }
-            _ => panic!("the model lacks {args:?}"),
+            _ => panic!("the model doesn't support {args:?}"),
         })
     }
 
@@ -286,7 +286,7 @@ impl Model {
             ["ZINCRBY", key, delta, name] => {
                 Reply::Score(self.add(key, "zset", name, delta)? as f64)
             }
-            _ => panic!("the model lacks {args:?}"),
+            _ => panic!("the model doesn't support {args:?}"),
         })
     }
 }

@@ -83,15 +83,14 @@ impl World {
         let replicas = self.layout.replicas(start.key);
         if let Action::Get = action {
             let read =
-                properties.read_quorum(replicas, &quorum).expect("clients ask for what can be");
+                properties.read_quorum(replicas, &quorum).expect("clients use valid quorums");
             let call = self.history.start_get(start, (read.r(), read.pr()), read.mode());
             if quorum.r.or(properties.mutable.quorum.r) == Some(Level::Quorum) {
                 self.majority_calls.insert(call);
             }
             return (call, Operation::Get { key, quorum, with_context: true });
         }
-        let write =
-            properties.write_quorum(replicas, &quorum).expect("clients ask for what can be");
+        let write = properties.write_quorum(replicas, &quorum).expect("clients use valid quorums");
         let required_acks =
             RequiredAcks { w: write.w(), dw: write.dw(), pw: write.pw(), mode: write.mode() };
         let (kind, saved) = match action {
@@ -180,7 +179,7 @@ impl World {
             Err(RequestError::Moving { .. }) => self.check_moving(process.node, call),
             Err(RequestError::Indeterminate { .. }) => self.check_indeterminate(call),
             Err(RequestError::DiskReserve) if self.is_delete(call) => {
-                let message = format!("the delete #{} was refused for want of disk", call.0);
+                let message = format!("the delete #{} was refused for lack of disk space", call.0);
                 self.history.violations.push(message);
             }
             _ => {}
@@ -290,7 +289,7 @@ impl World {
         if healthy {
             self.history.unanswered.push(call);
         }
-        self.finish_call(call, CallOutcome::Indeterminate("no answer came".to_owned()));
+        self.finish_call(call, CallOutcome::Indeterminate("no response".to_owned()));
     }
 
     /// Records how a call ended. Its client continues after a pause.

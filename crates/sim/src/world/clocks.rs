@@ -91,7 +91,7 @@ impl World {
         if self.stamps.remove(&shard).filter(is_timely).is_some_and(|last| last >= stamp) {
             self.report_violation(
                 process.node,
-                &format!("minted #{} not above what it had minted last", call.0),
+                &format!("minted #{} with a stamp not above its previous one", call.0),
             );
         }
         let key_stamp = self.key_stamps.entry(key).or_default();

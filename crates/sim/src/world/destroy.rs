@@ -261,10 +261,10 @@ impl World {
                         None => reasons.push(format!("{name} has no tree of partition {p}")),
                     }
                     if !status.is_readable {
-                        reasons.push(format!("partition {p} does not count at {name}"));
+                        reasons.push(format!("partition {p} is not readable at {name}"));
                     }
                     if status.quarantined > 0 {
-                        reasons.push(format!("{name} has objects of partition {p} set aside"));
+                        reasons.push(format!("{name} has quarantined objects in partition {p}"));
                     }
                 }
             }
@@ -292,7 +292,7 @@ impl World {
                 .map(|disk| durable_object(disk, name))
                 .collect();
             if states.windows(2).any(|pair| pair[0] != pair[1]) {
-                reasons.push(format!("the primaries of {name} do not hold the same"));
+                reasons.push(format!("the primaries of {name} have different states"));
             }
         }
         reasons

@@ -46,7 +46,7 @@ impl World {
         if effects.iter().any(is_wrong) {
             self.report_violation(
                 process.node,
-                "let a fallback in another primary's zone stand in for a healthy owner",
+                "used a fallback in another primary's zone for a healthy owner",
             );
         }
     }

@@ -169,12 +169,12 @@ impl World {
             let (round, local_round) = (round.0, local_round.0);
             self.report_violation(
                 node,
-                &format!("took a state of round {round}, and was at round {local_round}"),
+                &format!("accepted a state of round {round}, and was at round {local_round}"),
             );
         } else if delivery == Delivery::Push
             && self.rounds.unknown_rounds.contains(&(node, partition))
         {
-            self.report_violation(node, "took a state before it knew its round again");
+            self.report_violation(node, "accepted a state before it knew its round again");
         }
     }
 }

@@ -47,21 +47,21 @@ impl World {
         }
         let mut violations = Vec::new();
         if pre_step.must_refuse && effects.iter().any(|e| matches!(e, Effect::Write { .. })) {
-            violations.push("took a value into the reserve of its disk");
+            violations.push("stored a value in its disk reserve");
         }
         // In production, such a timer never fires.
         if pre_step.is_stale_timer && !effects.iter().all(is_budget_effect) {
-            violations.push("said that it does not await a timer, and did something when it came");
+            violations.push("acted on a timer that it claimed not to await");
         }
         if hints_written(effects).any(|hint| self.hint_loses_data(process.node, &hint)) {
-            violations.push("put a state in a hint that had not seen what the hint held");
+            violations.push("overwrote a hint with a state that doesn't cover it");
         }
         let (ring, me) = (self.layout.ring.clone(), self.layout.nodes[process.node]);
         // If rings change, the disks are checked instead, once everything is settled.
         if !self.is_elastic()
             && tokens_written(effects).any(|token| !ring.owns(me, ring.partition_of(token)))
         {
-            violations.push("keeps an object as its own that it is no replica of");
+            violations.push("stored an object that it doesn't own");
         }
         for effect in effects {
             let Effect::Observe(observation) = effect else { continue };
@@ -136,7 +136,8 @@ impl World {
         let observed = history.writes[index].must_supersede.iter();
         let stamps = observed.filter_map(|write| history.writes[write].mints.first()?.stamp);
         if history.rule == ConflictRule::LastWriteWins && stamps.max() >= Some(stamp) {
-            let violation = format!("minted #{} not above what its writer had been shown", call.0);
+            let violation =
+                format!("minted #{} with a stamp not above those its writer had observed", call.0);
             self.report_violation(process.node, &violation);
         }
     }

@@ -53,7 +53,7 @@ impl World {
             if page.entries.iter().any(|entry| is_unsynced(entry.offset)) {
                 self.report_violation(
                     process.node,
-                    "showed an entry of its change log that is not on its disk",
+                    "served a change log entry that is not on its disk",
                 );
             }
         }

@@ -118,7 +118,7 @@ impl World {
         self.forgotten_writes.extend(forgotten.map(|&write| (write, node)));
         if let Some(index) = missing {
             let (name, write) = (&history.name, history.writes[index].call.0);
-            let violation = format!("answers for {name} again without #{write}, which others had");
+            let violation = format!("serves {name} again without #{write}, which others had");
             self.report_violation(node, &violation);
         }
     }
@@ -131,7 +131,7 @@ impl World {
         let local_state = durable_object(&self.nodes[node].disk, &history.name).unwrap_or_default();
         if disks < history.writes[index].quorum.dw && !covers_write(history, index, &local_state) {
             let write = history.writes[index].call.0;
-            let violation = format!("answers again without #{write}, for which it had answered");
+            let violation = format!("serves reads without #{write}, which it had acknowledged");
             self.report_violation(node, &violation);
         }
     }

@@ -334,7 +334,7 @@ impl World {
         let ring = &self.layout.ring;
         for node in self.nodes.iter().filter(|node| node.is_absent && node.boot > 0) {
             if ring.members.contains_key(&self.layout.nodes[node.index]) {
-                reasons.push(format!("n{} is gone and a member still", node.index + 1));
+                reasons.push(format!("n{} is gone but still a member", node.index + 1));
             }
         }
         reasons

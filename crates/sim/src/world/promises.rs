@@ -86,7 +86,7 @@ impl World {
         let indices = owners.iter().map(|&owner| self.layout.index_of(owner));
         if 2 * indices.filter(has_version).count() <= owners.len() {
             let violation =
-                format!("version {version} of {key} was shown before a majority had it on disk");
+                format!("version {version} of {key} was returned before a majority had it on disk");
             self.history.violations.push(violation);
         }
     }

@@ -47,21 +47,17 @@ impl World {
         }
         let partition = self.layout.ring.partition_of(key.token());
         if self.lost_partitions.contains_key(&(node, partition)) {
-            return AllowedRead::Unknown(
-                "told a reader what it has before its lost store was refilled",
-            );
+            return AllowedRead::Unknown("served a read before its lost store was refilled");
         }
         if self.is_quarantined(node, key) {
-            return AllowedRead::Unknown(
-                "told a reader what it has of an object before it was healed",
-            );
+            return AllowedRead::Unknown("served an object before it was healed");
         }
         // Cached objects and pending writes are not read from the disk, so damage goes unnoticed. The node
         // may return the correct state or "unknown".
         let in_memory = self.tuning.cache_bytes > 0
             || self.nodes[node].shards[usize::from(shard)].unsynced_count() > 0;
         if self.is_damaged(node, key) && !in_memory {
-            return AllowedRead::Unknown("told a reader of an object that can't be read");
+            return AllowedRead::Unknown("served a damaged object");
         }
         let expected = latest_object(disk, key).map(|state| state.digest());
         AllowedRead::Exactly(expected)
@@ -105,16 +101,10 @@ impl World {
                 self.report_violation(node, violation)
             }
             AllowedRead::Exactly(Some(_)) if digests.contains(&None) => {
-                self.report_violation(
-                    node,
-                    "told a reader that it has nothing of an object that it holds",
-                );
+                self.report_violation(node, "reported a stored object as absent");
             }
             AllowedRead::Exactly(expected) if digests.iter().any(|digest| digest != expected) => {
-                self.report_violation(
-                    node,
-                    "told a reader something else of an object than it holds",
-                );
+                self.report_violation(node, "served a state that differs from the stored one");
             }
             AllowedRead::NotARead | AllowedRead::Unknown(_) | AllowedRead::Exactly(_) => {}
         }

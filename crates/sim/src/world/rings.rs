@@ -123,7 +123,7 @@ impl World {
             |node: &NodeId| admin_log.departures.contains(node) || admin_log.is_given_up(*node);
         if previous.members.keys().any(|node| !ring.members.contains_key(node) && !may_leave(node))
         {
-            violations.push("lacks a member that no operator has removed");
+            violations.push("is missing a member that no operator has removed");
         }
         if ring.replicas != previous.replicas && !admin_log.replicas.contains(&ring.replicas) {
             violations.push("has a number of replicas that no operator has asked for");

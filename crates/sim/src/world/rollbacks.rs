@@ -104,7 +104,7 @@ impl World {
             snapshot.witnesses.iter().find(is_reachable).filter(|_| is_fault_free)
         {
             let violation =
-                format!("accepted a store that n{} had seen further on", witness.node + 1);
+                format!("accepted a store that n{} had seen at a later mark", witness.node + 1);
             self.report_violation(node, &violation);
         }
         self.replace_restored(node);
@@ -114,7 +114,7 @@ impl World {
     /// Handles a node's report that its store was rolled back.
     pub(super) fn on_rollback_detected(&mut self, node: usize) {
         if self.restored_snapshot(node).is_none() {
-            return self.report_violation(node, "took its store for an older copy");
+            return self.report_violation(node, "falsely detected a rollback");
         }
         self.replace_restored(node);
     }

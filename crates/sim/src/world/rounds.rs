@@ -194,7 +194,7 @@ impl World {
         if new.round < old.round || new.agreed < old.agreed {
             self.report_violation(
                 node,
-                &format!("forgot at which round it was: {old:?}, then {new:?}"),
+                &format!("moved to an earlier round: {old:?}, then {new:?}"),
             );
         }
         if new.agreed <= old.agreed {
@@ -217,7 +217,7 @@ impl World {
         }
         let shard_status = self.nodes[node].shards[usize::from(shard)].status();
         if shard_status.partitions.get(&partition).is_some_and(|status| status.quarantined > 0) {
-            violations.push("agreed to a round beside objects that are set aside");
+            violations.push("agreed to a round while it had quarantined objects");
         }
         for violation in violations {
             self.report_violation(node, violation);
@@ -279,8 +279,7 @@ impl World {
     /// Checks that all participants have agreed by the time the first owner drops.
     fn check_decision(&mut self, partition: Partition, round: CollectRound) {
         if self.rounds.invalidated.contains(&(partition, round)) {
-            let violation =
-                "dropped after a round to which a node agreed with a store that it lost then";
+            let violation = "dropped in a round although a node lost its store after agreeing";
             self.history.violations.push(violation.to_owned());
         }
         let owners = &self.layout.ring.table[partition.index()];
@@ -301,7 +300,7 @@ impl World {
                 let (local_round, round) = (entry.round.0, round.0);
                 self.report_violation(
                     index,
-                    &format!("is at round {local_round} when round {round} is carried out"),
+                    &format!("is at round {local_round} when round {round} is executed"),
                 );
             }
         }

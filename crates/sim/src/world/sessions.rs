@@ -162,7 +162,7 @@ impl World {
             if session.follow_up == FollowUp::Abandoned && self.is_value_stored(&key) {
                 self.history
                     .expiry
-                    .push(format!("{} has expired, and keeps its bytes", DisplayKey(&key)));
+                    .push(format!("{} has expired but is still stored", DisplayKey(&key)));
             }
             let r = (!key.bucket().is_strong()).then_some(Level::All);
             let quorum = QuorumOptions { r, ..QuorumOptions::default() };

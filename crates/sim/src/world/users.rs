@@ -122,7 +122,7 @@ impl World {
     pub(super) fn check_users(&mut self, node: usize, access: &Access) {
         let Some(users) = &mut self.users else { return };
         for token in users.observe(node, access) {
-            self.report_violation(node, &format!("lets the revoked token {token} in again"));
+            self.report_violation(node, &format!("accepts the revoked token {token} again"));
         }
     }
 
@@ -138,6 +138,6 @@ impl World {
             .filter_map(|node| Some((node.index, &self.view_of(node.index)?.access)));
         let Some((_, first)) = views.next() else { return Vec::new() };
         let others = views.filter(|(_, access)| *access != first);
-        others.map(|(index, _)| format!("n{} knows other users", index + 1)).collect()
+        others.map(|(index, _)| format!("n{} has different users", index + 1)).collect()
     }
 }

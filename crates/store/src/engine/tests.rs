@@ -69,7 +69,7 @@ fn contents(engine: &Engine) -> Model {
     let full_range = KeyRange { from: Bytes::new(), to: Bytes::new() };
     for keyspace in Keyspace::ALL {
         for item in engine.scan(keyspace, &full_range, usize::MAX).expect("scanned") {
-            let value = item.value.expect("whole");
+            let value = item.value.expect("intact");
             assert_eq!(engine.get(keyspace, &item.key).expect("read"), Some(value.clone()));
             model.insert((keyspace, item.key), value);
         }
@@ -138,7 +138,7 @@ fn crash_at_any_step_keeps_acknowledged_writes() {
     }
     assert!(
         unacked_survivors > crashes / 200,
-        "only {unacked_survivors} commits were whole and not acknowledged"
+        "only {unacked_survivors} unacknowledged commits survived"
     );
     assert!(freed_segments > 100, "the log is hardly ever cleaned");
 }
@@ -275,14 +275,14 @@ fn damaged_value_fails_only_its_key() {
         let result = engine.get(Keyspace::Objects, &[key]);
         match key {
             2 => assert_eq!(result, Err(record::corrupt(Keyspace::Objects, &[2]))),
-            _ => assert_eq!(result.expect("whole").map(|value| value.len()), Some(1000)),
+            _ => assert_eq!(result.expect("intact").map(|value| value.len()), Some(1000)),
         }
     }
     let full_range = KeyRange { from: Bytes::new(), to: Bytes::new() };
     let items = engine.scan(Keyspace::Objects, &full_range, 100).expect("scanned");
     assert_eq!(items.iter().filter(|item| item.value.is_err()).count(), 1);
     put(2, 3);
-    assert!(engine.get(Keyspace::Objects, &[2]).is_ok(), "a new value takes its place");
+    assert!(engine.get(Keyspace::Objects, &[2]).is_ok(), "an overwrite repairs the key");
 }
 
 /// The cleaner skips a segment with an unreadable sector, but a merge fails on such a table.
@@ -299,7 +299,7 @@ fn unreadable_sector_is_reported_as_damage() {
     disk.make_unreadable("2.log", 2_500);
     (0..40).filter(|key| key % 8 != 2).for_each(|key| put(key, 2));
     engine.seal();
-    while engine.maintain(true).expect("the values beside it are whole") {}
+    while engine.maintain(true).expect("the other values are intact") {}
     assert_eq!(engine.get(Keyspace::Objects, &[2]), Err(record::corrupt(Keyspace::Objects, &[2])));
     assert!(engine.get(Keyspace::Objects, &[10]).is_ok());
 

@@ -123,10 +123,7 @@ fn crash_at_any_step_keeps_acknowledged_writes() {
             acknowledged.clear();
         }
     }
-    assert!(
-        unacked_survivors > 10,
-        "only {unacked_survivors} commits were whole and not acknowledged"
-    );
+    assert!(unacked_survivors > 10, "only {unacked_survivors} unacknowledged commits survived");
 }
 
 #[test]
@@ -192,7 +189,7 @@ fn segment_size_grows_with_log() {
     log.log.prepare().expect("prepared");
     assert!(
         log.log.segments.total_bytes() <= 3 * SEGMENT_BYTES / 16,
-        "a new log takes little room"
+        "a new log uses little space"
     );
     for number in 0..200 {
         log.commit(&[put(number, vec![1; 400])]).expect("written");
@@ -279,10 +276,13 @@ fn three_segments(disk: &SimulatedDisk) -> (LogWriter, Vec<Location>) {
 /// Returns the replayed keys and the gap, if any.
 fn replay(disk: &SimulatedDisk) -> (Vec<u8>, Option<Gap>) {
     let mut contents = Contents::new();
-    let mut apply = |_, record: Result<_, _>| apply_op(&mut contents, &record.expect("whole"));
+    let mut apply = |_, record: Result<_, _>| apply_op(&mut contents, &record.expect("intact"));
     let opened_log =
         open_log(disk.clone(), (LOG_ID, 16 * SEGMENT_BYTES), &mut apply).expect("opens");
-    assert!(opened_log.writer.is_ok() || opened_log.torn_bytes.is_none(), "a gap is no torn write");
+    assert!(
+        opened_log.writer.is_ok() || opened_log.torn_bytes.is_none(),
+        "a gap is not a torn write"
+    );
     (contents.keys().map(|key| key[0]).collect(), opened_log.writer.err())
 }
 

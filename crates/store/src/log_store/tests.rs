@@ -49,7 +49,7 @@ fn damage_first_table(dir: &Path) {
     let names =
         fs::read_dir(&data).expect("readable").map(|entry| entry.expect("readable").file_name());
     let numbers = names.filter_map(|name| table_number(&name.to_string_lossy()));
-    let tables = numbers.map(|number| Table::open(&disk, number).expect("whole"));
+    let tables = numbers.map(|number| Table::open(&disk, number).expect("intact"));
     // If both a merge's input and its output exist, choose the output.
     let first = tables.min_by_key(|table| (table.first_key.clone(), Reverse(table.number)));
     let path = data.join(table_name(first.expect("a table").number));
@@ -99,7 +99,7 @@ fn damage_found_by_merge_marks_store_suspect() {
     let error = (0..).find_map(|number| write(number).err()).expect("a merge reads every table");
     assert!(matches!(error, StoreError::Poisoned(_)), "{error}");
     drop(store);
-    assert!(suspect::get(dir.path()).expect("readable").is_some(), "the next start looks at it");
+    assert!(suspect::get(dir.path()).expect("readable").is_some(), "the store is marked suspect");
 }
 
 #[test]
@@ -119,9 +119,9 @@ fn write_fails_on_full_disk_and_succeeds_later() {
     let (number, error) =
         (1..).find_map(|number| Some((number, write(number).err()?))).expect("full");
     assert!(matches!(error, StoreError::Full(_)), "{error}");
-    engine.health().expect("it waits for room");
+    engine.health().expect("a full disk does not poison the store");
     disk.fail_at(u64::MAX, Fault::FullExceptOverwrites);
-    write(number).expect("there is room again");
+    write(number).expect("space is available again");
     for number in 0..=number {
         assert!(engine.get(Keyspace::Objects, &number.to_be_bytes()).expect("read").is_some());
     }

@@ -155,7 +155,7 @@ impl Threads {
     ) -> Result<(), StoreError> {
         // On a copy-on-write file system, a commit can run out of space even though the threads report no
         // error.
-        self.wait_until(engine, Some("there is no room for a write to the log"), commit)
+        self.wait_until(engine, Some("no space left for a write to the log"), commit)
     }
 
     /// Waits until `is_done`. Times out only if the threads or the caller are out of disk space.

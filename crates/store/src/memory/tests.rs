@@ -147,7 +147,7 @@ fn fsync_errors_are_not_retried() {
     disk.crash_keeping(0);
     let store = disk.open();
     assert_eq!(get(&store, "a"), None);
-    store.sync().expect("the fault was one sync long");
+    store.sync().expect("the fault affects only one sync");
 }
 
 #[test]

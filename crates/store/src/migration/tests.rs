@@ -44,7 +44,7 @@ fn open(dir: &Path) -> MigratingStore {
 fn check(store: &MigratingStore, model: &Model, random: &mut Random) {
     let items = store.scan(Keyspace::Objects, &full_range(), usize::MAX).expect("scanned");
     let actual: Model =
-        items.into_iter().map(|item| (item.key, item.value.expect("whole"))).collect();
+        items.into_iter().map(|item| (item.key, item.value.expect("intact"))).collect();
     assert!(actual == *model, "{} and {} objects", actual.len(), model.len());
     let from = key(random.below(OBJECTS));
     let range = KeyRange { from: from.clone(), to: Bytes::new() };
@@ -59,7 +59,7 @@ fn migration_survives_writes_and_restarts() {
     let mut model = create_old_store(dir.path());
     let mut random = Random::from_seed([5; 32]);
     let mut open_count = 0;
-    while Layers::detect(dir.path(), &settings()).expect("looked") == Layers::Both {
+    while Layers::detect(dir.path(), &settings()).expect("readable") == Layers::Both {
         open_count += 1;
         let store = open(dir.path());
         for _ in 0..10 {
@@ -120,7 +120,7 @@ fn open_fails_if_old_store_is_missing() {
     drop(open(dir.path()));
     fs::remove_dir_all(dir.path().join("fjall")).expect("removed");
     let error = MigratingStore::open(dir.path(), &settings()).expect_err("a part is missing");
-    assert!(error.to_string().contains("only a part was copied"), "{error}");
+    assert!(error.to_string().contains("only partly copied"), "{error}");
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl Child {
             command.args(["--exact", name, "--ignored", "--nocapture"]).env(DIR_ENV_VAR, dir);
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().expect("starts");
-        let output = process.stdout.take().expect("it was asked for");
+        let output = process.stdout.take().expect("stdout is piped");
         Self { process, output: BufReader::new(output).lines() }
     }
 

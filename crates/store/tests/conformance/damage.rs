@@ -19,7 +19,7 @@ fn assert_b_is_damaged(store: &impl Store) {
     let error = StoreError::Corrupt { keyspace: Keyspace::Objects, key: "62".into() };
     assert!(error.to_string().contains("62"));
     assert_eq!(store.get(Keyspace::Objects, b"b"), Err(error.clone()));
-    let items = store.scan(Keyspace::Objects, &full_range(), 10).expect("the scan goes on");
+    let items = store.scan(Keyspace::Objects, &full_range(), 10).expect("the scan continues");
     let actual: Vec<_> = items.into_iter().map(|item| (item.key, item.value)).collect();
     let expected =
         [("a".into(), Ok("1".into())), ("b".into(), Err(error)), ("c".into(), Ok("3".into()))];
@@ -230,7 +230,7 @@ fn salvage_copies_intact_ranges_and_reports_others() {
     let mut lost_prefixes = Vec::new();
     for first_byte in 0..=u8::MAX {
         let range = prefix_range(first_byte);
-        let is_intact = is_readable(&store, Keyspace::Objects, &range).expect("asked");
+        let is_intact = is_readable(&store, Keyspace::Objects, &range).expect("checked");
         let result = copy_range(&store, &copy, Keyspace::Objects, &range);
         assert_eq!(result.is_ok(), is_intact, "{first_byte}");
         if !is_intact {
@@ -249,10 +249,10 @@ fn salvage_copies_intact_ranges_and_reports_others() {
         .filter(|number| !lost_prefixes.contains(&number.to_be_bytes()[0]))
         .map(|number| number.to_be_bytes().to_vec().into());
     let copy = open_fjall(copy_dir.path());
-    let items = copy.scan(Keyspace::Objects, &full_range(), usize::MAX).expect("whole");
+    let items = copy.scan(Keyspace::Objects, &full_range(), usize::MAX).expect("intact");
     let keys: Vec<Bytes> = items.iter().map(|item| item.key.clone()).collect();
     assert_eq!(keys, expected.collect::<Vec<Bytes>>());
     for item in items {
-        assert_eq!(item.value.expect("whole")[..2], item.key[..], "under its own key");
+        assert_eq!(item.value.expect("intact")[..2], item.key[..], "under its own key");
     }
 }

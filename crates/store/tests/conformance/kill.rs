@@ -23,7 +23,8 @@ fn write_and_kill(dir: &Path) {
     for acks in ACKS_BEFORE_KILL {
         let mut writer = Child::run("kill::child_writes_until_killed", dir);
         for _ in 0..acks {
-            last_acked = Some(parse_number(&writer.next_message().expect("it writes on and on")));
+            last_acked =
+                Some(parse_number(&writer.next_message().expect("the child keeps writing")));
         }
         writer.kill();
         // Acknowledgements that the child sent just before it died also count.
@@ -52,7 +53,7 @@ fn child_writes_until_killed() {
 }
 
 fn parse_number(message: &str) -> u64 {
-    message.parse().expect("the child says numbers")
+    message.parse().expect("the child sends numbers")
 }
 
 /// A batch that touches every keyspace, with values of very different sizes.
@@ -81,7 +82,7 @@ fn check_prefix(store: &dyn Store) -> u64 {
         batches += 1;
     }
     for number in batches..batches + 2 * BATCHES {
-        assert_eq!(check_batch(store, number), Presence::Missing, "behind a gap");
+        assert_eq!(check_batch(store, number), Presence::Missing, "batch found after a gap");
     }
     batches / BATCHES
 }
@@ -98,6 +99,6 @@ fn check_batch(store: &dyn Store, number: u64) -> Presence {
         return Presence::Missing;
     }
     let expected = Keyspace::ALL.map(|keyspace| Some(value(number, keyspace)));
-    assert!(actual == expected, "batch {number} is not whole");
+    assert!(actual == expected, "batch {number} is incomplete");
     Presence::Complete
 }

@@ -87,7 +87,7 @@ fn log_with_damaged_key_is_read_only() {
         let (path, content) = damage(dir.path(), lost_key);
         for _ in 0..2 {
             let OpenedStore { store, torn_tail, gap, .. } = open(dir.path()).expect("opens");
-            let text = gap.expect("nobody knows which key was lost").to_string();
+            let text = gap.expect("the lost key is unknown").to_string();
             assert!(text.contains("can't be read beyond byte"), "{text}");
             assert_eq!(torn_tail, None);
             for key in ["key-a", "key-b", "key-c"] {

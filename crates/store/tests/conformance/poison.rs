@@ -39,13 +39,13 @@ fn failed_journal_write_poisons_store() {
     let dir = tempfile::tempdir().expect("a directory");
     // The limit exceeds a journal's initial 64 MiB, whether the shell counts 512-byte or 1024-byte blocks.
     let limit = "trap '' XFSZ; ulimit -f 140000";
-    let child = Child::run_in_shell(limit, "poison::child_fills_its_journal", dir.path());
+    let child = Child::run_in_shell(limit, "poison::child_fills_journal", dir.path());
     child.finish();
     let store = open_fjall(dir.path());
-    assert!(store.torn_tail().is_some(), "the write that failed was cut in two");
+    assert!(store.torn_tail().is_some(), "the failed write was torn");
     assert_eq!(get(&store, "first").as_deref(), Some("1"));
     assert_eq!(get(&store, "late"), None);
-    store.write(&[put_batch(&[("late", "2")])]).expect("whole again");
+    store.write(&[put_batch(&[("late", "2")])]).expect("writable again");
     store.sync().expect("synced");
 }
 

@@ -66,7 +66,7 @@ fn open_rejects_file_as_directory() {
 #[test]
 fn open_fails_while_other_process_holds_store() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut holder = Child::run("reopen::child_holds_the_store", dir.path());
+    let mut holder = Child::run("reopen::child_holds_store", dir.path());
     assert_eq!(holder.next_message().as_deref(), Some("opened"));
     let error = FjallStore::open(dir.path(), &FjallSettings::default()).expect_err("in use");
     assert!(matches!(error, OpenError::InUse { .. }), "{error:?}");

@@ -49,7 +49,7 @@ pub struct Balance {
 
 /// Parses a partition count.
 pub(crate) fn parse_partitions(text: &str) -> Result<PartitionCount, String> {
-    let count = text.parse().map_err(|_| format!("{text:?} is no number"))?;
+    let count = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
     PartitionCount::new(count).map_err(|error| error.to_string())
 }
 

@@ -142,7 +142,7 @@ fn by_tokens(tokens: &Tokens) -> Placement {
 
 fn by_tokens_and_partitions(tokens: &Tokens) -> Placement {
     let count = (tokens.entries.len() * PARTITIONS_PER_TOKEN).next_power_of_two();
-    let partitions = PartitionCount::new(count as u32).expect("fewer than the most there may be");
+    let partitions = PartitionCount::new(count as u32).expect("below the maximum count");
     let last = |partition| partitions.range_of(partition).1.get();
     let ends = partitions.all().map(|partition| last(partition).checked_add(1)).collect();
     let owner = |partition| {
@@ -164,7 +164,7 @@ pub fn grow_ring(partitions: PartitionCount, size: ClusterSize, rng: &mut Rng) -
         Ring::bootstrap(ClusterId::new(1), partitions, size.replicas, founder, member(0));
     for index in 1..size.nodes {
         let changes = [Change { node: NodeId::new(rng.bits()), change: member(index).into() }];
-        ring = plan(&ring, &changes).expect("64 random bits differ, and names do").ring;
+        ring = plan(&ring, &changes).expect("ids and names are unique").ring;
     }
     ring
 }

@@ -35,10 +35,7 @@ fn total_load_equals_replica_count() {
             assert_eq!(loads.len(), nodes);
             let sum: f64 = loads.iter().sum();
             assert!((sum - expected).abs() < 1e-9, "{strategy:?} of {nodes} nodes: {sum}");
-            assert!(
-                loads.iter().all(|load| *load <= 1.0 + 1e-9),
-                "nobody serves one request twice"
-            );
+            assert!(loads.iter().all(|load| *load <= 1.0 + 1e-9), "no node serves a request twice");
         }
     }
 }

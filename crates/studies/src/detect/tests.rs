@@ -128,5 +128,5 @@ fn paused_node_keeps_suspecting_dead_peer() {
     assert!(since.is_some());
     cluster.pause(0, Duration::from_secs(5));
     cluster.advance(Duration::from_mins(1));
-    assert_eq!(cluster.verdicts.down_since(0, 1), since, "it trusted the dead again for a while");
+    assert_eq!(cluster.verdicts.down_since(0, 1), since, "the dead peer was briefly trusted again");
 }

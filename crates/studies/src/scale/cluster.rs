@@ -168,7 +168,11 @@ impl Cluster {
                     self.queue.push(at, Event::Tick { node, at });
                 }
                 MembershipEffect::Publish { view, .. } => {
-                    assert!(view.suspected.is_empty(), "nobody is silent: {:?}", view.suspected);
+                    assert!(
+                        view.suspected.is_empty(),
+                        "no peer should be suspected: {:?}",
+                        view.suspected
+                    );
                 }
                 MembershipEffect::Observe(_) => {}
                 unexpected => unreachable!("no seeds, no operators, no copies: {unexpected:?}"),

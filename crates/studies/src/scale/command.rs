@@ -70,7 +70,7 @@ impl Scale {
     fn capacities(&self, print: &impl Fn(&str)) {
         if !self.json {
             print(
-                "Load: the most over the mean, by node; and what the busiest node lets all serve.",
+                "Load: maximum over mean per node, and the capacity that the busiest node allows.",
             );
             print(&capacity::Row::header());
         }
@@ -100,7 +100,7 @@ impl Scale {
 
     fn gossip(&self, print: &impl Fn(&str)) {
         if !self.json {
-            print("Gossip: what a node sends while nothing happens.");
+            print("Gossip: traffic per node in an idle cluster.");
             print(&gossip::Row::header());
         }
         for nodes in &self.gossip_nodes {

@@ -193,7 +193,7 @@ impl Run<'_> {
                 self.stale[trial.cell] += u32::from(response.state.is_unwritten());
             }
             Response::List(_) | Response::Keys(_) | Response::Changes(_) | Response::Strong(..) => {
-                unreachable!("nobody asks for that")
+                unreachable!("the study only puts and gets")
             }
         }
     }

@@ -129,7 +129,7 @@ fn limit_applies_to_sum_of_chunks() {
     let mut reader = FrameReader::with_max_len(10).with_chunking(true);
     reader.input().extend_from_slice(&chunk(b"123456", CHUNK));
     reader.input().extend_from_slice(&stream(&[b"0123456789".to_vec()]));
-    assert_eq!(drain_one(&mut reader), b"0123456789", "one between them is bounded by itself");
+    assert_eq!(drain_one(&mut reader), b"0123456789", "an interleaved message has its own limit");
     reader.input().extend_from_slice(&chunk(b"78901", LAST_CHUNK));
     assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len: 11, max_len: 10 }));
     assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len: 11, max_len: 10 }));

@@ -39,7 +39,7 @@ pub(crate) fn dial(keyring: &Keyring, hello: Hello) -> (Initiator, Bytes) {
 
 pub(crate) fn strip_header(bytes: &[u8]) -> Bytes {
     let mut raw = BytesMut::from(bytes);
-    let message = take_message(&mut raw).unwrap().expect("it is whole");
+    let message = take_message(&mut raw).unwrap().expect("a complete message");
     assert!(raw.is_empty());
     message
 }

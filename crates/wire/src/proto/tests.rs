@@ -279,7 +279,7 @@ fn keys_and_states_decode_without_copy() {
     };
     let frame = to_bytes(&sent, encode_shard);
     let ShardMessage::Replicate { key, state, .. } = decode_shard(frame.clone()).unwrap() else {
-        panic!("another kind of message came back");
+        panic!("decoded a different kind of message");
     };
     let frame_range = frame.as_ptr_range();
     for part in [key.bucket().as_bytes(), key.key().as_bytes(), state.as_bytes()] {
@@ -300,7 +300,7 @@ fn read_response_state_decodes_without_copy() {
     let Ok(ShardMessage::ReadResponse { response: ReadResponse::State(Some(state)), .. }) =
         decode_shard(frame.clone())
     else {
-        panic!("another kind of message came back");
+        panic!("decoded a different kind of message");
     };
     assert!(frame.as_ptr_range().contains(&state.as_bytes().as_ptr()), "the state was copied");
 }

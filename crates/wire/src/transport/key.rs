@@ -56,7 +56,7 @@ impl Key {
         out.extend_from_slice(plaintext);
         let (nonce, record) = (self.nonce(number), &mut out[start..]);
         let tag = self.key.seal_in_place_separate_tag(nonce, Aad::empty(), record);
-        let tag = tag.expect("a record is far below the most that either cipher seals at once");
+        let tag = tag.expect("a record is far below the size limit of both ciphers");
         out.extend_from_slice(tag.as_ref());
         Ok(())
     }
@@ -88,7 +88,7 @@ impl Key {
         let mut next_key = [0; 32];
         let nonce = self.nonce(u64::MAX);
         let result = self.key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut next_key);
-        let _tag = result.expect("32 bytes are far below the most that GCM seals at once");
+        let _tag = result.expect("32 bytes are far below GCM's size limit");
         *self = Self::new(self.cipher, &next_key);
     }
 

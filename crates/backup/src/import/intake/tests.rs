@@ -9,11 +9,11 @@ struct Messages(Arc<Mutex<Vec<String>>>);
 
 impl Messages {
     fn push(&self, text: String) {
-        self.0.lock().expect("nobody panics with it").push(text);
+        self.0.lock().expect("not poisoned").push(text);
     }
 
     fn text(&self) -> String {
-        self.0.lock().expect("nobody panics with it").join("\n")
+        self.0.lock().expect("not poisoned").join("\n")
     }
 }
 
@@ -51,7 +51,7 @@ pub(in crate::import) fn import(
     let stored = Arc::clone(&objects);
     let store = move |object: Object| {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let mut stored = stored.lock().expect("nobody panics with it");
+        let mut stored = stored.lock().expect("not poisoned");
         stored.insert(text(&object.key), text(&object.values[0].value));
         std::future::ready(Ok(PUT))
     };
@@ -61,7 +61,7 @@ pub(in crate::import) fn import(
     if let Err(failure) = &result {
         messages.push(format!("error: {failure}; {}", failure.advice().unwrap_or_default()));
     }
-    let objects = objects.lock().expect("nobody panics with it").clone();
+    let objects = objects.lock().expect("not poisoned").clone();
     ImportResult {
         objects,
         messages: messages.text(),

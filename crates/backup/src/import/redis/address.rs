@@ -54,15 +54,16 @@ impl Address {
         if url_db.is_some() && db.is_some() && url_db != db {
             return Err("it names another database than --db".to_owned());
         }
-        let server: http::uri::Authority =
-            server.parse().map_err(|error| format!("{server:?} is no host and port: {error}"))?;
+        let server: http::uri::Authority = server
+            .parse()
+            .map_err(|error| format!("{server:?} is not a valid host and port: {error}"))?;
         if server.host().is_empty() {
             return Err("the host is missing".to_owned());
         }
         let port = match server.port_u16() {
             Some(port) => port,
             None if server.as_str() == server.host() => DEFAULT_PORT,
-            None => return Err(format!("{:?} is no host and port", server.as_str())),
+            None => return Err(format!("{:?} is not a valid host and port", server.as_str())),
         };
         Ok(Self {
             server: format!("{}:{port}", server.host()),
@@ -125,7 +126,7 @@ mod tests {
             ("redis://:secret@host/1", Some(2), "another database than --db"),
             ("redis://:secret@", None, "host"),
             ("redis://:secret%@host", None, "%25"),
-            ("redis://:secret@host:port", None, "no host and port"),
+            ("redis://:secret@host:port", None, "not a valid host and port"),
         ] {
             let error = parse(text, db).expect_err(text);
             assert!(error.contains(reason) && !error.contains("secret"), "{text}: {error}");

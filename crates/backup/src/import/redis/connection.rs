@@ -81,9 +81,9 @@ impl Connection {
     /// Buffers a command for the next [`Self::send`].
     pub(super) fn enqueue(&mut self, args: &[&[u8]]) {
         let buffer = &mut self.write_buffer;
-        write!(buffer, "*{}\r\n", args.len()).expect("memory can be written to");
+        write!(buffer, "*{}\r\n", args.len()).expect("writing to a Vec can't fail");
         for arg in args {
-            write!(buffer, "${}\r\n", arg.len()).expect("memory can be written to");
+            write!(buffer, "${}\r\n", arg.len()).expect("writing to a Vec can't fail");
             buffer.extend_from_slice(arg);
             buffer.extend_from_slice(b"\r\n");
         }

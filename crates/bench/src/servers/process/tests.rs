@@ -25,9 +25,9 @@ fn field_matches_whole_name() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn reads_own_process_and_rejects_unknown_pid() {
-    let stats = ProcessStats::read(std::process::id()).expect("our own");
+    let stats = ProcessStats::read(std::process::id()).expect("own process");
     assert!(stats.resident > 100_000 && stats.context_switches > 0, "{stats:?}");
-    let error = ProcessStats::read(u32::MAX).expect_err("nobody").to_string();
+    let error = ProcessStats::read(u32::MAX).expect_err("no such process").to_string();
     assert!(error.contains("can't read"), "{error}");
 }
 

@@ -39,7 +39,7 @@ fn healthy_summary() {
     let health = Health::of(&cluster, [Ok(&node), Ok(&node), Ok(&node)]);
     assert_eq!(
         health.to_string(),
-        "Healthy: all 3 nodes are up, and everything has all its copies. Reads and writes work."
+        "Healthy: all 3 nodes are up, and all data is fully replicated. Reads and writes work."
     );
     assert_eq!(health.endures, cluster.endures);
 }

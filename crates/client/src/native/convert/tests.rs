@@ -120,7 +120,7 @@ fn metadata_is_normalized_as_over_http() {
 #[test]
 fn timeout_and_ttl_are_validated_as_over_http() {
     let options = |timeout| RequestOptions { timeout, ..RequestOptions::default() };
-    assert_eq!(timeout(&options(None)).expect("the usual"), SERVER_TIMEOUT);
+    assert_eq!(timeout(&options(None)).expect("the default"), SERVER_TIMEOUT);
     for invalid in [Duration::ZERO, Duration::from_millis(10_001)] {
         let error = timeout(&options(Some(invalid))).expect_err("out of bounds");
         assert!(error.to_string().contains("1 to 10000"), "{error}");

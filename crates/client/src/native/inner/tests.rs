@@ -23,8 +23,7 @@ async fn delete(inner: &Inner, timeout: Duration) -> Result<SourcedResponse, Fai
 async fn suspected_node_is_used_after_recovery() {
     let fakes = cluster(3).await;
     let inner = inner(&fakes);
-    let topology =
-        inner.discovery.get_or_bootstrap(&inner.pool).await.expect("the first node tells it");
+    let topology = inner.discovery.get_or_bootstrap(&inner.pool).await.expect("the seed responds");
     let stale = (*topology).clone().with_suspect(fakes[2].node);
     inner.discovery.update(stale, &inner.pool);
     let recovery = async {

@@ -22,7 +22,7 @@ fn average_rises_fast_and_falls_slowly() {
         node.observe(0.001, CallOutcome::Completed, now);
         samples += 1;
     }
-    assert!((20..80).contains(&samples), "{samples} answers");
+    assert!((20..80).contains(&samples), "{samples} samples");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn in_flight_calls_raise_cost() {
     lock(&latencies.nodes).extend([(A, latency(0.002)), (B, latency(0.003))]);
     assert!(latencies.cost(A) < latencies.cost(B));
     let call = latencies.start(A);
-    assert!(latencies.cost(A) > latencies.cost(B), "A has one already");
+    assert!(latencies.cost(A) > latencies.cost(B), "A has a call in flight");
     call.discard();
     assert!(latencies.cost(A) < latencies.cost(B));
 }
@@ -78,7 +78,7 @@ fn hedge_delay_tracks_recent_reads() {
     assert_eq!(
         latencies.start_read(),
         MIN_HEDGE_DELAY,
-        "the old ones are gone, and no clock is that good"
+        "old samples expire and the minimum applies"
     );
 }
 

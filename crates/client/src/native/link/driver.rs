@@ -134,7 +134,7 @@ async fn read_loop(
 fn dispatch(frame: Bytes, pending: &Pending) -> Option<Disconnect> {
     let response = match proto::decode_response(frame) {
         Ok(response) => response,
-        Err(error) => return Some(format!("an answer is invalid: {error}").into()),
+        Err(error) => return Some(format!("invalid response: {error}").into()),
     };
     if let Err(CallError::Closing { text, last_read_id }) = response.outcome {
         return Some(Disconnect { reason: text, last_read_id: Some(last_read_id) });

@@ -24,7 +24,7 @@ fn identity() -> Identity {
 }
 
 async fn connect(fake: &FakeNode) -> Link {
-    dial(&fake.address, Some(fake.node), &identity(), TIMEOUT).await.expect("it is let in").0
+    dial(&fake.address, Some(fake.node), &identity(), TIMEOUT).await.expect("dial succeeds").0
 }
 
 async fn call(link: &Link, request: CallRequest) -> Result<NodeResponse, LinkError> {
@@ -51,9 +51,9 @@ async fn concurrent_calls_get_their_own_responses() {
         tokio::spawn(async move { call(&link, get(&number.to_string())).await })
     });
     for handle in calls.collect::<Vec<_>>() {
-        assert!(handle.await.expect("no panic").expect("an answer").outcome.is_ok());
+        assert!(handle.await.expect("no panic").expect("a response").outcome.is_ok());
     }
-    assert!(!hung_call.is_finished(), "the answers of others were not taken for its own");
+    assert!(!hung_call.is_finished(), "it must not get another call's response");
     hung_call.abort();
 }
 
@@ -124,7 +124,7 @@ async fn large_value_extends_deadline() {
             return;
         }
     }
-    panic!("it was not waited for");
+    panic!("the deadline was not extended");
 }
 
 #[tokio::test]
@@ -136,8 +136,8 @@ async fn dial_fails_on_wrong_node_key_or_address() {
     assert!(matches!(error, DialError::WrongNode { .. }), "{error}");
     let key = ClientKey::derive(&Secret::new(*b"other"));
     let other_key = Identity { key, credentials: None };
-    let error = dial(&fake.address, None, &other_key, TIMEOUT).await.expect_err("a stranger");
+    let error = dial(&fake.address, None, &other_key, TIMEOUT).await.expect_err("wrong key");
     assert!(matches!(error, DialError::Refused(_)), "{error}");
-    let error = dial("127.0.0.1:1", None, &identity(), TIMEOUT).await.expect_err("nobody is there");
+    let error = dial("127.0.0.1:1", None, &identity(), TIMEOUT).await.expect_err("no listener");
     assert!(matches!(error, DialError::Unreachable(_)), "{error}");
 }

@@ -56,7 +56,7 @@ fn write_prefers_last_reader() {
     assert_eq!(order[0], node(5));
     assert_eq!(order.len(), 5);
     let order = fixture.order(Some(node(2)));
-    assert_ne!(order[0], node(2), "it is no replica any more");
+    assert_ne!(order[0], node(2), "it is no longer a replica");
 }
 
 #[test]

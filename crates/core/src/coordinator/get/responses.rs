@@ -179,9 +179,9 @@ mod tests {
         responses.record_response(NODE, CollectRound::default(), state());
         assert!(!responses.awaits_state() && responses.has_state());
         responses.record_response(NODE, CollectRound::default(), ReadPayload::Digest(None));
-        assert!(responses.has_state(), "a digest that comes after it says less");
+        assert!(responses.has_state(), "a later digest must not replace the state");
         responses.fail(NODE);
-        assert!(responses.has_state(), "what was said was said");
+        assert!(responses.has_state(), "a failure must not discard the state");
     }
 
     #[test]

@@ -135,7 +135,7 @@ mod tests {
         let [p1, p2, p3, f1, f2, f3] = nodes([1, 2, 3, 11, 12, 13]);
         let mut fallbacks = Fallbacks::new(&[p1, p2, p3], vec![f1, f2, f3], None);
         assert_eq!(fallbacks.assign_next(p3, all_healthy), Some(Fallback { node: f1, owner: p3 }));
-        assert_eq!(fallbacks.assign_next(p3, all_healthy), None, "it has one");
+        assert_eq!(fallbacks.assign_next(p3, all_healthy), None, "p3 already has a fallback");
         assert_eq!(fallbacks.assign_next(p2, all_healthy), Some(Fallback { node: f2, owner: p2 }));
         assert_eq!(
             fallbacks.assign_next(f1, all_healthy),
@@ -152,10 +152,10 @@ mod tests {
         let mut fallbacks = Fallbacks::new(&[p1, p2], vec![f1, f2, f3], None);
         assert_eq!(fallbacks.assign_next(p2, all_healthy), Some(Fallback { node: f1, owner: p2 }));
         assert_eq!(fallbacks.assign_next(f1, all_healthy), Some(Fallback { node: f2, owner: p2 }));
-        assert_eq!(fallbacks.owner_of(f1), Some(p2), "it may take the hint yet");
-        assert_eq!(fallbacks.assign_next(f1, all_healthy), None, "f2 is asked already");
-        assert_eq!(fallbacks.assign_next(p2, all_healthy), None, "and so for the primary itself");
-        assert_eq!(fallbacks.assign_next(f3, all_healthy), None, "nobody has asked it");
+        assert_eq!(fallbacks.owner_of(f1), Some(p2), "f1 may still accept the hint");
+        assert_eq!(fallbacks.assign_next(f1, all_healthy), None, "f2 is already assigned");
+        assert_eq!(fallbacks.assign_next(p2, all_healthy), None, "p2 already has a fallback");
+        assert_eq!(fallbacks.assign_next(f3, all_healthy), None, "f3 was never assigned");
     }
 
     #[test]

@@ -34,7 +34,7 @@ fn clock_error(clocks: &mut Clocks, system: Now) -> u64 {
 #[test]
 fn follows_majority_clock() {
     let mut clocks = Clocks::default();
-    assert_eq!(clock_error(&mut clocks, now(0, HOUR)), HOUR, "nobody was heard yet");
+    assert_eq!(clock_error(&mut clocks, now(0, HOUR)), HOUR, "no heartbeats yet");
     receive_heartbeats(&mut clocks, 1_000, [0, 0], 0);
     assert_eq!(clock_error(&mut clocks, now(1_000, HOUR)), 0);
     receive_heartbeats(&mut clocks, 2_000, [HOUR, 0], 0);
@@ -47,7 +47,7 @@ fn keeps_last_time_without_majority() {
     let mut clocks = Clocks::default();
     receive_heartbeats(&mut clocks, 1_000, [0, 0], 0);
     assert_eq!(clock_error(&mut clocks, now(1_000, 0)), 0);
-    assert_eq!(clock_error(&mut clocks, now(600_000, HOUR)), 0, "no peer is heard");
+    assert_eq!(clock_error(&mut clocks, now(600_000, HOUR)), 0, "no recent heartbeats");
     receive_heartbeats(&mut clocks, 601_000, [2 * HOUR, 3 * HOUR], 0);
     assert_eq!(clock_error(&mut clocks, now(601_000, HOUR)), 0, "all differ");
 }

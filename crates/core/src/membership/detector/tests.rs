@@ -58,8 +58,8 @@ fn both_ends_detect_one_way_failure() {
     for beat in 61..=90 {
         local.on_heartbeat(at(beat * 1000), beat, remote.sequence());
     }
-    assert!(remote.suspicion(at(90_000), THRESHOLD).is_some(), "it hears nothing");
-    assert!(local.suspicion(at(90_000), THRESHOLD).is_some(), "its echo does not grow");
+    assert!(remote.suspicion(at(90_000), THRESHOLD).is_some(), "remote receives nothing");
+    assert!(local.suspicion(at(90_000), THRESHOLD).is_some(), "the echo does not advance");
     remote.on_heartbeat(at(91_000), 91, 91);
     local.on_heartbeat(at(91_000), 91, remote.sequence());
     assert!(local.suspicion(at(91_000), THRESHOLD).is_none());
@@ -170,7 +170,10 @@ fn mean_uses_only_last_100_intervals() {
         now += interval;
         detector.on_heartbeat(at(now), beat, beat);
     }
-    assert!(detector.suspicion(at(now + 20_000), THRESHOLD).is_some(), "it is usual no more");
+    assert!(
+        detector.suspicion(at(now + 20_000), THRESHOLD).is_some(),
+        "old intervals are forgotten"
+    );
 }
 
 #[test]

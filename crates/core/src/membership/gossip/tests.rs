@@ -140,7 +140,7 @@ prop_compose! {
 fn merged<'a>(inputs: impl IntoIterator<Item = &'a Facts>) -> FactBase {
     let mut base = FactBase::default();
     for facts in inputs {
-        base.merge(CLUSTER, facts).expect("the facts are of this cluster");
+        base.merge(CLUSTER, facts).expect("the facts are from this cluster");
     }
     base
 }
@@ -150,10 +150,10 @@ fn exchange(nodes: &mut [FactBase], from: usize, to: usize) {
     let digest = nodes[from].digest();
     let delta = nodes[to].delta_for(&digest);
     let wants = nodes[to].is_behind(&digest).then(|| nodes[to].digest());
-    nodes[from].merge(CLUSTER, &delta).expect("the facts are of this cluster");
+    nodes[from].merge(CLUSTER, &delta).expect("the facts are from this cluster");
     if let Some(wants) = wants {
         let delta = nodes[from].delta_for(&wants);
-        nodes[to].merge(CLUSTER, &delta).expect("the facts are of this cluster");
+        nodes[to].merge(CLUSTER, &delta).expect("the facts are from this cluster");
     }
 }
 
@@ -267,7 +267,7 @@ fn adopting_ring_records_predecessor() {
     let mut base = merged([&ring_only(1), &ring_only(2)]);
     assert_eq!(previous(&base), Some(1));
     base.merge(CLUSTER, &ring_only(4)).expect("our cluster");
-    assert_eq!(previous(&base), None, "it has missed one");
+    assert_eq!(previous(&base), None, "ring 3 was skipped");
     let change = ChangeFacts { previous: Some(ring(3)), ..ChangeFacts::default() };
     let with_previous = Facts { change, ..ring_only(4) };
     assert_eq!(base.merge(CLUSTER, &with_previous), Ok(true));

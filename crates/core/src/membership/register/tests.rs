@@ -87,7 +87,7 @@ impl World {
 
     fn any_node(&mut self) -> NodeId {
         let index = self.random.below(self.nodes.len() as u32) as usize;
-        *self.nodes.keys().nth(index).expect("the index is below their number")
+        *self.nodes.keys().nth(index).expect("the index is in range")
     }
 
     /// Performs one random action.
@@ -266,7 +266,7 @@ fn majority_of_runs_choose_ring() {
 fn forgotten_votes_let_two_rings_be_chosen() {
     let violations =
         (0..500).filter(|seed| run(*seed, 3, Disk::Volatile).distinct_chosen() > 1).count();
-    assert!(violations > 0, "the model does not find what rule 19 is there to prevent");
+    assert!(violations > 0, "the model misses the violation that rule 19 prevents");
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn one_round_suffices_without_faults() {
         while let Some(ProposerStep::Broadcast(message)) = steps.pop() {
             for (id, acceptor) in &mut acceptors {
                 let response = acceptor.step(base.version, &message).into_message();
-                match proposer.on_message(*id, response.expect("acceptors answer")) {
+                match proposer.on_message(*id, response.expect("the acceptor responds")) {
                     ProposerStep::Chosen(ring) => chosen = Some(ring),
                     ProposerStep::Wait => {}
                     step => steps.push(step),

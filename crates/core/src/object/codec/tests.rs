@@ -112,10 +112,13 @@ fn rejects_impossible_states() {
     assert!(!is_refused(state(Siblings, &[(1, 2), (1, 3), (2, 1)], &[(1, 3), (2, 1)])));
     assert!(is_refused(state(Siblings, &[(1, 2)], &[(1, 1)])), "a sibling it has not seen");
     assert!(is_refused(state(Siblings, &[(1, 2)], &[])), "a sibling of an unknown actor");
-    assert!(is_refused(state(Siblings, &[(1, 0)], &[(1, 1)])), "a dot that nobody mints");
+    assert!(is_refused(state(Siblings, &[(1, 0)], &[(1, 1)])), "a dot with counter 0");
     assert!(is_refused(state(Siblings, &[(1, 2), (1, 2)], &[(1, 2)])), "a sibling twice");
     assert!(is_refused(state(Siblings, &[(2, 1), (1, 2)], &[(1, 2), (2, 1)])), "out of order");
-    assert!(is_refused(state(LastWriteWins, &[(1, 2), (2, 1)], &[(1, 2), (2, 1)])), "two of one");
+    assert!(
+        is_refused(state(LastWriteWins, &[(1, 2), (2, 1)], &[(1, 2), (2, 1)])),
+        "lww with siblings"
+    );
 }
 
 #[test]

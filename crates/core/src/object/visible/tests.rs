@@ -45,7 +45,7 @@ fn retried_put_is_one_value_with_later_expiry() {
         let permanent = state(expiries.map(|expiry| value("apple", expiry)));
         let visible = permanent.visible(NOW);
         let (_, value) = visible.single_value().expect("one value");
-        assert_eq!(value.metadata.expires_at, None, "for ever is later than any moment");
+        assert_eq!(value.metadata.expires_at, None, "no expiry outranks any expiry");
     }
 }
 

@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn baseline_rises_only_while_calm() {
         let mut gauge = LatencyGauge::default();
-        assert_eq!(gauge.compare(10_000, false), LatencyLevel::Slow, "nothing is known");
+        assert_eq!(gauge.compare(10_000, false), LatencyLevel::Slow, "no baseline yet");
         assert_eq!(gauge.compare(10_000, true), LatencyLevel::Good);
         for _ in 0..1_000 {
             assert_eq!(gauge.compare(30_000, false), LatencyLevel::Slow);

@@ -158,7 +158,7 @@ proptest! {
         let mut budget = BackgroundBudget::new(rate(ceiling));
         budget.spend(at(0), budget.allowance().get() / 4 + 1 + debt);
         prop_assert!(!budget.allows(at(1)));
-        let wake_time = budget.wake_at(at(1)).expect("somebody waits");
+        let wake_time = budget.wake_at(at(1)).expect("a task is waiting");
         prop_assert!(budget.wake_at(at(2)).is_none(), "one timer is enough");
         prop_assert!(wake_time.since(at(1)) <= MAX_DEBT + SLICE * 2);
         budget.on_wake();

@@ -32,7 +32,7 @@ fn unlisted_bucket_is_empty_in_complete_partitions() {
         buckets: BTreeMap::from([(logs.clone(), part(5, 2))]),
         complete_partitions: 0,
     });
-    assert_eq!(total.get(&carts), part(3, 4), "the second may have some of it");
+    assert_eq!(total.get(&carts), part(3, 4), "the second part may omit this bucket");
     assert_eq!(total.get(&logs), part(5, 6));
     assert_eq!(total.get(&bucket("never")), part(0, 4));
 }

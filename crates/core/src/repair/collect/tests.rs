@@ -134,7 +134,7 @@ fn wiped_node_refuses_states_until_round_is_known() {
         "it knows the others' round"
     );
     let response = replicate(&mut world, node(2), &old, HIGH_ROUND);
-    assert_eq!(response, Some(Ok(AckStage::Received)), "and takes what was read at a later one");
+    assert_eq!(response, Some(Ok(AckStage::Received)), "a state from a later round is accepted");
 }
 
 #[test]

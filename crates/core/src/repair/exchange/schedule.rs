@@ -213,16 +213,13 @@ mod tests {
         assert!(!schedule.is_out_of_sync(A));
         schedule.on_peer_returned(at(10), A);
         schedule.mark_in_sync(at(9), A);
-        assert!(
-            schedule.is_out_of_sync(A),
-            "what it missed may have been written after that began"
-        );
+        assert!(schedule.is_out_of_sync(A), "the exchange started before the peer returned");
         schedule.mark_in_sync(at(12), A);
         assert!(!schedule.is_out_of_sync(A));
         schedule.on_peer_returned(at(20), A);
         schedule.mark_in_sync_by_peer(at(21), A);
         assert!(!schedule.is_out_of_sync(A));
-        assert_eq!(schedule.last_in_sync(A), Some(at(12)), "only own exchanges are dated");
+        assert_eq!(schedule.last_in_sync(A), Some(at(12)), "only local exchanges are recorded");
     }
 
     #[test]

@@ -212,11 +212,7 @@ fn exchange_times_out_without_response() {
         exchanges.len() > 4 && exchanges.iter().all(|(_, transferred)| transferred.is_none()),
         "{exchanges:?}"
     );
-    assert!(
-        exchanges.len() < 16,
-        "a failed one waits before it is tried again: {}",
-        exchanges.len()
-    );
+    assert!(exchanges.len() < 16, "retries are delayed: {}", exchanges.len());
 }
 
 /// When idle, only one of the two owners initiates exchanges, about once a minute.
@@ -231,6 +227,6 @@ fn idle_replicas_are_compared_once_a_minute() {
     assert!((8..=14).contains(&exchanges.len()), "{}", exchanges.len());
     assert!(
         exchanges.iter().all(|(initiator, _)| *initiator == exchanges[0].0),
-        "one of them begins all"
+        "one owner initiates all"
     );
 }

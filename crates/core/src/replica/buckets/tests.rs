@@ -110,7 +110,7 @@ fn counts_objects_conflicts_and_deletions() {
     }
     fixture.put(&object("b1", b"k"), "x");
     assert_eq!(fixture.counts(&bucket(1)), Some((1, 0, 0)));
-    assert_eq!(fixture.counts(&bucket(2)), Some((0, 0, 0)), "nothing was ever in it");
+    assert_eq!(fixture.counts(&bucket(2)), Some((0, 0, 0)), "the bucket was never written");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn missing_counts_trigger_recount() {
     fixture.restart(1);
     assert!(fixture.replica.tree(PARTITION).is_some() && fixture.replica.needs_recount());
     assert_eq!((fixture.counts(&bucket(0)), fixture.usage()), (None, PartialUsage::default()));
-    assert!(fixture.scrub(), "long before the next one is due");
+    assert!(fixture.scrub(), "the scrub should run ahead of schedule");
     assert_eq!(fixture.counts(&bucket(0)), Some((1, 0, 0)));
 }
 
@@ -213,7 +213,7 @@ fn overflow_counts_only_earliest_and_limited_buckets() {
     let usage = fixture.usage();
     assert_eq!((usage.buckets.len(), usage.complete_partitions), (MAX_BUCKETS, 0));
     assert_eq!((fixture.counts(&first), fixture.counts(&last)), (Some((1, 0, 0)), None));
-    assert!(!fixture.scrub(), "nothing is missing that should be there");
+    assert!(!fixture.scrub(), "no required count is missing");
 
     fixture.replica.set_limited_buckets(BTreeSet::from([last.clone(), bucket(MAX_BUCKETS + 9)]));
     assert_eq!(fixture.counts(&last), None, "its object was never counted");

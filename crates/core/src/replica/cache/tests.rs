@@ -155,7 +155,7 @@ proptest! {
                 prop_assert_eq!(cached.state(key), uncached.state(key));
             }
         }
-        let root = |node: &TestNode| node.replica.tree(PARTITION).expect("it was looked at").root();
+        let root = |node: &TestNode| node.replica.tree(PARTITION).expect("the tree is built").root();
         prop_assert_eq!(root(&cached), root(&uncached));
         prop_assert_eq!(cached.replica.bytes(PARTITION), uncached.replica.bytes(PARTITION));
     }
@@ -168,8 +168,10 @@ fn leaf_recomputation_invalidates_damaged_entries() {
     let leaf = |key: &ObjectKey| LeafIndex::for_token(ONE_PARTITION, key.token());
     let first = object("carts", b"a");
     let candidates = (0_u32..).map(|number| object("carts", &number.to_be_bytes()));
-    let second =
-        candidates.into_iter().find(|key| leaf(key) == leaf(&first)).expect("there is one");
+    let second = candidates
+        .into_iter()
+        .find(|key| leaf(key) == leaf(&first))
+        .expect("a key in the same leaf");
     let contexts = [&first, &second].map(|key| {
         let context = node.mint(write(key, "x", Context::default(), 100));
         node.sync();
@@ -178,7 +180,7 @@ fn leaf_recomputation_invalidates_damaged_entries() {
     });
     node.replica.cache.remove(&StoreKey::for_object(&first));
     let read = node.replica.read(&first, &node.disk, &mut node.out);
-    assert!(read.is_err(), "it is set aside");
+    assert!(read.is_err(), "the object is quarantined");
     assert!(node.replica.recompute_dirty_leaves(&node.disk));
     let [_, context] = contexts;
     node.mint(write(&second, "y", context, 100));
@@ -189,7 +191,7 @@ fn leaf_recomputation_invalidates_damaged_entries() {
         .leaf_items(ONE_PARTITION, PARTITION, leaf(&first), &node.disk)
         .expect("readable");
     let sum = items.iter().fold(0_u64, |sum, item| sum.wrapping_add(item.sum));
-    let tree = node.replica.tree(PARTITION).expect("nothing is unclear");
+    let tree = node.replica.tree(PARTITION).expect("no leaf is dirty");
     assert_eq!((items.len(), tree.leaf(leaf(&first)).low_bits()), (1, sum));
 }
 
@@ -233,7 +235,7 @@ fn memory_is_bounded() {
     let store_key = |number: u64| StoreKey::for_object(&object("carts", &number.to_be_bytes()));
     let cached = (0..200_000).filter(|&number| cache.digest(&store_key(number)).is_some()).count();
     assert!(cached > 40_000, "{cached} are cached");
-    assert!(cache.digest(&store_key(199_999)).is_some(), "the newest is");
+    assert!(cache.digest(&store_key(199_999)).is_some(), "the newest object is cached");
 }
 
 /// MD5 collisions can be constructed, so objects must not be identified by their token alone.

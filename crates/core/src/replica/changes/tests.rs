@@ -61,7 +61,10 @@ impl Rig {
         if !self.replica.changes.is_watched(&bucket) {
             let writer = (&mut self.replica.commits, &mut self.out);
             let complete = BTreeSet::from([PARTITION]);
-            self.replica.changes.start(&bucket, |_| true, complete, writer).expect("there is room");
+            self.replica
+                .changes
+                .start(&bucket, |_| true, complete, writer)
+                .expect("below the log limit");
         }
         let (node, prefix, after) = (NodeId::new(1), Bytes::new(), self.offset);
         let checkpoint = self.checkpoint;

@@ -124,9 +124,9 @@ fn value_is_collected_only_after_expiry() {
     fixture.scrub();
     assert_eq!(fixture.replica.scrub_stats(PARTITION).tombstones, 1);
     let candidates = [candidate("early", &early)];
-    assert_eq!(fixture.search().items, candidates, "a living value beside it keeps an object");
+    assert_eq!(fixture.search().items, candidates, "a live sibling keeps the object");
 
-    let agreement = fixture.agree(CollectRound(1), &candidates).expect("it can tell");
+    let agreement = fixture.agree(CollectRound(1), &candidates).expect("the replica agrees");
     assert_eq!(agreement.matches, [true]);
     fixture.wall = WallTime::from_millis(999);
     assert_eq!(
@@ -141,7 +141,11 @@ fn value_is_collected_only_after_expiry() {
     let Fixture { mut replica, mut disk, mut out, .. } = fixture;
     let ticket = disk.apply(&mut out).expect("it was dropped");
     replica.on_synced(ticket);
-    assert_eq!(replica.read(&object("carts", b"early"), &disk, &mut out), Ok(None), "for good");
+    assert_eq!(
+        replica.read(&object("carts", b"early"), &disk, &mut out),
+        Ok(None),
+        "deleted on disk"
+    );
 }
 
 #[test]
@@ -185,7 +189,7 @@ fn search_reads_only_marked_rows_once() {
     let mut fixture = Fixture::new();
     fixture.store("value", &state(2..=PRUNE_THRESHOLD as u64, [1], &value()));
     fixture.scrub();
-    assert_eq!(fixture.search().bytes, 0, "its longest vector is not long");
+    assert_eq!(fixture.search().bytes, 0, "no vector exceeds the threshold");
 
     let long = state([], 1..=PRUNE_THRESHOLD as u64 + 1, &value());
     fixture.store("all siblings", &long);
@@ -233,7 +237,7 @@ fn agrees_only_to_identical_durable_state() {
     fixture.buffer("not on disk", &dead);
     let names = ["same", "newer here", "not on disk", "unknown"];
     let candidates = names.map(|name| candidate(name, &dead));
-    let agreement = fixture.agree(CollectRound(1), &candidates).expect("it can tell");
+    let agreement = fixture.agree(CollectRound(1), &candidates).expect("the replica agrees");
     assert_eq!(agreement.matches, [true, false, false, false]);
 }
 
@@ -243,7 +247,10 @@ fn agrees_only_to_later_rounds() {
     assert!(!fixture.replica.rounds.has_agreed(PARTITION, CollectRound(1)));
     assert!(fixture.agree(CollectRound(1), &[]).is_some());
     assert!(fixture.replica.rounds.has_agreed(PARTITION, CollectRound(1)));
-    assert!(fixture.agree(CollectRound(1), &[]).is_none(), "it is not above the one that it is at");
+    assert!(
+        fixture.agree(CollectRound(1), &[]).is_none(),
+        "the round is not above the current one"
+    );
     fixture.replica.advance_round(PARTITION, CollectRound(2), &mut fixture.out);
     assert!(!fixture.replica.rounds.has_agreed(PARTITION, CollectRound(2)));
     assert!(fixture.agree(CollectRound(2), &[]).is_none());

@@ -111,7 +111,7 @@ fn expiry_strips_value_without_reading_other_rows() {
     assert_eq!(
         after.count_visible(WallTime::default()).values,
         0,
-        "on no clock is it an empty value"
+        "a stripped value must never appear as an empty value"
     );
     assert_eq!(ObjectState::count_encoded_values(&after.encode()), Ok(0));
     assert_eq!(node.expire(Duration::from_hours(1), true).bytes, 0);

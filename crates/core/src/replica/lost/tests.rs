@@ -25,7 +25,7 @@ fn lost_object_is_readable_once_replaced() {
     let minted = mint(&mut replica, &mut disk, &key, "pear");
     assert_eq!(replica.read(&key, &disk, &mut Effects::new()), Ok(Some(minted.encoded)));
     replica.load_quarantine(&disk).expect("readable");
-    assert!(!replica.is_lost(&key), "also after a start");
+    assert!(!replica.is_lost(&key), "also after a restart");
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Leaderboard {
             match self.query(range, Stamp::default()) {
                 IndexResponse::Building => {}
                 IndexResponse::Ready(page) => return page,
-                IndexResponse::Unavailable => panic!("it has room"),
+                IndexResponse::Unavailable => panic!("the index should fit in memory"),
             }
         }
     }

@@ -106,7 +106,7 @@ fn damaged_member_fails_listing() {
     assert!(!set.can_list());
     set.disk.damaged.clear();
     set.replica.inject_damage(&set.member, &mut Effects::new());
-    assert!(!set.can_list(), "nor once it is set aside");
+    assert!(!set.can_list(), "a quarantined member also fails the listing");
 }
 
 #[test]

@@ -8,7 +8,7 @@ fn after_loss() -> ReadablePartitions {
     let (mut commits, mut out) = (CommitQueue::default(), Effects::new());
     let mut readable = ReadablePartitions::default();
     readable.on_store_lost(Instant::default(), BootNumber(2), [PARTITION], &mut commits, &mut out);
-    assert!(matches!(out.drain().next(), Some(Effect::Write { .. })), "it is written down");
+    assert!(matches!(out.drain().next(), Some(Effect::Write { .. })), "the loss is persisted");
     readable
 }
 

@@ -229,7 +229,7 @@ fn incremental_scrub_tracks_concurrent_writes() {
     let mut steps = 0;
     while fixture.scrub() == Some(ScrubProgress::InProgress) {
         steps += 1;
-        assert!(fixture.replica.tree(PARTITION).is_none(), "half a tree says nothing");
+        assert!(fixture.replica.tree(PARTITION).is_none(), "a partial tree must not be exposed");
         fixture.put(steps);
         fixture.merge(steps.wrapping_mul(7));
     }
@@ -247,12 +247,12 @@ fn snapshot_is_loaded_only_after_clean_stop() {
     assert_eq!(
         fixture.replica.tree(PARTITION),
         Some(&fixture.expected_tree(PARTITION)),
-        "no look was needed"
+        "no scrub was needed"
     );
     fixture.put(2);
     fixture.sync();
     fixture.restart();
-    assert_eq!(fixture.replica.tree(PARTITION), None, "the snapshot is of an earlier start");
+    assert_eq!(fixture.replica.tree(PARTITION), None, "the snapshot is from an earlier boot");
 }
 
 /// A write during shutdown, after the trees were saved, invalidates only its own partition's snapshot.
@@ -280,7 +280,7 @@ fn scrub_repairs_and_reports_tree_drift() {
     let mut fixture = Fixture::new();
     fixture.put(1);
     assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)));
-    assert_eq!(fixture.scrub(), None, "it was looked at just now");
+    assert_eq!(fixture.scrub(), None, "the partition was just scrubbed");
     let tree = fixture.replica.trees.by_partition.get_mut(&PARTITION).expect("a tree");
     let leaf = LeafIndex::new(5).expect("a leaf");
     tree.merkle.replace(leaf, TreeSum::default(), TreeSum::from_bits(1));
@@ -318,13 +318,17 @@ fn scrub_detects_damage_and_excludes_it_from_tree() {
     fixture.apply(&Op::Damage(3));
     for _ in 0..2 {
         fixture.now = fixture.now.after(HOUR);
-        assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)), "damage is no drift");
+        assert_eq!(
+            fixture.scrub(),
+            Some(ScrubProgress::Finished(PARTITION)),
+            "damage is not drift"
+        );
         fixture.scrub();
     }
     fixture.sync();
     fixture.now = fixture.now.after(HOUR);
     assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)));
-    assert!(fixture.out.drain().next().is_none(), "it is known, and nothing is to be written");
+    assert!(fixture.out.drain().next().is_none(), "known damage causes no further effects");
     assert_eq!(fixture.replica.damage_counts(), (1, 0));
     assert_eq!(fixture.replica.quarantined_count(PARTITION), 1);
     assert_ne!(fixture.replica.tree(PARTITION).expect("a tree").root(), intact_root);
@@ -336,11 +340,11 @@ fn damage_behind_scrub_cursor_is_excluded_from_tree() {
     let mut fixture = Fixture::new();
     (0..=255).for_each(|number| fixture.put(number));
     fixture.sync();
-    assert_eq!(fixture.scrub(), Some(ScrubProgress::InProgress), "all of them are behind it");
+    assert_eq!(fixture.scrub(), Some(ScrubProgress::InProgress), "the cursor is past all objects");
     fixture.apply(&Op::Damage(7));
     assert!(fixture.replica.read(&key(7), &fixture.disk, &mut fixture.out).is_err());
     assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)));
-    assert_eq!(fixture.replica.tree(PARTITION), None, "one leaf is to be looked at again");
+    assert_eq!(fixture.replica.tree(PARTITION), None, "one leaf is dirty");
     fixture.replica.recompute_dirty_leaves(&fixture.disk);
     assert_eq!(fixture.replica.tree(PARTITION), Some(&fixture.expected_tree(PARTITION)));
 }

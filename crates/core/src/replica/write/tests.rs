@@ -61,7 +61,7 @@ fn metadata_update_does_not_overwrite_concurrent_set() {
         (Context::from_state(&local.state), LwwReplica { actor: 2, ..local.clone() });
     local.write("set", 20, Context::default(), Precedence::Newest);
     remote.write("old, expiring", 30, seen.clone(), Precedence::AboveSeen);
-    assert_eq!(remote.value(), "old, expiring", "alone, it takes the place of what it has seen");
+    assert_eq!(remote.value(), "old, expiring", "without a conflict, it replaces the seen value");
     for merged in
         [local.state.clone().merge(remote.state.clone()), remote.state.merge(local.state.clone())]
     {
@@ -70,5 +70,5 @@ fn metadata_update_does_not_overwrite_concurrent_set() {
     local.write("old, expiring", 30, seen, Precedence::AboveSeen);
     assert_eq!(local.value(), "set", "at the replica that has the new value already");
     local.write("newest", 0, Context::default(), Precedence::Newest);
-    assert_eq!(local.value(), "newest", "stamps go on from the newest, whatever was amended");
+    assert_eq!(local.value(), "newest", "stamps continue from the newest one");
 }

@@ -19,7 +19,7 @@ fn cheap_paths_are_taken_first() {
     let used_edges: Vec<_> = network.edges_with_flow().collect();
     let expected = vec![(SOURCE, cheap), (SOURCE, expensive), (cheap, SINK), (expensive, SINK)];
     assert_eq!(used_edges, expected);
-    assert_eq!(network.push_up_to(u64::MAX), 4, "what is left of the dear path");
+    assert_eq!(network.push_up_to(u64::MAX), 4, "the rest of the expensive path");
 }
 
 #[test]

@@ -81,15 +81,15 @@ fn rejects_invalid_changes() {
     let replace = |replacement: u64| StagedChange::ReplaceBy(NodeId::new(replacement));
     let cases: [(&str, Vec<Change>); 12] = [
         ("a member joins", vec![join(2, "a")]),
-        ("one joins twice", vec![join(4, "a"), join(4, "b")]),
-        ("a removed one joins", vec![join(9, "a")]),
-        ("a stranger leaves", vec![change(7, StagedChange::Leave)]),
-        ("a stranger is removed", vec![change(7, StagedChange::RemoveDead)]),
-        ("a stranger is replaced", vec![change(7, replace(8))]),
-        ("a stranger is weighed", vec![change(7, StagedChange::Weight(Weight::DEFAULT))]),
-        ("a stranger is moved", vec![change(7, StagedChange::Zone("b".to_owned()))]),
+        ("a node joins twice", vec![join(4, "a"), join(4, "b")]),
+        ("a removed node joins", vec![join(9, "a")]),
+        ("a non-member leaves", vec![change(7, StagedChange::Leave)]),
+        ("a non-member is removed", vec![change(7, StagedChange::RemoveDead)]),
+        ("a non-member is replaced", vec![change(7, replace(8))]),
+        ("a non-member's weight", vec![change(7, StagedChange::Weight(Weight::DEFAULT))]),
+        ("a non-member's zone", vec![change(7, StagedChange::Zone("b".to_owned()))]),
         ("a member replaces", vec![change(2, replace(3))]),
-        ("a removed one replaces", vec![change(2, replace(9))]),
+        ("a removed node replaces", vec![change(2, replace(9))]),
         ("one replaces two", vec![change(2, replace(8)), change(3, replace(8))]),
         ("one leaves and is replaced", vec![change(2, StagedChange::Leave), change(2, replace(8))]),
     ];

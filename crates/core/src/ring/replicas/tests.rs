@@ -6,7 +6,7 @@ use crate::time::Stamp;
 
 fn with_replicas(ring: &Ring, replicas: u8) -> Ring {
     let change = Change { node: WHOLE_RING, change: StagedChange::Replicas(replicas) };
-    plan(ring, &[change]).expect("it is possible").ring
+    plan(ring, &[change]).expect("a valid change").ring
 }
 
 fn new_bucket(ring: &Ring, name: &'static str, n: u8) -> (BucketName, BucketFact) {
@@ -42,7 +42,7 @@ fn warns_about_changed_n_and_stale_reads() {
     (safe.mutable.quorum.r, safe.mutable.quorum.w) = (Some(Level::Quorum), Some(Level::Quorum));
     buckets.insert(name, safe);
     let warnings =
-        check_buckets(&buckets, &ring_n3, &with_replicas(&ring_n3, 5)).expect("it is possible");
+        check_buckets(&buckets, &ring_n3, &with_replicas(&ring_n3, 5)).expect("a valid change");
     assert_eq!(warnings[0], "n changes from 3 to 5 in: carts, orders");
     assert!(warnings[1].starts_with(
         "r + w no longer exceeds n, so a read may miss the latest write, in: carts. "

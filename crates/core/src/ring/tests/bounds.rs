@@ -108,8 +108,10 @@ fn check_moves(before: &Ring, plan: &Plan) {
         let moves = plan.moves.iter().filter(|transfer| transfer.partition == partition);
         let (mut gained, mut lost) = (BTreeSet::new(), BTreeSet::new());
         for transfer in moves {
-            assert!(gained.insert(transfer.to), "told once");
-            lost.extend(transfer.from.inspect(|from| assert!(!lost.contains(from), "told once")));
+            assert!(gained.insert(transfer.to), "duplicate move");
+            lost.extend(
+                transfer.from.inspect(|from| assert!(!lost.contains(from), "duplicate move")),
+            );
         }
         let difference = |a: &[NodeId], b: &[NodeId]| -> BTreeSet<NodeId> {
             a.iter().filter(|node| !b.contains(node)).copied().collect()
@@ -130,7 +132,7 @@ fn check_positions(ring: &Ring) {
     }
     for (node, counts) in counts {
         let (min, max) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
-        assert!(max - min <= 1, "{node} has the places {counts:?} times");
+        assert!(max - min <= 1, "{node} holds the positions {counts:?} times");
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) fn fewest_moves(before: &Ring, after: &Ring) -> usize {
         cost += push(&mut arcs, names.len(), (source, sink));
     }
     let penalized_units = i64::try_from(total - floors).expect("small rings");
-    usize::try_from(cost - penalty * penalized_units).expect("no move costs less than nothing")
+    usize::try_from(cost - penalty * penalized_units).expect("costs are non-negative")
 }
 
 /// Pushes one unit along a cheapest path. Returns the cost.

@@ -31,11 +31,11 @@ proptest! {
         cluster.grow(weights.len(), zones, |index| weights[index]);
         let (old, member) = cluster.ring.members.iter().nth(old_index.index(weights.len() + 1))
             .map(|(node, member)| (*node, member.clone()))
-            .expect("the founder and those who joined");
+            .expect("the index is in range");
         let mut changes = vec![replace(old)];
         if joins.select([0, 1]) == 1 {
             // A joining node has a weight of its own, but takes over that of the old member.
-            let zone = member.zone.trim_start_matches("zone-").parse().expect("as it was named");
+            let zone = member.zone.trim_start_matches("zone-").parse().expect("a zone number");
             changes.push(Change { node: NEW_NODE, change: join(NEW_NODE, zone, 7) });
         }
         let before = cluster.ring.clone();

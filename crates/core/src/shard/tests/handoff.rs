@@ -55,7 +55,7 @@ fn hint_scan_runs_in_bounded_steps() {
     assert_eq!(run(&mut rig, "status n5"), [expected]);
     assert!(rig.max_hints_read("n5") <= MAX_HINTS_PER_STEP, "{} read", rig.max_hints_read("n5"));
     let read = rig.total_hints_read("n5") - before;
-    assert!(read <= 3 * N3_HINTS, "{read} read to send 40 home");
+    assert!(read <= 3 * N3_HINTS, "{read} read to deliver 40");
 }
 
 #[test]

@@ -93,7 +93,7 @@ impl Fixture {
         response: ExchangeResponse,
         completeness: Completeness,
     ) -> TaskStep<u64> {
-        let (from, request) = self.last_request().expect("somebody was asked");
+        let (from, request) = self.last_request().expect("a request was sent");
         let round = CollectRound::default();
         let message = ShardMessage::ExchangeResponse { request, round, completeness, response };
         self.step(|cx| heal.on_event(Event::Response(from, message), cx))
@@ -173,9 +173,9 @@ fn heal_requires_enough_reachable_owners() {
 fn link_down_tries_next_owner() {
     let mut fixture = Fixture::new();
     let mut heal = start_heal(&mut fixture);
-    let (first, _) = fixture.last_request().expect("somebody was asked");
+    let (first, _) = fixture.last_request().expect("a request was sent");
     fixture.step(|cx| heal.on_event(Event::LinkDown(first), cx));
-    let (second, _) = fixture.last_request().expect("the next one is asked");
+    let (second, _) = fixture.last_request().expect("the next owner is tried");
     assert_ne!(first, second);
 }
 
@@ -185,7 +185,7 @@ fn invalid_response_tries_next_owner() {
     let mut heal = start_heal(&mut fixture);
     let response = ExchangeResponse::States { token_count: 2, states: Vec::new() };
     fixture.respond(&mut heal, response, Completeness::Complete);
-    assert!(fixture.last_request().is_some(), "the next one is asked");
+    assert!(fixture.last_request().is_some(), "the next owner is tried");
     assert_eq!(fixture.quarantined_count(), 1);
 }
 
@@ -193,12 +193,12 @@ fn invalid_response_tries_next_owner() {
 fn timeout_tries_next_owner() {
     let mut fixture = Fixture::new();
     let mut heal = start_heal(&mut fixture);
-    let (first, _) = fixture.last_request().expect("somebody was asked");
+    let (first, _) = fixture.last_request().expect("a request was sent");
     fixture.step(|cx| heal.on_event(Event::Deadline, cx));
-    assert_eq!(fixture.last_request(), None, "it has time yet");
+    assert_eq!(fixture.last_request(), None, "the request has not timed out yet");
     fixture.now.instant = fixture.now.instant.after(Duration::from_hours(1));
     fixture.step(|cx| heal.on_event(Event::Deadline, cx));
-    let (second, _) = fixture.last_request().expect("the next one is asked");
+    let (second, _) = fixture.last_request().expect("the next owner is tried");
     assert_ne!(first, second);
 }
 

@@ -244,7 +244,7 @@ impl Rig {
                     "reserve" => DiskLevel::Reserve,
                     "upkeep" => DiskLevel::Critical,
                     "enough" => DiskLevel::Enough,
-                    other => panic!("no such room: {other}"),
+                    other => panic!("no such disk level: {other}"),
                 };
                 self.step(node(target), Input::Disk(level));
             }

@@ -48,8 +48,8 @@ impl Owners {
         while step.outcomes.is_empty() {
             let outgoing = std::mem::take(&mut step.outgoing);
             if outgoing.is_empty() {
-                now.instant = proposer.next_timer().expect("it waits for something");
-                assert!(now.instant < Instant::from_micros(1_000_000), "it gets no further");
+                now.instant = proposer.next_timer().expect("a timer is set");
+                assert!(now.instant < Instant::from_micros(1_000_000), "the proposer is stuck");
                 proposer.on_timer(7, now, &mut step);
             }
             for (index, node) in nodes.into_iter().enumerate().take(self.live_count) {
@@ -65,7 +65,7 @@ impl Owners {
                     ) {
                         AcceptorAction::Respond(response) => response,
                         AcceptorAction::Write(state) => {
-                            *stored = state.decode().expect("it is canonical");
+                            *stored = state.decode().expect("the encoding is canonical");
                             PaxosResponse::Accepted
                         }
                         _ => continue,

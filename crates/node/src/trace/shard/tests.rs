@@ -22,13 +22,13 @@ struct RecordingSink(Arc<Mutex<Vec<Span>>>);
 
 impl SpanSink for RecordingSink {
     fn on_end(&self, span: Span) {
-        self.0.lock().expect("nobody panics with it").push(span);
+        self.0.lock().expect("not poisoned").push(span);
     }
 }
 
 impl RecordingSink {
     fn take(&self) -> Vec<Span> {
-        std::mem::take(&mut self.0.lock().expect("nobody panics with it"))
+        std::mem::take(&mut self.0.lock().expect("not poisoned"))
     }
 }
 

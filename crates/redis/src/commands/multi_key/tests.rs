@@ -28,7 +28,7 @@ fn partial_write_is_indeterminate() {
         vec![Err(refused()), Err(indeterminate())],
         vec![Ok(true), Err(indeterminate()), Err(refused())],
     ] {
-        let failure = count_changed(outcomes.clone()).expect_err("not all were dealt with");
+        let failure = count_changed(outcomes.clone()).expect_err("some keys failed");
         assert!(failure.is_indeterminate(), "{outcomes:?}: {failure:?}");
     }
 }

@@ -9,7 +9,7 @@ fn parse(args: &str, allowed: &[&'static str]) -> Result<Options, Failure> {
 #[test]
 fn options_parse_in_any_case_and_order() {
     let options =
-        parse("dw 1 W quorum Quorum STRICT timeout 50 TTL 60", PUT_OPTIONS).expect("they are");
+        parse("dw 1 W quorum Quorum STRICT timeout 50 TTL 60", PUT_OPTIONS).expect("valid options");
     let quorum = QuorumOptions {
         w: Some(Level::Quorum),
         dw: Some(Level::Count(1)),
@@ -38,7 +38,7 @@ fn invalid_options_are_rejected() {
         ("TIMEOUT 10001", GET_OPTIONS, "TIMEOUT 10001: write a whole number from 1 to 10000"),
         ("TTL 0", PUT_OPTIONS, "TTL 0: write a whole number"),
     ] {
-        let failure = parse(args, allowed).expect_err("it is wrong");
+        let failure = parse(args, allowed).expect_err("invalid options");
         assert!(failure.to_string().starts_with(expected), "{args}: {failure:?}");
     }
 }

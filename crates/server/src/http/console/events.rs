@@ -41,7 +41,7 @@ pub(super) fn handle(api: SharedApi, page: Page) -> HandlerResult {
     };
     let user = client.is_enforced().then(|| client.caller().name().to_owned());
     let Some(permit) = api.console.try_acquire_stream(Viewer { audience, user }) else {
-        let detail = "too many pages update themselves already: reload this one by hand";
+        let detail = "too many live pages are open: reload this one manually";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };
     let live_page = LivePage {
@@ -131,7 +131,7 @@ impl LivePage {
             }
             let update = serde_json::to_string(&BlockUpdate { id, html: &html });
             text.push_str("event: part\ndata: ");
-            text.push_str(&update.expect("texts are JSON"));
+            text.push_str(&update.expect("strings always serialise"));
             text.push_str("\n\n");
             self.last_sent.insert(id, html);
         }

@@ -74,7 +74,7 @@ pub(super) fn error_page(api: &ApiState, page: &Page, problem: &Problem) -> Resp
     let content =
         html! { (error_notice(problem)) p { a href={ "/console/" (page.path()) } { "Back" } } };
     let page = frame(api, page.path(), problem.title(), None, &content);
-    response(status.expect("the table of kinds names statuses that exist"), &page)
+    response(status.expect("problem kinds have valid status codes"), &page)
 }
 
 pub(super) fn error_notice(problem: &Problem) -> Markup {

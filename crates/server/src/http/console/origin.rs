@@ -38,6 +38,6 @@ mod tests {
         {
             assert!(!is_allowed(Some(foreign)), "{foreign}");
         }
-        assert!(!is_allowed(None), "a browser always says");
+        assert!(!is_allowed(None), "browsers always send the origin");
     }
 }

@@ -164,7 +164,7 @@ mod tests {
         let values = [Some(0.0), Some(1.0), None, Some(2.0), Some(2.0)];
         assert_eq!(runs(&values, 5, 2.0, 10.0), ["0.0,10.0 80.0,5.0", "240.0,0.0 320.0,0.0"]);
         assert_eq!(runs(&values[3..], 5, 2.0, 10.0), ["240.0,0.0 320.0,0.0"]);
-        assert_eq!(runs(&values, 2, 2.0, 10.0), ["0.0,0.0 320.0,0.0"], "only what has a place");
+        assert_eq!(runs(&values, 2, 2.0, 10.0), ["0.0,0.0 320.0,0.0"], "older values are dropped");
         assert_eq!(runs(&[Some(1.0)], 5, 1.0, 10.0), ["320.0,0.0 320.0,0.0"], "a dot");
         assert!(runs(&[], 5, 1.0, 10.0).is_empty());
     }

@@ -100,7 +100,7 @@ fn remote_writes_require_same_origin() {
         for method in ["POST", "PUT", "DELETE"] {
             assert!(!is_allowed(method, foreign), "{method} {foreign:?}");
         }
-        assert!(is_allowed("GET", foreign), "reading changes nothing, and no page sees the answer");
+        assert!(is_allowed("GET", foreign), "cross-origin reads are harmless");
     }
 }
 

@@ -76,20 +76,24 @@ fn events_report_changes_since_last_comparison() {
     let mut detector = EventDetector::default();
     let idle = ShardStatus::default();
     let up = cluster(MemberState::Up, None);
-    assert_eq!(detector.compare(N1, &up, &idle), [""; 0], "the first look compares with nothing");
+    assert_eq!(detector.compare(N1, &up, &idle), [""; 0], "no baseline yet");
     assert_eq!(detector.compare(N1, &up, &idle), [""; 0]);
     let hint_stats = HintStats { objects: 3, bytes: 9, oldest: Some(WallTime::from_millis(1)) };
     let hints =
         ShardStatus { hints: [(NodeId::new(2), hint_stats)].into(), ..ShardStatus::default() };
     let down = cluster(MemberState::Down, None);
     assert_eq!(detector.compare(N1, &down, &hints), ["n2 is down"]);
-    assert_eq!(detector.compare(N1, &down, &hints), [""; 0], "hints may go home at once");
+    assert_eq!(
+        detector.compare(N1, &down, &hints),
+        [""; 0],
+        "hints may still be delivered promptly"
+    );
     assert_eq!(detector.compare(N1, &down, &hints), ["n1 keeps hints for n2"]);
-    assert_eq!(detector.compare(N1, &down, &hints), [""; 0], "that was told");
+    assert_eq!(detector.compare(N1, &down, &hints), [""; 0], "already reported");
     assert_eq!(
         detector.compare(N1, &ClusterStatus::default(), &idle),
         [""; 0],
-        "membership did not say in time: nothing is concluded"
+        "a membership timeout yields no events"
     );
     assert_eq!(detector.compare(N1, &up, &idle), ["n2 is up", "n1 has no more hints for n2"]);
     let change = ChangeStatus {

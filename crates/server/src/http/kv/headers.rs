@@ -52,7 +52,7 @@ fn invalid_context(detail: &str) -> Problem {
 }
 
 pub(super) fn context_value(context: &SealedContext) -> HeaderValue {
-    HeaderValue::from_str(&context::encode(context)).expect("base64url is a header's value")
+    HeaderValue::from_str(&context::encode(context)).expect("base64url is a valid header value")
 }
 
 /// Parses the metadata in a put's headers. `Content-Encoding` is rejected: values are stored verbatim, so
@@ -161,7 +161,7 @@ pub(in crate::http) fn describe(value: &Value) -> HeaderMap {
     headers.insert(CONTENT_TYPE, content_type.unwrap_or(fallback));
     if let Some(at) = value.metadata.expires_at {
         let text = HeaderValue::from_str(&timestamp::rfc3339(at));
-        headers.insert(EXPIRES, text.expect("a time is a header's value"));
+        headers.insert(EXPIRES, text.expect("a time is a valid header value"));
     }
     for (name, text) in &value.metadata.user {
         // Another API may have stored a name or value that isn't valid in a header.
@@ -178,13 +178,13 @@ pub(in crate::http) fn describe(value: &Value) -> HeaderMap {
 pub(super) fn versions(versions: VersionCounts) -> Option<(HeaderName, HeaderValue)> {
     let VersionCounts { values, deletions } = versions;
     let text = format!("values={values}; deletions={deletions}");
-    let value = HeaderValue::from_str(&text).expect("words and numbers are a header's value");
+    let value = HeaderValue::from_str(&text).expect("valid header value");
     (versions.total() > 1).then_some((VERSIONS, value))
 }
 
 /// Builds an entity tag from a digest.
 pub(in crate::http) fn etag(digest: &ObjectDigest) -> HeaderValue {
-    HeaderValue::from_str(&format!("\"{digest}\"")).expect("hex in quotes is a header's value")
+    HeaderValue::from_str(&format!("\"{digest}\"")).expect("hex in quotes is a valid header value")
 }
 
 /// The entity tag of one version: its dot, which identifies it for ever.
@@ -195,5 +195,5 @@ pub(in crate::http) fn sibling_etag(sibling: &Sibling) -> String {
 /// The time when a version was written, as a header's value.
 pub(super) fn last_modified(sibling: &Sibling) -> HeaderValue {
     let date = timestamp::http_date(sibling.stamp.wall());
-    HeaderValue::from_str(&date).expect("a date is a header's value")
+    HeaderValue::from_str(&date).expect("a date is a valid header value")
 }

@@ -75,7 +75,7 @@ fn part_head(boundary: &str, sibling: &Sibling, value: Option<&Value>) -> Bytes 
         headers.insert(headers::DELETED, HeaderValue::from_static("true"));
     }
     let tag = HeaderValue::from_str(&headers::sibling_etag(sibling));
-    headers.insert(ETAG, tag.expect("hex in quotes is a header's value"));
+    headers.insert(ETAG, tag.expect("hex in quotes is a valid header value"));
     headers.insert(LAST_MODIFIED, headers::last_modified(sibling));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(value.map_or(0, |value| value.bytes.len())));
 

@@ -134,7 +134,7 @@ fn refusal_problem(refusal: Refusal, state: &StrongState) -> Problem {
         }
         Refusal::Fence(highest) => {
             let detail = format!(
-                "Stator-Fence is too low: {highest} was used since, so somebody else has the lock"
+                "Stator-Fence is too low: {highest} was used since, so another client holds the lock"
             );
             Problem::new(kind::CONDITION_FAILED, detail)
         }

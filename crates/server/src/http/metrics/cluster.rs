@@ -78,7 +78,7 @@ fn peers(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result 
     page.counter("stator_peers_back", "Times that a peer came back up.", stats.peers_up)?;
     page.counter(
         "stator_peer_suspicions",
-        "Times that a request waited in vain for a peer, which is then avoided for a while.",
+        "Times that a request timed out waiting for a peer, which is then avoided for a while.",
         stats.suspicions,
     )?;
     page.gauge(

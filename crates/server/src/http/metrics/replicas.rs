@@ -32,12 +32,12 @@ fn usage(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result 
     )?;
     page.gauge(
         "stator_stored_conflicts",
-        "Those of them with several values.",
+        "Stored objects that have several values.",
         total.conflicts as f64,
     )?;
     page.gauge(
         "stator_stored_deletions",
-        "Deleted objects that this node counts and that still take room.",
+        "Deleted objects that this node counts and that still use space.",
         total.deletions as f64,
     )?;
     page.gauge(

@@ -113,7 +113,7 @@ fn coordinated(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::R
     )?;
     page.histograms(
         "stator_coordination_duration_seconds",
-        "Time that the coordinator of a get or put took, from start to answer.",
+        "Time that the coordinator of a get or put took, from start to response.",
         MICROS_PER_SECOND,
         [
             (label("operation", "get"), &stats.get_micros),
@@ -134,7 +134,7 @@ fn coordinated(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::R
     page.counter("stator_merged", "Object states from peers that were merged here.", stats.merged)?;
     page.counter(
         "stator_hedged_reads",
-        "Reads that asked one more replica because another was slow.",
+        "Reads that queried one more replica because another was slow.",
         stats.hedged,
     )
 }

@@ -66,7 +66,7 @@ fn store(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result 
     )?;
     page.gauge(
         "stator_disk_stalled",
-        "1 while the disk has not answered for 5 s; the node is not ready then.",
+        "1 while the disk has been unresponsive for 5 s, which makes the node not ready.",
         flag(snapshot.stats.is_disk_stalled),
     )?;
     page.gauge(
@@ -107,7 +107,7 @@ fn queues(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result
     };
     page.gauges(
         "stator_shard_queue_length",
-        "Work that waits for a shard: client requests (calls), news from other threads (events) \
+        "Work that waits for a shard: client requests (calls), notifications from other threads (events) \
          and messages from peers (messages).",
         samples("calls", |queues| queues.calls)
             .chain(samples("events", |queues| queues.events))

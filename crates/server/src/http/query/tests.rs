@@ -33,7 +33,7 @@ fn parses_quorum_options_and_timeout() {
 #[test]
 fn empty_query_uses_defaults() {
     for raw in ["", "&&"] {
-        let params = parse(raw).expect("it says nothing");
+        let params = parse(raw).expect("an empty query is valid");
         assert_eq!(params.quorum().expect("nothing"), QuorumOptions::default());
         assert_eq!(params.timeout(DEFAULT_TIMEOUT).expect("nothing"), DEFAULT_TIMEOUT);
     }
@@ -41,7 +41,7 @@ fn empty_query_uses_defaults() {
 
 #[test]
 fn unknown_param_error_lists_known_params() {
-    let problem = parse("W=3").expect_err("words are lower case").document(Intent::Read);
+    let problem = parse("W=3").expect_err("names are case-sensitive").document(Intent::Read);
     let detail = problem.detail;
     assert!(detail.contains("\"W\"") && detail.contains("node_confirms"), "{detail}");
     assert_eq!(slug(parse("w=2&x")), "query-unknown");

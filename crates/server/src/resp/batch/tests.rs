@@ -44,7 +44,7 @@ fn scan_runs_exclusively() {
 fn batch_limits_commands_and_bytes() {
     let mut batch = Batch::default();
     let huge = Footprint { bytes: usize::MAX, ..footprint(Access::Writes, &["a"]) };
-    assert!(batch.can_start(&huge), "alone, any request that was taken goes on");
+    assert!(batch.can_start(&huge), "an empty batch accepts any size");
     for _ in 0..MAX_COMMANDS {
         assert!(batch.can_start(&footprint(Access::Reads, &["a"])));
         add(&mut batch, footprint(Access::Reads, &["a"]));
@@ -73,7 +73,8 @@ async fn drive_until_completes_commands() {
     };
     batch.drive_until(other).await;
     for number in 0..3 {
-        let result = batch.next().now_or_never().flatten().expect("it was answered").result;
+        let result =
+            batch.next().now_or_never().flatten().expect("the command has completed").result;
         assert!(matches!(result, Ok(Reply::Integer(actual)) if actual == number));
     }
     assert!(batch.next().await.is_none());

@@ -7,5 +7,5 @@ fn shrink_counts_consumed_capacity() {
     assert_eq!(buffer.len(), 1000, "it is not empty");
     buffer.advance(1000);
     shrink(&mut buffer, 999);
-    assert!(!buffer.try_reclaim(1), "nothing is left of it");
+    assert!(!buffer.try_reclaim(1), "the allocation is freed");
 }

@@ -70,7 +70,7 @@ fn protocol_errors_match_redis() {
             "Protocol error: too big bulk count string",
         ),
     ] {
-        let error = parse_all(bytes).expect_err("it is no request");
+        let error = parse_all(bytes).expect_err("malformed input");
         assert_eq!(error.to_string(), expected, "{}", bytes[..bytes.len().min(30)].escape_ascii());
     }
 }

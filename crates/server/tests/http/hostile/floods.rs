@@ -47,12 +47,12 @@ async fn endless_request_target_is_refused() {
             sent += 16 * 1024;
             assert!(sent < 1 << 30, "the API reads for ever");
         }
-        #[expect(unreachable_code, reason = "says what the block's errors are")]
+        #[expect(unreachable_code, reason = "sets the block's error type")]
         Ok::<(), std::io::Error>(())
     });
     let mut response = vec![0; 12];
     let read = reader.read_exact(&mut response);
-    tokio::time::timeout(TIMEOUT, read).await.expect("in time").expect("an answer");
+    tokio::time::timeout(TIMEOUT, read).await.expect("in time").expect("a response");
     assert_eq!(response, b"HTTP/1.1 414");
     let result = tokio::time::timeout(TIMEOUT, sender).await.expect("it is stopped");
     assert!(result.expect("it ends").is_err(), "the connection is closed");
@@ -70,7 +70,7 @@ async fn long_request_lines_use_bounded_memory() {
     let mut streams = Vec::new();
     for _ in 0..10 {
         let mut stream = api.connect().await;
-        stream.write_all(&long_line).await.expect("it is taken or refused");
+        stream.write_all(&long_line).await.expect("write succeeds");
         streams.push(stream);
     }
     let mut responses: FuturesUnordered<_> = streams
@@ -82,7 +82,7 @@ async fn long_request_lines_use_bounded_memory() {
         .collect();
     for _ in 0..5 {
         let response = tokio::time::timeout(TIMEOUT, responses.next()).await.expect("in time");
-        assert_eq!(&response.expect("one more").expect("an answer"), b"HTTP/1.1 503");
+        assert_eq!(&response.expect("one more").expect("a response"), b"HTTP/1.1 503");
     }
     assert_eq!(api.get("/v1/kv/b/short").await.status, 404, "others are served");
 }
@@ -101,7 +101,7 @@ async fn http2_headers_are_bounded() {
             .body(http_body_util::Empty::<bytes::Bytes>::new())
             .expect("a request")
     };
-    assert_eq!(client.send_request(request(100)).await.expect("an answer").status(), 200);
+    assert_eq!(client.send_request(request(100)).await.expect("a response").status(), 200);
     match client.send_request(request(200_000)).await {
         Ok(response) => assert_eq!(response.status(), 431),
         Err(error) => assert!(!error.is_timeout(), "{error}"),
@@ -110,6 +110,6 @@ async fn http2_headers_are_bounded() {
     let mut stream = api.connect().await;
     // A valid preface followed by invalid frames.
     let garbage = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0xff; 4096]].concat();
-    stream.write_all(&garbage).await.expect("it is taken");
+    stream.write_all(&garbage).await.expect("write succeeds");
     read_to_close(&mut stream).await;
 }

@@ -26,11 +26,11 @@ async fn idle_connections_do_not_block_other_clients() {
         match number % 3 {
             0 => {
                 let request = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
-                stream.write_all(request).await.expect("it is taken");
+                stream.write_all(request).await.expect("write succeeds");
                 let mut response = [0; 12];
-                stream.read_exact(&mut response).await.expect("it is answered");
+                stream.read_exact(&mut response).await.expect("a response");
             }
-            1 => stream.write_all(b"GET /livez HTTP/1.1\r\nHo").await.expect("it is taken"),
+            1 => stream.write_all(b"GET /livez HTTP/1.1\r\nHo").await.expect("write succeeds"),
             _ => {}
         }
         idle.push(stream);
@@ -46,5 +46,5 @@ async fn idle_connections_do_not_block_other_clients() {
     last.shutdown().await.expect("it is closed");
     drop((last, idle));
     let recovery = async { while api.get("/livez").await.status != 200 {} };
-    tokio::time::timeout(TIMEOUT, recovery).await.expect("there is room again");
+    tokio::time::timeout(TIMEOUT, recovery).await.expect("connections are accepted again");
 }

@@ -39,9 +39,9 @@ async fn connect_small_buffer(api: &Api) -> TcpStream {
 /// Requests the object and reads only the response's status.
 async fn start_get(api: &Api) -> TcpStream {
     let mut stream = connect_small_buffer(api).await;
-    stream.write_all(GET).await.expect("it is taken");
+    stream.write_all(GET).await.expect("write succeeds");
     let mut status = [0; 12];
-    stream.read_exact(&mut status).await.expect("it is answered");
+    stream.read_exact(&mut status).await.expect("a response");
     assert_eq!(&status, b"HTTP/1.1 200");
     stream
 }
@@ -55,11 +55,11 @@ async fn slow_but_steady_reader_stays_connected() {
     // In total, this takes longer than the timeout for a stalled reader.
     for _ in 0..28 {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        stream.read_exact(&mut chunk).await.expect("it goes on");
+        stream.read_exact(&mut chunk).await.expect("still connected");
         read += chunk.len();
     }
     while read < LARGE_BYTES {
-        read += stream.read(&mut chunk).await.expect("it goes on");
+        read += stream.read(&mut chunk).await.expect("still connected");
     }
 }
 
@@ -80,7 +80,7 @@ async fn stalled_reader_is_evicted_under_memory_pressure() {
     assert_eq!(api.get("/livez").await.status, 200);
     assert_eq!(api.put("/v1/kv/b/large", &vec![7; 4 * 1024 * 1024]).await.status, 204);
     let large_get = async { while api.get("/v1/kv/b/k").await.status != 200 {} };
-    tokio::time::timeout(TIMEOUT, large_get).await.expect("there is room");
+    tokio::time::timeout(TIMEOUT, large_get).await.expect("memory is freed");
     let mut evicted = 0;
     for stream in &mut slow_readers {
         let mut rest = Vec::new();
@@ -89,7 +89,7 @@ async fn stalled_reader_is_evicted_under_memory_pressure() {
         let _ = tokio::time::timeout(TIMEOUT, read).await.expect("it ends");
         evicted += usize::from(rest.len() < LARGE_BYTES);
     }
-    assert_eq!(evicted, 1, "one has made room, and the other one goes on");
+    assert_eq!(evicted, 1, "only one reader is evicted");
 }
 
 /// A stalled reader is disconnected even without memory pressure.
@@ -120,7 +120,7 @@ async fn stalled_http2_response_is_detected_on_busy_connection() {
             http::Request::get(target).body(Empty::<Bytes>::new()).expect("a request")
         };
         // This response's body is never read.
-        let stalled = client.send_request(request("/v1/kv/b/k")).await.expect("an answer");
+        let stalled = client.send_request(request("/v1/kv/b/k")).await.expect("a response");
         assert_eq!(stalled.status(), 200);
         let traffic = async {
             // Small responses keep flowing, as far as their window allows.

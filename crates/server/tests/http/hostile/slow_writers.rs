@@ -28,7 +28,7 @@ async fn stalled_body_times_out_without_writing() {
             "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
              Content-Length: 100\r\n\r\n{body}"
         );
-        stream.write_all(head.as_bytes()).await.expect("it is taken");
+        stream.write_all(head.as_bytes()).await.expect("write succeeds");
         let response = tokio::time::timeout(TIMEOUT, read_all(&mut stream)).await.expect("in time");
         assert_eq!((response.status, response.slug().as_str()), (408, "body-timeout"));
         assert_eq!(response.outcome().as_deref(), Some("refused"));
@@ -42,7 +42,7 @@ async fn trickling_body_is_refused() {
     let fake = Fake::new();
     let api = Api::with_config(fake.clone(), HttpConfig::default(), short_body_timeout()).await;
     let (mut reader, mut writer) = api.connect().await.into_split();
-    writer.write_all(&head(1_000_000)).await.expect("it is taken");
+    writer.write_all(&head(1_000_000)).await.expect("write succeeds");
     let sender = tokio::spawn(async move {
         while writer.write_all(b"x").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -50,7 +50,7 @@ async fn trickling_body_is_refused() {
     });
     let mut status = [0; 12];
     let read = tokio::io::AsyncReadExt::read_exact(&mut reader, &mut status);
-    tokio::time::timeout(TIMEOUT, read).await.expect("in time").expect("an answer");
+    tokio::time::timeout(TIMEOUT, read).await.expect("in time").expect("a response");
     assert_eq!(&status, b"HTTP/1.1 408");
     drop(reader);
     sender.await.expect("the connection ends");
@@ -67,8 +67,8 @@ async fn declared_length_reserves_no_memory() {
     let mut streams = Vec::new();
     for _ in 0..50 {
         let mut stream = api.connect().await;
-        stream.write_all(&head(1024 * 1024)).await.expect("it is taken");
-        stream.write_all(b"the first few bytes").await.expect("it is taken");
+        stream.write_all(&head(1024 * 1024)).await.expect("write succeeds");
+        stream.write_all(b"the first few bytes").await.expect("write succeeds");
         streams.push(stream);
     }
     let response = api.put("/v1/kv/b/other", &vec![7; 900 * 1024]).await;
@@ -85,8 +85,8 @@ async fn stalled_sender_is_evicted_under_memory_pressure() {
     let limits = ConnectionLimits { body_timeout: 10 * TIMEOUT, ..ConnectionLimits::default() };
     let api = Api::with_config(Fake::new(), config, limits).await;
     let mut stalled_stream = api.connect().await;
-    stalled_stream.write_all(&head(1024 * 1024)).await.expect("it is taken");
-    stalled_stream.write_all(&vec![7; 900 * 1024]).await.expect("it is taken");
+    stalled_stream.write_all(&head(1024 * 1024)).await.expect("write succeeds");
+    stalled_stream.write_all(&vec![7; 900 * 1024]).await.expect("write succeeds");
     assert_eq!(api.put("/v1/kv/b/small", b"v").await.status, 204);
     let eviction = async {
         // Memory only runs short once the server has read the partial body, so keep putting.
@@ -100,10 +100,10 @@ async fn stalled_sender_is_evicted_under_memory_pressure() {
         };
         tokio::select! {
             read = read => read.map(|_| status),
-            () = put_loop => unreachable!("it goes on"),
+            () = put_loop => unreachable!("the loop never ends"),
         }
     };
     let response = tokio::time::timeout(TIMEOUT, eviction).await.expect("it is cut off");
-    assert_eq!(&response.expect("an answer"), b"HTTP/1.1 408");
+    assert_eq!(&response.expect("a response"), b"HTTP/1.1 408");
     assert_eq!(api.put("/v1/kv/b/other", &vec![7; 900 * 1024]).await.status, 204);
 }

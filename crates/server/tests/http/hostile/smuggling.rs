@@ -21,9 +21,9 @@ async fn smuggle(request: &str) -> Vec<u16> {
     let api = Api::open(fake.clone()).await;
     let response = send_raw(&api, format!("{request}{VICTIM}").as_bytes()).await;
     let deleted = fake.operations().iter().any(|op| matches!(op, Operation::Delete { .. }));
-    assert!(!deleted, "what was smuggled was carried out: {request:?}\n{response}");
+    assert!(!deleted, "the smuggled request was executed: {request:?}\n{response}");
     let statuses = statuses(&response);
-    assert!(statuses.len() <= 1, "more than one answer: {request:?}\n{response}");
+    assert!(statuses.len() <= 1, "more than one response: {request:?}\n{response}");
     assert_eq!(api.get("/livez").await.status, 200, "others are served");
     statuses
 }

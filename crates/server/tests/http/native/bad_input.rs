@@ -105,7 +105,7 @@ async fn peer_messages_close_connection_with_reason() {
         let mut client = api.client().await;
         client.send_frame(|out| out.extend_from_slice(&bytes)).await;
         let response =
-            client.recv().await.unwrap_or_else(|| panic!("{kind}: hung up without a word"));
+            client.recv().await.unwrap_or_else(|| panic!("{kind}: closed without a reason"));
         let Err(CallError::Closing { text, .. }) = &response.outcome else {
             panic!("{kind}: {response:?}")
         };
@@ -113,7 +113,7 @@ async fn peer_messages_close_connection_with_reason() {
         assert_eq!(client.recv().await, None, "{kind}: the connection is closed");
         assert!(
             fake.operations().is_empty() && fake.admin_requests().is_empty(),
-            "{kind} did something"
+            "{kind} had an effect"
         );
     }
     api.close().await;
@@ -125,7 +125,7 @@ async fn garbage_frame_closes_connection() {
     for bytes in [&b""[..], b"\xff\xff\xff\xff", b"GET / HTTP/1.1\r\n\r\n"] {
         let mut client = api.client().await;
         client.send_frame(|out| out.extend_from_slice(bytes)).await;
-        let response = client.recv().await.expect("a word");
+        let response = client.recv().await.expect("a closing message");
         assert!(matches!(response.outcome, Err(CallError::Closing { .. })), "{response:?}");
         assert_eq!(client.recv().await, None);
     }
@@ -143,9 +143,9 @@ async fn unknown_call_fails_without_closing() {
             out.extend_from_slice(&[0xa9, 0x06, 9, 0, 0, 0, 0, 0, 0, 0, 0xba, 0x0c, 0]);
         })
         .await;
-    let response = client.recv().await.expect("an answer");
+    let response = client.recv().await.expect("a response");
     assert_eq!(response.id, 9);
     assert!(matches!(response.outcome, Err(CallError::Unsupported { .. })), "{response:?}");
-    client.call(10, get("alice")).await.outcome.expect("it is served still");
+    client.call(10, get("alice")).await.outcome.expect("the connection still works");
     api.close().await;
 }

@@ -41,7 +41,7 @@ async fn oversized_call_is_refused_without_closing() {
         oversized_part(client.call(4, put("five5", large_metadata)).await.outcome),
         OversizedPart::Metadata
     );
-    assert!(fake.operations().is_empty(), "the node was asked for nothing");
+    assert!(fake.operations().is_empty(), "no request reached the node");
     client.call(5, put("five5", value(&[7; 1000]))).await.outcome.expect("the limit is inclusive");
     api.close().await;
 }
@@ -52,7 +52,7 @@ async fn oversized_frame_closes_connection_with_reason() {
     let api = Api::with_limits(ConnectionLimits::default(), config, Fake::new());
     let mut client = api.client().await;
     client.send(1, put("k", value(&vec![7; 600_000]))).await;
-    let response = client.recv().await.expect("a word");
+    let response = client.recv().await.expect("a closing message");
     let Err(CallError::Closing { text, .. }) = response.outcome else { panic!("{response:?}") };
     assert!(text.contains("at most"), "{text}");
     assert_eq!(client.recv().await, None);
@@ -75,7 +75,7 @@ async fn reading_pauses_at_max_in_flight_calls() {
     node.gate.release(call_count as usize);
     let mut response_ids = Vec::new();
     while response_ids.len() < call_count as usize {
-        response_ids.push(client.recv().await.expect("an answer").id);
+        response_ids.push(client.recv().await.expect("a response").id);
     }
     response_ids.sort_unstable();
     assert_eq!(response_ids, (1..=call_count).collect::<Vec<_>>());
@@ -89,9 +89,9 @@ async fn excess_connection_gets_closing_message() {
     let mut first = api.client().await;
     first.call(1, get("k")).await.outcome.expect("it is served");
     let mut second = api.client().await;
-    let response = second.recv().await.expect("a word");
+    let response = second.recv().await.expect("a closing message");
     assert!(matches!(response.outcome, Err(CallError::Closing { .. })), "{response:?}");
-    first.call(2, get("k")).await.outcome.expect("it is served still");
+    first.call(2, get("k")).await.outcome.expect("the connection still works");
     api.close().await;
 }
 
@@ -102,7 +102,7 @@ async fn partial_call_times_out() {
     let api = Api::with_limits(limits, NativeConfig::default(), Fake::new());
     let mut client = api.client().await;
     client.stream.write_all(&[0]).await.expect("half a length");
-    let response = client.recv().await.expect("a word");
+    let response = client.recv().await.expect("a closing message");
     assert!(matches!(response.outcome, Err(CallError::Closing { .. })), "{response:?}");
     assert_eq!(client.recv().await, None);
     api.close().await;
@@ -119,7 +119,7 @@ async fn shutdown_drains_in_flight_calls() {
     node.gate.release(1);
     assert_eq!(client.recv().await.map(|response| response.id), Some(1));
     // Any later calls were not read, so the client can retry them on another node.
-    let response = client.recv().await.expect("a word");
+    let response = client.recv().await.expect("a closing message");
     assert!(
         matches!(response.outcome, Err(CallError::Closing { last_read_id: 1, .. })),
         "{response:?}"
@@ -138,12 +138,12 @@ async fn stalled_reader_is_evicted_under_memory_pressure() {
     };
     let api = Api::with_limits(ConnectionLimits::default(), config, memory_node());
     let (mut slow, mut other) = (api.client().await, api.client().await);
-    slow.call(1, put("k", value(&vec![7; LARGE_BYTES]))).await.outcome.expect("there is room");
+    slow.call(1, put("k", value(&vec![7; LARGE_BYTES]))).await.outcome.expect("enough memory");
     for id in 2..=5 {
         slow.send(id, get("k")).await;
     }
-    slow.stream.readable().await.expect("an answer is on its way");
-    other.call(1, put("small", value(b"v"))).await.outcome.expect("small calls need none of it");
+    slow.stream.readable().await.expect("a response is in flight");
+    other.call(1, put("small", value(b"v"))).await.outcome.expect("small calls still work");
     let large_get = async {
         let mut id = 1;
         loop {
@@ -153,11 +153,11 @@ async fn stalled_reader_is_evicted_under_memory_pressure() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), large_get).await.expect("there is room");
+    tokio::time::timeout(Duration::from_secs(30), large_get).await.expect("enough memory");
     let mut received = 0;
     while received < 4 && slow.recv().await.is_some() {
         received += 1;
     }
-    assert!(received < 4, "it was cut off");
+    assert!(received < 4, "the slow client was disconnected");
     api.close().await;
 }

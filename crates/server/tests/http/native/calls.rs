@@ -51,7 +51,7 @@ async fn get_returns_expired_siblings_as_tombstones() {
         panic!("{operations:?}")
     };
     assert_eq!((requested_key, quorum.r), (&key("carts", b"alice"), Some(Level::One)));
-    assert!(fake.timeouts()[0] <= Duration::from_secs(5), "the deadline travels");
+    assert!(fake.timeouts()[0] <= Duration::from_secs(5), "the deadline is propagated");
     api.close().await;
 }
 
@@ -96,7 +96,7 @@ async fn writes_pass_through_and_ttl_sets_expiry() {
     assert!(matches!(&operations[2], Operation::Delete { key, .. } if *key == name));
     let Operation::Put(put) = &operations[3] else { panic!("{operations:?}") };
     let NewValue::Value(pear) = &put.value else { panic!("{operations:?}") };
-    assert!(pear.metadata.expires_at.is_some(), "its time to live became a moment");
+    assert!(pear.metadata.expires_at.is_some(), "the TTL became an expiry time");
     api.close().await;
 }
 
@@ -142,11 +142,7 @@ async fn ring_call_returns_ring_and_addresses() {
         .iter()
         .map(|(id, addresses)| (id.get(), addresses.native.as_str()))
         .collect();
-    assert_eq!(
-        nodes,
-        [(1, "10.0.0.1:7410"), (2, "10.0.0.2:7410")],
-        "who only wants to join is none"
-    );
+    assert_eq!(nodes, [(1, "10.0.0.1:7410"), (2, "10.0.0.2:7410")], "joining nodes are omitted");
     assert!(topology.ring.is_some_and(|ring| ring.members.contains_key(&ME)));
     api.close().await;
 }

@@ -59,7 +59,7 @@ impl Api {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
         let address = listener.local_addr().expect("it is bound");
         let stream = TcpStream::connect(address).await.expect("it listens");
-        let (server_stream, remote_addr) = listener.accept().await.expect("somebody has connected");
+        let (server_stream, remote_addr) = listener.accept().await.expect("a connection");
         let (ours, theirs) = handshake();
         let connection = ClientConnection {
             stream: server_stream.into_std().expect("a socket"),
@@ -79,7 +79,7 @@ impl Api {
     pub(super) async fn close(self) {
         drop(self.close);
         let result = tokio::time::timeout(TIMEOUT, self.server).await.expect("it closes");
-        result.expect("it did not panic").expect("it ended well");
+        result.expect("it did not panic").expect("a clean shutdown");
     }
 }
 
@@ -98,7 +98,7 @@ fn handshake() -> (Transport, Transport) {
         ClientInitiator::new(&ClientKey::derive(&secret), &hello).expect("keys");
     let incoming =
         accept_any(&Keyring::new(&secret, &[]), &message(first)).expect("the same secret");
-    let Incoming::Client(responder) = incoming else { panic!("a client was taken for a node") };
+    let Incoming::Client(responder) = incoming else { panic!("a client was mistaken for a node") };
     let welcome = Welcome {
         protocols: CLIENT_PROTOCOLS,
         node: NodeId::new(1),
@@ -108,8 +108,8 @@ fn handshake() -> (Transport, Transport) {
         cipher: Cipher::fastest(),
     };
     let reply = responder.reply(&welcome).expect("keys");
-    let session = initiator.finish(&message(reply.message)).expect("it is let in");
-    (session.transport, reply.outcome.expect("it is let in").0)
+    let session = initiator.finish(&message(reply.message)).expect("the handshake succeeds");
+    (session.transport, reply.outcome.expect("the handshake succeeds").0)
 }
 
 /// The client's end of a connection.
@@ -125,7 +125,7 @@ impl Client {
     pub(super) async fn send_frame(&mut self, write: impl FnOnce(&mut BytesMut)) {
         let (mut plain, mut sealed) = (BytesMut::new(), BytesMut::new());
         append_frame(&mut plain, write).expect("it is short");
-        self.transport.sealer.seal(&plain, &mut sealed).expect("a young connection");
+        self.transport.sealer.seal(&plain, &mut sealed).expect("nonces remain");
         self.stream.write_all(&sealed).await.expect("the node reads");
     }
 
@@ -142,7 +142,7 @@ impl Client {
     async fn next(&mut self) -> Option<NodeResponse> {
         loop {
             if let Some(frame) = self.frames.next_frame().expect("frames") {
-                return Some(proto::decode_response(frame).expect("an answer"));
+                return Some(proto::decode_response(frame).expect("a response"));
             }
             match self.stream.read_buf(&mut self.raw).await {
                 Ok(0) | Err(_) => return None,

@@ -63,7 +63,9 @@ async fn stale_read_is_retried_on_all_replicas() {
         ReplicaCounts { primaries: 2, configured: 3, existing: 3, ..ReplicaCounts::default() };
     let (fake, reads) =
         stale_fake(Ok(GetResponse { replicas: two_primaries, ..all_primaries(newer()) }));
-    let Ok(CallResponse::Get(object)) = read(fake, &newer()).await else { panic!("it was found") };
+    let Ok(CallResponse::Get(object)) = read(fake, &newer()).await else {
+        panic!("expected an object")
+    };
     assert_eq!(object.siblings[0].content, value(b"new"));
     assert_eq!(reads.load(Ordering::Relaxed), 2);
 }

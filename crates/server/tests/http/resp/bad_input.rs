@@ -87,11 +87,11 @@ async fn huge_pipeline_gets_all_replies() {
     let mut stream = tokio::net::TcpStream::connect(api.address).await.expect("it listens");
     let (mut read, mut write) = stream.split();
     let send = async {
-        tokio::io::AsyncWriteExt::write_all(&mut write, &bytes).await.expect("they are taken");
+        tokio::io::AsyncWriteExt::write_all(&mut write, &bytes).await.expect("write succeeds");
     };
     let receive = async {
         let mut replies = vec![0; count * b"+PONG\r\n".len()];
-        tokio::io::AsyncReadExt::read_exact(&mut read, &mut replies).await.expect("all come");
+        tokio::io::AsyncReadExt::read_exact(&mut read, &mut replies).await.expect("all replies");
         assert!(replies.chunks(7).all(|reply| reply == b"+PONG\r\n"));
     };
     tokio::time::timeout(super::client::TIMEOUT, async { tokio::join!(send, receive) })

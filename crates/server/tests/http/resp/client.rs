@@ -74,7 +74,7 @@ impl Connection {
                 }
             }
         };
-        tokio::time::timeout(TIMEOUT, reply).await.expect("an answer in time")
+        tokio::time::timeout(TIMEOUT, reply).await.expect("a reply in time")
     }
 
     /// Sends a command and reads its reply.
@@ -158,6 +158,6 @@ fn format_resp3(frame: &Frame3) -> String {
             pairs.sort();
             format!("{{{}}}", pairs.join(", "))
         }
-        other => panic!("a reply that the API does not give: {other:?}"),
+        other => panic!("unexpected reply type: {other:?}"),
     }
 }

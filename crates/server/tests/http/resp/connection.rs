@@ -55,7 +55,7 @@ async fn distinct_keys_run_with_bounded_concurrency() {
     node.gate.wait_for_in_flight(32).await;
     node.gate.release(436);
     assert!(replies(&mut conn, 500).await.iter().all(|reply| reply == "+OK"));
-    assert_eq!(node.gate.max_in_flight(), 32, "one connection has so many under way");
+    assert_eq!(node.gate.max_in_flight(), 32, "the in-flight limit per connection");
 }
 
 /// A value's size is unknown until it is read, but the memory for reads must still be bounded. Connections
@@ -174,7 +174,7 @@ async fn silent_connection_times_out() {
         assert!(conn.read_to_end().await.is_empty(), "{}", partial.escape_ascii());
     }
     let mut idle = api.connect().await;
-    assert_eq!(idle.call("PING").await, "+PONG", "silence between commands is something else");
+    assert_eq!(idle.call("PING").await, "+PONG", "idle time has a separate limit");
 }
 
 /// Many clients send a whole pipeline before reading any reply, even if it exceeds the socket buffers.
@@ -203,7 +203,7 @@ async fn command_during_large_reply_is_served() {
     conn.send(&encode_command(&[b"SET", b"k", &value])).await;
     assert_eq!(conn.reply().await.as_deref(), Some("+OK"));
     conn.send(b"GET k\r\n").await;
-    conn.stream.readable().await.expect("the value is on its way");
+    conn.stream.readable().await.expect("the value is in flight");
     conn.send(b"PING\r\n").await;
     let received = replies(&mut conn, 2).await;
     assert_eq!((received[0].len(), received[1].as_str()), (value.len(), "+PONG"));
@@ -243,10 +243,10 @@ async fn stalled_reader_is_evicted_under_memory_pressure() {
     // The slow client also declares a value that doesn't fit in memory.
     let partial_set = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$6000000\r\n";
     slow.send(&[&b"GET large\r\n".repeat(20)[..], partial_set].concat()).await;
-    slow.stream.readable().await.expect("the first one is on its way");
+    slow.stream.readable().await.expect("the first reply is in flight");
     other.assert_replies(&[("SET small v", "+OK"), ("GET small", "v")]).await;
     let large_get = async { while other.call("GET large").await.len() != LARGE_BYTES {} };
-    tokio::time::timeout(TIMEOUT, large_get).await.expect("the memory is let go of");
+    tokio::time::timeout(TIMEOUT, large_get).await.expect("the memory is freed");
     let mut rest = Vec::new();
     let read = tokio::io::AsyncReadExt::read_to_end(&mut slow.stream, &mut rest);
     let _ = tokio::time::timeout(TIMEOUT, read).await.expect("it was cut off");
@@ -279,7 +279,7 @@ async fn stalled_reader_does_not_block_other_reads() {
     slow.send(&b"GET large\r\n".repeat(32)).await;
     node.gate.wait_for_in_flight(16).await;
     node.gate.release(32);
-    slow.stream.readable().await.expect("the first one is on its way");
+    slow.stream.readable().await.expect("the first reply is in flight");
     assert_eq!(api.connect().await.call("GET small").await, "nil");
 }
 

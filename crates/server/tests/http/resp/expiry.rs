@@ -152,5 +152,5 @@ async fn expire_preserves_metadata() {
         (&b"v"[..], &b"text/x-cart"[..])
     );
     assert!(value.metadata.expires_at.is_some() && request.context.is_some());
-    assert_eq!(request.precedence, Precedence::AboveSeen, "a value set meanwhile stays");
+    assert_eq!(request.precedence, Precedence::AboveSeen, "a concurrent SET wins");
 }

@@ -24,7 +24,7 @@ async fn hello_negotiates_protocol_and_describes_server() {
         ("HELLO 2 AUTH eve pw", "-WRONGPASS invalid username-password pair or user is disabled."),
     ] {
         assert_eq!(conn.call(line).await, expected, "{line}");
-        assert_eq!(conn.call("GET k").await, "null", "what is refused changes nothing");
+        assert_eq!(conn.call("GET k").await, "null", "a failed HELLO changes nothing");
     }
     assert!(conn.call("HELLO 2").await.starts_with('['));
     assert_eq!(conn.call("GET k").await, "nil");

@@ -89,8 +89,8 @@ async fn scan_all(conn: &mut Connection, options: &str) -> Vec<String> {
         if next == "0" {
             return all_keys;
         }
-        assert_ne!(next, cursor, "a scan goes on");
-        assert_eq!(as_double(next), next, "clients keep cursors as numbers of their language");
+        assert_ne!(next, cursor, "the cursor advances");
+        assert_eq!(as_double(next), next, "cursors must fit in a double");
         next.clone_into(&mut cursor);
     }
 }
@@ -113,10 +113,10 @@ async fn scan_returns_each_key_once_for_any_count() {
         let set: BTreeSet<String> = keys.iter().filter(|key| *key != "gone").cloned().collect();
         assert_eq!(set, expected, "{options}");
         let unique: BTreeSet<&String> = keys.iter().collect();
-        assert_eq!(unique.len(), keys.len(), "{options}: no key comes twice");
+        assert_eq!(unique.len(), keys.len(), "{options}: no duplicates");
     }
     let page = conn.call("SCAN 0 COUNT 7").await;
-    assert!(page.matches(", ").count() <= 7, "no more than it was to look at: {page}");
+    assert!(page.matches(", ").count() <= 7, "at most COUNT keys: {page}");
     let matching = scan_all(&mut conn, " MATCH k1? COUNT 50").await;
     let matching: BTreeSet<String> = matching.into_iter().collect();
     let expected: BTreeSet<String> = (10..20).map(|number| format!("k{number}")).collect();
@@ -155,7 +155,10 @@ async fn keys_and_flush_cover_whole_database() {
     conn.assert_replies(&[("EXISTS k7", ":1"), ("FLUSHDB ASYNC", "+OK"), ("KEYS *", "[]")]).await;
     conn.assert_replies(&[("SELECT 3", "+OK"), ("KEYS *", "[k3]"), ("SELECT 0", "+OK")]).await;
     conn.assert_replies(&[("FLUSHALL", "+OK"), ("SELECT 3", "+OK"), ("KEYS *", "[]")]).await;
-    assert!(conn.call("STATOR.GET carts k0").await.ends_with(", v]"), "it is in no database");
+    assert!(
+        conn.call("STATOR.GET carts k0").await.ends_with(", v]"),
+        "other buckets are not flushed"
+    );
 }
 
 /// Legacy cursors are the first 64 bits of a token. A scan must resume from one after an upgrade.

@@ -54,7 +54,7 @@ impl Run {
             let is_written = engine.commit(batches)?;
             is_written
                 .then_some(())
-                .ok_or_else(|| StoreError::Engine("there is no room for it".into()))
+                .ok_or_else(|| StoreError::Engine("no space left for the commit".into()))
         });
         self.acknowledged.clone_from(&self.in_flight);
     }
@@ -79,7 +79,7 @@ impl Run {
             self.reopen();
         } else {
             assert_eq!(fault, Fault::FullOnce, "call {call}: {error}");
-            assert!(error.contains("there is no room for"), "{error}");
+            assert!(error.contains("no space left for"), "{error}");
         }
         action(&self.engine).unwrap_or_else(|error| panic!("{fault:?} at call {call}: {error}"));
     }
@@ -107,7 +107,7 @@ impl Run {
                 "table" => state.levels.iter().flatten().any(|table| *table == number),
                 _ => number == newest,
             };
-            assert!(is_used, "{name} is left, {:?}", self.fault);
+            assert!(is_used, "{name} was leaked, {:?}", self.fault);
         }
     }
 }

@@ -35,7 +35,7 @@ fn full_disk_refuses_write_then_recovers() {
         disk.fail_at(u64::MAX, fault);
         // The cleaner may be the first to write once space is available.
         for _ in 0..random.below(4) {
-            engine.clean(true).expect("there is room");
+            engine.clean(true).expect("space is available");
         }
         if random.below(3) == 0 {
             disk.restart(&mut random);
@@ -111,7 +111,7 @@ fn releasing_spares_allows_restart_on_full_cow_disk() {
             assert!(start > 3, "only {start} starts");
             break;
         }
-        let (engine, recovery) = open_large(&disk).expect("there is room");
+        let (engine, recovery) = open_large(&disk).expect("space is available");
         assert_eq!((recovery.missing_segment, engine.gap()), (None, None));
         assert!(contents(&engine) == model, "start {start}");
         assert_eq!(engine.commit(&put(200 + start, 1)), Ok(true));

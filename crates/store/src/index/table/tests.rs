@@ -67,6 +67,6 @@ fn corrupt_bytes_are_detected() {
         assert!(matches!(error.kind(), io::ErrorKind::InvalidData), "{offset}: {error:?}");
         disk.flip_bit("1.table", offset);
     }
-    let entries = Arc::new(Table::open(&disk, 1).expect("whole")).entries(&[]);
-    assert_eq!(entries.collect::<io::Result<Vec<_>>>().expect("whole"), expected);
+    let entries = Arc::new(Table::open(&disk, 1).expect("intact")).entries(&[]);
+    assert_eq!(entries.collect::<io::Result<Vec<_>>>().expect("intact"), expected);
 }

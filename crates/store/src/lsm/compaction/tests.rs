@@ -13,15 +13,15 @@ fn put(store: &FjallStore, key: u8, length: usize) {
 }
 
 fn reclaim(store: &FjallStore) {
-    *store.reclaim.last_run.lock().expect("nobody panicked") = None;
+    *store.reclaim.last_run.lock().expect("not poisoned") = None;
     store.reclaim();
     let start = Instant::now();
     let is_finished = || {
-        let last = store.reclaim.last_run.lock().expect("nobody panicked");
+        let last = store.reclaim.last_run.lock().expect("not poisoned");
         last.as_ref().is_some_and(|last| last.duration.get().is_some())
     };
     while !is_finished() {
-        assert!(start.elapsed() < Duration::from_mins(1), "it goes on for ever");
+        assert!(start.elapsed() < Duration::from_mins(1), "the reclaim never finishes");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

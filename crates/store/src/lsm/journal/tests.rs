@@ -100,7 +100,7 @@ fn truncated_last_batch_is_dropped() {
     let (dir, boundaries) = short_journal();
     for end in boundaries[2] + 1..boundaries[3] {
         let outcome = open_modified(dir.path(), |journal| journal[end..].fill(0));
-        let (batch_count, Some(torn_bytes)) = outcome.expect("a torn tail is no damage") else {
+        let (batch_count, Some(torn_bytes)) = outcome.expect("a torn tail is not damage") else {
             panic!("the tail cut at {end} was not noticed");
         };
         assert_eq!(batch_count, 2, "cut at {end}");
@@ -117,7 +117,7 @@ fn last_batch_with_hole_is_dropped() {
             let hole = &mut journal[offset..(offset + 40).min(boundaries[3])];
             hole.fill(0xee);
         });
-        let (batch_count, torn_bytes) = outcome.expect("a torn tail is no damage");
+        let (batch_count, torn_bytes) = outcome.expect("a torn tail is not damage");
         assert_eq!(
             (batch_count, torn_bytes),
             (2, Some((boundaries[3] - boundaries[2]) as u64)),
@@ -148,7 +148,7 @@ fn truncated_older_journal_is_damage() {
     let older = journal_path(dir.path());
     let newer = dir.path().join("1.jnl");
     std::fs::write(&newer, [0; 10]).expect("written");
-    assert!(repair(dir.path()).expect("whole").is_none());
+    assert!(repair(dir.path()).expect("intact").is_none());
     let file = OpenOptions::new().write(true).open(&older).expect("opens");
     file.set_len(boundaries[3] as u64 - 1).expect("cut");
     assert!(matches!(repair(dir.path()), Err(JournalError::Damaged(_))));

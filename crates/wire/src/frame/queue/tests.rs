@@ -31,7 +31,7 @@ impl Link {
     /// Encrypts once and returns the messages that are complete at the other end.
     fn deliver(&mut self) -> Vec<Vec<u8>> {
         let mut raw = BytesMut::new();
-        self.queue.seal_next(&mut self.sealer, &mut raw).expect("numbers are left");
+        self.queue.seal_next(&mut self.sealer, &mut raw).expect("nonces are not exhausted");
         self.opener.feed(&mut raw, self.reader.input()).expect("genuine");
         assert!(raw.is_empty());
         std::iter::from_fn(|| self.reader.next_frame().expect("frames"))
@@ -78,7 +78,7 @@ proptest! {
         prop_assert!(size_class(&received, false) == size_class(&sent, false));
         prop_assert!(size_class(&received, true) == size_class(&sent, true));
         if !chunking {
-            prop_assert!(received == sent, "without pieces there is one order");
+            prop_assert!(received == sent, "without chunking, the total order is preserved");
         }
         prop_assert_eq!(link.reader.pending(), 0);
     }
@@ -89,13 +89,13 @@ fn small_message_waits_for_at_most_one_chunk() {
     let mut link = Link::new(true);
     let large = message(5 * MAX_CHUNK_LEN, 1);
     link.push(&large);
-    assert!(link.deliver().is_empty(), "a piece");
+    assert!(link.deliver().is_empty(), "only a chunk");
     for small in [&b"one"[..], b"two"] {
         link.push(small);
     }
-    assert_eq!(link.deliver(), [b"one".to_vec(), b"two".to_vec()], "and a piece");
+    assert_eq!(link.deliver(), [b"one".to_vec(), b"two".to_vec()], "and a chunk");
     for _ in 0..2 {
-        assert!(link.deliver().is_empty(), "a piece");
+        assert!(link.deliver().is_empty(), "only a chunk");
     }
     assert!(link.deliver() == [large]);
     assert!(link.queue.is_empty());
@@ -125,7 +125,7 @@ fn len_counts_queued_bytes() {
     assert_eq!(
         link.queue.len(),
         HEADER_LEN + MAX_UNCHUNKED_LEN + 1 - MAX_CHUNK_LEN,
-        "without a piece"
+        "one chunk was sent"
     );
     link.deliver_all();
     assert_eq!(link.queue.len(), 0);

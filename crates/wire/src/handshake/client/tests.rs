@@ -93,7 +93,7 @@ fn node_hello_with_client_key_is_refused() {
         assert!(matches!(response.outcome, Err(HandshakeError::InvalidHello(_))));
         let plaintext = open(&mut noise, &strip_header(&response.message)).unwrap();
         let ClientGreeting::Refusal(refusal) = decode_client_greeting(plaintext).unwrap() else {
-            panic!("it was let in");
+            panic!("expected a refusal");
         };
         assert_eq!(refusal.code, RefusalCode::NotAClient);
         assert!(refusal.text.contains("client key"), "{}", refusal.text);

@@ -24,7 +24,7 @@ fn noise(cipher: Cipher) -> (HandshakeState, HandshakeState) {
 
 fn seal(key: &mut Key, number: u64, plaintext: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
-    key.seal(number, plaintext, &mut out).expect("a number that is left");
+    key.seal(number, plaintext, &mut out).expect("nonces are not exhausted");
     out
 }
 

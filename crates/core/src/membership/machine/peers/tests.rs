@@ -32,7 +32,7 @@ fn watch_peers(count: u64) -> Peers {
 /// Runs the round at `second`. Returns the recipients, and whether each heartbeat requests a response.
 fn round(peers: &mut Peers, second: u64) -> BTreeMap<NodeId, bool> {
     let now = Instant::default().after(Duration::from_secs(second));
-    let sent = peers.poll_heartbeats(now).expect("it is time for one");
+    let sent = peers.poll_heartbeats(now).expect("a round is due");
     let requests_response = |message| match message {
         MembershipMessage::Heartbeat { wants_response, .. } => wants_response,
         other => panic!("not a heartbeat: {other:?}"),
@@ -80,9 +80,9 @@ fn doubted_peer_is_probed_every_interval_until_echo() {
     let now = Instant::default().after(Duration::from_secs(10));
     peers.on_heartbeat(now, suspect, 1, peers.sequence);
     peers.update_suspicions(now);
-    assert!(!peers.suspected.contains_key(&suspect), "it has echoed what it was asked with");
+    assert!(!peers.suspected.contains_key(&suspect), "the peer has echoed the heartbeat");
     let rounds = (10..17).filter(|&second| round(&mut peers, second).contains_key(&suspect));
-    assert_eq!(rounds.count(), 1, "200 peers have seven turns");
+    assert_eq!(rounds.count(), 1, "200 peers take seven rounds");
 }
 
 #[test]
@@ -100,6 +100,6 @@ fn cluster_growth_extends_expected_interval() {
     assert!(down_after(&mut peers, 120));
     let now = Instant::default().after(Duration::from_secs(100));
     peers.watch(&(1..=64).map(NodeId::new).collect(), now);
-    assert!(!down_after(&mut peers, 130), "its next turn may be two seconds away now");
+    assert!(!down_after(&mut peers, 130), "heartbeats are now two seconds apart");
     assert!(down_after(&mut peers, 140));
 }

@@ -35,7 +35,7 @@ fn disturb(world: &mut World) {
         5 | 6 => world.heal(),
         7 | 8 => {
             let weight = 50 * (1 + world.random.below(8));
-            let change = StagedChange::Weight(Weight::new(weight).expect("it is possible"));
+            let change = StagedChange::Weight(Weight::new(weight).expect("a valid weight"));
             world.submit(node, AdminRequest::Stage { node: id(other), change });
         }
         9 if world.random.below(4) == 0 => {
@@ -79,7 +79,7 @@ fn run(seed: u64) -> usize {
     }
     let deadline = world.now.after(Duration::from_secs(90));
     while !has_settled(&world) {
-        assert!(world.now < deadline, "seed {seed} does not come to rest");
+        assert!(world.now < deadline, "seed {seed} does not converge");
         world.run(Duration::from_secs(1));
     }
     world.rings.len()
@@ -88,7 +88,7 @@ fn run(seed: u64) -> usize {
 #[test]
 fn cluster_converges_after_random_faults() {
     let rings: usize = (0..2 * SEEDS).map(run).sum();
-    assert!(rings > 3 * 2 * SEEDS as usize, "only {rings} rings: too little was going on");
+    assert!(rings > 3 * 2 * SEEDS as usize, "only {rings} rings: too few commits succeeded");
 }
 
 /// Operators commit conflicting changes concurrently, with short timeouts and during network splits.
@@ -97,7 +97,7 @@ fn run_competing_commits(seed: u64) -> usize {
     world.faults.delay_max_millis = 30;
     for number in 1..=NODES {
         let weight = 50 * (1 + world.random.below(8));
-        let change = StagedChange::Weight(Weight::new(weight).expect("it is possible"));
+        let change = StagedChange::Weight(Weight::new(weight).expect("a valid weight"));
         let node = id(number);
         world.submit(node, AdminRequest::Stage { node, change });
     }
@@ -135,7 +135,7 @@ fn run_competing_commits(seed: u64) -> usize {
 #[test]
 fn competing_commits_are_serialised() {
     let rings: usize = (0..150).map(run_competing_commits).sum();
-    assert!(rings > 2 * 150, "only {rings} rings: too little was going on");
+    assert!(rings > 2 * 150, "only {rings} rings: too few commits succeeded");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::membership::register::{Ballot, RegisterMessage};
 use crate::ring::{Plan, RingVersion, StagedChange, Weight};
 
 fn stage_weight(node: NodeId, weight: u32) -> AdminRequest {
-    let weight = Weight::new(weight).expect("the test names a possible weight");
+    let weight = Weight::new(weight).expect("a valid weight");
     AdminRequest::Stage { node, change: StagedChange::Weight(weight) }
 }
 
@@ -77,8 +77,8 @@ fn concurrent_commit_on_same_node_is_refused() {
     let first = world.submit(id(1), commit(2));
     let second = world.submit(id(1), commit(2));
     assert_eq!(world.response(second), Some(&Err(AdminError::Busy)));
-    world.run_until("an answer", |world| world.response(first).is_some());
-    assert_committed(world.response(first).expect("it was waited for"));
+    world.run_until("a response", |world| world.response(first).is_some());
+    assert_committed(world.response(first).expect("the request has completed"));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn only_majority_side_commits() {
     world.split(&[1, 2], &[3, 4, 5]);
     let minority = world.submit(id(1), stage_weight(id(1), 101));
     let majority = world.submit(id(4), stage_weight(id(5), 101));
-    world.run_until("answers", |world| {
+    world.run_until("both responses", |world| {
         world.response(minority).is_some() && world.response(majority).is_some()
     });
     assert_eq!(world.response(majority), Some(&Ok(AdminResponse::Staged)));
@@ -95,22 +95,22 @@ fn only_majority_side_commits() {
         let Ok(AdminResponse::Plan(plan)) = world.call(side, AdminRequest::Plan) else {
             panic!("no plan")
         };
-        assert!(plan.moves.is_empty(), "else owners on the other side are waited for");
+        assert!(plan.moves.is_empty(), "moves would wait for owners on the other side");
     }
     let minority = world.submit(id(1), commit(3));
     let majority = world.submit(id(4), commit(3));
-    world.run_until("answers", |world| {
+    world.run_until("both responses", |world| {
         world.response(minority).is_some() && world.response(majority).is_some()
     });
-    assert_committed(world.response(majority).expect("it was waited for"));
-    let result = world.response(minority).expect("it was waited for");
+    assert_committed(world.response(majority).expect("the request has completed"));
+    let result = world.response(minority).expect("the request has completed");
     assert_refused(result, |error| matches!(error, AdminError::Unreachable { .. }));
     world.heal();
     world.run_until("one ring", |world| all_know_version(world, 3));
-    let ring = world.nodes[&id(1)].ring().expect("it knows it").clone();
+    let ring = world.nodes[&id(1)].ring().expect("a ring").clone();
     assert_eq!(ring.members[&id(5)].weight.get(), 101);
     assert_eq!(ring.members[&id(1)].weight.get(), 100);
-    world.run_until("it is settled", |world| world.is_settled(id(1)));
+    world.run_until("the change settles", |world| world.is_settled(id(1)));
     // The minority's staged change has survived, and can now be committed.
     assert_committed(&world.commit(id(1), 4));
 }
@@ -128,9 +128,11 @@ fn one_of_two_concurrent_commits_wins() {
         world.run(Duration::from_millis(200));
         world.heal();
         let request_ids = [world.submit(id(1), commit(3)), world.submit(id(5), commit(3))];
-        world.run_until("answers", |w| request_ids.iter().all(|&id| w.response(id).is_some()));
+        world.run_until("both responses", |w| {
+            request_ids.iter().all(|&id| w.response(id).is_some())
+        });
         for id in request_ids {
-            match world.response(id).expect("it was waited for") {
+            match world.response(id).expect("the request has completed") {
                 Ok(AdminResponse::Committed(ring)) => {
                     assert_eq!(ring.version, RingVersion(3));
                     committed += 1;
@@ -144,7 +146,7 @@ fn one_of_two_concurrent_commits_wins() {
         world.run_until("one ring", |world| all_know_version(world, 3));
     }
     assert_eq!(committed, 30);
-    assert!(superseded > 20, "only {superseded} operators met in the register");
+    assert!(superseded > 20, "only {superseded} commits conflicted in the register");
 }
 
 #[test]
@@ -152,15 +154,15 @@ fn indeterminate_commit_completes_later() {
     let mut world = World::cluster(1, 4);
     world.call(id(1), stage_weight(id(1), 300)).expect("all are up");
     let request_id = world.submit_with_timeout(id(1), commit(3), Duration::from_secs(3));
-    world.run_until("votes are asked for", |w| w.sent.iter().any(|(_, _, kind)| *kind == "accept"));
+    world.run_until("an accept is sent", |w| w.sent.iter().any(|(_, _, kind)| *kind == "accept"));
     // The votes are given, but they don't reach the proposer.
     world.cut_links.extend([2, 3, 4].map(|other| (id(other), id(1))));
-    world.run_until("an answer", |world| world.response(request_id).is_some());
-    let result = world.response(request_id).expect("it was waited for").clone();
+    world.run_until("a response", |world| world.response(request_id).is_some());
+    let result = world.response(request_id).expect("the request has completed").clone();
     assert_refused(&result, |error| matches!(error, AdminError::Unreachable { .. }));
     world.heal();
-    world.run_until("it is decided", |world| all_know_version(world, 3));
-    assert_eq!(world.nodes[&id(1)].ring().expect("it knows it").members[&id(1)].weight.get(), 300);
+    world.run_until("the ring is chosen", |world| all_know_version(world, 3));
+    assert_eq!(world.nodes[&id(1)].ring().expect("a ring").members[&id(1)].weight.get(), 300);
 }
 
 #[test]
@@ -171,7 +173,7 @@ fn dead_node_learns_of_removal_on_restart() {
     assert_eq!(world.call(id(1), remove), Ok(AdminResponse::Staged));
     assert_committed(&world.commit(id(1), 3));
     world.restart(id(4));
-    world.run_until("it learns", |world| world.is_removed(id(4)));
+    world.run_until("the node learns of its removal", |world| world.is_removed(id(4)));
     world.kill(id(4));
     world.restart(id(4));
     world.run(Duration::from_secs(5));

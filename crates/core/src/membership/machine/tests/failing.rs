@@ -24,7 +24,7 @@ fn killed_peer_is_down_until_restart() {
     let status = world.status(id(1));
     assert_eq!(status.members[1].state, MemberState::Down);
     world.restart(id(2));
-    world.run_until("it is heard", |world| suspects(world, id(1)).is_empty());
+    world.run_until("the peer is up", |world| suspects(world, id(1)).is_empty());
     let observations = &world.nodes[&id(1)].observations;
     assert!(observations.contains(&MembershipObservation::PeerDown(id(2))));
     assert!(observations.contains(&MembershipObservation::PeerUp(id(2))));

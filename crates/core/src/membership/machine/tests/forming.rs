@@ -47,7 +47,7 @@ fn one_node_becomes_three_then_five() {
     let Ok(AdminResponse::Committed(ring)) = result else { panic!("{result:?}") };
     assert_eq!(*ring, plan.ring);
     for number in 1..=3 {
-        assert_eq!(world.version(id(number)), 2, "all know it when the operator is answered");
+        assert_eq!(world.version(id(number)), 2, "all nodes have the ring once the commit returns");
     }
 
     for number in 4..=5 {
@@ -79,7 +79,9 @@ fn joiner_saves_cluster_id_before_sending() {
         world.run(Duration::from_micros(100));
     }
     let staged = MembershipObservation::JoinStaged(id(2));
-    world.run_until("it joins", |world| world.nodes[&id(2)].observations.contains(&staged));
+    world.run_until("the join is staged", |world| {
+        world.nodes[&id(2)].observations.contains(&staged)
+    });
     assert!(world.sent.iter().any(|(from, _, _)| *from == id(2)));
 }
 
@@ -89,7 +91,7 @@ fn finds_seed_that_starts_late() {
     world.start(id(2), &join_flags(&["n1"]));
     world.run(Duration::from_secs(20));
     world.start(id(1), &founder_flags());
-    world.run_until("the seed is asked again", |world| world.version(id(2)) == 1);
+    world.run_until("the seed is retried", |world| world.version(id(2)) == 1);
 }
 
 #[test]
@@ -98,7 +100,7 @@ fn member_restarts_without_seeds() {
     world.kill(id(2));
     world.run(Duration::from_secs(2));
     world.restart(id(2));
-    let view = world.nodes[&id(2)].view.clone().expect("it shows what it knew");
+    let view = world.nodes[&id(2)].view.clone().expect("the restored view is published");
     assert!(view.ring_as_member().is_some());
     world.run(Duration::from_secs(5));
     let plan = world.call(id(1), AdminRequest::Plan);
@@ -169,8 +171,10 @@ fn init_with_join_founds_only_if_no_seed_has_cluster() {
     world.run(Duration::from_mins(1));
     assert_eq!(world.version(id(1)), 0, "n3 was never reached");
     world.start(id(3), &join_flags(&["n1"]));
-    world.run_until("all were asked", |world| world.version(id(1)) == 1);
-    world.run_until("they join it", |world| world.version(id(3)) == 1 && world.version(id(2)) == 1);
+    world.run_until("all seeds are reached", |world| world.version(id(1)) == 1);
+    world.run_until("the seeds join", |world| {
+        world.version(id(3)) == 1 && world.version(id(2)) == 1
+    });
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn stage(world: &mut World, node: u64, change: StagedChange) -> AdminResult {
 
 /// Stages a new weight for a node, so that a commit moves partitions.
 fn stage_weight(world: &mut World, node: u64, weight: u32) {
-    let weight = Weight::new(weight).expect("the test names a possible weight");
+    let weight = Weight::new(weight).expect("a valid weight");
     assert_eq!(stage(world, node, StagedChange::Weight(weight)), Ok(AdminResponse::Staged));
 }
 
@@ -44,7 +44,7 @@ fn change_settles_once_all_nodes_finish() {
     stage_weight(&mut world, 1, 300);
     assert_committed(&world.commit(id(1), 3));
     assert!(world.status(id(1)).change.is_some_and(|change| change.version == RingVersion(3)));
-    world.run_until("it is settled", |world| all_have_settled(world, 3));
+    world.run_until("the change settles", |world| all_have_settled(world, 3));
     assert_eq!(world.status(id(1)).change, None);
     stage_weight(&mut world, 1, 100);
     assert_committed(&world.commit(id(1), 4));
@@ -59,7 +59,7 @@ fn second_change_is_refused_and_names_blocker() {
     stage_weight(&mut world, 1, 100);
     world.run(Duration::from_secs(20));
     assert_in_progress(&world.commit(id(1), 4), "n1");
-    let change = world.status(id(2)).change.expect("it is under way");
+    let change = world.status(id(2)).change.expect("a change is in progress");
     assert_eq!(change.waits_for, [id(1)]);
     assert!(change.partitions_left > 0 && change.partitions_left <= change.partitions);
 }
@@ -75,13 +75,13 @@ fn node_lost_during_join_can_be_declared_dead() {
     assert_eq!(stage(&mut world, 4, StagedChange::RemoveDead), Ok(AdminResponse::Staged));
     let expected = AdminResponse::DeclaredDead { names: vec!["n4".to_owned()] };
     assert_eq!(world.commit(id(1), 3), Ok(expected));
-    world.run_until("it is settled", |world| all_have_settled(world, 2));
+    world.run_until("the change settles", |world| all_have_settled(world, 2));
     assert_committed(&world.commit(id(1), 3));
-    world.run_until("its places are taken", |world| all_have_settled(world, 3));
+    world.run_until("its partitions are reassigned", |world| all_have_settled(world, 3));
     assert!(world.nodes[&id(1)].ring().is_some_and(|ring| ring.dead.contains(&id(4))));
     // If the node comes back after all, it learns that it was removed.
     world.restart(id(4));
-    world.run_until("it learns", |world| world.is_removed(id(4)));
+    world.run_until("the node learns of its removal", |world| world.is_removed(id(4)));
 }
 
 #[test]
@@ -100,12 +100,12 @@ fn leaving_node_hands_over_and_keeps_coordinating() {
     world.stalled_nodes.clear();
     world.kill(id(5));
     world.restart(id(5));
-    world.run_until("it is settled", |world| all_have_settled(world, 3));
-    assert!(world.facts(id(1)).nodes.contains_key(&id(5)), "it must be found");
+    world.run_until("the change settles", |world| all_have_settled(world, 3));
+    assert!(world.facts(id(1)).nodes.contains_key(&id(5)), "its address is still known");
     world.run(Duration::from_mins(1));
-    let view = world.nodes[&id(5)].view.clone().expect("it was shown");
+    let view = world.nodes[&id(5)].view.clone().expect("a published view");
     assert!(view.ring_as_coordinator().is_some());
-    assert!(view.suspected.is_empty(), "it hears who lives: {:?}", view.suspected);
+    assert!(view.suspected.is_empty(), "it still gets heartbeats: {:?}", view.suspected);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn declaring_replaced_node_dead_unblocks_change() {
     let expected = AdminResponse::DeclaredDead { names: vec!["n3".to_owned()] };
     assert_eq!(stage(&mut world, 3, StagedChange::RemoveDead), Ok(expected));
     assert!(matches!(state_of(&mut world, 3), None | Some(MemberState::Removed)));
-    world.run_until("it is settled", |world| all_have_settled(world, 3));
+    world.run_until("the change settles", |world| all_have_settled(world, 3));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn levels_survive_random_crashes() {
             world.kill(victim);
             world.restart(victim);
         }
-        world.run_until("it is settled", |world| all_have_settled(world, 3));
+        world.run_until("the change settles", |world| all_have_settled(world, 3));
     }
 }
 
@@ -169,7 +169,7 @@ fn wiped_node_replaces_its_old_identity() {
     };
     assert!(plan.warnings.iter().any(|warning| warning.contains("an empty node")));
     assert_committed(&world.commit(id(1), 3));
-    world.run_until("it is settled", |world| all_have_settled(world, 3));
+    world.run_until("the change settles", |world| all_have_settled(world, 3));
     let after = world.nodes[&id(9)].ring().expect("a ring").clone();
     let map_id = |node: &NodeId| if *node == id(3) { id(9) } else { *node };
     for (old, new) in before.table.iter().zip(&after.table) {
@@ -199,7 +199,7 @@ fn minority_continues_after_forced_recovery() {
     world.stalled_nodes.clear();
     world.kill(id(2));
     world.restart(id(2));
-    world.run_until("it is settled", |world| all_have_settled(world, 3));
+    world.run_until("the change settles", |world| all_have_settled(world, 3));
     let ring = world.nodes[&id(2)].ring().expect("a ring").clone();
     assert_eq!(ring.members.keys().copied().collect::<Vec<_>>(), [id(1), id(2)]);
     assert!(ring.forced.contains(&RingVersion(3)) && ring.dead.contains(&id(5)));
@@ -209,7 +209,7 @@ fn minority_continues_after_forced_recovery() {
     assert_committed(&world.commit(id(1), 4));
     assert!(world.nodes[&id(1)].ring().is_some_and(|ring| ring.forced.contains(&RingVersion(3))));
     world.restart(id(5));
-    world.run_until("it learns", |world| world.is_removed(id(5)));
+    world.run_until("the node learns of its removal", |world| world.is_removed(id(5)));
     let members = world.status(id(5)).members;
     let own_state = members.iter().find(|member| member.id == id(5)).map(|member| member.state);
     assert_eq!(own_state, Some(MemberState::Removed), "its own ring still has it as a member");
@@ -250,12 +250,12 @@ fn recovery_unblocks_change_in_progress() {
     world.stalled_nodes.clear();
     world.kill(id(2));
     world.restart(id(2));
-    world.run_until("it is settled", |world| all_have_settled(world, 3));
+    world.run_until("the change settles", |world| all_have_settled(world, 3));
 }
 
 /// Without a majority, nothing can be committed.
 fn assert_minority_cannot_commit(world: &mut World) {
-    let weight = Weight::new(50).expect("it is possible");
+    let weight = Weight::new(50).expect("a valid weight");
     assert_eq!(stage(world, 1, StagedChange::Weight(weight)), Ok(AdminResponse::Staged));
     let Ok(AdminResponse::Plan(plan)) = world.call(id(1), AdminRequest::Plan) else {
         panic!("no plan")

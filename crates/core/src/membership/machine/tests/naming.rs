@@ -107,7 +107,9 @@ fn operator_can_replace_live_member_with_namesake() {
     let ring = world.nodes[&id(1)].ring().expect("a ring").clone();
     assert!(ring.removed.contains(&id(3)) && !ring.dead.contains(&id(3)), "it hands over");
     assert_eq!(ring.members[&id(9)].name, "n3");
-    world.run_until("it is settled", |world| world.is_settled(id(1)) && world.is_settled(id(9)));
+    world.run_until("the change settles", |world| {
+        world.is_settled(id(1)) && world.is_settled(id(9))
+    });
 }
 
 #[test]
@@ -176,7 +178,7 @@ fn losing_only_copies_requires_give_up() {
 fn expelled_node_stops_coordinating() {
     let mut world = World::cluster(1, 3);
     world.step(id(3), MembershipInput::Expelled);
-    let view = world.nodes[&id(3)].view.clone().expect("it was shown");
+    let view = world.nodes[&id(3)].view.clone().expect("a published view");
     assert!(view.ring_as_member().is_some() && view.ring_as_coordinator().is_none());
     assert!(world.nodes[&id(3)].observations.contains(&MembershipObservation::Removed));
 }

@@ -42,7 +42,7 @@ fn bucket_properties_reach_all_nodes() {
     assert_eq!(properties.fixed.n, 2);
     world.run(Duration::from_secs(3));
     for number in 1..=3 {
-        let view = world.nodes[&id(number)].view.clone().expect("a view was shown");
+        let view = world.nodes[&id(number)].view.clone().expect("a published view");
         assert_eq!(view.bucket(&carts()), properties);
         let result = world.call(id(number), AdminRequest::Bucket(carts()));
         assert!(matches!(result, Ok(AdminResponse::Bucket { fact: Some(_), .. })));
@@ -138,7 +138,7 @@ fn first_write_does_not_reset_properties() {
     world.heal();
     world.run(Duration::from_secs(10));
     for number in 1..=3 {
-        let view = world.nodes[&id(number)].view.clone().expect("a view was shown");
+        let view = world.nodes[&id(number)].view.clone().expect("a published view");
         assert_eq!(view.bucket(&carts()).mutable, mutable);
     }
 }
@@ -178,7 +178,7 @@ fn earlier_bucket_creation_wins() {
     world.heal();
     world.run(Duration::from_secs(10));
     for number in 1..=3 {
-        let view = world.nodes[&id(number)].view.clone().expect("a view was shown");
+        let view = world.nodes[&id(number)].view.clone().expect("a published view");
         assert_eq!(view.bucket(&carts()).fixed.n, 3);
     }
 }
@@ -207,7 +207,7 @@ fn minority_side_reports_unreachable_members() {
     assert_refused(&result, |error| *error == AdminError::Unreachable { names: names.clone() });
     world.heal();
     world.run(Duration::from_secs(10));
-    assert!(world.facts(id(5)).buckets.contains_key(&carts()), "it spread all the same");
+    assert!(world.facts(id(5)).buckets.contains_key(&carts()), "the bucket spreads anyway");
 }
 
 /// The other side could create the same bucket with different properties, and lose values when the sides
@@ -238,7 +238,7 @@ fn concurrent_changes_to_different_properties_merge() {
         world.submit(id(2), change(PropertyGroup::Ttl, with_ttl));
         world.run(Duration::from_secs(10));
         for number in 1..=3 {
-            let view = world.nodes[&id(number)].view.clone().expect("a view was shown");
+            let view = world.nodes[&id(number)].view.clone().expect("a published view");
             assert_eq!(view.bucket(&carts()).mutable, MutableProperties { ttl, ..with_limit });
         }
     }
@@ -274,7 +274,7 @@ fn invalid_changes_are_refused_when_staged() {
 fn later_change_replaces_earlier_and_discard_clears_all() {
     let mut world = World::cluster(1, 3);
     for weight in [200, 300] {
-        let change = StagedChange::Weight(Weight::new(weight).expect("it is possible"));
+        let change = StagedChange::Weight(Weight::new(weight).expect("a valid weight"));
         let result = world.call(id(2), AdminRequest::Stage { node: id(3), change });
         assert_eq!(result, Ok(AdminResponse::Staged));
     }

@@ -65,7 +65,7 @@ fn run(
                     Some(false) => drop(refused.insert((id(number), token))),
                     Some(true) => assert!(
                         !refused.contains(&(id(number), token)),
-                        "n{number} lets the token {token} in again"
+                        "n{number} accepts the revoked token {token} again"
                     ),
                     None => {}
                 }

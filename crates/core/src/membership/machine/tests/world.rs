@@ -189,7 +189,7 @@ impl World {
         let nonce = self.random.bits();
         let random = Random::from_seed([self.random.bits() as u8; 32]);
         let entry = self.nodes.entry(node).or_default();
-        assert!(entry.machine.is_none(), "{node} runs already");
+        assert!(entry.machine.is_none(), "{node} is already running");
         entry.directory.boot += 1;
         entry.nonce = nonce;
         entry.address = flags.address.clone().unwrap_or_else(|| name(node));
@@ -276,7 +276,7 @@ impl World {
     pub(super) fn run_until(&mut self, description: &str, condition: impl Fn(&Self) -> bool) {
         let end = self.now.after(Duration::from_mins(1));
         while !condition(self) {
-            assert!(self.run_next(end), "in vain: {description}");
+            assert!(self.run_next(end), "timed out waiting for: {description}");
         }
     }
 
@@ -288,15 +288,15 @@ impl World {
         let next = timer.map(|(at, _)| at).into_iter().chain(event.map(|(at, _)| at)).min();
         let Some(next) = next.filter(|next| *next <= end) else { return false };
         self.steps_at_same_time = if self.now < next { 0 } else { self.steps_at_same_time + 1 };
-        assert!(self.steps_at_same_time < 10_000, "time stands still: a timer comes due for ever");
+        assert!(self.steps_at_same_time < 10_000, "time is not advancing: a timer keeps firing");
         self.now = self.now.max(next);
         match event {
             Some(key) if key.0 == next => {
-                let (node, event) = self.events.remove(&key).expect("it was there just now");
+                let (node, event) = self.events.remove(&key).expect("the event is queued");
                 self.handle_event(node, event);
             }
             _ => {
-                let (_, node) = timer.expect("nothing else is next");
+                let (_, node) = timer.expect("a timer is next");
                 self.node(node).timer = None;
                 self.step(node, MembershipInput::Tick);
             }

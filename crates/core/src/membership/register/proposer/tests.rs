@@ -50,7 +50,7 @@ fn majorities_of_odd_and_even_sizes() {
         }
         let chosen = ProposerStep::Chosen(successor(&base_ring(members), 1));
         assert_eq!(accepted(&mut proposer, needed), chosen);
-        assert_eq!(accepted(&mut proposer, members), ProposerStep::Wait, "told once");
+        assert_eq!(accepted(&mut proposer, members), ProposerStep::Wait, "reported only once");
     }
 }
 

@@ -32,7 +32,11 @@ fn initiator_reports_oldest_comparison_time() {
     world.run_for(EXCHANGE_INTERVAL * 2);
     let first = last_compared(&world, 1);
     assert!(first > Instant::default());
-    assert_eq!(compared(&world, 3), LastComparison::ByPeers, "1 and 2 begin those with 3");
+    assert_eq!(
+        compared(&world, 3),
+        LastComparison::ByPeers,
+        "nodes 1 and 2 initiate the exchanges with 3"
+    );
     world.run_for(EXCHANGE_INTERVAL * 2);
     let second = last_compared(&world, 1);
     assert!(second > first);
@@ -50,7 +54,7 @@ fn disconnected_peer_is_behind_until_back_in_sync() {
         let behind = world.status(node(id)).lagging_owners;
         behind.into_values().flatten().collect::<Vec<_>>()
     };
-    assert_eq!(behind(&world, 1), [node(2), node(3)], "nobody is connected");
+    assert_eq!(behind(&world, 1), [node(2), node(3)], "no peer is connected");
     world.start();
     let all_in_sync = |world: &World| (1..=3).all(|id| behind(world, id).is_empty());
     assert!(world.run_until(EXCHANGE_INTERVAL, all_in_sync));

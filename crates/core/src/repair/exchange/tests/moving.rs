@@ -104,10 +104,7 @@ fn source_must_know_new_ring() {
     assert!(!world.has_confirmed(node(4)), "only n3 has learned of it");
     world.announce_move(node(1), &NEW_OWNERS, MoveLevel::Both);
     world.run_for(seconds(200));
-    assert!(
-        !world.has_confirmed(node(4)),
-        "a request may have asked for w=1, and n2 alone have it"
-    );
+    assert!(!world.has_confirmed(node(4)), "a write with w=1 may be only on n2");
     world.announce_move(node(2), &NEW_OWNERS, MoveLevel::Both);
     assert!(world.run_until(seconds(200), all_confirmed));
 }
@@ -132,7 +129,7 @@ fn confirmation_survives_crash_but_not_store_loss() {
     assert!(world.has_confirmed(node(4)));
     world.restart(node(4), StoreCondition::Lost);
     world.run_for(seconds(8));
-    assert!(!world.has_confirmed(node(4)), "what it had acknowledged may still be counted");
+    assert!(!world.has_confirmed(node(4)), "its earlier acknowledgements may still be counted");
     assert!(world.run_until(seconds(200), all_confirmed));
 }
 

@@ -24,7 +24,7 @@ fn response_to(partition: u32, body: ExchangeRequest) -> ExchangeResponse {
             ShardMessage::ExchangeResponse { response, .. } => Some(response),
             _ => None,
         });
-    responses.last().expect("every ask is answered")
+    responses.last().expect("every request gets a response")
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn responses_have_expected_sizes() {
     assert!(matches!(response_to(0, leaves), ExchangeResponse::Leaves(sums) if sums.len() == 128));
     let states = ExchangeRequest::States(vec![object("key 1").token(), object("unknown").token()]);
     let ExchangeResponse::States { token_count, states } = response_to(0, states) else {
-        panic!("states were asked for")
+        panic!("expected states")
     };
     assert_eq!((token_count, states.len()), (2, 1));
 }

@@ -56,7 +56,7 @@ fn settling_requires_recent_complete_authoritative_exchange() {
     assert!(outcome.covers_all_before(since));
     assert!(
         ExchangeOutcome { transferred: None, ..outcome }.covers_all_before(since),
-        "what was pushed is no matter"
+        "failed pushes don't matter"
     );
     assert!(!ExchangeOutcome { is_authoritative: false, ..outcome }.covers_all_before(since));
     assert!(!ExchangeOutcome { pulled_all: false, ..outcome }.covers_all_before(since));
@@ -116,7 +116,7 @@ fn continues_after(completeness: Completeness) -> bool {
         })
     };
     assert!(world.run_until(seconds(90), |world| root_request(world).is_some()));
-    let (initiator, peer, request) = root_request(&world).expect("one was begun");
+    let (initiator, peer, request) = root_request(&world).expect("an exchange has started");
     let response = ExchangeResponse::Branches(vec![TreeSum::default(); crate::merkle::FAN_OUT]);
     let message =
         ShardMessage::ExchangeResponse { request, round: CollectRound(0), completeness, response };
@@ -130,7 +130,7 @@ fn continues_after(completeness: Completeness) -> bool {
 #[test]
 fn nothing_is_pushed_to_refilling_replica() {
     assert!(continues_after(Completeness::Complete));
-    assert!(continues_after(Completeness::Damaged), "of the rest it may have more");
+    assert!(continues_after(Completeness::Damaged), "its undamaged objects may be newer");
     assert!(!continues_after(Completeness::Lost(BootNumber(2))));
 }
 
@@ -181,7 +181,7 @@ fn settling_resumes_after_restart() {
     let mut world = three_with_data(5);
     world.restart(LOST_NODE, StoreCondition::Lost);
     world.run_for(seconds(8));
-    assert_eq!(unsettled_count(&world), 1, "it is written down that the partition is unsettled");
+    assert_eq!(unsettled_count(&world), 1, "the partition is marked as unsettled on disk");
     world.restart(LOST_NODE, StoreCondition::Intact);
     assert_eq!(read(&mut world, LOST_NODE), ReadResponse::Unknown);
     world.run_for(seconds(9));

@@ -26,7 +26,7 @@ fn time_to_copy(ceiling: u64) -> Duration {
     let started_at = world.now;
     let transferred =
         |world: &World| world.exchanges().iter().any(|(_, transferred)| *transferred > Some(0));
-    assert!(world.run_until(LONG_TIMEOUT, transferred), "it was starved");
+    assert!(world.run_until(LONG_TIMEOUT, transferred), "the exchange was starved");
     assert_eq!(world.objects(node(1)), world.objects(node(2)));
     assert_eq!(world.objects(node(2)).len(), OBJECTS);
     world.now.since(started_at)
@@ -76,7 +76,7 @@ fn allowance_follows_get_latency() {
     run_gets(&mut world, 30 * 3, Duration::from_millis(30));
     let reduced = allowance(&world);
     assert!(reduced <= ceiling / 2, "{reduced}");
-    assert_eq!(world.status(node(2)).budget, ceiling, "nobody asks this node");
+    assert_eq!(world.status(node(2)).budget, ceiling, "this node has no clients");
     run_gets(&mut world, 30 * 30, Duration::from_millis(30));
     let lowest = allowance(&world);
     assert!(lowest >= BytesPerSecond::FLOOR.get());

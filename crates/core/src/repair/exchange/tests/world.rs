@@ -127,7 +127,7 @@ impl World {
         ring.table = vec![owners.iter().copied().map(node).collect()];
         let ring = Arc::new(ring);
         let transition = Transition::new(Arc::clone(&self.ring), Arc::clone(&ring));
-        let mut transition = transition.expect("it moves");
+        let mut transition = transition.expect("the partition moves");
         transition.raise_level(Partition::new(0), level);
         let transition = Some(Arc::new(transition));
         let view = View { ring: Some(ring), transition, ..View::alone(id) };
@@ -265,7 +265,7 @@ impl World {
                 ShardMessage::ReadResponse { response, .. } => Some(response),
                 _ => None,
             });
-        response.expect("a read is answered at once")
+        response.expect("a read gets an immediate response")
     }
 
     /// Sends a node a state that was read at `round`, as a write in the first ring. Returns its immediate

@@ -117,9 +117,9 @@ fn row_is_updated_in_place_if_it_fits() {
     }
     let initial_head = log.head;
     log.insert(hash_of(&key), &key, header(1), &[7; 150]);
-    assert!(log.head > initial_head, "it does not fit");
+    assert!(log.head > initial_head, "a larger row needs a new slot");
     let grown_head = log.head;
     log.insert(hash_of(&key), &key, header(1), &[7; 10]);
-    assert!(log.head > grown_head, "it would waste its place");
+    assert!(log.head > grown_head, "a much smaller row gets a new slot");
     assert_eq!(log.index.len(), 1);
 }

@@ -85,7 +85,7 @@ proptest! {
                 transition.refuses_read(node(me), PARTITION, epoch),
             );
             prop_assert!(current.0 >= previous.0 && current.1 >= previous.1);
-            prop_assert!(epoch < transition.epoch(PARTITION) || current == (false, false), "who is as far is served");
+            prop_assert!(epoch < transition.epoch(PARTITION) || current == (false, false), "an up-to-date sender is served");
             previous = current;
         }
         prop_assert_eq!(previous.0, epoch < epoch_at(MoveLevel::Both) || epoch < NEXT_EPOCH && epoch < epoch_at(MoveLevel::New) && me < 2);
@@ -126,7 +126,7 @@ fn level_requires_reports_for_same_ring() {
         assert_eq!(level(&reports), Some(MoveLevel::Both));
     }
     reports.insert(node(4), report(1, 3));
-    assert_eq!(level(&reports), Some(MoveLevel::Both), "it speaks of another ring");
+    assert_eq!(level(&reports), Some(MoveLevel::Both), "the report is for another ring");
     reports.insert(node(4), report(1, 2));
     assert_eq!(level(&reports), Some(MoveLevel::ReadNew));
     for owner in 0..4 {
@@ -149,7 +149,7 @@ fn settles_once_departing_owners_hand_over() {
     assert!(!is_settled(&reports, no_nodes()));
     reports.insert(node(0), report(6, 2));
     assert!(!is_settled(&reports, no_nodes()));
-    assert!(is_settled(&reports, BTreeSet::from([node(1)])), "nobody waits for the dead");
+    assert!(is_settled(&reports, BTreeSet::from([node(1)])), "dead nodes are not awaited");
     reports.insert(node(1), report(6, 2));
     assert!(is_settled(&reports, no_nodes()));
 }

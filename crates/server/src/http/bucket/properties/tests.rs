@@ -28,7 +28,7 @@ fn accepts_human_readable_values() {
         assert_eq!(apply_changes(&json!({ "ttl": ttl })).expect("a time").ttl, Some(3600), "{ttl}");
     }
     let input = json!({ "conflicts": "LWW", "quorum": "Strict", "n": "2", "w": "ALL", "r": "1" });
-    let properties = apply_changes(&input).expect("all can be meant");
+    let properties = apply_changes(&input).expect("valid properties");
     assert_eq!((properties.conflicts, properties.quorum, properties.n), ("lww", "strict", 2));
     assert!(matches!(properties.w, Some(LevelDocument::Word(word)) if word == "all"));
     for ttl in [json!("soon"), json!("500ms"), json!(0), json!("0"), json!(-1), json!(1.5)] {
@@ -41,13 +41,13 @@ fn accepts_human_readable_values() {
 fn limits_have_units_and_can_be_lifted() {
     let document =
         json!({ "max_bytes": "10 GiB", "max_object_bytes": 4096, "requests_per_second": "50" });
-    let properties = apply_changes(&document).expect("all can be meant");
+    let properties = apply_changes(&document).expect("valid limits");
     assert_eq!((properties.max_bytes, properties.max_object_bytes), (Some(10 << 30), Some(4096)));
     assert_eq!(properties.requests_per_second, Some(50));
     let current = Limits { requests: Some(50), object_bytes: Some(1), stored_bytes: Some(2) };
     let lifted = json!({ "max_bytes": null });
     let changes =
-        PropertyChanges::parse(lifted.as_object().expect("an object")).expect("it can be meant");
+        PropertyChanges::parse(lifted.as_object().expect("an object")).expect("valid change");
     assert_eq!(changes.apply_limits(current), Some(Limits { stored_bytes: None, ..current }));
     assert_eq!(PropertyChanges::default().apply_limits(current), None);
     for max_bytes in [json!(0), json!("much"), json!(-1), json!(1.5)] {

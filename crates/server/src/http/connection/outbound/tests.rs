@@ -19,7 +19,7 @@ async fn stalls_after(tracker: &ResponseTracker, seconds: u64) -> bool {
 #[tokio::test(start_paused = true)]
 async fn unread_response_stalls() {
     let (_closing_tx, tracker) = tracker();
-    assert!(!stalls_after(&tracker, 100).await, "nothing is under way");
+    assert!(!stalls_after(&tracker, 100).await, "nothing is in flight");
     let id = tracker.start(true);
     assert!(!stalls_after(&tracker, 29).await);
     tracker.on_chunk_queued(id);
@@ -58,7 +58,7 @@ async fn slow_producer_is_not_client_stall() {
     let id = tracker.start(true);
     tracker.on_chunk_queued(id);
     tracker.on_producing(id);
-    assert!(stalls_after(&tracker, 30).await, "the piece before has not left");
+    assert!(stalls_after(&tracker, 30).await, "the previous chunk is unsent");
     tracker.on_chunk_sent(id, 1);
     assert!(!stalls_after(&tracker, 1000).await);
     tracker.on_chunk_queued(id);
@@ -92,12 +92,15 @@ async fn shutdown_closes_connection_once_idle() {
         )
     };
     drop(closing_tx);
-    assert!(closed(&tracker).await.is_err(), "a request is under way");
+    assert!(closed(&tracker).await.is_err(), "a request is in flight");
     let id = tracker.start(false);
     tracker.on_response();
-    assert!(closed(&tracker).await.is_err(), "its answer has not left");
+    assert!(closed(&tracker).await.is_err(), "the response is unsent");
     tracker.finish(id);
     let sent_at = Instant::now();
-    closed(&tracker).await.expect("nothing is under way");
-    assert!(sent_at.elapsed() >= SHUTDOWN_IDLE_TIMEOUT, "the client may be about to ask again");
+    closed(&tracker).await.expect("nothing is in flight");
+    assert!(
+        sent_at.elapsed() >= SHUTDOWN_IDLE_TIMEOUT,
+        "the client may be about to send another request"
+    );
 }

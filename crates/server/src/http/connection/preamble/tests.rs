@@ -18,14 +18,14 @@ fn detects_http_version() {
     }
     assert_eq!(version(b"GET / HTTP"), None);
     let truncated =
-        Preamble::parse(&BytesMut::from(&b"GET / HT"[..]), true).expect("no more comes");
+        Preamble::parse(&BytesMut::from(&b"GET / HT"[..]), true).expect("complete at EOF");
     assert_eq!((truncated.version, &truncated.buffered[..]), (Version::Http1, &b"GET / HT"[..]));
 }
 
 #[test]
 fn short_line_is_unchanged() {
     let request = b"PUT /v1/kv/b/k HTTP/1.1\r\nHost: h\r\n\r\nbody";
-    let preamble = parse(request).expect("the line is whole");
+    let preamble = parse(request).expect("the line is complete");
     assert!(preamble.target.is_none());
     assert_eq!(&preamble.buffered[..], request);
 }
@@ -34,7 +34,7 @@ fn short_line_is_unchanged() {
 fn oversized_target_is_extracted() {
     let target = format!("/v1/kv/bucket/{}?w=2", "k".repeat(MAX_INLINE_TARGET));
     let request = format!("PUT {target} HTTP/1.1\r\nHost: h\r\n\r\nbody");
-    let preamble = parse(request.as_bytes()).expect("the line is whole");
+    let preamble = parse(request.as_bytes()).expect("the line is complete");
     assert_eq!(preamble.target.expect("it is too long").0, target);
     assert_eq!(preamble.buffered, "PUT /v1/kv/bucket/kk HTTP/1.1\r\nHost: h\r\n\r\nbody");
 }
@@ -49,7 +49,7 @@ fn non_path_target_is_left_to_parser() {
         format!("PUT /{long}\r\n"),
         format!("{long}\r\n"),
     ] {
-        let preamble = parse(line.as_bytes()).expect("the line is whole");
+        let preamble = parse(line.as_bytes()).expect("the line is complete");
         assert!(preamble.target.is_none(), "{:.20}…{}", line, &line[line.len() - 20..]);
         assert_eq!(preamble.buffered, line);
     }

@@ -260,7 +260,7 @@ fn footer(listing: &Listing<'_>, text: &str) -> Markup {
                 "Figures with a ~ are estimated from " (format::percent(listing.scan.scanned_fraction())) " of the bucket."
             }
         } @else if text.is_none() && !listing.is_continuation && !listing.level.is_exact(&listing.scan) {
-            p class="quiet" { "Sizes are estimated, since nodes of an earlier version don't tell them." }
+            p class="quiet" { "Sizes are estimated, since nodes of an earlier version don't report them." }
         } @else if is_truncated && listing.keys.next.is_none() {
             p class="notice warn" {
                 "Stopped after " (SCAN_TIMEOUT.as_secs()) " s, at " (format::percent(listing.scan.progress())) " of the bucket."

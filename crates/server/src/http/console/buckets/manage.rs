@@ -100,7 +100,7 @@ async fn execute(api: &SharedApi, params: &BucketsParams) -> Result<String, Prob
         )
     };
     let confirm = |field| {
-        let detail = format!("what was typed is not the {field}, so nothing was changed");
+        let detail = format!("the confirmation does not match the {field}, so nothing was changed");
         if form.get("confirm") == form.get(field) {
             Ok(())
         } else {

@@ -215,7 +215,7 @@ mod tests {
     fn merges_only_json_lists() {
         let lists = [Some("[\"milk\",\"eggs\"]"), Some("[\"milk\", \"tea\"]")];
         assert_eq!(merge_lists(&lists).as_deref(), Some("[\"milk\",\"eggs\",\"tea\"]"));
-        assert_eq!(merge_lists(&lists[..1]), None, "there is nothing to unite");
+        assert_eq!(merge_lists(&lists[..1]), None, "there is nothing to merge");
         assert_eq!(merge_lists(&[lists[0], Some("tea")]), None);
         assert_eq!(merge_lists(&[lists[0], None]), None);
     }

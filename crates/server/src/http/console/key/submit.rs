@@ -68,7 +68,7 @@ fn to_headers(form: &Form) -> Result<HeaderMap, Problem> {
     for (name, hex) in form.with_prefix(headers::META) {
         let text = form::from_hex(hex).and_then(|text| HeaderValue::from_bytes(&text).ok());
         let (Ok(header), Some(text)) = (HeaderName::from_bytes(name.as_bytes()), text) else {
-            let detail = format!("the form's value for {name} is no metadata in hex");
+            let detail = format!("the form's value for {name} is not hex-encoded metadata");
             return Err(Problem::new(kind::METADATA_INVALID, detail));
         };
         header_map.append(header, text);

@@ -37,7 +37,7 @@ impl World {
     /// Sends a request and waits for the response.
     pub(in super::super) fn call(&mut self, node: NodeId, request: AdminRequest) -> AdminResult {
         let id = self.submit(node, request);
-        self.run_until("an answer", |world| world.response(id).is_some());
+        self.run_until("a response", |world| world.response(id).is_some());
         self.responses[&id].clone()
     }
 

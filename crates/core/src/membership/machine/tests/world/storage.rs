@@ -51,13 +51,17 @@ impl World {
     pub(super) fn check_view(&mut self, node: NodeId, view: &View) {
         let Some(ring) = &view.ring else { return };
         let entry = self.rings.entry((ring.cluster, ring.version));
-        assert_eq!(entry.or_insert_with(|| Arc::clone(ring)), ring, "two rings with one number");
+        assert_eq!(
+            entry.or_insert_with(|| Arc::clone(ring)),
+            ring,
+            "two rings with the same version"
+        );
         let facts = self.facts(node);
         if ring.version > RingVersion(1)
             && facts.ring.as_ref().is_some_and(|newest| newest.version == ring.version)
         {
             let previous = facts.change.previous.as_ref().map(|previous| previous.version.next());
-            assert_eq!(previous, Some(ring.version), "{node} does not know which ring was left");
+            assert_eq!(previous, Some(ring.version), "{node} does not know the previous ring");
         }
         let Some(transition) = &view.transition else { return };
         let levels = self.levels.entry((node, ring.version)).or_default();
