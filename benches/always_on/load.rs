@@ -4,11 +4,12 @@
 //! counts as slow (open loop). Each client writes objects of its own, one put after the other: what was
 //! acknowledged last must be there in the end.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
+use parking_lot::{Mutex, MutexGuard};
 use stator_client::{Context, Fetched, NewObject, ObjectName};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -251,7 +252,7 @@ impl Phases {
 
 impl Shared {
     fn phases(&self) -> MutexGuard<'_, Phases> {
-        self.phases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.phases.lock()
     }
 }
 

@@ -1,10 +1,12 @@
 //! Follows the manual's upgrade procedure: a rolling restart under write load, in which no put may fail.
 
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::harness::{
     Cluster, DEFAULT_TIMEOUT_FLAGS, Node, Request, StallWatch, assert_success, json, stdout,
@@ -35,7 +37,7 @@ impl Load {
     }
 
     fn count(&self) -> usize {
-        self.acked_keys.lock().expect("no writer panics").len()
+        self.acked_keys.lock().len()
     }
 
     /// Waits until another 50 puts are acknowledged.
@@ -49,7 +51,7 @@ impl Load {
         self.stop.store(true, Ordering::Relaxed);
         let failures = self.writers.into_iter().flat_map(|writer| writer.join().expect("no panic"));
         let failures = failures.collect();
-        let acked_keys = std::mem::take(&mut *self.acked_keys.lock().expect("no writer panics"));
+        let acked_keys = std::mem::take(&mut *self.acked_keys.lock());
         (acked_keys, failures)
     }
 }
@@ -73,7 +75,7 @@ fn write(
             candidates.find_map(|address| Some((TcpStream::connect(address).ok()?, address)));
         match connection.map(|(socket, address)| (put.send_over(socket, address), address)) {
             Some((Some(response), _)) if response.status == 204 => {
-                acked_keys.lock().expect("no writer panics").push(key);
+                acked_keys.lock().push(key);
             }
             _ if watch.has_stalled() => {}
             Some((response, address)) => {

@@ -4,8 +4,8 @@
 //! measured puts replace values and create no siblings, however popular a key is.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use stator_client::Context;
 
 const STRIPES: usize = 64;
@@ -55,7 +55,7 @@ impl Ledger {
     }
 
     fn stripe(&self, key: u32) -> MutexGuard<'_, HashMap<u32, KeyState>> {
-        self.stripes[key as usize % STRIPES].lock().unwrap_or_else(PoisonError::into_inner)
+        self.stripes[key as usize % STRIPES].lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! A fake node for tests. It performs the real handshake, then handles calls as scripted.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectDigest, Value};
@@ -25,7 +26,6 @@ use stator_wire::transport::Transport;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::native::lock;
 use crate::ring::{RingClient, RingOptions};
 
 const SECRET: [u8; 3] = *b"abc";
@@ -100,12 +100,12 @@ impl FakeNode {
         &self,
         handler: impl Fn(&CallRequest) -> Action + Send + Sync + 'static,
     ) {
-        *lock(&self.script.handler) = Arc::new(handler);
+        *self.script.handler.lock() = Arc::new(handler);
     }
 
     /// The requests received so far.
     pub(crate) fn requests(&self) -> Vec<CallRequest> {
-        lock(&self.script.requests).clone()
+        self.script.requests.lock().clone()
     }
 }
 
@@ -146,7 +146,7 @@ pub(crate) fn publish_ring(fakes: &[FakeNode], version: u64) {
         (fake.node, NodeAddresses { native, http: String::new() })
     };
     for fake in fakes {
-        let mut topology = lock(&fake.script.topology);
+        let mut topology = fake.script.topology.lock();
         topology.ring = Some(ring.clone());
         topology.nodes = fakes.iter().map(addresses).collect();
     }
@@ -196,10 +196,10 @@ async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Opti
         while let Some(frame) = frames.next_frame().ok()? {
             let ClientCall { id, request, .. } = proto::decode_call(frame).ok()?;
             let action = if request == CallRequest::Ring {
-                Action::Respond(Ok(CallResponse::Ring(Box::new(lock(topology).clone()))))
+                Action::Respond(Ok(CallResponse::Ring(Box::new(topology.lock().clone()))))
             } else {
-                lock(requests).push(request.clone());
-                let handler = Arc::clone(&lock(handler));
+                requests.lock().push(request.clone());
+                let handler = Arc::clone(&handler.lock());
                 handler(&request)
             };
             let outcome = match action {
@@ -214,7 +214,7 @@ async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Opti
                 }
                 Action::Hang => continue,
             };
-            let ring = lock(topology).ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
+            let ring = topology.lock().ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
             respond(&mut stream, &mut transport, &NodeResponse { id, ring, outcome }).await;
         }
         let read = tokio::time::timeout(Duration::from_secs(30), stream.read_buf(&mut raw)).await;

@@ -26,10 +26,3 @@ pub(crate) mod order;
 pub(crate) mod pool;
 pub(crate) mod run;
 pub(crate) mod topology;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// A poisoned lock is safe to use: no panic leaves its value half changed.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

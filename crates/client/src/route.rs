@@ -1,10 +1,10 @@
 //! Routes strong requests, typed requests and change feeds to the node that last responded.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use parking_lot::Mutex;
 
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
@@ -42,13 +42,13 @@ impl Route {
 
     /// Returns the preferred node, and whether there are others.
     pub(crate) fn current(&self) -> (Client, bool) {
-        let nodes = self.nodes();
+        let nodes = self.nodes.lock();
         (nodes[0].clone(), nodes.len() > 1)
     }
 
     /// Moves an unresponsive node to the back of the list.
     pub(crate) fn demote(&self, node: &Client) {
-        let mut nodes = self.nodes();
+        let mut nodes = self.nodes.lock();
         if nodes[0].endpoint() == node.endpoint() {
             nodes.rotate_left(1);
         }
@@ -105,7 +105,7 @@ impl Route {
             members.iter().filter(|member| !["joining", "removed"].contains(&&*member.state));
         let members = members.filter_map(|member| node.endpoint().of_member(&member.http).ok());
         let members: Vec<Endpoint> = members.collect();
-        let mut nodes = self.nodes();
+        let mut nodes = self.nodes.lock();
         let is_known = |node: &Endpoint| self.seeds.contains(node) || members.contains(node);
         nodes.retain(|node| is_known(node.endpoint()));
         for member in members {
@@ -113,10 +113,6 @@ impl Route {
                 nodes.push(Client::new(member));
             }
         }
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, Vec<Client>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

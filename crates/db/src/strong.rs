@@ -4,11 +4,12 @@
 //! atomic step: a command, a transaction or a script. The result is written if the key has not changed; otherwise the caller runs again.
 
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use stator_core::membership::admin::{AdminResponse, AdminResult};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, ObjectKey, StrongState};
@@ -213,16 +214,12 @@ impl Draft {
         &self,
         step: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let snapshot = self.working_copy().clone();
-        step.await.inspect_err(|_| *self.working_copy() = snapshot)
-    }
-
-    fn working_copy(&self) -> MutexGuard<'_, WorkingCopy> {
-        self.0.working_copy.lock().unwrap_or_else(PoisonError::into_inner)
+        let snapshot = self.0.working_copy.lock().clone();
+        step.await.inspect_err(|_| *self.0.working_copy.lock() = snapshot)
     }
 
     fn change(&self) -> Option<Change> {
-        let WorkingCopy { content, change_kind } = self.working_copy().clone();
+        let WorkingCopy { content, change_kind } = self.0.working_copy.lock().clone();
         match (change_kind, content) {
             (ChangeKind::Nothing, _) => None,
             (ChangeKind::Expiry, Content::Value(value)) => {
@@ -234,7 +231,7 @@ impl Draft {
     }
 
     fn execute(&self, work: &Work) -> StrongOutcome {
-        let mut working_copy = self.working_copy();
+        let mut working_copy = self.0.working_copy.lock();
         let state = |content: &Content| StrongState {
             version: 1,
             content: content.clone(),

@@ -4,16 +4,16 @@
 //! delivers all results of a loop iteration together.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::Mutex;
 use slab::Slab;
 use stator_core::protocol::request::{
     ClientRequest, ClientRequestId, ClientResult, Operation, RequestError,
 };
 use stator_core::time::{Deadline, Instant, Now, WallTime};
 
-use crate::lock::lock;
 use crate::span::Traced;
 
 /// When a request reached each stage inside the shard.
@@ -82,7 +82,7 @@ impl Calls {
         operation: Operation,
         deadline: Deadline,
     ) -> Result<Call<'_>, RequestError> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.is_closed {
             return Err(RequestError::NotMember);
         }
@@ -103,7 +103,7 @@ impl Calls {
     }
 
     pub(crate) fn queued(&self) -> usize {
-        lock(&self.table).queued.len()
+        self.table.lock().queued.len()
     }
 
     /// Abandons the requests whose deadline had passed by `cutoff`.
@@ -113,13 +113,13 @@ impl Calls {
 
     /// Abandons all pending requests, and refuses new ones.
     pub(crate) fn close(&self) {
-        lock(&self.table).is_closed = true;
+        self.table.lock().is_closed = true;
         self.abandon(|_| true);
     }
 
     fn abandon(&self, predicate: impl Fn(&Slot) -> bool) {
         let mut wakers = Vec::new();
-        for (_, slot) in &mut lock(&self.table).slots {
+        for (_, slot) in &mut self.table.lock().slots {
             if slot.outcome.is_pending() && predicate(slot) {
                 slot.outcome = Poll::Ready(None);
                 wakers.extend(slot.waker.take());
@@ -141,7 +141,7 @@ impl Call<'_> {
     #[inline]
     pub(crate) fn poll(&mut self, context: &Context<'_>) -> Poll<CallOutcome> {
         let Some(id) = self.id else { return Poll::Ready(None) };
-        let slots = &mut lock(&self.calls.table).slots;
+        let slots = &mut self.calls.table.lock().slots;
         let slot = &mut slots[slot_index(id)];
         if slot.outcome.is_pending() {
             slot.waker = Some(context.waker().clone());
@@ -156,7 +156,7 @@ impl Drop for Call<'_> {
     #[inline]
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            lock(&self.calls.table).slots.remove(slot_index(id));
+            self.calls.table.lock().slots.remove(slot_index(id));
         }
     }
 }
@@ -178,7 +178,7 @@ impl CallReceiver {
 
     /// Ready once a request is queued.
     pub(crate) fn poll_queued(&self, context: &Context<'_>) -> Poll<()> {
-        let mut table = lock(&self.calls.table);
+        let mut table = self.calls.table.lock();
         if !table.queued.is_empty() {
             return Poll::Ready(());
         }
@@ -188,7 +188,7 @@ impl CallReceiver {
 
     /// Moves up to `max` requests to `batch`. Returns whether more are queued.
     pub(crate) fn take(&self, max: usize, now: Instant, batch: &mut Vec<ClientRequest>) -> bool {
-        let mut table = lock(&self.calls.table);
+        let mut table = self.calls.table.lock();
         while batch.len() < max
             && let Some(request) = table.queued.pop_front()
         {
@@ -215,7 +215,7 @@ impl CallReceiver {
             return;
         }
         let Now { instant: completed_at, wall } = now();
-        let mut table = lock(&self.calls.table);
+        let mut table = self.calls.table.lock();
         for (id, result, trace) in self.results.drain(..) {
             // The caller may have given up, although its request was executed.
             let Some(slot) = table.slot(id) else { continue };

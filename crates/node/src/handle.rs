@@ -6,9 +6,10 @@ mod request;
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stator_core::access::Denied;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminRequest, AdminResult};
@@ -27,7 +28,6 @@ use tokio::time::timeout;
 use crate::backup_pacer::{BackupPacer, PageSource};
 use crate::identity::LastBackup;
 use crate::key_locks::{KeyGuard, KeyLocks};
-use crate::lock::lock;
 use crate::mail::MembershipMailbox;
 use crate::me::Me;
 use crate::membership::ReadinessGate;
@@ -132,7 +132,7 @@ impl NodeHandle {
     pub fn admit_bucket(&self, bucket: &BucketName) -> Result<(), Denied> {
         let Shared { me, bucket_limit, .. } = &*self.shared;
         // The view is loaded under the lock, so that the limit never sees an older one than before.
-        let mut limit = lock(bucket_limit);
+        let mut limit = bucket_limit.lock();
         limit.admit(bucket, &me.view.load(), me.clock.instant())
     }
 

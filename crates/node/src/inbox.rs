@@ -3,13 +3,11 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::lock::lock;
 
 /// Inputs waiting for the next iteration. Socket readers await [`Self::wait_for_capacity`] first, so that an
 /// overloaded node applies backpressure to its peers instead of filling its memory.
@@ -61,7 +59,7 @@ impl<T> Inbox<T> {
     }
 
     fn add(&self, add: impl FnOnce(&mut VecDeque<T>)) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         add(&mut queue.inputs);
         if let Some(waker) = queue.waker.take() {
             waker.wake();
@@ -70,25 +68,25 @@ impl<T> Inbox<T> {
 
     /// Takes all inputs, and reuses the allocation of `empty` for new ones.
     pub(crate) fn replace(&self, empty: VecDeque<T>) -> VecDeque<T> {
-        std::mem::replace(&mut lock(&self.queue).inputs, empty)
+        std::mem::replace(&mut self.queue.lock().inputs, empty)
     }
 
     pub(crate) fn pop(&self) -> Option<T> {
-        lock(&self.queue).inputs.pop_front()
+        self.queue.lock().inputs.pop_front()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.queue).inputs.is_empty()
+        self.queue.lock().inputs.is_empty()
     }
 
     pub(crate) fn len(&self) -> usize {
-        lock(&self.queue).inputs.len()
+        self.queue.lock().inputs.len()
     }
 
     /// Waits until there is an input.
     pub(crate) fn wait_for_input(&self) -> impl Future<Output = ()> {
         poll_fn(|context| {
-            let mut queue = lock(&self.queue);
+            let mut queue = self.queue.lock();
             if !queue.inputs.is_empty() {
                 return Poll::Ready(());
             }

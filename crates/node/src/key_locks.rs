@@ -1,8 +1,9 @@
 //! Serializes read-modify-write per key, so that the clients of one node don't abort each other.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use stator_core::object::ObjectKey;
 use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
 
@@ -35,7 +36,7 @@ impl KeyLocks {
     }
 
     fn queues(&self) -> MutexGuard<'_, HashMap<ObjectKey, Arc<Queue<()>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

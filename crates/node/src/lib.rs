@@ -27,7 +27,6 @@ mod inbox;
 mod key_locks;
 mod links;
 mod listener;
-mod lock;
 mod log_limit;
 mod mail;
 mod me;

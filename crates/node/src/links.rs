@@ -14,9 +14,10 @@ mod outbound;
 mod trunk;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use stator_core::collections::NodeMap;
 use stator_core::identity::NodeId;
 use stator_core::protocol::message::ShardMessage;
@@ -36,7 +37,6 @@ pub(crate) use trunk::Trunks;
 use self::dialer::{ActiveConnection, Dialer};
 use self::outbound::Outbound;
 use self::trunk::{TRUNK_LANE, Trunk};
-use crate::lock::lock;
 use crate::me::Me;
 
 /// The links of one lane to all peers. Used by a single thread.
@@ -128,7 +128,7 @@ impl Links {
                 }
                 continue;
             };
-            let old_address = std::mem::replace(&mut *lock(&peer.address), address.clone());
+            let old_address = std::mem::replace(&mut *peer.address.lock(), address.clone());
             if old_address != *address && !peer.is_connected() {
                 // Only the old address failed, so the peer isn't considered unreachable.
                 (peer.on_event)(LinkEvent::Down(*node));
@@ -147,7 +147,7 @@ impl Links {
             return;
         }
         let address =
-            existing.map_or_else(|| address.to_owned(), |peer| lock(&peer.address).clone());
+            existing.map_or_else(|| address.to_owned(), |peer| peer.address.lock().clone());
         self.drop_link(node);
         self.add(node, address, Some(dialled));
     }

@@ -1,10 +1,9 @@
 //! Rate-limits log lines that a fault could trigger on every request. The first line after a gap reports how
 //! many were suppressed.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 /// The length of the window in which lines are counted.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -31,7 +30,7 @@ impl LogLimit {
 
     /// If a line may be logged now, returns the number suppressed since the last one.
     pub fn try_acquire(&self, now: Instant) -> Option<u64> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state
             .window_start
             .is_none_or(|window_start| now.saturating_duration_since(window_start) >= WINDOW)

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::membership::effect::{MembershipInput, SaveId};
@@ -19,7 +20,6 @@ use tokio::time::timeout;
 
 use crate::calls::{CallReceiver, Calls, calls};
 use crate::links::Decoder;
-use crate::lock::lock;
 
 /// How many events from other threads may wait for a shard.
 const SHARD_QUEUE_CAPACITY: usize = 1024;
@@ -114,7 +114,7 @@ pub(crate) struct NewBuckets(Arc<Mutex<BTreeSet<(BucketName, Generation)>>>);
 
 impl NewBuckets {
     pub(crate) fn take(&self) -> BTreeSet<(BucketName, Generation)> {
-        std::mem::take(&mut lock(&self.0))
+        std::mem::take(&mut self.0.lock())
     }
 }
 
@@ -215,7 +215,7 @@ impl MembershipMailbox {
 
     /// Reports a bucket that was created by its first write.
     pub(crate) fn report_new_bucket(&self, bucket: (BucketName, Generation)) {
-        let mut pending = lock(&self.new_buckets.0);
+        let mut pending = self.new_buckets.0.lock();
         if pending.is_empty() {
             self.deliver(MembershipEvent::NewBuckets(self.new_buckets.clone()));
         }

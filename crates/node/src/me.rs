@@ -6,10 +6,11 @@ mod secret_mismatch;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 pub(crate) use join_status::JoinStatus;
+use parking_lot::Mutex;
 pub(crate) use secret_mismatch::SecretMismatch;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::ring::view::View;
@@ -22,7 +23,6 @@ use tokio::time::Instant;
 use crate::clients::ClientListener;
 use crate::clock::Clock;
 use crate::failure::Failure;
-use crate::lock::lock;
 use crate::shutdown::Shutdown;
 use crate::span::Traces;
 use crate::watchdog::Watchdog;
@@ -158,7 +158,7 @@ impl Me {
 
     /// Records an authenticated peer, so that no other process can claim the same boot.
     pub(crate) fn record_peer(&self, hello: &Hello) {
-        let mut known_peers = lock(&self.known_peers);
+        let mut known_peers = self.known_peers.lock();
         if known_peers.get(&hello.node).is_none_or(|peer| hello.boot > peer.boot) {
             let Hello { name, boot, nonce, .. } = hello.clone();
             known_peers.insert(
@@ -170,7 +170,7 @@ impl Me {
 
     /// Returns the token that a connection to this peer process must hold.
     pub(crate) fn liveness_token(&self, hello: &Hello) -> Option<LivenessToken> {
-        let known_peers = lock(&self.known_peers);
+        let known_peers = self.known_peers.lock();
         let peer = known_peers.get(&hello.node).filter(|peer| peer.nonce == hello.nonce)?;
         Some(LivenessToken::clone(&peer.token))
     }
@@ -181,7 +181,7 @@ impl Me {
         if hello.node == self.node {
             return hello.boot > self.boot;
         }
-        let known_peers = lock(&self.known_peers);
+        let known_peers = self.known_peers.lock();
         let previous = known_peers.get(&hello.node).filter(|peer| peer.boot < hello.boot);
         previous.is_some_and(|peer| LivenessToken::strong_count(&peer.token) > 1)
             && !self.view.load().suspected.contains_key(&hello.node)
@@ -197,7 +197,7 @@ impl Me {
         if let Some(member) = member {
             return member.name.clone();
         }
-        let known_peers = lock(&self.known_peers);
+        let known_peers = self.known_peers.lock();
         known_peers.get(&node).map_or_else(|| format!("node {node}"), |peer| peer.name.clone())
     }
 
@@ -216,7 +216,7 @@ impl Me {
                 ),
             ));
         }
-        let known_peers = lock(&self.known_peers);
+        let known_peers = self.known_peers.lock();
         let Some(&KnownPeer { boot, nonce, .. }) = known_peers.get(&hello.node) else {
             return Ok(());
         };

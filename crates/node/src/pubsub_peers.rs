@@ -3,13 +3,13 @@
 //! Only the newest state is kept, so that membership never waits, and nothing grows on a node without pub/sub.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_wire::hello::{Hello, PROTOCOL_WITH_PUBSUB};
 use tokio::sync::Notify;
 
-use crate::lock::lock;
 use crate::mail::AcceptedStream;
 
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl PubSubPeers {
     /// Waits for a change.
     pub(crate) async fn next(&self) -> PeersUpdate {
         self.changed.notified().await;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let mut addresses = (*state.addresses).clone();
         addresses.retain(|node, _| state.capable.contains(node));
         let connected = std::mem::take(&mut state.connected);
@@ -67,7 +67,7 @@ impl PubSubPeers {
     }
 
     fn modify(&self, modify: impl FnOnce(&mut State)) {
-        modify(&mut lock(&self.state));
+        modify(&mut self.state.lock());
         self.changed.notify_one();
     }
 }

@@ -15,10 +15,11 @@ mod traffic;
 mod unsynced;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stator_core::identity::ClusterId;
 use stator_core::object::context::{ContextKey, Sealer};
 use stator_core::protocol::store::Store;
@@ -30,7 +31,6 @@ use tokio::runtime::Handle;
 
 use crate::config::NodeConfig;
 use crate::links::Trunks;
-use crate::lock::lock;
 use crate::mail::{MembershipMailbox, ShardMailbox, mailbox};
 use crate::me::Me;
 use crate::stats::Counters;
@@ -79,7 +79,7 @@ impl Shards {
 
     /// Starts the shards unless they run already.
     pub(crate) fn start(&self, cluster: ClusterId) {
-        let Some(parts) = lock(&self.parts).take().map(Arc::new) else { return };
+        let Some(parts) = self.parts.lock().take().map(Arc::new) else { return };
         let (mailboxes, receivers): (Vec<_>, Vec<_>) =
             (0..parts.me.shards).map(|_| mailbox(parts.config.max_requests)).unzip();
         let mailboxes: Arc<[ShardMailbox]> = mailboxes.into();
@@ -89,7 +89,7 @@ impl Shards {
             let setup = thread::Setup::new(&parts, index, sealer.clone(), Arc::clone(&mailboxes));
             match thread::spawn(setup, receiver) {
                 Ok((thread, runtime)) => {
-                    lock(&self.threads).push(thread);
+                    self.threads.lock().push(thread);
                     runtimes.push(runtime);
                 }
                 Err(error) => {
@@ -132,8 +132,8 @@ impl Shards {
 
     /// Waits until all shards have ended. None can start afterwards.
     pub(crate) fn join(&self) {
-        drop(lock(&self.parts).take());
-        for thread in std::mem::take(&mut *lock(&self.threads)) {
+        drop(self.parts.lock().take());
+        for thread in std::mem::take(&mut *self.threads.lock()) {
             // A panic has already failed the node.
             let _ = thread.join();
         }

@@ -10,10 +10,10 @@ mod buckets;
 mod histogram;
 mod writer;
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_core::membership::effect::MembershipObservation;
 use stator_core::protocol::effect::Headroom;
@@ -21,8 +21,6 @@ use stator_core::protocol::observe::Observation;
 use stator_core::protocol::request::{Outcome, ReplicaCounts, RequestError};
 use stator_core::protocol::store::StoreStats;
 use stator_core::time::{Instant, WallTime};
-
-use crate::lock::lock;
 
 pub use apis::{Api, ApiStats, OperationKind, RequestOutcome, RequestStats};
 pub use buckets::{BucketLoad, BucketStats};
@@ -184,11 +182,11 @@ impl Counters {
     }
 
     pub(crate) fn set_headroom(&self, headroom: Headroom) {
-        *lock(&self.headroom) = headroom;
+        *self.headroom.lock() = headroom;
     }
 
     pub(crate) fn headroom(&self) -> Headroom {
-        *lock(&self.headroom)
+        *self.headroom.lock()
     }
 
     /// Counts and logs what a shard observed. Logs refer to nodes by name.

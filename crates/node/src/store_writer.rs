@@ -6,16 +6,16 @@
 //! only after a sync that started after the write has returned**. After an error, nothing more is reported.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use parking_lot::{Condvar, Mutex};
 use stator_core::protocol::effect::Ticket;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::store::{Batch, Store, StoreError};
 
 use crate::failure::Failure;
-use crate::lock::lock;
 use crate::stats::WriterCounters;
 use crate::watchdog::Pulse;
 
@@ -57,7 +57,7 @@ struct State {
 impl WriteQueue {
     /// Queues a job. After [`Self::close`] the job is dropped and never reported as synced.
     pub(crate) fn push(&self, job: Job) {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         if state.closed {
             return;
         }
@@ -68,27 +68,27 @@ impl WriteQueue {
     }
 
     pub(crate) fn len(&self) -> usize {
-        lock(&self.shared.state).jobs.len()
+        self.shared.state.lock().jobs.len()
     }
 
     /// Makes the writer exit once it has written all queued jobs.
     pub(crate) fn close(&self) {
-        lock(&self.shared.state).closed = true;
+        self.shared.state.lock().closed = true;
         self.shared.ready.notify_one();
     }
 
     fn is_closed(&self) -> bool {
-        lock(&self.shared.state).closed
+        self.shared.state.lock().closed
     }
 
     /// Waits for jobs; none once the queue is closed and empty.
     fn take(&self) -> Option<Vec<Job>> {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         while state.jobs.is_empty() {
             if state.closed {
                 return None;
             }
-            state = self.shared.ready.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.shared.ready.wait(&mut state);
         }
         Some(std::mem::take(&mut state.jobs))
     }

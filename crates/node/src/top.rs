@@ -7,10 +7,11 @@
 
 mod sketch;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::{Operation, Response, StrongOutcome};
 use stator_core::strong::Work;
@@ -18,7 +19,6 @@ use stator_core::time::Instant;
 use stator_core::token::Token;
 
 use self::sketch::{KeyCount, Sketch, TopValues};
-use crate::lock::lock;
 
 /// How long counts accumulate before they are reset.
 const WINDOW: Duration = Duration::from_mins(10);
@@ -233,7 +233,7 @@ impl HotKeys {
         now: Instant,
     ) {
         let Some(windows) = self.shards.get(usize::from(shard)) else { return };
-        let mut windows = lock(windows);
+        let mut windows = windows.lock();
         windows.rotate(now);
         windows.count(request, response);
     }
@@ -243,7 +243,7 @@ impl HotKeys {
     pub(crate) fn keys(&self, limit: usize, now: Instant) -> TopKeys {
         let mut top = TopKeys::default();
         for windows in &self.shards {
-            let mut windows = lock(windows);
+            let mut windows = windows.lock();
             windows.rotate(now);
             let previous_len = if windows.has_previous { WINDOW } else { Duration::ZERO };
             top.period = top.period.max(now.since(windows.started_at) + previous_len);

@@ -10,10 +10,11 @@ mod throttle;
 mod workspace;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -157,7 +158,7 @@ impl Memory {
     /// Returns a handle that is limited to the user's share.
     pub(crate) fn for_user(&self, name: Option<&str>) -> Self {
         let user = name.map(|name| {
-            let mut users = self.shared.users.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut users = self.shared.users.lock();
             users.get(name).cloned().unwrap_or_else(|| {
                 let pools = Arc::new(Pools::new(self.shared.bytes, true));
                 users.insert(name.to_owned(), Arc::clone(&pools));
@@ -177,7 +178,7 @@ impl Memory {
 
     /// Registers a client, so that it can be evicted if it stalls while holding memory.
     pub(crate) fn register(&self, holder: &Arc<impl Holder + 'static>) {
-        let mut holders = self.shared.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut holders = self.shared.holders.lock();
         if holders.len() == holders.capacity() {
             holders.retain(|holder| holder.strong_count() > 0);
         }
@@ -283,7 +284,7 @@ impl Memory {
     }
 
     fn evict_slowest(&self) {
-        let holders = self.shared.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        let holders = self.shared.holders.lock();
         let holders = holders.iter().filter_map(Weak::upgrade);
         let stalled = holders.filter_map(|holder| Some((holder.stalled_since()?, holder)));
         let slowest = stalled.min_by_key(|(since, _)| *since);

@@ -5,10 +5,11 @@ mod leaf;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -142,7 +143,7 @@ impl Identity {
 
     fn refresh_at(&self, now: WallTime) -> Result<bool, TlsError> {
         let contents = Contents::read(&self.files)?;
-        let mut in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut in_use = self.in_use.lock();
         if *in_use == contents {
             return Ok(false);
         }

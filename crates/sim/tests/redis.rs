@@ -12,11 +12,12 @@ mod transactions;
 
 use std::collections::VecDeque;
 use std::future::ready;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use stator_core::membership::admin::{AdminResponse, AdminResult};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{Effect, Effects, Input};
@@ -111,8 +112,8 @@ impl SingleNode {
         Self { view, state: Mutex::new(state) }
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect("not poisoned")
+    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
     }
 
     fn run(&self, database: u8, call: impl AsyncFnOnce(Client<'_>) -> CommandResult) -> Reply {

@@ -20,9 +20,10 @@ mod state;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::io::Errno;
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ScanItem, SizedKey, StoreError, StoreStats, WriteOp,
@@ -469,17 +470,17 @@ impl Engine {
     }
 
     fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.view.read())
     }
 
     fn update_view(&self, update: impl FnOnce(&View) -> View) {
-        let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
+        let mut view = self.view.write();
         *view = Arc::new(update(&view));
     }
 
     fn writer(&self) -> Result<MutexGuard<'_, LogWriter>, StoreError> {
         let writer = self.writer.as_ref().map_err(|gap| StoreError::Poisoned(gap.to_string()))?;
-        Ok(writer.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(writer.lock())
     }
 
     /// Converts a disk error. Running out of space changes nothing, so the step can be retried. Any other

@@ -20,11 +20,12 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, SizedKey, Store, StoreError, StoreStats,
 };
@@ -153,7 +154,7 @@ impl LogStore {
     /// Commits batches in groups. A retry skips the groups that are already committed. Otherwise, a crash
     /// right after rewriting the first group would leave it on top of the second.
     fn write_groups(&self, batches: &[Batch]) -> Result<(), StoreError> {
-        let lock_prefix = || self.committed_prefix.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock_prefix = || self.committed_prefix.lock();
         let prefix = std::mem::take(&mut *lock_prefix());
         let mut count = if batches.starts_with(&prefix) { prefix.len() } else { 0 };
         for group in limits::group_batches(&batches[count..], MAX_COMMIT_BYTES) {

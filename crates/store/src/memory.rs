@@ -9,10 +9,11 @@
 mod contents;
 mod disk;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, Store, StoreError, StoreStats,
 };
@@ -44,14 +45,14 @@ impl MemoryStore {
     }
 
     fn read(&self) -> Result<RwLockReadGuard<'_, Contents>, StoreError> {
-        let contents = self.contents.read().unwrap_or_else(PoisonError::into_inner);
+        let contents = self.contents.read();
         contents.check_generation(self.generation)?;
         Ok(contents)
     }
 
     fn write_lock(&self) -> Result<RwLockWriteGuard<'_, Contents>, StoreError> {
         self.poison.check()?;
-        let contents = self.contents.write().unwrap_or_else(PoisonError::into_inner);
+        let contents = self.contents.write();
         contents.check_generation(self.generation)?;
         Ok(contents)
     }
@@ -125,7 +126,7 @@ impl Store for MemoryStore {
     }
 
     fn stats(&self) -> StoreStats {
-        let contents = self.contents.read().unwrap_or_else(PoisonError::into_inner);
+        let contents = self.contents.read();
         StoreStats {
             disk_bytes: contents.bytes(),
             approximate_objects: contents.map(Keyspace::Objects).len() as u64,

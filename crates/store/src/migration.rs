@@ -16,12 +16,13 @@ mod directory;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, Store, StoreError, StoreStats,
 };
@@ -100,7 +101,7 @@ impl Stores {
     /// The old store, until the copy is complete. Call this before reading the new store, in case the copy
     /// finishes in between.
     fn old(&self) -> Option<Arc<FjallStore>> {
-        self.old.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.old.read().clone()
     }
 
     /// Returns an error if either store has failed.

@@ -8,8 +8,9 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 /// Maps connections to processes, and processes to nodes by their `--data` argument.
 #[derive(Debug)]
@@ -43,7 +44,7 @@ impl Diallers {
         proxy: SocketAddr,
         accepted_at: Instant,
     ) -> Option<usize> {
-        let mut snapshot = self.snapshot.lock().expect("nothing panics while it is held");
+        let mut snapshot = self.snapshot.lock();
         if snapshot.as_ref().is_none_or(|snapshot| snapshot.taken_at <= accepted_at) {
             *snapshot = Some(self.scan()?);
         }

@@ -1,7 +1,8 @@
 //! Tracks which nodes are running, so that clients can tell an injected outage from a hung node.
 
-use std::sync::Mutex;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use crate::harness::StallWatch;
 
@@ -37,18 +38,18 @@ impl Liveness {
 
     /// Whether a node has run continuously since `watch` started, and the machine hasn't stalled.
     pub(super) fn ran_since(&self, index: usize, watch: &StallWatch) -> bool {
-        let state = self.nodes.lock().expect("nothing panics while it is held")[index];
+        let state = self.nodes.lock()[index];
         matches!(state, State::Running(start) if start < watch.0) && !watch.has_stalled()
     }
 
     /// The indexes of the running nodes.
     pub(super) fn running(&self) -> Vec<usize> {
-        let states = self.nodes.lock().expect("nothing panics while it is held");
+        let states = self.nodes.lock();
         let is_running = |index: &usize| matches!(states[*index], State::Running(_));
         (0..states.len()).filter(is_running).collect()
     }
 
     fn set(&self, index: usize, state: State) {
-        self.nodes.lock().expect("nothing panics while it is held")[index] = state;
+        self.nodes.lock()[index] = state;
     }
 }

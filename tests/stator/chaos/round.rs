@@ -1,9 +1,10 @@
 //! One round: fresh keys, clients that run throughout the faults, and a final read of every key.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use stator_client::Client;
 use stator_core::object::{Key, ObjectKey};
 use stator_sim::client;
@@ -45,7 +46,7 @@ impl Round {
 
     /// Locks the recorder.
     pub(super) fn recorder(&self) -> MutexGuard<'_, Recorder> {
-        self.recorder.lock().expect("nothing panics while it is held")
+        self.recorder.lock()
     }
 
     /// Runs the clients for `duration`, and waits for their last calls to finish.

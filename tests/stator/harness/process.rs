@@ -2,7 +2,8 @@
 
 use std::net::TcpListener;
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// All blocks lie below the ephemeral port range, so that a killed node's ports are still free when it
 /// restarts.
@@ -41,7 +42,7 @@ fn bind(port: u16) -> Option<TcpListener> {
 
 /// Reserves `count` consecutive free ports, and returns the first.
 pub(crate) fn free_ports(count: u16) -> u16 {
-    let mut blocks = CLAIMED_BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut blocks = CLAIMED_BLOCKS.lock();
     loop {
         if blocks.last().is_none_or(|block| block.used + count > PORTS_PER_BLOCK) {
             blocks.push(PortBlock::claim());

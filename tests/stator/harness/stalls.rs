@@ -2,8 +2,10 @@
 //! legitimate timeouts.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{LazyLock, Mutex, MutexGuard};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 const TICK_INTERVAL: Duration = Duration::from_millis(20);
 /// A tick that takes this long indicates that the machine stalled.
@@ -38,7 +40,7 @@ static MONITOR: LazyLock<Mutex<Monitor>> = LazyLock::new(|| {
 });
 
 fn monitor() -> MutexGuard<'static, Monitor> {
-    MONITOR.lock().expect("the lock is not poisoned")
+    MONITOR.lock()
 }
 
 /// Detects machine stalls from a given time on.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 #[derive(Clone, Debug)]
@@ -104,7 +105,7 @@ impl Mock {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("the mock has not failed")
+        self.state.lock()
     }
 
     /// Installs a hook that can override the store's responses.
@@ -119,7 +120,7 @@ impl Mock {
 fn serve(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     while let Some(request) = Request::read(&mut stream) {
-        let response = state.lock().expect("the mock has not failed").respond(&request);
+        let response = state.lock().respond(&request);
         let (status, location, body) = match response {
             Response::Status(status, body) => (status, String::new(), body),
             Response::Redirect(url) => (307, format!("Location: {url}\r\n"), Vec::new()),

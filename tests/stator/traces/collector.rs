@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value::Value};
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, Span};
+use parking_lot::Mutex;
 use prost::Message;
 
 /// A span that the collector received.
@@ -60,7 +61,7 @@ impl Collector {
 
     /// All spans so far.
     pub(super) fn spans(&self) -> Vec<RecordedSpan> {
-        self.spans.lock().expect("not poisoned").clone()
+        self.spans.lock().clone()
     }
 }
 
@@ -75,7 +76,7 @@ fn serve(stream: TcpStream, spans: &Mutex<Vec<RecordedSpan>>) {
             && let Ok(message) = ExportTraceServiceRequest::decode(body.as_slice())
         {
             let batch = message.resource_spans.into_iter().flat_map(convert_spans);
-            spans.lock().expect("not poisoned").extend(batch);
+            spans.lock().extend(batch);
             status = "200 OK";
         }
         let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");

@@ -1,9 +1,9 @@
 //! Timeouts and retries for S3 requests.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::error::RequestError;
@@ -42,10 +42,6 @@ impl Retries {
         Self { timeout, state: Mutex::default(), notify }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs a request with retries. `attempt` receives a timeout that grows with `upload_bytes`.
     pub(super) async fn run<T, Attempt>(
         &self,
@@ -57,7 +53,7 @@ impl Retries {
     {
         let (mut failing_since, mut backoff) = (None, INITIAL_BACKOFF);
         loop {
-            let speed_index = self.state().speed_index;
+            let speed_index = self.state.lock().speed_index;
             let upload_time = |speed: usize| Duration::from_secs((upload_bytes / speed) as u64);
             let timeout = self.timeout.saturating_add(upload_time(UPLOAD_SPEEDS[speed_index]));
             let error = match attempt(timeout).await {
@@ -71,7 +67,7 @@ impl Retries {
             if matches!(error, RequestError::Timeout(_))
                 && slower.last().is_some_and(|slowest| !upload_time(*slowest).is_zero())
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 state.speed_index = state.speed_index.max(speed_index + 1);
                 // A slow link doesn't count as an outage.
                 failing_since = None;
@@ -90,7 +86,7 @@ impl Retries {
         if error.is_some_and(|error| !error.is_from_store()) {
             return;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.has_responded, state.is_down) = (true, false);
         if failing_since.is_some() && !std::mem::take(&mut state.reported_errors).is_empty() {
             (self.notify)("the store responds again");
@@ -98,7 +94,7 @@ impl Retries {
     }
 
     fn may_retry(&self, error: &RequestError, failing_since: Instant) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.has_responded |= error.is_from_store();
         let period = if state.has_responded { RETRY_PERIOD } else { INITIAL_RETRY_PERIOD };
         state.is_down |= failing_since.elapsed() >= period;

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use stator_tool::failure::Failure;
 
 use super::{CreateOutcome, Entry, Store};
@@ -38,7 +39,7 @@ impl MemoryStore {
     }
 
     pub(crate) fn files(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
-        self.files.lock().expect("no test has failed")
+        self.files.lock()
     }
 
     async fn pause(&self) {

@@ -1,8 +1,9 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 use super::*;
 use crate::keys::Distribution;
@@ -39,8 +40,8 @@ impl Protocol for StallingServer {
         if self.stall.contains(clock.now()) {
             clock.sleep_until(self.stall.end).await;
         }
-        self.requests.lock().expect("no panic").extend(batch.iter().cloned());
-        let mut stored_keys = self.stored_keys.lock().expect("no panic");
+        self.requests.lock().extend(batch.iter().cloned());
+        let mut stored_keys = self.stored_keys.lock();
         for operation in batch {
             let outcome = match operation.task {
                 Task::Probe if !stored_keys.contains(&operation.key) => {
@@ -150,7 +151,7 @@ async fn load_mix_puts_each_key_once() {
         let worker = Worker::new(workload.clone(), protocol.clone(), PausedClock, seed);
         worker.run(pacer.clone()).await;
     }
-    let requests = protocol.requests.lock().expect("no panic");
+    let requests = protocol.requests.lock();
     let keys: Vec<u32> = requests.iter().map(|operation| operation.key).collect();
     assert_eq!(keys, (0..12).collect::<Vec<_>>());
     assert!(requests.iter().all(|operation| matches!(operation.task, Task::Put(_))));
@@ -160,11 +161,11 @@ async fn load_mix_puts_each_key_once() {
 async fn fill_stores_only_missing_keys() {
     let (_, _, stall) = timeline();
     let protocol = stalling_server(stall);
-    protocol.stored_keys.lock().expect("no panic").extend([1, 3]);
+    protocol.stored_keys.lock().extend([1, 3]);
     let mut worker = Worker::new(workload("get", 2), protocol.clone(), PausedClock, 7);
     let missing = worker.fill([1, 2, 3, 4, 13].into_iter()).await;
     assert_eq!((missing.count, missing.reason.as_deref()), (1, Some("put 503")));
-    let requests = protocol.requests.lock().expect("no panic");
+    let requests = protocol.requests.lock();
     let is_put = |operation: &&Operation| matches!(operation.task, Task::Put(_));
     let put_keys: Vec<u32> =
         requests.iter().filter(is_put).map(|operation| operation.key).collect();
@@ -197,13 +198,13 @@ impl Protocol for FlakyServer {
 async fn fill_probes_again_after_timeout() {
     let (.., stall) = timeline();
     let protocol = stalling_server(stall);
-    protocol.stored_keys.lock().expect("no panic").insert(1);
+    protocol.stored_keys.lock().insert(1);
     let fail_once: Vec<fn(&Task) -> bool> =
         vec![|task| matches!(task, Task::Probe), |task| matches!(task, Task::Put(_))];
     let flaky = FlakyServer { protocol: protocol.clone(), fail_once };
     let mut worker = Worker::new(workload("get", 2), flaky, PausedClock, 7);
     assert_eq!(worker.fill([1, 2].into_iter()).await.count, 0);
-    let requests = protocol.requests.lock().expect("no panic");
+    let requests = protocol.requests.lock();
     let puts = requests.iter().filter(|operation| matches!(operation.task, Task::Put(_)));
     assert_eq!(puts.map(|operation| operation.key).collect::<Vec<_>>(), [2]);
 }

@@ -4,17 +4,17 @@
 //! HTTP only supplies addresses. A node found that way must still have the cluster's client key, or the
 //! connection fails.
 
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, RwLock};
 use stator_core::ring::RingVersion;
 use stator_wire::client::{CallRequest, CallResponse};
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::link::{DialError, Link, dial, display_address};
-use super::lock;
 use super::pool::Pool;
 use super::topology::Topology;
 use crate::error::ClientError;
@@ -58,7 +58,7 @@ impl Discovery {
 
     /// The current topology.
     pub(crate) fn topology(&self) -> Arc<Topology> {
-        Arc::clone(&self.topology.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.topology.read())
     }
 
     /// Returns a non-empty topology, bootstrapping it first if necessary.
@@ -72,14 +72,14 @@ impl Discovery {
         if topology.nodes().next().is_some() {
             return Ok(topology);
         }
-        let last_failure = lock(&self.state).last_failure.clone();
+        let last_failure = self.state.lock().last_failure.clone();
         if let Some((at, error)) = last_failure
             && at.elapsed() < BOOTSTRAP_RETRY_DELAY
         {
             return Err(error);
         }
         let result = self.bootstrap(pool).await;
-        lock(&self.state).last_failure =
+        self.state.lock().last_failure =
             result.as_ref().err().map(|error| (Instant::now(), error.clone()));
         result
     }
@@ -88,7 +88,7 @@ impl Discovery {
     /// refresh would reveal it.
     pub(crate) fn is_refresh_due(&self) -> bool {
         let is_old = |at: Instant| at.elapsed() >= SUSPECT_CHECK_INTERVAL;
-        self.topology().has_suspects() && lock(&self.state).last_refresh.is_none_or(is_old)
+        self.topology().has_suspects() && self.state.lock().last_refresh.is_none_or(is_old)
     }
 
     /// Fetches the ring again, unless the topology already has `min_version`. Callers pass `None` when nodes
@@ -99,7 +99,7 @@ impl Discovery {
             return;
         }
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.last_refresh.is_some_and(|at| at.elapsed() < MIN_REFRESH_INTERVAL) {
                 return;
             }
@@ -192,7 +192,7 @@ impl Discovery {
     /// Replaces the topology unless the current one is newer.
     pub(crate) fn update(&self, topology: Topology, pool: &Pool) -> Arc<Topology> {
         let topology = Arc::new(topology);
-        let mut current = self.topology.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.topology.write();
         if topology.version() >= current.version() {
             pool.retain(|node| topology.address(node).is_some());
             *current = topology;

@@ -5,12 +5,10 @@
 //! Without new samples the average decays to zero, so that a once slow node is tried again.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
-
-use super::lock;
 
 /// The time constant of the average's exponential decay.
 const DECAY_TIME: Duration = Duration::from_secs(10);
@@ -89,7 +87,7 @@ impl Latencies {
     /// Starts tracking a call to `node`.
     pub(crate) fn start(&self, node: NodeId) -> CallGuard<'_> {
         let now = Instant::now();
-        let mut nodes = lock(&self.nodes);
+        let mut nodes = self.nodes.lock();
         let initial = NodeLatency { seconds: 0.0, updated_at: now, in_flight: 0 };
         nodes.entry(node).or_insert(initial).in_flight += 1;
         CallGuard { latencies: self, node, started_at: now, outcome: CallOutcome::Cancelled }
@@ -97,26 +95,26 @@ impl Latencies {
 
     /// The expected cost of asking a node: lower is better, 0 if nothing is known.
     pub(crate) fn cost(&self, node: NodeId) -> f64 {
-        let nodes = lock(&self.nodes);
+        let nodes = self.nodes.lock();
         let Some(latency) = nodes.get(&node) else { return 0.0 };
         latency.decayed(Instant::now()) * f64::from(latency.in_flight + 1)
     }
 
     /// Forgets nodes that left.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        lock(&self.nodes).retain(|node, latency| latency.in_flight > 0 || is_member(*node));
+        self.nodes.lock().retain(|node, latency| latency.in_flight > 0 || is_member(*node));
     }
 
     /// Returns the delay before a new read is hedged, and credits that read to the hedge budget.
     pub(crate) fn start_read(&self) -> Duration {
-        let mut reads = lock(&self.reads);
+        let mut reads = self.reads.lock();
         reads.hedge_tokens = (reads.hedge_tokens + 1.0 / READS_PER_HEDGE).min(MAX_HEDGE_BURST);
         reads.hedge_delay
     }
 
     /// Takes one token from the hedge budget. Returns `false` if none is left.
     pub(crate) fn try_hedge(&self) -> bool {
-        let mut reads = lock(&self.reads);
+        let mut reads = self.reads.lock();
         let allowed = reads.hedge_tokens >= 1.0;
         if allowed {
             reads.hedge_tokens -= 1.0;
@@ -126,7 +124,7 @@ impl Latencies {
 
     /// Records a read's total duration, across all its attempts.
     pub(crate) fn record_read(&self, elapsed: Duration) {
-        let mut reads = lock(&self.reads);
+        let mut reads = self.reads.lock();
         let next = reads.next;
         if reads.seconds.len() < WINDOW_SIZE {
             reads.seconds.push(elapsed.as_secs_f64());
@@ -151,7 +149,7 @@ impl Latencies {
     }
 
     fn end(&self, node: NodeId, elapsed: Duration, outcome: CallOutcome) {
-        if let Some(latency) = lock(&self.nodes).get_mut(&node) {
+        if let Some(latency) = self.nodes.lock().get_mut(&node) {
             latency.in_flight = latency.in_flight.saturating_sub(1);
             latency.observe(elapsed.as_secs_f64(), outcome, Instant::now());
         }

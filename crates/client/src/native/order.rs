@@ -4,13 +4,12 @@
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_core::token::Token;
 
 use super::latency::Latencies;
-use super::lock;
 use super::pool::Pool;
 use super::topology::{Preference, Topology};
 
@@ -43,12 +42,12 @@ impl Default for Readers {
 impl Readers {
     /// Records which node was the first to answer a read.
     pub(crate) fn record(&self, token: Token, node: NodeId) {
-        lock(&self.0)[slot_index(token)] = Some((token, node));
+        self.0.lock()[slot_index(token)] = Some((token, node));
     }
 
     /// The node that answered the last read of a key.
     pub(crate) fn get(&self, token: Token) -> Option<NodeId> {
-        lock(&self.0)[slot_index(token)]
+        self.0.lock()[slot_index(token)]
             .filter(|(cached, _)| *cached == token)
             .map(|(_, node)| node)
     }

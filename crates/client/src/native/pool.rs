@@ -4,15 +4,15 @@
 //! down.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_wire::secret::ClientKey;
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::link::{DialError, Identity, Link, dial};
-use super::lock;
 use crate::credentials::Credentials;
 
 /// The backoff after a failed dial.
@@ -37,11 +37,11 @@ struct Slot {
 
 impl Slot {
     fn open_link(&self) -> Option<Link> {
-        lock(&self.link).clone().filter(Link::is_open)
+        self.link.lock().clone().filter(Link::is_open)
     }
 
     fn recent_failure(&self) -> Option<DialError> {
-        let last_failure = lock(&self.last_failure);
+        let last_failure = self.last_failure.lock();
         let (at, error) = last_failure.as_ref()?;
         (at.elapsed() < DIAL_BACKOFF).then(|| error.clone())
     }
@@ -66,7 +66,7 @@ impl Pool {
         address: &str,
         timeout: Duration,
     ) -> Result<Link, DialError> {
-        let slot = Arc::clone(lock(&self.slots).entry(node).or_default());
+        let slot = Arc::clone(self.slots.lock().entry(node).or_default());
         if let Some(link) = slot.open_link() {
             return Ok(link);
         }
@@ -81,12 +81,12 @@ impl Pool {
         }
         match dial(address, Some(node), &self.identity, timeout).await {
             Ok((link, _)) => {
-                *lock(&slot.link) = Some(link.clone());
-                *lock(&slot.last_failure) = None;
+                *slot.link.lock() = Some(link.clone());
+                *slot.last_failure.lock() = None;
                 Ok(link)
             }
             Err(error) => {
-                *lock(&slot.last_failure) = Some((Instant::now(), error.clone()));
+                *slot.last_failure.lock() = Some((Instant::now(), error.clone()));
                 Err(error)
             }
         }
@@ -94,18 +94,18 @@ impl Pool {
 
     /// Adds a link that was opened to find out which node is at an address.
     pub(crate) fn adopt(&self, node: NodeId, link: Link) {
-        let slot = Arc::clone(lock(&self.slots).entry(node).or_default());
+        let slot = Arc::clone(self.slots.lock().entry(node).or_default());
         if slot.open_link().is_none() {
-            *lock(&slot.link) = Some(link);
+            *slot.link.lock() = Some(link);
         }
     }
 
     /// Removes a link from the pool. The next call dials again, which fails fast if the node's machine is
     /// gone. In-flight calls keep the old link until they end.
     pub(crate) fn evict(&self, node: NodeId, link: &Link) {
-        let slot = lock(&self.slots).get(&node).cloned();
+        let slot = self.slots.lock().get(&node).cloned();
         let Some(slot) = slot else { return };
-        let mut current = lock(&slot.link);
+        let mut current = slot.link.lock();
         if current.as_ref().is_some_and(|current| current.same_connection(link)) {
             *current = None;
         }
@@ -113,12 +113,12 @@ impl Pool {
 
     /// Whether a node could not be reached a moment ago.
     pub(crate) fn is_backing_off(&self, node: NodeId) -> bool {
-        let slot = lock(&self.slots).get(&node).cloned();
+        let slot = self.slots.lock().get(&node).cloned();
         slot.is_some_and(|slot| slot.open_link().is_none() && slot.recent_failure().is_some())
     }
 
     /// Drops links to nodes that left.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        lock(&self.slots).retain(|node, _| is_member(*node));
+        self.slots.lock().retain(|node, _| is_member(*node));
     }
 }

@@ -2,13 +2,12 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use stator_core::time::WallTime;
 
 use super::file::{self, FileKind};
-use crate::lock::lock;
 
 #[derive(Debug)]
 pub(crate) struct LastBackup {
@@ -37,7 +36,7 @@ impl LastBackup {
     /// Blocks until the time is on disk.
     pub(crate) fn set(&self, time: WallTime) -> io::Result<()> {
         let seconds = time.as_millis() / 1000;
-        let directory = lock(&self.directory);
+        let directory = self.directory.lock();
         // Sync at most once per second, however often clients report a backup.
         if self.seconds.load(Ordering::Relaxed) != seconds {
             file::write(&directory, FileKind::Backup, &seconds.to_be_bytes())?;

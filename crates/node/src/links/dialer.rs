@@ -1,8 +1,9 @@
 //! Maintains one connection to one peer: dial, send, notice the loss, wait, dial again.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_core::membership::effect::Introduction;
 use stator_wire::handshake::HandshakeError;
@@ -14,7 +15,6 @@ use super::backoff::Backoff;
 use super::handshake::{ConnectError, DialledConnection, dial};
 use super::outbound::Outbound;
 use super::trunk::Trunk;
-use crate::lock::lock;
 use crate::me::Me;
 
 /// How long until a persistent failure is logged again.
@@ -147,7 +147,7 @@ impl Dialer {
 
     /// Dials the peer and verifies its id, since its address may have been reassigned.
     async fn dial(&self) -> Result<ActiveConnection, ConnectError> {
-        let address = lock(&self.address).clone();
+        let address = self.address.lock().clone();
         let dialled = dial(&address, self.lane, &self.me).await?;
         if self.lane == Lane::Bulk && dialled.protocol < PROTOCOL_WITH_PUBSUB {
             return Err(ConnectError::Rejected("it now runs a release without pub/sub".to_owned()));
@@ -214,9 +214,9 @@ impl FailureLog {
         // A peer being down is routine, and membership reports it. Other failures need an operator's
         // attention.
         if matches!(error, ConnectError::Io(_) | ConnectError::Timeout) {
-            tracing::debug!(%peer, address = %lock(&link.address), error = %text, "peer not reached");
+            tracing::debug!(%peer, address = %link.address.lock(), error = %text, "peer not reached");
         } else {
-            tracing::warn!(%peer, address = %lock(&link.address), error = %text, "no connection to a peer");
+            tracing::warn!(%peer, address = %link.address.lock(), error = %text, "no connection to a peer");
         }
         self.last = Some((text, Instant::now()));
     }

@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::incoming::{Decoder, ReadError};
 use crate::clients::ClientConnection;
-use crate::lock::lock;
 use crate::me::Me;
 
 /// The time limit for connecting and completing the handshake.
@@ -98,7 +97,7 @@ async fn initiate(address: &str, lane: Lane, me: &Me) -> Result<DialledConnectio
     wait_for_previous_boot(&hello, me).await;
     me.check_peer(&hello).map_err(|refusal| ConnectError::Rejected(refusal.text))?;
     me.record_peer(&hello);
-    *lock(&me.refused_since) = None;
+    *me.refused_since.lock() = None;
     Ok(DialledConnection { stream, sealer: transport.sealer, hello, protocol })
 }
 
@@ -225,7 +224,7 @@ fn handle_refusal(error: &HandshakeError, me: &Me) {
     let is_fatal = match code {
         RefusalCode::Identity => true,
         RefusalCode::StillUp => {
-            let mut since = lock(&me.refused_since);
+            let mut since = me.refused_since.lock();
             since.get_or_insert_with(Instant::now).elapsed() > DUPLICATE_TIMEOUT
         }
         _ => false,

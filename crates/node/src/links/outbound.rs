@@ -6,9 +6,10 @@
 //! connection breaks, queued frames may or may not have arrived, and are never sent again.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
+use parking_lot::Mutex;
 use stator_wire::frame::FrameError;
 use stator_wire::frame::queue::{FrameQueue, MAX_UNCHUNKED_LEN, clear};
 use stator_wire::hello::{Lane, supports_chunking};
@@ -18,7 +19,6 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 
-use crate::lock::lock;
 use crate::me::Me;
 
 /// Messages are refused once all shards together have queued this many bytes for one peer. The new message
@@ -79,7 +79,7 @@ impl Outbound {
         &self,
         push: impl FnOnce(&mut FrameQueue, &mut ShardEncoder) -> Result<(), FrameError>,
     ) -> Result<usize, SendError> {
-        let mut connection = lock(&self.connection);
+        let mut connection = self.connection.lock();
         let Some(connection) = connection.as_mut().filter(|connection| connection.broken.is_none())
         else {
             return Err(SendError::NotConnected);
@@ -95,7 +95,7 @@ impl Outbound {
     /// Encrypts and writes queued frames without blocking, up to [`MAX_BYTES_PER_WRITE`]. [`Self::drive`]
     /// writes the rest.
     pub(crate) fn flush(&self) {
-        let mut connection = lock(&self.connection);
+        let mut connection = self.connection.lock();
         let Some(connection) = connection.as_mut() else { return };
         // If earlier bytes still wait for the socket, `drive` is waiting for it already.
         if connection.queue.is_empty() || !connection.sealed.is_empty() {
@@ -117,17 +117,17 @@ impl Outbound {
         let encoder = ShardEncoder::new(protocol);
         let mut connection = Connection { stream, encoder, sealer, queue, sealed, broken };
         connection.write();
-        *lock(&self.connection) = Some(connection);
+        *self.connection.lock() = Some(connection);
         self.write_pending.notify_one();
     }
 
     /// Drops the connection and everything queued.
     pub(super) fn disconnect(&self) {
-        lock(&self.connection).take();
+        self.connection.lock().take();
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        lock(&self.connection).is_some()
+        self.connection.lock().is_some()
     }
 
     /// Writes the data that flushes have left behind, until the connection fails.
@@ -148,17 +148,17 @@ impl Outbound {
     }
 
     fn has_more(&self) -> bool {
-        lock(&self.connection).as_ref().is_some_and(Connection::has_more)
+        self.connection.lock().as_ref().is_some_and(Connection::has_more)
     }
 
     fn write(&self) {
-        if let Some(connection) = lock(&self.connection).as_mut() {
+        if let Some(connection) = self.connection.lock().as_mut() {
             connection.write();
         }
     }
 
     fn take_error(&self) -> Option<io::Error> {
-        let mut connection = lock(&self.connection);
+        let mut connection = self.connection.lock();
         let broken = connection.as_mut()?.broken.as_mut()?;
         let kind = broken.kind();
         Some(std::mem::replace(broken, kind.into()))

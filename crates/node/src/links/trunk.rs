@@ -4,15 +4,15 @@
 //! each message by its content, so any connection can carry it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_wire::hello::Lane;
 use tokio::sync::watch;
 
 use super::dialer::{LinkEvent, OnEvent};
 use super::outbound::Outbound;
-use crate::lock::lock;
 use crate::me::Me;
 
 /// The lane whose connections are shared.
@@ -30,7 +30,7 @@ pub(super) struct Trunk {
 
 impl Trunks {
     pub(super) fn get_or_create(&self, peer: NodeId, me: &Me) -> Arc<Trunk> {
-        let mut trunks = lock(&self.0);
+        let mut trunks = self.0.lock();
         if let Some(trunk) = trunks.get(&peer).and_then(Weak::upgrade) {
             return trunk;
         }

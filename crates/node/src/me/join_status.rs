@@ -2,12 +2,10 @@
 //! responses.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_core::membership::effect::MembershipObservation;
-
-use crate::lock::lock;
 
 #[derive(Debug, Default)]
 pub(crate) struct JoinStatus {
@@ -18,26 +16,26 @@ pub(crate) struct JoinStatus {
 
 impl JoinStatus {
     pub(crate) fn exclusion_reason(&self) -> Option<String> {
-        lock(&self.exclusion_reason).clone()
+        self.exclusion_reason.lock().clone()
     }
 
     /// Records that a seed is unreachable. An earlier error is kept, since it may be more specific.
     pub(crate) fn on_seed_unreachable(&self, address: String, reason: String) {
-        lock(&self.seed_errors).entry(address).or_insert(reason);
+        self.seed_errors.lock().entry(address).or_insert(reason);
     }
 
     /// Records that a seed has refused this node.
     pub(crate) fn on_seed_refused(&self, address: String, reason: String) {
-        lock(&self.seed_errors).insert(address, reason);
+        self.seed_errors.lock().insert(address, reason);
     }
 
     pub(crate) fn on_seed_reached(&self) {
-        lock(&self.seed_errors).clear();
+        self.seed_errors.lock().clear();
     }
 
     /// Explains why no seed could be reached, if that is the case.
     pub(crate) fn seed_error_message(&self) -> Option<String> {
-        let reasons = lock(&self.seed_errors);
+        let reasons = self.seed_errors.lock();
         let reasons: Vec<String> =
             reasons.iter().map(|(address, reason)| format!("{address} ({reason})")).collect();
         (!reasons.is_empty()).then(|| {
@@ -67,12 +65,12 @@ impl JoinStatus {
                     .to_owned()
             }
             MembershipObservation::Member | MembershipObservation::JoinStaged(_) => {
-                *lock(&self.exclusion_reason) = None;
+                *self.exclusion_reason.lock() = None;
                 return;
             }
             _ => return,
         };
         tracing::warn!("{reason}");
-        *lock(&self.exclusion_reason) = Some(reason);
+        *self.exclusion_reason.lock() = Some(reason);
     }
 }

@@ -1,13 +1,11 @@
 //! Detects that this node's secret differs from its cluster's, which makes healthy members appear to be down.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use tokio::time::Instant;
-
-use crate::lock::lock;
 
 /// How long an observation stays valid. Nodes dial each other every few seconds.
 const EVIDENCE_TTL: Duration = Duration::from_secs(30);
@@ -28,12 +26,12 @@ struct Evidence {
 impl SecretMismatch {
     /// Records an incoming connection with a different secret.
     pub(crate) fn record_inbound(&self) {
-        lock(&self.0).last_inbound = Some(Instant::now());
+        self.0.lock().last_inbound = Some(Instant::now());
     }
 
     /// Records whether a dialled peer hung up without responding.
     pub(crate) fn record_dial(&self, peer: NodeId, has_hung_up: bool) {
-        let hangups = &mut lock(&self.0).hangups;
+        let hangups = &mut self.0.lock().hangups;
         if has_hung_up {
             hangups.insert(peer, Instant::now());
         } else {
@@ -43,7 +41,7 @@ impl SecretMismatch {
 
     /// The peers that appear to be up, but have a different secret.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
-        let evidence = lock(&self.0);
+        let evidence = self.0.lock();
         let is_recent = |at: &Instant| at.elapsed() < EVIDENCE_TTL;
         if !evidence.last_inbound.as_ref().is_some_and(is_recent) {
             return Vec::new();

@@ -4,10 +4,11 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 use stator_core::identity::{BootNonce, ClusterId, NodeId};

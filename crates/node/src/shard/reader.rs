@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::{from_fn, once};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use stator_core::identity::NodeId;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::message::ShardMessage;
@@ -15,7 +16,6 @@ use tokio::task::AbortHandle;
 use super::route::{RouteTarget, resolve_route};
 use crate::inbox::Inbox;
 use crate::links::Incoming;
-use crate::lock::lock;
 use crate::mail::{AcceptedStream, ShardEvent, ShardMailbox};
 use crate::me::Me;
 use crate::store_writer::ShardIndex;
@@ -40,7 +40,7 @@ struct SharedWriteHalf(Arc<Mutex<Option<OwnedWriteHalf>>>);
 
 impl SharedWriteHalf {
     fn close(&self) {
-        drop(lock(&self.0).take());
+        drop(self.0.lock().take());
     }
 }
 

@@ -2,12 +2,11 @@
 //! series.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 
 use foldhash::fast::RandomState;
+use parking_lot::Mutex;
 use stator_core::object::BucketName;
-
-use crate::lock::lock;
 
 /// The number of buckets that are tracked individually, in order of first use since startup.
 const MAX_BUCKETS: usize = 200;
@@ -70,7 +69,7 @@ impl BucketCounters {
         exists: impl FnOnce() -> bool,
     ) {
         let Some(ShardCounts(counts)) = self.shards.get(usize::from(shard)) else { return };
-        let mut counts = lock(counts);
+        let mut counts = counts.lock();
         if let Some(total) = counts.by_name.get_mut(bucket) {
             total.add(load);
         } else if self.admit(bucket, exists) {
@@ -87,7 +86,7 @@ impl BucketCounters {
         if !exists() {
             return false;
         }
-        let mut admitted = lock(&self.admitted);
+        let mut admitted = self.admitted.lock();
         if admitted.len() < MAX_BUCKETS {
             admitted.insert(bucket.detached());
             return true;
@@ -98,7 +97,7 @@ impl BucketCounters {
     pub(crate) fn read(&self) -> BucketStats {
         let mut stats = BucketStats::default();
         for ShardCounts(counts) in &self.shards {
-            let counts = lock(counts);
+            let counts = counts.lock();
             stats.other.add(counts.other);
             for (bucket, load) in &counts.by_name {
                 stats.by_name.entry(bucket.clone()).or_default().add(*load);

@@ -28,7 +28,7 @@ impl ScriptedStore {
     }
 
     fn events(&self) -> Vec<String> {
-        self.events.lock().expect("no panic").clone()
+        self.events.lock().clone()
     }
 }
 
@@ -44,16 +44,16 @@ impl ReadStore for ScriptedStore {
 
 impl Store for ScriptedStore {
     fn write(&self, batches: &[Batch]) -> Result<(), StoreError> {
-        self.events.lock().expect("no panic").push(format!("write {}", batches.len()));
+        self.events.lock().push(format!("write {}", batches.len()));
         Ok(())
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        let _ = self.sync_permits.lock().expect("no panic").recv();
+        let _ = self.sync_permits.lock().recv();
         if self.should_fail.load(Ordering::SeqCst) {
             return Err(StoreError::Engine("scripted".to_owned()));
         }
-        self.events.lock().expect("no panic").push("sync".to_owned());
+        self.events.lock().push("sync".to_owned());
         Ok(())
     }
 

@@ -1,8 +1,9 @@
 //! Captures the combined logs of all nodes in this process, so that tests can check log messages.
 
 use std::io;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 
 static LOG_BUFFER: Mutex<Vec<u8>> = Mutex::new(Vec::new());
@@ -12,7 +13,7 @@ struct LogWriter;
 
 impl io::Write for LogWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        LOG_BUFFER.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
+        LOG_BUFFER.lock().extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -33,7 +34,7 @@ pub(crate) fn capture() {
 
 /// Counts the log lines that contain all of `words`.
 pub(crate) fn count_lines(words: &[&str]) -> usize {
-    let buffer = LOG_BUFFER.lock().unwrap_or_else(PoisonError::into_inner);
+    let buffer = LOG_BUFFER.lock();
     let text = String::from_utf8_lossy(&buffer);
     text.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
 }

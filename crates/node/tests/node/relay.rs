@@ -7,9 +7,10 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use stator_wire::frame::{FrameReader, append_frame};
 use stator_wire::handshake::{HandshakeError, Initiator, Responder, take_message};
@@ -215,7 +216,6 @@ impl Forwarder {
         self.stats
             .negotiated_versions
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .extend([outbound_session.protocol, inbound_session.protocol]);
         self.stats.connections.fetch_add(1, Ordering::SeqCst);
         let halves = (inbound_session.transport.opener, outbound_session.transport.sealer);

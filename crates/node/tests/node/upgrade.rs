@@ -3,7 +3,6 @@
 //! A relay ([`crate::relay`]) simulates the other version. Each node sees a peer that sends unknown message
 //! kinds, and unknown fields at every nesting level.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
@@ -109,7 +108,7 @@ async fn node_ignores_unknown_fields_and_message_kinds() {
         }
         for relay in &pair.relays {
             let stats = &relay.stats;
-            let versions = stats.negotiated_versions.lock().unwrap_or_else(PoisonError::into_inner);
+            let versions = stats.negotiated_versions.lock();
             assert!(!versions.is_empty() && versions.iter().all(|version| *version == expected));
             assert!(stats.membership_messages.load(Ordering::SeqCst) > 2, "{stats:?}");
             assert!(stats.shard_messages.load(Ordering::SeqCst) > 50, "{stats:?}");

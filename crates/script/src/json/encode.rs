@@ -122,7 +122,10 @@ impl Encoder<'_> {
                 self.write("\"")?;
             }
             _ => {
-                return Err(serialise_error(type_name(key), "table key must be a number or string"));
+                return Err(serialise_error(
+                    type_name(key),
+                    "table key must be a number or string",
+                ));
             }
         }
         self.write(":")

@@ -11,11 +11,12 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use stator_core::access::{ChangeError, Denied, Revocation, Secret, UserName};
 use stator_core::membership::admin::{AdminError, AdminRequest};
@@ -147,8 +148,7 @@ impl Audit {
     /// the last line.
     pub(super) fn log_limit(&self, caller: &Caller, client_ip: Option<IpAddr>, denied: &Denied) {
         let refused_count = {
-            let mut limited_users =
-                self.limited_users.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut limited_users = self.limited_users.lock();
             limited_users.retain(|_, user| {
                 user.logged_at.is_none_or(|logged_at| logged_at.elapsed() < LIMIT_STATE_TTL)
             });
@@ -168,7 +168,7 @@ impl Audit {
         let action = match step {
             BackupStep::ReadUsers => "read users",
             BackupStep::ReadObjects => {
-                let mut backups = self.backups.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut backups = self.backups.lock();
                 backups.retain(|_, logged_at| logged_at.elapsed() < BACKUP_INTERVAL);
                 match backups.entry((caller.name().to_owned(), client_ip)) {
                     Entry::Occupied(_) => return,

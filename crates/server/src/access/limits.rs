@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use stator_core::access::{Denied, Limits, UserName};
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{ClientResult, NewValue, Operation, Response, StrongOutcome};
@@ -131,8 +132,7 @@ impl Admission {
             })),
             None => Ok(()),
         };
-        let mut quota_decisions =
-            self.quota_decisions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut quota_decisions = self.quota_decisions.lock();
         if let Some((_, decision)) = quota_decisions.iter().find(|(name, _)| name == bucket) {
             return decision.clone();
         }

@@ -7,10 +7,11 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use argon2::{Algorithm, Argon2, Params, Version};
+use parking_lot::Mutex;
 use stator_core::access::{PasswordHash, Secret, SecretId, User, UserName};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -164,11 +165,11 @@ impl Passwords {
     }
 
     fn cache_get(&self, digest: &[u8; 32]) -> Option<CacheEntry> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner).get(digest).cloned()
+        self.cache.lock().get(digest).cloned()
     }
 
     fn cache_insert(&self, digest: [u8; 32], entry: CacheEntry) {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if cache.len() >= CACHE_CAPACITY {
             cache.clear();
         }
@@ -176,13 +177,13 @@ impl Passwords {
     }
 
     fn attempt_lock(&self, client_ip: Option<IpAddr>, name: &str) -> AttemptLock {
-        let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.attempts.lock();
         Arc::clone(attempts.entry((client_ip, name.to_owned())).or_default())
     }
 
     /// Removes the locks that are no longer in use. The caller still holds its own.
     fn prune_locks(&self) {
-        let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.attempts.lock();
         attempts.retain(|_, lock| Arc::strong_count(lock) > 1);
     }
 }

@@ -1,9 +1,9 @@
 //! Per-node request rate limits for users and buckets.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use stator_core::access::Denied;
 
 /// Above this many entries, full token buckets are evicted.
@@ -44,7 +44,7 @@ impl RequestRateLimiter {
     /// and later requests pay for the excess: at 200 per second, a batch of 300 blocks further requests for
     /// half a second.
     pub(super) fn admit(&self, demands: Vec<Demand>, now: Instant) -> Result<(), Denied> {
-        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.0.lock();
         if buckets.len() > EVICTION_THRESHOLD && buckets.len() == buckets.capacity() {
             buckets.retain(|_, bucket| bucket.refill(now).tokens < bucket.limit);
         }

@@ -2,9 +2,10 @@
 //! keep membership busy.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use stator_core::access::UserName;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::{Instant, sleep_until};
@@ -20,7 +21,7 @@ impl SignOutLimiter {
     /// Waits until the user may sign out. The returned guard blocks the user's other sign-outs.
     pub(super) async fn acquire(&self, name: &UserName) -> OwnedMutexGuard<Instant> {
         let next_allowed = {
-            let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut users = self.0.lock();
             let now = Instant::now();
             users.retain(|_, next_allowed| {
                 Arc::strong_count(next_allowed) > 1

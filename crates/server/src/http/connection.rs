@@ -14,7 +14,7 @@ mod upload;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use axum::Router;
@@ -23,6 +23,7 @@ use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulConnection;
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -141,7 +142,7 @@ impl Server {
 
     /// Periodically disconnects clients that have stopped reading.
     async fn watch_stalls(self: Arc<Self>) {
-        let trackers = || self.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        let trackers = || self.trackers.lock();
         let interval = self.limits.write_timeout / 4;
         let mut last_check = tokio::time::Instant::now();
         loop {
@@ -161,7 +162,7 @@ impl Server {
     fn new_tracker(&self, closing: watch::Receiver<()>) -> Arc<ResponseTracker> {
         let tracker = Arc::new(ResponseTracker::new(closing));
         self.api.memory.register(&tracker);
-        let mut trackers = self.trackers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trackers = self.trackers.lock();
         trackers.push(Arc::downgrade(&tracker));
         tracker
     }

@@ -1,8 +1,9 @@
 //! State shared by all console pages: open streams, the cached survey, and clients for the other members.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use stator_client::{
     Client, ClusterDocument, DiskDocument, Endpoint, HistoryDocument, InvalidEndpoint,
     NodeDocument, StalenessDocument,
@@ -98,7 +99,7 @@ impl ConsoleState {
 
     /// Acquires a permit for a new stream, unless a limit has been reached.
     pub(super) fn try_acquire_stream(&self, viewer: Viewer) -> Option<StreamPermit> {
-        let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut streams = self.streams.lock();
         streams.retain(|stream| stream.strong_count() > 0);
         let open = || streams.iter().filter_map(Weak::upgrade);
         let audience_streams = open().filter(|other| other.audience == viewer.audience).count();
@@ -117,7 +118,7 @@ impl ConsoleState {
             Some(tls) => format!("https://{address}").parse::<Endpoint>()?.with_tls(&tls),
             None => address.parse()?,
         };
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         // A cached client is stale after a certificate renewal.
         let cached = clients.get(address).filter(|client| *client.endpoint() == endpoint);
         if let Some(client) = cached {
@@ -130,7 +131,7 @@ impl ConsoleState {
 
     /// Drops the clients of addresses that no member has any more.
     pub(super) fn retain_clients(&self, is_member: impl Fn(&str) -> bool) {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         clients.retain(|address, _| is_member(address));
     }
 }

@@ -7,8 +7,8 @@
 mod events;
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use stator_client::StepDocument;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::ClusterStatus;
@@ -70,8 +70,7 @@ fn trim_stats(stats: NodeStats) -> NodeStats {
 
 impl History {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Poisoning is harmless: the history only holds copies of other state.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a sample, and an event for everything that has changed since the last one.

@@ -1,9 +1,10 @@
 //! Detects connections that stall while holding memory.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -70,10 +71,6 @@ impl StallTracker {
         tracker
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn transition(&self, from: u8, to: u8) -> bool {
         self.state.compare_exchange(from, to, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
@@ -83,7 +80,7 @@ impl StallTracker {
         if !is_holding {
             self.transition(HOLDING, IDLE);
         } else if self.state.load(Ordering::SeqCst) == IDLE {
-            *self.progress() = Progress::now();
+            *self.progress.lock() = Progress::now();
             self.transition(IDLE, HOLDING);
         }
     }
@@ -93,7 +90,7 @@ impl StallTracker {
         if self.state.load(Ordering::SeqCst) == IDLE {
             return;
         }
-        self.progress().record(bytes);
+        self.progress.lock().record(bytes);
     }
 
     /// Pauses stall detection while the node is busy with a request or has no memory to read more.
@@ -104,7 +101,7 @@ impl StallTracker {
     /// Resumes stall detection. The time since `since` doesn't count against the client.
     pub(crate) fn resume(&self, since: Instant) {
         if self.state.load(Ordering::SeqCst) != IDLE {
-            self.progress().discount(since.elapsed());
+            self.progress.lock().discount(since.elapsed());
         }
         self.waits_on_client.store(true, Ordering::SeqCst);
     }
@@ -122,7 +119,7 @@ impl Holder for StallTracker {
     fn stalled_since(&self) -> Option<Instant> {
         let waits_on_client = self.waits_on_client.load(Ordering::SeqCst);
         let is_holding = self.state.load(Ordering::SeqCst) == HOLDING;
-        (waits_on_client && is_holding).then(|| self.progress().at())
+        (waits_on_client && is_holding).then(|| self.progress.lock().at())
     }
 
     fn evict(&self) {

@@ -5,10 +5,11 @@
 //! share only part of the memory. Once that is exhausted, an overflow permit lets one request at a time grow
 //! beyond it, rotating between users.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use stator_db::{RequestBudget, Resources};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -58,7 +59,7 @@ impl Workspace {
     /// Releases the overflow permit and shrinks the reservation to `bytes`, which the response keeps until
     /// the workspace is dropped.
     pub(crate) fn finish(&self, bytes: usize) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.overflow, state.is_sending) = (None, true);
         if let Some(reservation) = &mut state.reservation {
             reservation.permits.shrink_to(kib(bytes));
@@ -69,11 +70,7 @@ impl Workspace {
     }
 
     pub(crate) fn holds_memory(&self) -> bool {
-        self.state().reservation.is_some()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().reservation.is_some()
     }
 
     /// Tries to admit the request at size `total` alongside other large requests.
@@ -95,15 +92,17 @@ impl Workspace {
     async fn wait_for_admission(&self, total: usize) -> bool {
         let (deadline, mut overflow) =
             (Instant::now() + OVERFLOW_TIMEOUT, Box::pin(self.memory.acquire_overflow()));
-        while !self.admit(&mut self.state(), total) {
+        while !self.admit(&mut self.state.lock(), total) {
             if Instant::now() >= deadline {
                 return false;
             }
-            if self.state().is_sending || self.is_next.as_ref().is_some_and(|is_next| !is_next()) {
+            if self.state.lock().is_sending
+                || self.is_next.as_ref().is_some_and(|is_next| !is_next())
+            {
                 self.memory.evict_slowest();
                 sleep(POLL_INTERVAL).await;
             } else if let Ok(permit) = timeout(POLL_INTERVAL, &mut overflow).await {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 (state.overflow, state.shared) = (Some(permit), None);
             }
         }
@@ -113,7 +112,7 @@ impl Workspace {
 
 impl Resources for Workspace {
     fn try_grow(&self, total: usize) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.reservation.as_ref().is_some_and(|reservation| reservation.bytes() >= total) {
             return true;
         }
@@ -152,7 +151,7 @@ impl Resources for Workspace {
 impl std::fmt::Debug for Workspace {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Workspace")
-            .field("reservation", &self.state().reservation)
+            .field("reservation", &self.state.lock().reservation)
             .finish_non_exhaustive()
     }
 }

@@ -4,10 +4,11 @@
 //! far behind loses its whole queue and is closed, so that it never misses a message here without knowing.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_node::Subscribers;
 use stator_redis::{Failure, glob};
@@ -114,13 +115,13 @@ pub(super) struct Subscriber {
 impl Channels {
     pub(super) fn subscriber(self: &Arc<Self>) -> Subscriber {
         let (id, inbox) = (self.next_id.fetch_add(1, Ordering::Relaxed), Arc::default());
-        lock(&self.registry).inboxes.insert(id, Arc::clone(&inbox));
+        self.registry.lock().inboxes.insert(id, Arc::clone(&inbox));
         Subscriber { channels: Arc::clone(self), id, inbox, names: BTreeSet::new() }
     }
 
     /// An upper bound for the work of finding a channel's subscribers.
     pub(super) fn max_steps(&self, channel: &[u8]) -> usize {
-        let patterns = Arc::clone(&lock(&self.registry).patterns);
+        let patterns = Arc::clone(&self.registry.lock().patterns);
         let steps = patterns.iter().map(|(pattern, inboxes)| {
             glob::max_steps(pattern, channel.len()) + OVERHEAD * inboxes.len()
         });
@@ -135,8 +136,8 @@ impl Channels {
     /// Drops the longest queues until the others fit.
     fn evict(&self) {
         while self.queued_bytes.load(Ordering::Relaxed) > MAX_TOTAL_BYTES {
-            let registry = lock(&self.registry);
-            let sizes = registry.inboxes.values().map(|inbox| (lock(&inbox.queue).bytes, inbox));
+            let registry = self.registry.lock();
+            let sizes = registry.inboxes.values().map(|inbox| (inbox.queue.lock().bytes, inbox));
             let Some((1.., slowest)) = sizes.max_by_key(|(bytes, _)| *bytes) else { return };
             slowest.overflow();
         }
@@ -146,7 +147,7 @@ impl Channels {
 impl Subscribers for Channels {
     fn deliver(&self, channel: &[u8], payload: &[u8]) -> usize {
         let (mut receivers, patterns) = {
-            let registry = lock(&self.registry);
+            let registry = self.registry.lock();
             let inboxes = registry.channels.get(channel).into_iter().flat_map(Inboxes::values);
             let receivers: Vec<_> = inboxes.map(|inbox| (None, Arc::clone(inbox))).collect();
             (receivers, Arc::clone(&registry.patterns))
@@ -172,7 +173,7 @@ impl Subscribers for Channels {
     }
 
     fn count(&self, channel: &[u8]) -> usize {
-        lock(&self.registry).channels.get(channel).map_or(0, Inboxes::len)
+        self.registry.lock().channels.get(channel).map_or(0, Inboxes::len)
     }
 }
 
@@ -196,7 +197,7 @@ impl Registry {
 
 impl Inbox {
     fn push(&self, entry: Entry) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.has_overflowed {
             return;
         }
@@ -210,7 +211,7 @@ impl Inbox {
     }
 
     fn overflow(&self) {
-        *lock(&self.queue) = Queue { has_overflowed: true, ..Queue::default() };
+        *self.queue.lock() = Queue { has_overflowed: true, ..Queue::default() };
         self.ready.notify_one();
     }
 }
@@ -218,7 +219,7 @@ impl Inbox {
 impl Subscriber {
     pub(super) fn add(&mut self, kind: SubscriptionKind, name: &[u8]) {
         let name = Bytes::copy_from_slice(name);
-        let mut registry = lock(&self.channels.registry);
+        let mut registry = self.channels.registry.lock();
         let inboxes = registry.names(kind).entry(name.clone()).or_default();
         inboxes.insert(self.id, Arc::clone(&self.inbox));
         self.names.insert((kind, name));
@@ -226,7 +227,7 @@ impl Subscriber {
 
     pub(super) fn remove(&mut self, kind: SubscriptionKind, name: &Bytes) {
         if self.names.remove(&(kind, name.clone())) {
-            lock(&self.channels.registry).remove(kind, name, self.id);
+            self.channels.registry.lock().remove(kind, name, self.id);
         }
     }
 
@@ -242,7 +243,7 @@ impl Subscriber {
     }
 
     fn take(&self) -> Result<Vec<Delivery>, Lagged> {
-        let mut queue = lock(&self.inbox.queue);
+        let mut queue = self.inbox.queue.lock();
         if queue.has_overflowed {
             return Err(Lagged);
         }
@@ -271,7 +272,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        let mut registry = lock(&self.channels.registry);
+        let mut registry = self.channels.registry.lock();
         registry.inboxes.remove(&self.id);
         for (kind, name) in &self.names {
             registry.remove(*kind, name, self.id);
@@ -283,10 +284,6 @@ impl Drop for Charge {
     fn drop(&mut self) {
         self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,10 +3,11 @@
 mod expiries;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart};
 use stator_core::object::{BucketName, Content, ObjectKey, ObjectState};
 use stator_core::protocol::request::GetResponse;
@@ -90,7 +91,7 @@ impl Notifier {
     /// Starts following a database, or joins its follower. A pattern may match all databases, most of them
     /// unused, so unless `is_explicit`, following starts only once the database exists.
     pub(super) fn follow(&self, bucket: BucketName, is_explicit: bool) -> Arc<Follower> {
-        let mut followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followers = self.followers.lock();
         if let Some(follower) = followers.get(&bucket).and_then(Weak::upgrade) {
             if is_explicit {
                 follower.stage.send_if_modified(|stage| stage.advance_to(Stage::Starting));

@@ -3,10 +3,10 @@
 mod threads;
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use stator_redis::{CommandResult, Failure, Script, ScriptCommands};
 use stator_script::MAX_SOURCE_BYTES;
 
@@ -35,7 +35,7 @@ impl Scripts {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     /// Caches a script and returns its digest. A full cache is cleared, since clients resend missing scripts.

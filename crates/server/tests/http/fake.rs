@@ -1,9 +1,10 @@
 //! A fake node that records requests and returns scripted responses.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use stator_core::identity::{ActorId, ClusterId, NodeId};
 use stator_core::membership::admin::{
     AdminError, AdminRequest, AdminResponse, AdminResult, ClusterStatus,
@@ -49,10 +50,6 @@ pub(crate) struct Fake {
     stored: Mutex<PartialUsage>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Fake {
     /// The only member of a ring with four partitions. It acknowledges every write and stores nothing.
     pub(crate) fn new() -> Arc<Self> {
@@ -92,7 +89,7 @@ impl Fake {
         handler: impl FnMut(&AdminRequest) -> AdminResult + Send + 'static,
     ) -> Arc<Self> {
         let fake = Self::new();
-        *lock(&fake.admin_handler) = Box::new(handler);
+        *fake.admin_handler.lock() = Box::new(handler);
         fake
     }
 
@@ -106,54 +103,54 @@ impl Fake {
         &self,
         handler: impl FnMut(&Operation) -> ClientResult + Send + 'static,
     ) {
-        *lock(&self.handler) = Box::new(handler);
+        *self.handler.lock() = Box::new(handler);
     }
 
     pub(crate) fn set_view(&self, change: impl FnOnce(&mut View)) {
-        change(&mut lock(&self.view));
+        change(&mut self.view.lock());
     }
 
     pub(crate) fn set_readiness(&self, readiness: Readiness) {
-        *lock(&self.readiness) = readiness;
+        *self.readiness.lock() = readiness;
     }
 
     pub(crate) fn set_status(&self, status: NodeStatus) {
-        *lock(&self.status) = status;
+        *self.status.lock() = status;
     }
 
     pub(crate) fn set_top(&self, top: TopKeys) {
-        *lock(&self.top) = top;
+        *self.top.lock() = top;
     }
 
     /// The limit of each request for the top keys so far.
     pub(crate) fn top_requests(&self) -> Vec<usize> {
-        lock(&self.top_requests).clone()
+        self.top_requests.lock().clone()
     }
 
     /// The operations received so far.
     pub(crate) fn operations(&self) -> Vec<Operation> {
-        lock(&self.operations).iter().map(|(operation, _)| operation.clone()).collect()
+        self.operations.lock().iter().map(|(operation, _)| operation.clone()).collect()
     }
 
     /// The timeouts of the operations received so far.
     pub(crate) fn timeouts(&self) -> Vec<Duration> {
-        lock(&self.operations).iter().map(|(_, timeout)| *timeout).collect()
+        self.operations.lock().iter().map(|(_, timeout)| *timeout).collect()
     }
 
     /// The admin requests received so far, except for `Status`, which the API polls every second.
     pub(crate) fn admin_requests(&self) -> Vec<AdminRequest> {
-        let requests = lock(&self.admin_requests);
+        let requests = self.admin_requests.lock();
         requests.iter().filter(|request| **request != AdminRequest::Status).cloned().collect()
     }
 
     /// Sets the response to `Query::Stored`.
     pub(crate) fn set_stored(&self, stored: PartialUsage) {
-        *lock(&self.stored) = stored;
+        *self.stored.lock() = stored;
     }
 
     /// Sets the local copy that the node returns for every key.
     pub(crate) fn set_own_copy(&self, copy: OwnCopy) {
-        *lock(&self.own_copy) = Some(copy);
+        *self.own_copy.lock() = Some(copy);
     }
 }
 
@@ -161,8 +158,8 @@ impl Backend for Fake {
     fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_> {
         OperationFuture::Right(Box::pin(async move {
             self.gate.enter(&operation).await;
-            let response = lock(&self.handler)(&operation);
-            lock(&self.operations).push((operation, timeout));
+            let response = self.handler.lock()(&operation);
+            self.operations.lock().push((operation, timeout));
             self.gate.leave();
             response
         }))
@@ -181,8 +178,8 @@ impl Backend for Fake {
     }
 
     fn admin(&self, request: AdminRequest, _timeout: Duration) -> BackendFuture<'_, AdminResult> {
-        let response = lock(&self.admin_handler)(&request);
-        lock(&self.admin_requests).push(request);
+        let response = self.admin_handler.lock()(&request);
+        self.admin_requests.lock().push(request);
         Box::pin(std::future::ready(response))
     }
 
@@ -191,16 +188,16 @@ impl Backend for Fake {
         let responses = match query {
             Query::Status => {
                 // The first shard reports everything.
-                let NodeStatus { shards, silent_shards, total } = lock(&self.status).clone();
+                let NodeStatus { shards, silent_shards, total } = self.status.lock().clone();
                 let mut received = vec![QueryResponse::Status(Box::new(total))];
                 received
                     .resize((shards - silent_shards).into(), QueryResponse::Status(Box::default()));
                 query::QueryResponses { expected: shards, received }
             }
             Query::Stored { excluded } if excluded.contains(&ME) => single(None),
-            Query::Stored { .. } => single(Some(QueryResponse::Stored(lock(&self.stored).clone()))),
+            Query::Stored { .. } => single(Some(QueryResponse::Stored(self.stored.lock().clone()))),
             Query::OwnCopy(_) => {
-                single(Some(QueryResponse::OwnCopy(lock(&self.own_copy).clone().map(Box::new))))
+                single(Some(QueryResponse::OwnCopy(self.own_copy.lock().clone().map(Box::new))))
             }
             Query::Copy(_) | Query::RaiseRounds(_) => single(None),
         };
@@ -208,16 +205,16 @@ impl Backend for Fake {
     }
 
     fn top_keys(&self, limit: usize) -> TopKeys {
-        lock(&self.top_requests).push(limit);
-        lock(&self.top).clone()
+        self.top_requests.lock().push(limit);
+        self.top.lock().clone()
     }
 
     fn view(&self) -> Arc<View> {
-        Arc::new(lock(&self.view).clone())
+        Arc::new(self.view.lock().clone())
     }
 
     fn readiness(&self) -> Readiness {
-        lock(&self.readiness).clone()
+        self.readiness.lock().clone()
     }
 
     fn me(&self) -> NodeId {

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::future::{poll_fn, ready};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use stator_core::membership::admin::{AdminResponse, AdminResult};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::Input;
@@ -90,7 +91,7 @@ impl SimulatedNode {
     }
 
     fn mailbox(&self) -> MutexGuard<'_, Mailbox> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     async fn wait(&self, operation: Option<Operation>, duration: Duration) -> Option<ClientResult> {

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use stator_core::protocol::store::{Batch, StoreError, WriteOp};
 
 use super::state::{SegmentUsage, State};
@@ -123,7 +124,7 @@ impl Engine {
 
     /// The set of tables can't change while this lock is held.
     pub(super) fn lock_maintenance(&self) -> MutexGuard<'_, Maintenance> {
-        self.maintenance.lock().unwrap_or_else(PoisonError::into_inner)
+        self.maintenance.lock()
     }
 
     /// Starts a step by freeing the files that are no longer referenced.

@@ -4,9 +4,10 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::collections::btree_map;
 use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use stator_core::protocol::store::{Keyspace, WriteOp};
 
 use super::{Entries, Entry, index_key, is_object};
@@ -98,7 +99,7 @@ impl Memtable {
 
     /// Inserts changes that are already in the log. They must be in log order.
     pub(crate) fn insert<'a>(&self, changes: impl Iterator<Item = (Location, &'a WriteOp)>) {
-        let mut contents = self.contents.write().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = self.contents.write();
         let mut changes = changes.peekable();
         while let Some((location, op)) = changes.next() {
             let (key, entry) = to_entry(location, op);
@@ -111,36 +112,36 @@ impl Memtable {
 
     /// Inserts the location of a damaged value, so that reads fail instead of returning an older value.
     pub(crate) fn insert_damaged(&self, location: Location, value: &DamagedValue) {
-        let mut contents = self.contents.write().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = self.contents.write();
         contents.insert(location, index_key(value.keyspace, &value.key), Entry::Location(location));
         contents.segment_ends.insert(location.segment, location.end());
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Entry> {
-        self.read().entries[tree_index(key)].get(key).cloned()
+        self.contents.read().entries[tree_index(key)].get(key).cloned()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.read().bytes == 0
+        self.contents.read().bytes == 0
     }
 
     /// The approximate memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.read().bytes as u64
+        self.contents.read().bytes as u64
     }
 
     /// The number of log bytes that a replay must read to rebuild this memtable.
     pub(crate) fn log_bytes(&self) -> u64 {
-        self.read().log_bytes
+        self.contents.read().log_bytes
     }
 
     /// The end offset of this memtable's last record in each segment.
     pub(crate) fn segment_ends(&self) -> BTreeMap<u64, u64> {
-        self.read().segment_ends.clone()
+        self.contents.read().segment_ends.clone()
     }
 
     pub(crate) fn object_count(&self) -> u64 {
-        self.read().objects as u64
+        self.contents.read().objects as u64
     }
 
     /// Iterates over the entries starting at `from`. Concurrent writes may or may not be included.
@@ -156,7 +157,7 @@ impl Memtable {
     }
 
     fn chunk(&self, from: Bound<Bytes>) -> Vec<(Bytes, Entry)> {
-        let contents = self.read();
+        let contents = self.contents.read();
         let first_tree = match &from {
             Bound::Included(key) | Bound::Excluded(key) => tree_index(key),
             Bound::Unbounded => 0,
@@ -167,10 +168,6 @@ impl Memtable {
             .take(ENTRIES_PER_CHUNK)
             .map(|(key, entry)| (key.bytes.clone(), entry.clone()))
             .collect()
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Contents> {
-        self.contents.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

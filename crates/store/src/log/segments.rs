@@ -5,8 +5,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::RangeBounds;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+
+use parking_lot::{Mutex, RwLock};
 
 use crate::disk::{Disk, ReadFile, WriteFile};
 
@@ -75,12 +77,12 @@ impl Segments {
 
     /// Returns a reader for a segment, or `None` if it was freed.
     pub(super) fn get(&self, number: u64) -> Option<Arc<dyn ReadFile>> {
-        self.readers.read().unwrap_or_else(PoisonError::into_inner).get(&number).cloned()
+        self.readers.read().get(&number).cloned()
     }
 
     /// The segment numbers in `range`, in ascending order.
     pub(super) fn numbers(&self, range: impl RangeBounds<u64>) -> Vec<u64> {
-        let readers = self.readers.read().unwrap_or_else(PoisonError::into_inner);
+        let readers = self.readers.read();
         readers.range(range).map(|(number, _)| *number).collect()
     }
 
@@ -93,7 +95,7 @@ impl Segments {
 
     /// The log's disk usage, excluding spare segments.
     pub(super) fn used_bytes(&self) -> u64 {
-        let spare_bytes = self.spares().ready.iter().map(|segment| segment.capacity).sum();
+        let spare_bytes = self.spares.lock().ready.iter().map(|segment| segment.capacity).sum();
         self.total_bytes.load(Ordering::Relaxed).saturating_sub(spare_bytes)
     }
 
@@ -104,27 +106,27 @@ impl Segments {
 
     /// Whether segments should be prepared.
     pub(super) fn needs_spares(&self) -> bool {
-        self.spares().ready.len() < MIN_SPARES
+        self.spares.lock().ready.len() < MIN_SPARES
     }
 
     /// Recycles an unreferenced segment as a spare, or removes it if there are enough spares. Its stale
     /// frames can't be mistaken for new ones, since their checksums cover the old segment number.
     pub(super) fn free(&self, number: u64) -> io::Result<()> {
-        let _guard = self.prepare_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.prepare_lock.lock();
         let Some(old) = self.get(number) else { return Ok(()) };
         let bytes = old.length()?;
         // Keep an undersized segment only if one would otherwise have to be created, since starting must not
         // need free space.
         let max_spares = if bytes < self.next_size() { MIN_SPARES } else { MAX_SPARES };
-        if self.spares().ready.len() >= max_spares || bytes > self.max_bytes {
+        if self.spares.lock().ready.len() >= max_spares || bytes > self.max_bytes {
             self.disk.remove(&name(number))?;
-            self.readers_mut().remove(&number);
+            self.readers.write().remove(&number);
             self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Ok(());
         }
         let new_number = self.next_number();
         self.disk.rename(&name(number), &name(new_number))?;
-        self.readers_mut().remove(&number);
+        self.readers.write().remove(&number);
         self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
         let file = self.disk.sync_dir().and_then(|()| self.disk.open(&name(new_number)));
         self.add_spare(new_number, bytes, file)
@@ -161,7 +163,7 @@ impl Segments {
     /// The next segment to write. Waits only if none is ready.
     pub(super) fn take(&self) -> io::Result<Segment> {
         loop {
-            if let Some(segment) = self.spares().ready.pop_front() {
+            if let Some(segment) = self.spares.lock().ready.pop_front() {
                 return Ok(segment);
             }
             self.prepare_one(1)?;
@@ -170,20 +172,20 @@ impl Segments {
 
     /// Makes sure that a segment is ready.
     pub(super) fn prepare_next(&self) -> io::Result<()> {
-        if self.spares().ready.is_empty() { self.prepare_one(1) } else { Ok(()) }
+        if self.spares.lock().ready.is_empty() { self.prepare_one(1) } else { Ok(()) }
     }
 
     /// Prepares segments until there are enough spares. Can be retried if the disk is full.
     pub(super) fn prepare(&self) -> io::Result<()> {
-        while self.spares().ready.len() < MIN_SPARES {
+        while self.spares.lock().ready.len() < MIN_SPARES {
             self.prepare_one(MIN_SPARES)?;
         }
         Ok(())
     }
 
     fn prepare_one(&self, target_spares: usize) -> io::Result<()> {
-        let _guard = self.prepare_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.spares().ready.len() >= target_spares {
+        let _guard = self.prepare_lock.lock();
+        if self.spares.lock().ready.len() >= target_spares {
             return Ok(());
         }
         let (number, bytes) = (self.next_number(), self.next_size());
@@ -191,7 +193,7 @@ impl Segments {
     }
 
     fn next_number(&self) -> u64 {
-        let mut spares = self.spares();
+        let mut spares = self.spares.lock();
         spares.next_number += 1;
         spares.next_number - 1
     }
@@ -208,8 +210,8 @@ impl Segments {
             let _ = self.disk.remove(&name(number));
         })?;
         self.total_bytes.fetch_add(capacity, Ordering::Relaxed);
-        self.readers_mut().insert(number, self.disk.reader(&name(number)));
-        self.spares().ready.push_back(Segment { number, capacity, file });
+        self.readers.write().insert(number, self.disk.reader(&name(number)));
+        self.spares.lock().ready.push_back(Segment { number, capacity, file });
         Ok(())
     }
 
@@ -223,14 +225,6 @@ impl Segments {
         }
         self.disk.sync_dir()?;
         Ok(file)
-    }
-
-    fn readers_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, Arc<dyn ReadFile>>> {
-        self.readers.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn spares(&self) -> MutexGuard<'_, Spares> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

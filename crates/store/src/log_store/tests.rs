@@ -169,7 +169,7 @@ fn retry_skips_committed_groups() {
     });
     // Simulate a write that ran out of space at its third group.
     store.write(&batches[..2]).expect("written");
-    *store.committed_prefix.lock().expect("not poisoned") = batches[..2].to_vec();
+    *store.committed_prefix.lock() = batches[..2].to_vec();
     store.write(&batches).expect("written");
     assert_eq!(store.stats().syncs, 3);
     store.write(&batches).expect("written");

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use stator_core::protocol::store::{Batch, StoreError};
 
 use crate::directory::suspect;
@@ -78,7 +79,7 @@ impl Threads {
         threads.spawn("stator-index", engine, |engine, shared| {
             let freed = shared.freed_bytes.load(Ordering::Relaxed);
             if freed >= MIN_FREED_BYTES && freed >= engine.index_bytes() / 2 {
-                shared.lock().start_reclaim();
+                shared.state.lock().start_reclaim();
             }
             let (is_reclaiming, is_new) = shared.poll_reclaim();
             if is_new {
@@ -121,8 +122,8 @@ impl Threads {
         let run = move || {
             let _guard = PanicGuard(&engine);
             loop {
-                let generation = shared.lock().generation;
-                if shared.lock().is_stopping || engine.health().is_err() {
+                let generation = shared.state.lock().generation;
+                if shared.state.lock().is_stopping || engine.health().is_err() {
                     return shared.update(|_| ());
                 }
                 match step(&engine, &shared) {
@@ -132,7 +133,7 @@ impl Threads {
                         // Closing the store joins this thread, so the marker is written before the next
                         // start.
                         suspect::set_if_damaged(&dir, &error);
-                        shared.lock().space_error = Some(error.to_string());
+                        shared.state.lock().space_error = Some(error.to_string());
                         shared.back_off();
                     }
                 }
@@ -167,12 +168,12 @@ impl Threads {
     ) -> Result<(), StoreError> {
         let start = Instant::now();
         loop {
-            let generation = self.shared.lock().generation;
+            let generation = self.shared.state.lock().generation;
             if is_done()? {
                 return Ok(());
             }
             engine.health()?;
-            let space_error = self.shared.lock().space_error.clone();
+            let space_error = self.shared.state.lock().space_error.clone();
             let space_error = space_error.or_else(|| caller_error.map(str::to_owned));
             if let Some(reason) = space_error.filter(|_| start.elapsed() > DISK_FULL_TIMEOUT) {
                 return Err(StoreError::Full(reason));
@@ -191,7 +192,7 @@ impl Threads {
     /// The number of wakeups so far.
     #[cfg(test)]
     pub(super) fn generation(&self) -> u64 {
-        self.shared.lock().generation
+        self.shared.state.lock().generation
     }
 
     /// Starts freeing all reclaimable space, unless a reclaim ran recently.
@@ -220,13 +221,9 @@ impl State {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates the state and wakes all waiters.
     fn update(&self, update: impl FnOnce(&mut State)) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         update(&mut state);
         state.generation += 1;
         drop(state);
@@ -236,41 +233,40 @@ impl Shared {
     /// Waits up to `timeout` for the state to advance past `generation`.
     fn wait(&self, timeout: Duration, generation: u64) {
         let is_unchanged = |state: &mut State| !state.is_stopping && state.generation == generation;
-        drop(self.changed.wait_timeout_while(self.lock(), timeout, is_unchanged));
+        self.changed.wait_while_for(&mut self.state.lock(), is_unchanged, timeout);
     }
 
     /// Waits before a step is tried again.
     fn back_off(&self) {
-        drop(
-            self.changed
-                .wait_timeout_while(self.lock(), RETRY_INTERVAL, |state| !state.is_stopping),
+        self.changed.wait_while_for(
+            &mut self.state.lock(),
+            |state| !state.is_stopping,
+            RETRY_INTERVAL,
         );
     }
 
     fn start_step(&self, is_urgent: bool) {
-        self.lock().busy_since = (!is_urgent).then(Instant::now);
+        self.state.lock().busy_since = (!is_urgent).then(Instant::now);
     }
 
     /// Sleeps after a chunk of work, unless the step is urgent.
     fn throttle(&self) {
-        let state = self.lock();
+        let mut state = self.state.lock();
         let Some(since) = state.busy_since else { return };
         let should_sleep =
             |state: &mut State| !state.is_stopping && state.reclaim_started_at.is_none();
-        let guard =
-            self.changed.wait_timeout_while(state, since.elapsed() * THROTTLE_FACTOR, should_sleep);
-        drop(guard);
-        self.lock().busy_since = Some(Instant::now());
+        self.changed.wait_while_for(&mut state, should_sleep, since.elapsed() * THROTTLE_FACTOR);
+        state.busy_since = Some(Instant::now());
     }
 
     /// Returns whether a reclaim is in progress, and whether it started since the last call.
     fn poll_reclaim(&self) -> (bool, bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (state.reclaim_started_at.is_some(), std::mem::take(&mut state.is_reclaim_pending))
     }
 
     fn finish_reclaim(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let elapsed =
             state.reclaim_started_at.take().map_or(Duration::ZERO, |start| start.elapsed());
         state.next_reclaim = Some(Instant::now() + MIN_RECLAIM_INTERVAL.max(9 * elapsed));

@@ -5,11 +5,12 @@
 //! refuses new values while there is still space for the largest compaction ([`headroom_bytes`]).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree, Database, Keyspace, PersistMode};
+use parking_lot::Mutex;
 
 const MIB: u64 = 1024 * 1024;
 /// The size of the largest compaction: eight level 0 tables and all of level 1.
@@ -96,7 +97,7 @@ impl Reclaimer {
     /// Starts a reclaim in the background. Does nothing if one is running or ran recently, if nothing was
     /// written since the last one, or if the tables are too large for a full compaction.
     pub(super) fn start(&self, database: &Database, objects: &Keyspace) {
-        let mut last_run = self.last_run.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_run = self.last_run.lock();
         let writes = self.writes.load(Ordering::Relaxed);
         if last_run.as_ref().is_some_and(ReclaimRun::is_recent)
             || writes == self.writes_at_last_run.load(Ordering::Relaxed)
@@ -130,7 +131,7 @@ impl Drop for Reclaimer {
     /// Joins the thread, since it keeps the store's directory locked.
     fn drop(&mut self) {
         self.is_stopped.store(true, Ordering::Relaxed);
-        let last_run = self.last_run.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let last_run = self.last_run.get_mut().take();
         if let Some(last_run) = last_run {
             let _ = last_run.thread.join();
         }

@@ -7,7 +7,8 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::journal;
 
@@ -31,7 +32,7 @@ impl NewestJournal {
     /// Uses `fdatasync`, not `fsync`: it writes the data and the metadata needed to find it (length and
     /// blocks), and recovery reads nothing else.
     pub(super) fn sync(&self) -> io::Result<bool> {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.lock();
         newest.1.sync_data()?;
         let mut has_rotated = false;
         loop {

@@ -2,8 +2,9 @@
 //!
 //! Faults are deterministic. The simulator derives their arguments from its seed.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use stator_core::protocol::store::Keyspace;
 
 use super::MemoryStore;
@@ -32,19 +33,19 @@ impl MemoryDisk {
     /// Opens the disk, as a starting process does. An earlier store on it is closed without losing
     /// anything; crash the disk first to lose unsynced data.
     pub fn open(&self) -> MemoryStore {
-        let generation = self.contents().next_generation();
+        let generation = self.contents.write().next_generation();
         MemoryStore::from_contents(Arc::clone(&self.contents), generation)
     }
 
     /// How many batches were written since the last sync.
     pub fn unsynced_batches(&self) -> usize {
-        self.contents().unsynced_batches()
+        self.contents.write().unsynced_batches()
     }
 
     /// Simulates a power failure and closes the open store. As with a torn journal, the first
     /// `unsynced_batches_kept` unsynced batches survive and the rest are lost.
     pub fn crash_keeping(&self, unsynced_batches_kept: usize) {
-        let mut contents = self.contents();
+        let mut contents = self.contents.write();
         contents.lose_unsynced(unsynced_batches_kept);
         contents.next_generation();
     }
@@ -52,45 +53,41 @@ impl MemoryDisk {
     /// Damages a stored record, so that reads fail until the key is overwritten. Returns `None` if the key
     /// doesn't exist.
     pub fn corrupt(&self, keyspace: Keyspace, key: &[u8]) -> Option<()> {
-        self.contents().corrupt(keyspace, key)
+        self.contents.write().corrupt(keyspace, key)
     }
 
     /// A backup of the synced data.
     pub fn snapshot(&self) -> MemorySnapshot {
-        MemorySnapshot { maps: self.contents().synced_maps() }
+        MemorySnapshot { maps: self.contents.write().synced_maps() }
     }
 
     /// Replaces all data by an old backup. The open store is closed.
     pub fn restore(&self, snapshot: &MemorySnapshot) {
-        let mut contents = self.contents();
+        let mut contents = self.contents.write();
         contents.replace(snapshot.maps.clone());
         contents.next_generation();
     }
 
     /// Loses everything, as if the disk was replaced by an empty one. The open store is closed.
     pub fn wipe(&self) {
-        let mut contents = self.contents();
+        let mut contents = self.contents.write();
         contents.replace(PerKeyspace::default());
         contents.next_generation();
     }
 
     /// Makes the next sync fail. The next [`Self::crash_keeping`] decides how much unsynced data is lost.
     pub fn fail_next_sync(&self) {
-        self.contents().set_sync_fault("input/output error".into());
+        self.contents.write().set_sync_fault("input/output error".into());
     }
 
     /// Fills the disk: writes fail until [`Self::clear_full`].
     pub fn set_full(&self) {
-        self.contents().set_full(Some("no space left on device".into()));
+        self.contents.write().set_full(Some("no space left on device".into()));
     }
 
     /// Frees space. A store that failed to write in the meantime stays poisoned and must be opened
     /// again.
     pub fn clear_full(&self) {
-        self.contents().set_full(None);
-    }
-
-    fn contents(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.contents.write().unwrap_or_else(PoisonError::into_inner)
+        self.contents.write().set_full(None);
     }
 }

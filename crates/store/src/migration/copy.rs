@@ -3,8 +3,8 @@
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ fn try_migrate(stores: &Stores) -> Result<bool, StoreError> {
             }
         }
         write_durably(&stores.dir, PROGRESS_FILE, COMPLETE).map_err(engine_error)?;
-        *stores.old.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *stores.old.write() = None;
         // Wait for in-flight reads of the old store.
         while Arc::strong_count(&old) > 1 {
             thread::sleep(STEP_DELAY);

@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -9,11 +10,11 @@ struct Messages(Arc<Mutex<Vec<String>>>);
 
 impl Messages {
     fn push(&self, text: String) {
-        self.0.lock().expect("not poisoned").push(text);
+        self.0.lock().push(text);
     }
 
     fn text(&self) -> String {
-        self.0.lock().expect("not poisoned").join("\n")
+        self.0.lock().join("\n")
     }
 }
 
@@ -51,7 +52,7 @@ pub(in crate::import) fn import(
     let stored = Arc::clone(&objects);
     let store = move |object: Object| {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let mut stored = stored.lock().expect("not poisoned");
+        let mut stored = stored.lock();
         stored.insert(text(&object.key), text(&object.values[0].value));
         std::future::ready(Ok(PUT))
     };
@@ -61,7 +62,7 @@ pub(in crate::import) fn import(
     if let Err(failure) = &result {
         messages.push(format!("error: {failure}; {}", failure.advice().unwrap_or_default()));
     }
-    let objects = objects.lock().expect("not poisoned").clone();
+    let objects = objects.lock().clone();
     ImportResult {
         objects,
         messages: messages.text(),

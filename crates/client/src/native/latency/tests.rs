@@ -55,7 +55,7 @@ fn first_sample_sets_average() {
 #[test]
 fn in_flight_calls_raise_cost() {
     let latencies = Latencies::default();
-    lock(&latencies.nodes).extend([(A, latency(0.002)), (B, latency(0.003))]);
+    latencies.nodes.lock().extend([(A, latency(0.002)), (B, latency(0.003))]);
     assert!(latencies.cost(A) < latencies.cost(B));
     let call = latencies.start(A);
     assert!(latencies.cost(A) > latencies.cost(B), "A has a call in flight");
@@ -100,6 +100,6 @@ fn departed_nodes_are_dropped_when_idle() {
     latencies.start(A).complete();
     let call = latencies.start(B);
     latencies.retain(|_| false);
-    assert_eq!(lock(&latencies.nodes).keys().copied().collect::<Vec<_>>(), [B]);
+    assert_eq!(latencies.nodes.lock().keys().copied().collect::<Vec<_>>(), [B]);
     drop(call);
 }

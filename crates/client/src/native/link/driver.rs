@@ -1,11 +1,12 @@
 //! Drives both directions of a connection on one task.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
+use parking_lot::Mutex;
 use stator_core::ring::RingVersion;
 use stator_wire::client::{CallError, CallRequest, ClientCall, NodeResponse};
 use stator_wire::frame::{FrameReader, append_frame};
@@ -18,7 +19,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::LinkError;
-use crate::native::lock;
 
 /// Calls are batched until they reach this size or the queue is empty.
 const FLUSH_BYTES: usize = 64 * 1024;
@@ -67,7 +67,7 @@ pub(super) async fn run(
         }
     };
     let Disconnect { reason, last_read_id } = disconnect;
-    for (id, reply) in lock(&pending).drain() {
+    for (id, reply) in pending.lock().drain() {
         let error = match last_read_id {
             // The node reported that it did not read this call.
             Some(last_read_id) if id > last_read_id => LinkError::NotSent(reason.clone()),
@@ -140,7 +140,7 @@ fn dispatch(frame: Bytes, pending: &Pending) -> Option<Disconnect> {
         return Some(Disconnect { reason: text, last_read_id: Some(last_read_id) });
     }
     // The caller may be gone if it hedged or gave up.
-    if let Some(reply) = lock(pending).remove(&response.id) {
+    if let Some(reply) = pending.lock().remove(&response.id) {
         let _ = reply.send(Ok(response));
     }
     None
@@ -210,7 +210,7 @@ fn encode_outgoing(outgoing: Outgoing, next_id: &mut u64, plain: &mut BytesMut, 
         return;
     }
     sent.store(true, Ordering::SeqCst);
-    let mut pending = lock(pending);
+    let mut pending = pending.lock();
     // Callers that gave up leave their entries behind if no response ever arrives.
     if pending.len() >= 2 * stator_wire::client::MAX_CALLS {
         pending.retain(|_, reply| !reply.is_closed());

@@ -1,5 +1,4 @@
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use stator_core::encoded::EncodedState;
 use stator_core::object::ObjectState;
 use stator_core::protocol::collect::CollectRound;
@@ -22,13 +21,13 @@ struct RecordingSink(Arc<Mutex<Vec<Span>>>);
 
 impl SpanSink for RecordingSink {
     fn on_end(&self, span: Span) {
-        self.0.lock().expect("not poisoned").push(span);
+        self.0.lock().push(span);
     }
 }
 
 impl RecordingSink {
     fn take(&self) -> Vec<Span> {
-        std::mem::take(&mut self.0.lock().expect("not poisoned"))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

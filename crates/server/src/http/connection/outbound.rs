@@ -5,9 +5,9 @@
 //! the next chunk. Tracking each response separately also covers HTTP/2, where one stream can stall on flow
 //! control while others keep the connection busy.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -63,14 +63,14 @@ impl ResponseState {
 
 impl Holder for ResponseTracker {
     fn stalled_since(&self) -> Option<Instant> {
-        let responses = self.responses();
+        let responses = self.responses.lock();
         let waiting = responses.in_flight.iter().filter(|response| response.waits_for_reader());
         let progress = waiting.filter_map(|response| Some(response.memory_progress?.at()));
         progress.min().filter(|_| !responses.is_evicted)
     }
 
     fn evict(&self) {
-        self.responses().is_evicted = true;
+        self.responses.lock().is_evicted = true;
         self.stalled.notify_one();
     }
 }
@@ -108,7 +108,7 @@ impl ResponseTracker {
         loop {
             let now = Instant::now();
             let (is_busy, idle_at) = {
-                let responses = self.responses();
+                let responses = self.responses.lock();
                 (
                     responses.pending_requests > 0 || !responses.in_flight.is_empty(),
                     responses.last_activity + SHUTDOWN_IDLE_TIMEOUT,
@@ -122,25 +122,21 @@ impl ResponseTracker {
     }
 
     pub(super) fn on_request(&self) {
-        let mut responses = self.responses();
+        let mut responses = self.responses.lock();
         responses.pending_requests += 1;
         responses.last_activity = Instant::now();
     }
 
     /// Records that a request's response is ready.
     pub(super) fn on_response(&self) {
-        let mut responses = self.responses();
+        let mut responses = self.responses.lock();
         responses.pending_requests = responses.pending_requests.saturating_sub(1);
         responses.last_activity = Instant::now();
     }
 
-    fn responses(&self) -> MutexGuard<'_, Responses> {
-        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts tracking a response and returns its id.
     pub(super) fn start(&self, holds_memory: bool) -> u64 {
-        let mut responses = self.responses();
+        let mut responses = self.responses.lock();
         responses.next_id += 1;
         let id = responses.next_id;
         let last_progress = Instant::now();
@@ -158,7 +154,7 @@ impl ResponseTracker {
     }
 
     fn update(&self, id: u64, apply: impl FnOnce(&mut ResponseState)) {
-        let mut responses = self.responses();
+        let mut responses = self.responses.lock();
         let Some(index) = responses.in_flight.iter().position(|response| response.id == id) else {
             return;
         };
@@ -208,7 +204,8 @@ impl ResponseTracker {
 
     /// Discounts time during which this process was frozen, for example on a suspended machine.
     pub(super) fn discount_freeze(&self, duration: Duration) {
-        self.responses()
+        self.responses
+            .lock()
             .in_flight
             .iter_mut()
             .for_each(|response| response.last_progress += duration);
@@ -216,8 +213,12 @@ impl ResponseTracker {
 
     /// Closes the connection if any response has made no progress for `timeout`.
     pub(super) fn check_stalled(&self, now: Instant, timeout: Duration) {
-        let stalled =
-            self.responses().in_flight.iter().any(|response| response.has_stalled(now, timeout));
+        let stalled = self
+            .responses
+            .lock()
+            .in_flight
+            .iter()
+            .any(|response| response.has_stalled(now, timeout));
         if stalled {
             self.stalled.notify_one();
         }

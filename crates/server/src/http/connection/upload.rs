@@ -2,7 +2,7 @@
 //! sending could lose the response.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use http::HeaderMap;
 use http::header::EXPECT;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 /// How long to drain the rest of a body.
@@ -36,16 +37,12 @@ impl Upload {
 
     /// Drains the rest of the body, for at most `DRAIN_TIMEOUT`.
     pub(super) async fn discard(mut self) {
-        let is_sending = self.state().is_sending;
+        let is_sending = self.0.lock().is_sending;
         if is_sending {
             let rest = async { while let Some(Ok(_)) = self.frame().await {} };
             // The response is the same whether or not draining finished.
             let _ = timeout(DRAIN_TIMEOUT, rest).await;
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -57,16 +54,16 @@ impl Body for Upload {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.is_sending = true;
         Pin::new(&mut state.body).poll_frame(context)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.state().body.is_end_stream()
+        self.0.lock().body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.state().body.size_hint()
+        self.0.lock().body.size_hint()
     }
 }

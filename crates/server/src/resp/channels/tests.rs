@@ -52,7 +52,7 @@ fn unsubscribe_stops_delivery_and_frees_memory() {
     assert_eq!(subscriber.take(), Ok(vec![expected]));
     assert_eq!(channels.deliver(b"news", b"2"), 1);
     drop(subscriber);
-    let registry = lock(&channels.registry);
+    let registry = channels.registry.lock();
     assert!(registry.inboxes.is_empty() && registry.channels.is_empty());
     assert_eq!((registry.patterns.len(), queued(&channels)), (0, 0));
 }

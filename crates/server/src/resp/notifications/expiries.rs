@@ -2,11 +2,12 @@
 //! scans the database and keeps the upcoming expiries in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use parking_lot::MutexGuard;
 use stator_core::object::{Key, ObjectKey, Sibling};
 use stator_core::time::WallTime;
 use stator_db::{Scan, ThrottledScan, outline};
@@ -79,7 +80,7 @@ impl Expiries {
 
 impl Database {
     pub(super) fn expiries(&self) -> MutexGuard<'_, Expiries> {
-        self.expiries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.expiries.lock()
     }
 
     /// Reports known expiries as they become due. Never returns.

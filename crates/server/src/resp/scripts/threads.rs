@@ -2,9 +2,10 @@
 //! threads.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use stator_redis::Failure;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -92,7 +93,7 @@ impl Threads {
 
 impl Shares {
     fn lock(&self) -> MutexGuard<'_, HashMap<Owner, Share>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn lease(self: &Arc<Self>, owner: Owner) -> (Share, Lease) {

@@ -6,9 +6,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Display, Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
+use parking_lot::{RwLock, RwLockWriteGuard};
 use rustix::io::Errno;
 
 use crate::disk::ReadFile;
@@ -48,7 +49,7 @@ impl FileCache {
     }
 
     fn get(&self, id: u64) -> Option<Arc<File>> {
-        let files = self.files.read().unwrap_or_else(PoisonError::into_inner);
+        let files = self.files.read();
         let entry = files.get(&id)?;
         entry.last_read.store(self.clock.load(Ordering::Relaxed), Ordering::Relaxed);
         Some(Arc::clone(&entry.file))
@@ -68,7 +69,7 @@ impl FileCache {
     }
 
     fn files_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, CachedFile>> {
-        self.files.write().unwrap_or_else(PoisonError::into_inner)
+        self.files.write()
     }
 
     #[cfg(test)]

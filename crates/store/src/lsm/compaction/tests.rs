@@ -13,11 +13,11 @@ fn put(store: &FjallStore, key: u8, length: usize) {
 }
 
 fn reclaim(store: &FjallStore) {
-    *store.reclaim.last_run.lock().expect("not poisoned") = None;
+    *store.reclaim.last_run.lock() = None;
     store.reclaim();
     let start = Instant::now();
     let is_finished = || {
-        let last = store.reclaim.last_run.lock().expect("not poisoned");
+        let last = store.reclaim.last_run.lock();
         last.as_ref().is_some_and(|last| last.duration.get().is_some())
     };
     while !is_finished() {

@@ -49,7 +49,7 @@ async fn finished_response_is_tracked_until_sent() {
     assert!(stalls_after(&tracker, 30).await);
     tracker.on_chunk_sent(id, 1);
     assert!(!stalls_after(&tracker, 100).await);
-    assert!(tracker.responses().in_flight.is_empty());
+    assert!(tracker.responses.lock().in_flight.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
