@@ -192,7 +192,7 @@ pub(crate) enum Command {
     Bench(Box<BenchArgs>),
     /// Print a new random cluster secret, and nothing else
     Secret(SecretArgs),
-    /// Create a TLS certificate and a private CA, for testing
+    /// Create a TLS certificate, signed by a private CA
     ///
     /// The CA and its key stay in the folder, and are reused to sign certificates for other hosts: run the
     /// command once for each node.
