@@ -16,6 +16,9 @@ pub mod time;
 pub mod token;
 pub mod version;
 
+// The features that peers on older releases may be missing.
+pub mod feature;
+
 // 4.4: an object and its conflicting versions.
 pub mod object;
 

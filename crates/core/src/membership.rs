@@ -16,4 +16,4 @@ pub mod register;
 pub mod staging;
 
 pub use machine::{BootstrapConfig, Membership, MembershipConfig, RestoredState};
-pub use message::{FEATURE_LEVEL, MembershipMessage};
+pub use message::MembershipMessage;

@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stator_core::coordinator::list::{MergedEntry, PageMerge, ReadPlan};
 use stator_core::coordinator::tally::{Role, Tally, Verdict};
+use stator_core::feature::Feature;
 use stator_core::identity::NodeId;
 use stator_core::object::{BucketName, Key};
 use stator_core::protocol::keys::{KeysPage, KeysRequest};
@@ -140,7 +141,7 @@ impl KeyScan {
                 return Ok(pages);
             }
         }
-        if !db.node.view().outdated.is_empty() {
+        if !db.node.view().all_support(Feature::OrderedListings) {
             let reason = "some members run a version that can't list by prefix or in key order: upgrade all nodes first";
             return Err(TypeError::Unsupported(reason.to_owned()).into());
         }
@@ -165,7 +166,7 @@ impl KeyScan {
             let plan = ReadPlan::for_listing(&view, ring, &self.bucket, partition, &db.quorum)?;
             let mut tally = Tally::new(plan.thresholds);
             let nodes = plan.primaries.iter().chain(plan.fallbacks);
-            for &node in nodes.filter(|node| !view.outdated.contains(node)) {
+            for &node in nodes.filter(|&&node| view.supports(node, Feature::OrderedListings)) {
                 tally.expect(node, Role::from_primaries(plan.primaries, node));
                 let request = requests.entry(node).or_insert_with(|| KeysRequest {
                     node,

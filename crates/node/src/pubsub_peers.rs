@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_core::identity::NodeId;
-use stator_wire::hello::{Hello, PROTOCOL_WITH_PUBSUB};
+use stator_wire::hello::Hello;
 use tokio::sync::Notify;
 
 use crate::mail::AcceptedStream;
@@ -44,7 +45,7 @@ impl PubSubPeers {
     pub(crate) fn on_hello(&self, hello: &Hello) {
         self.modify(|state| {
             state.connected.insert(hello.node);
-            if hello.protocols.max >= PROTOCOL_WITH_PUBSUB {
+            if supports(PeerVersion::Protocol(hello.protocols.max), Feature::PubSub) {
                 state.capable.insert(hello.node);
             } else {
                 state.capable.remove(&hello.node);

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+pub use stator_core::feature::PROTOCOL;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::effect::Introduction;
 use stator_core::ring::RingVersion;
@@ -16,29 +17,6 @@ use crate::cipher::Cipher;
 pub struct ProtocolRange {
     pub min: u32,
     pub max: u32,
-}
-
-/// The newest peer protocol version of this build.
-///
-/// | version | change |
-/// | --- | --- |
-/// | 1 | the first version |
-/// | 2 | large messages are chunked ([`crate::frame`]) |
-/// | 3 | pub/sub on [`Lane::Bulk`] |
-/// | 4 | batches of reads, writes and their responses, in a compact encoding |
-pub const PROTOCOL: u32 = PROTOCOL_WITH_COMPACT;
-
-pub(crate) const PROTOCOL_WITH_COMPACT: u32 = 4;
-
-/// The first version that reads [`Lane::Bulk`].
-pub const PROTOCOL_WITH_PUBSUB: u32 = 3;
-
-/// The first version that supports chunked messages.
-const PROTOCOL_WITH_CHUNKING: u32 = 2;
-
-/// Whether this protocol version chunks large messages.
-pub const fn supports_chunking(protocol: u32) -> bool {
-    protocol >= PROTOCOL_WITH_CHUNKING
 }
 
 impl ProtocolRange {

@@ -48,6 +48,7 @@ mod staged;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use stator_core::access::Access;
+use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::facts::Facts;
 use stator_core::membership::register::Votes;
@@ -66,7 +67,6 @@ use self::shard::compact;
 pub use self::shard::encoder::ShardEncoder;
 use crate::client::{ClientCall, NodeResponse};
 use crate::error::WireError;
-use crate::hello::PROTOCOL_WITH_COMPACT;
 
 pub fn encode_call(call: &ClientCall, out: &mut BytesMut) {
     append(&CallMessage::from(call), out);
@@ -93,7 +93,9 @@ pub fn encode_shard(message: &ShardMessage, out: &mut BytesMut) {
 
 /// Like [`encode_shard`], but uses the cheapest encoding that `protocol` supports.
 pub fn encode_shard_for(protocol: u32, message: &ShardMessage, out: &mut BytesMut) {
-    if protocol < PROTOCOL_WITH_COMPACT || compact::state_bytes(message).is_none() {
+    if !supports(PeerVersion::Protocol(protocol), Feature::CompactEncoding)
+        || compact::state_bytes(message).is_none()
+    {
         return encode_shard(message, out);
     }
     out.extend_from_slice(&[compact::BATCH]);

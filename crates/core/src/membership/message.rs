@@ -5,10 +5,6 @@ use crate::membership::facts::{Facts, FactsDigest};
 use crate::membership::register::RegisterMessage;
 use crate::ring::RingVersion;
 
-/// This release's feature level, sent in heartbeats: 1 adds users, 2 types, 3 probes and clocks, 4 dropped
-/// buckets and conversions, 5 changes of `replicas` and rebalancing. The first release sends 0.
-pub const FEATURE_LEVEL: u32 = 5;
-
 #[derive(Clone, Debug, PartialEq)]
 pub enum MembershipMessage {
     /// Shows that the sender is alive. Every member gets one in each heartbeat interval, or every few
@@ -21,7 +17,7 @@ pub enum MembershipMessage {
         echo: u64,
         /// Requests an immediate heartbeat in return, for example because the sender suspects the receiver.
         wants_response: bool,
-        /// See [`FEATURE_LEVEL`].
+        /// See [`crate::feature`].
         feature_level: u32,
         /// Older releases send none.
         clock: Option<ClockSample>,

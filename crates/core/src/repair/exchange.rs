@@ -37,6 +37,7 @@ pub use schedule::{
 };
 
 use crate::encoded::EncodedState;
+use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::ObjectKey;
@@ -326,7 +327,7 @@ impl Exchange {
     }
 
     fn may_stream(&self, cx: &StepContext<'_>) -> bool {
-        self.mode == ExchangeMode::Sync && !cx.view.outdated.contains(&self.peer)
+        self.mode == ExchangeMode::Sync && cx.view.supports(self.peer, Feature::Streaming)
     }
 
     fn on_page(
@@ -430,7 +431,8 @@ impl Exchange {
             self.deadline = cx.now.instant.after(STEP_TIMEOUT);
         }
         // Older releases can defer only one response per exchange.
-        let window = if cx.view.outdated.contains(&self.peer) { 1 } else { MAX_IN_FLIGHT };
+        let is_pipelined = cx.view.supports(self.peer, Feature::PipelinedExchanges);
+        let window = if is_pipelined { MAX_IN_FLIGHT } else { 1 };
         while self.in_flight.len() < window && self.transfer.is_keeping_up(cx) {
             let Some(body) = self.next_request(cx) else { break };
             self.send_request(body, cx);

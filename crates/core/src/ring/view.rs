@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::access::Access;
 use crate::bucket::{BucketFact, BucketProperties};
+use crate::feature::{Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::lifecycle::Lifecycles;
 use crate::object::BucketName;
@@ -44,8 +45,8 @@ pub struct View {
     pub hints_in_place: bool,
     /// Whether all members are known to support typed objects (rule 24).
     pub uses_types: bool,
-    /// Peers on an older release, without probes, marks or clock comparison.
-    pub outdated: Arc<BTreeSet<NodeId>>,
+    /// The feature level of each peer that has announced a lower one than this node's.
+    pub feature_levels: Arc<BTreeMap<NodeId, u32>>,
     pub clock: ClusterClock,
     /// The last measurement of each node's system clock. None in a view without membership, which trusts the local clock.
     pub system_clocks: Option<Arc<BTreeMap<NodeId, ClockOrigin>>>,
@@ -71,11 +72,27 @@ impl View {
             dead: Arc::default(),
             hints_in_place: true,
             uses_types: false,
-            outdated: Arc::default(),
+            feature_levels: Arc::default(),
             clock: ClusterClock::SYSTEM,
             system_clocks: None,
             dissenting_clock: None,
         }
+    }
+
+    /// Whether a peer has the feature. Until its first heartbeat, a peer is assumed to have all.
+    pub fn supports(&self, peer: NodeId, feature: Feature) -> bool {
+        let level = self.feature_levels.get(&peer);
+        level.is_none_or(|&level| supports(PeerVersion::Level(level), feature))
+    }
+
+    /// The peers that are known to be missing the feature.
+    pub fn peers_without(&self, feature: Feature) -> impl Iterator<Item = NodeId> {
+        self.feature_levels.keys().copied().filter(move |&peer| !self.supports(peer, feature))
+    }
+
+    /// Whether [`Self::supports`] holds for every peer.
+    pub fn all_support(&self, feature: Feature) -> bool {
+        self.peers_without(feature).next().is_none()
     }
 
     /// The ring, if this node is a member of it.

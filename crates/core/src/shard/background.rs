@@ -60,7 +60,7 @@ impl Shard {
         if !Arc::ptr_eq(&self.view.access, &view.access) {
             self.replica.set_limited_buckets(view.access.size_limited_buckets().cloned().collect());
         }
-        let releases_changed = self.view.outdated != view.outdated;
+        let releases_changed = self.view.feature_levels != view.feature_levels;
         let old_view = std::mem::replace(&mut self.view, view);
         if !Arc::ptr_eq(&old_view.lifecycles, &self.view.lifecycles) {
             self.on_lifecycles_changed(&old_view.lifecycles, env);

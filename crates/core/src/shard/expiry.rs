@@ -2,6 +2,7 @@
 //! Expired collections wait for a collection round.
 
 use super::{Shard, partition_of};
+use crate::feature::Feature;
 use crate::object::ObjectKey;
 use crate::protocol::effect::Scan;
 use crate::replica::{ExpiryOutcome, GcTask};
@@ -42,7 +43,7 @@ impl Shard {
             return false;
         }
         // Older releases never strip, so their replicas would diverge permanently.
-        let may_strip = self.view.outdated.is_empty();
+        let may_strip = self.view.all_support(Feature::Stripping);
         let safe_time =
             |key: &ObjectKey| self.view.safe_time(partition_of(&self.view, key), env.now);
         let ExpiryOutcome { strong_keys, bytes } =

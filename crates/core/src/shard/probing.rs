@@ -2,6 +2,7 @@
 //! ([`crate::peers::probes`]), reads its clock, and exchanges marks ([`super::witness`]).
 
 use super::{Phase, Shard};
+use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::peers::RequestKind;
 use crate::peers::probes::PROBE_INTERVAL;
@@ -15,7 +16,7 @@ use crate::time::Instant;
 impl Shard {
     /// Resets a peer's probe state and probes it, unless its release doesn't support probes.
     pub(super) fn start_probing(&mut self, peer: NodeId, env: &mut Env<'_>) {
-        if self.view.outdated.contains(&peer) {
+        if !self.view.supports(peer, Feature::Probes) {
             return self.peers.probes.exempt(peer);
         }
         self.peers.probes.on_connected(peer);
@@ -25,7 +26,7 @@ impl Shard {
     /// Updates probing for peers that were upgraded, or turned out to run an older release.
     pub(super) fn on_releases_changed(&mut self, env: &mut Env<'_>) {
         for peer in self.peers.all_connected().collect::<Vec<_>>() {
-            if self.view.outdated.contains(&peer) == self.peers.probes.is_probed(peer) {
+            if self.view.supports(peer, Feature::Probes) != self.peers.probes.is_probed(peer) {
                 self.start_probing(peer, env);
             }
         }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::Shard;
 use crate::collections::NodeMap;
+use crate::feature::Feature;
 use crate::identity::{BootNumber, NodeId};
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::collect::CollectRound;
@@ -228,7 +229,7 @@ impl Shard {
         }
         let is_awaited = |peer: NodeId| {
             !self.witness.has_reported(peer)
-                && !self.view.outdated.contains(&peer)
+                && self.view.supports(peer, Feature::Witnesses)
                 && self.peers.may_still_respond(&self.view, peer)
         };
         let awaits_peer = self.witness.has_run_before() && self.other_members().any(is_awaited);

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use stator_core::feature::Feature;
 use stator_core::object::Container;
 use stator_core::protocol::members::{
     Filter, IndexPage, IndexQuery, IndexResponse, MAX_RANKED_MEMBERS,
@@ -42,7 +43,7 @@ impl TypedObject<'_> {
         container: Container,
         selection: Option<(&ScoreRange, usize)>,
     ) -> Result<Option<IndexResult>, Error> {
-        if !self.db.node.view().outdated.is_empty() {
+        if !self.db.node.view().all_support(Feature::MemberIndexes) {
             return Ok(None);
         }
         for width in FILTER_WIDTHS {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_core::identity::NodeId;
 use stator_core::membership::effect::Introduction;
 use stator_wire::handshake::HandshakeError;
-use stator_wire::hello::{Hello, Lane, PROTOCOL_WITH_PUBSUB, RefusalCode};
+use stator_wire::hello::{Hello, Lane, RefusalCode};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
@@ -149,7 +150,9 @@ impl Dialer {
     async fn dial(&self) -> Result<ActiveConnection, ConnectError> {
         let address = self.address.lock().clone();
         let dialled = dial(&address, self.lane, &self.me).await?;
-        if self.lane == Lane::Bulk && dialled.protocol < PROTOCOL_WITH_PUBSUB {
+        if self.lane == Lane::Bulk
+            && !supports(PeerVersion::Protocol(dialled.protocol), Feature::PubSub)
+        {
             return Err(ConnectError::Rejected("it now runs a release without pub/sub".to_owned()));
         }
         if dialled.hello.node == self.peer {

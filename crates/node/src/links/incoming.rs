@@ -5,8 +5,8 @@
 use std::io;
 
 use bytes::{Bytes, BytesMut};
+use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_wire::frame::{FrameError, FrameReader};
-use stator_wire::hello::supports_chunking;
 use stator_wire::transport::{Opener, TransportError};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -54,7 +54,8 @@ pub(crate) struct Decoder {
 impl Decoder {
     /// Starts after the handshake; `raw` has the bytes received beyond it.
     pub(super) fn new(opener: Opener, raw: BytesMut, protocol: u32) -> Self {
-        Self { opener, raw, frames: FrameReader::new().with_chunking(supports_chunking(protocol)) }
+        let chunking = supports(PeerVersion::Protocol(protocol), Feature::Chunking);
+        Self { opener, raw, frames: FrameReader::new().with_chunking(chunking) }
     }
 
     /// Reads until a first record has been decrypted, which proves that the peer is live and has the

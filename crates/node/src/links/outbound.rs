@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
+use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_wire::frame::FrameError;
 use stator_wire::frame::queue::{FrameQueue, MAX_UNCHUNKED_LEN, clear};
-use stator_wire::hello::{Lane, supports_chunking};
+use stator_wire::hello::Lane;
 use stator_wire::proto::ShardEncoder;
 use stator_wire::transport::Sealer;
 use tokio::net::TcpStream;
@@ -113,7 +114,8 @@ impl Outbound {
         let mut sealed = BytesMut::new();
         let proof = sealer.seal(&[], &mut sealed);
         let broken = proof.err().map(io::Error::other);
-        let queue = FrameQueue::new(supports_chunking(protocol) && !self.keeps_order);
+        let chunking = supports(PeerVersion::Protocol(protocol), Feature::Chunking);
+        let queue = FrameQueue::new(chunking && !self.keeps_order);
         let encoder = ShardEncoder::new(protocol);
         let mut connection = Connection { stream, encoder, sealer, queue, sealed, broken };
         connection.write();

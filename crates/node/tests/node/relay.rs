@@ -12,9 +12,10 @@ use std::sync::{Arc, OnceLock};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
+use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_wire::frame::{FrameReader, append_frame};
 use stator_wire::handshake::{HandshakeError, Initiator, Responder, take_message};
-use stator_wire::hello::{Hello, Lane, ProtocolRange, Refusal, supports_chunking};
+use stator_wire::hello::{Hello, Lane, ProtocolRange, Refusal};
 use stator_wire::proto::{decode_shard_frame, encode_shard};
 use stator_wire::secret::Keyring;
 use stator_wire::transport::{Opener, Sealer};
@@ -236,7 +237,8 @@ impl Forwarder {
             Lane::Shard(_) => (SHARD, &self.stats.shard_messages),
             Lane::Bulk => panic!("nobody dials this lane yet"),
         };
-        let mut frames = FrameReader::new().with_chunking(supports_chunking(self.protocols.max));
+        let chunking = supports(PeerVersion::Protocol(self.protocols.max), Feature::Chunking);
+        let mut frames = FrameReader::new().with_chunking(chunking);
         loop {
             let mut byte = [0];
             tokio::select! {

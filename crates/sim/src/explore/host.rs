@@ -71,7 +71,7 @@ impl Host {
             ring: Some(Arc::clone(&layout.ring)),
             buckets: Arc::clone(&layout.buckets),
             // Probes would only multiply the possible orders.
-            outdated: Arc::new(layout.nodes.iter().copied().collect()),
+            feature_levels: Arc::new(layout.nodes.iter().map(|&node| (node, 0)).collect()),
             ..View::alone(me)
         };
         let config = ShardConfig::new(me, layout.sealer.clone());

@@ -6,8 +6,8 @@
 
 use super::Membership;
 use super::admin::AdminUpdate;
-use super::versions::USERS;
 use crate::access::{Access, ChangeError};
+use crate::feature::Feature;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use crate::membership::facts::Facts;
 
@@ -17,7 +17,7 @@ impl Membership {
         self.member_ring()?;
         let (current, at) = (&self.facts.facts().access, self.mint());
         if !current.is_enforced() {
-            self.require_feature(USERS, |names| AdminError::UsersUnsupported { names })?;
+            self.require_feature(Feature::Users, |names| AdminError::UsersUnsupported { names })?;
         }
         let mut response = AdminResponse::AccessChanged;
         let access = match request {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::Membership;
 use super::spread::{PushQuorum, PushWaiter};
-use super::versions::{RESIZING, TYPES};
 use crate::bucket::{
     BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, PropertyGroup,
 };
+use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminId, AdminRequest, AdminResponse};
 use crate::membership::facts::{Facts, StagedFact};
@@ -103,7 +103,9 @@ impl Membership {
                 return Ok(Some(AdminResponse::TypesEnabled));
             }
             AdminRequest::EnableTypes => {
-                self.require_feature(TYPES, |names| AdminError::TypesUnsupported { names })?;
+                self.require_feature(Feature::Types, |names| AdminError::TypesUnsupported {
+                    names,
+                })?;
                 let facts = Facts { uses_types: true, ..Facts::default() };
                 self.push_best_effort(id, facts, AdminResponse::TypesEnabled, deadline);
                 return Ok(None);
@@ -132,7 +134,9 @@ impl Membership {
             return Err(AdminError::InvalidChange(reason));
         }
         if change.slot().is_for_whole_ring() {
-            self.require_feature(RESIZING, |names| AdminError::ResizingUnsupported { names })?;
+            self.require_feature(Feature::Resizing, |names| AdminError::ResizingUnsupported {
+                names,
+            })?;
         }
         let key = (node, change.slot());
         let fact = StagedFact { at: self.mint(), change: Some(change) };

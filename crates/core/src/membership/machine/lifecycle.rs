@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Membership;
 use super::spread::{PushQuorum, PushWaiter};
-use super::versions::LIFECYCLES;
+use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::lifecycle::{Conversion, ConversionFact, Databases};
 use crate::membership::admin::{AdminError, AdminId, AdminResponse};
@@ -59,9 +59,11 @@ impl Membership {
     fn require_lifecycle_support(&self) -> Result<(), AdminError> {
         // After the first drop, older releases can no longer join.
         if self.facts.facts().generations.is_empty()
-            || self.peers.all().any(|node| self.is_missing_feature(node, LIFECYCLES))
+            || self.peers.all().any(|node| !self.supports(node, Feature::Lifecycles))
         {
-            self.require_feature(LIFECYCLES, |names| AdminError::LifecyclesUnsupported { names })?;
+            self.require_feature(Feature::Lifecycles, |names| AdminError::LifecyclesUnsupported {
+                names,
+            })?;
         }
         Ok(())
     }

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::versions::PROBES;
 use super::{Membership, MembershipConfig};
+use crate::feature::FEATURE_LEVEL;
 use crate::identity::NodeId;
 use crate::membership::detector::Detector;
 use crate::membership::effect::{Introduction, MembershipEffect, MembershipObservation};
-use crate::membership::{FEATURE_LEVEL, MembershipMessage, staging};
+use crate::membership::{MembershipMessage, staging};
 use crate::ring::Ring;
 use crate::ring::view::Suspicion;
 use crate::time::Instant;
@@ -45,8 +45,8 @@ pub(super) struct Peers {
     detectors: BTreeMap<NodeId, Detector>,
     /// The feature level of each peer that has sent a heartbeat since this node started.
     versions: BTreeMap<NodeId, u32>,
-    /// See [`View::outdated`](crate::ring::view::View).
-    pub(super) outdated: Arc<BTreeSet<NodeId>>,
+    /// See [`View::feature_levels`](crate::ring::view::View).
+    pub(super) older_versions: Arc<BTreeMap<NodeId, u32>>,
     /// Nodes of other clusters.
     pub(super) foreign: BTreeSet<NodeId>,
     /// Nodes that are not watched, and when they were last seen.
@@ -66,7 +66,7 @@ impl Peers {
             revision: None,
             detectors: BTreeMap::new(),
             versions: BTreeMap::new(),
-            outdated: Arc::default(),
+            older_versions: Arc::default(),
             foreign: BTreeSet::new(),
             visitors: BTreeMap::new(),
             suspected: Arc::default(),
@@ -106,9 +106,10 @@ impl Peers {
     pub(super) fn set_version(&mut self, peer: NodeId, version: u32) {
         if self.detectors.contains_key(&peer) {
             self.versions.insert(peer, version);
-            if self.outdated.contains(&peer) != (version < PROBES) {
-                let outdated = self.versions.iter().filter(|(_, version)| **version < PROBES);
-                self.outdated = Arc::new(outdated.map(|(&node, _)| node).collect());
+            if self.older_versions.get(&peer) != (version < FEATURE_LEVEL).then_some(&version) {
+                let mut older_versions = self.versions.clone();
+                older_versions.retain(|_, version| *version < FEATURE_LEVEL);
+                self.older_versions = Arc::new(older_versions);
             }
         }
     }

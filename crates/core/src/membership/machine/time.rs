@@ -1,7 +1,7 @@
 //! Keeps the cluster's time ([`crate::membership::clocks`]), and reports a system clock that disagrees with it.
 
 use super::Membership;
-use super::versions::PROBES;
+use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::time::{ClockOrigin, ClusterClock, Now};
@@ -34,7 +34,7 @@ impl Membership {
             peer != self.config.me
                 && !self.clocks.has_measured(peer)
                 && !self.peers.suspected.contains_key(&peer)
-                && !self.is_missing_feature(peer, PROBES)
+                && self.supports(peer, Feature::Clocks)
         };
         let is_checked = self.clocks.has_had_majority() || !self.members().any(is_awaited);
         ClusterClock { origin: self.clocks.origin(), is_checked }
@@ -46,7 +46,7 @@ impl Membership {
         let peers = || self.members().filter(is_live_peer);
         // Older releases send no clock.
         let is_old_and_up = |peer| {
-            self.is_missing_feature(peer, PROBES) && !self.peers.suspected.contains_key(&peer)
+            !self.supports(peer, Feature::Clocks) && !self.peers.suspected.contains_key(&peer)
         };
         let is_unknown = |peer: &NodeId| !self.clocks.has_sample(*peer) && !is_old_and_up(*peer);
         if !self.clocks.has_had_majority()

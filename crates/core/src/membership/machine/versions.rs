@@ -1,35 +1,24 @@
 //! Disables a feature until all members support it, and keeps older nodes from joining once it is in use.
 
 use super::Membership;
+use crate::feature::{Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::membership::admin::AdminError;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::ring::{Plan, StagedChange};
 
-/// The feature level required for users.
-pub(super) const USERS: u32 = 1;
-pub(super) const TYPES: u32 = 2;
-/// The feature level required for probes and clock comparison.
-pub(super) const PROBES: u32 = 3;
-
-/// The feature level required for dropping buckets and making databases strong.
-pub(super) const LIFECYCLES: u32 = 4;
-/// The feature level required for staged changes to the whole ring.
-pub(super) const RESIZING: u32 = 5;
-
 impl Membership {
     /// Fails unless every member has reported support for `feature`.
     pub(super) fn require_feature(
         &self,
-        feature: u32,
+        feature: Feature,
         make_error: fn(Vec<String>) -> AdminError,
     ) -> Result<(), AdminError> {
         let others =
             self.member_ring()?.members.keys().copied().filter(|node| *node != self.config.me);
-        let outdated =
-            self.names_of(others.clone().filter(|node| self.is_missing_feature(*node, feature)));
-        if !outdated.is_empty() {
-            return Err(make_error(outdated));
+        let too_old = self.names_of(others.clone().filter(|node| !self.supports(*node, feature)));
+        if !too_old.is_empty() {
+            return Err(make_error(too_old));
         }
         let unknown = self.names_of(others.filter(|node| self.peers.version(*node).is_none()));
         if unknown.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names: unknown }) }
@@ -49,7 +38,7 @@ impl Membership {
         let names = self.names_of(
             joining
                 .clone()
-                .filter(|node| has_dropped && self.is_missing_feature(*node, LIFECYCLES)),
+                .filter(|node| has_dropped && !self.supports(*node, Feature::Lifecycles)),
         );
         if !names.is_empty() {
             return Err(AdminError::LifecyclesUnsupported { names });
@@ -57,14 +46,14 @@ impl Membership {
         let has_resized =
             self.facts.facts().staged.keys().any(|(_, slot)| slot.is_for_whole_ring());
         let names = self.names_of(
-            joining.clone().filter(|node| has_resized && self.is_missing_feature(*node, RESIZING)),
+            joining.clone().filter(|node| has_resized && !self.supports(*node, Feature::Resizing)),
         );
         if !names.is_empty() {
             return Err(AdminError::ResizingUnsupported { names });
         }
         let uses_types = self.facts.facts().uses_types;
         let names = self
-            .names_of(joining.filter(|node| uses_types && self.is_missing_feature(*node, TYPES)));
+            .names_of(joining.filter(|node| uses_types && !self.supports(*node, Feature::Types)));
         if names.is_empty() { Ok(()) } else { Err(AdminError::TypesUnsupported { names }) }
     }
 
@@ -72,12 +61,13 @@ impl Membership {
         nodes.map(|node| self.name_of(node)).collect()
     }
 
-    pub(super) fn is_missing_feature(&self, node: NodeId, feature: u32) -> bool {
-        self.peers.version(node).is_some_and(|version| version < feature)
+    /// Whether a node has the feature. Until its first heartbeat, a node is assumed to have all.
+    pub(super) fn supports(&self, node: NodeId, feature: Feature) -> bool {
+        self.peers.version(node).is_none_or(|level| supports(PeerVersion::Level(level), feature))
     }
 
     fn ignores_users(&self, node: NodeId) -> bool {
-        self.is_missing_feature(node, USERS) && self.facts.facts().access.is_enforced()
+        !self.supports(node, Feature::Users) && self.facts.facts().access.is_enforced()
     }
 
     /// Records a peer's feature level. Warns if the peer is too old to enforce the existing users.

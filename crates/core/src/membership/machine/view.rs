@@ -36,7 +36,7 @@ impl Membership {
             dead: self.dead_for_view(),
             hints_in_place,
             uses_types: self.facts.facts().uses_types,
-            outdated: Arc::clone(&self.peers.outdated),
+            feature_levels: Arc::clone(&self.peers.older_versions),
             clock: self.cluster_clock(),
             system_clocks: Some(Arc::clone(self.clocks.measurements())),
             dissenting_clock: self.clock_dissent(),
@@ -115,7 +115,7 @@ fn views_equal(a: &View, b: &View) -> bool {
         && a.suspected == b.suspected
         && (a.clock, a.dissenting_clock) == (b.clock, b.dissenting_clock)
         && a.system_clocks == b.system_clocks
-        && Arc::ptr_eq(&a.outdated, &b.outdated)
+        && Arc::ptr_eq(&a.feature_levels, &b.feature_levels)
         && Arc::ptr_eq(&a.buckets, &b.buckets)
         && Arc::ptr_eq(&a.lifecycles, &b.lifecycles)
         && Arc::ptr_eq(&a.access, &b.access)

@@ -7,6 +7,7 @@
 
 use super::{Call, Executor, Host, PendingRequest, StrongKeys, majority, voters};
 use crate::collections::{NodeSet, Nodes};
+use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::object::{ConflictRule, Content, ObjectKey, Value};
 use crate::protocol::effect::Timer;
@@ -60,8 +61,11 @@ impl StrongKeys {
         if matches!(&work, Work::Write(write) if matches!(write.condition, Condition::Unchanged(_)))
         {
             // Older releases would compare only the version.
-            let outdated = cx.view.outdated.iter().filter(|node| !attempts.nodes.contains(node));
-            attempts.nodes.extend(outdated.copied().collect::<Vec<_>>());
+            for peer in cx.view.peers_without(Feature::UnchangedCondition) {
+                if !attempts.nodes.contains(&peer) {
+                    attempts.nodes.push(peer);
+                }
+            }
         }
         let next = call.origin.is_client().then(|| next_proposer(key, &attempts.nodes, &cx));
         let to = if let Some(to) = next.flatten().filter(|&node| node != cx.view.me) {

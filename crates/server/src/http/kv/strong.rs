@@ -11,6 +11,7 @@ use http::header::{
     IF_UNMODIFIED_SINCE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use stator_core::feature::Feature;
 use stator_core::object::{ObjectDigest, ObjectKey, StrongState, WriteId};
 use stator_core::protocol::request::{StrongOutcome, StrongResponse};
 use stator_core::strong::{Condition, Refusal};
@@ -80,7 +81,7 @@ impl Conditions {
         mutation: &Mutation,
     ) -> Preconditions {
         let idempotency = self.idempotency_key.map(|(key, sent_at)| {
-            let is_mixed_version = !api.backend.view().outdated.is_empty();
+            let is_mixed_version = !api.backend.view().all_support(Feature::MetadataInWriteIds);
             Idempotency {
                 key,
                 sent_at,

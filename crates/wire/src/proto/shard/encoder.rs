@@ -3,8 +3,8 @@
 use super::compact::{self, Header};
 use crate::frame::FrameError;
 use crate::frame::queue::{FrameQueue, MAX_BATCH};
-use crate::hello::PROTOCOL_WITH_COMPACT;
 use crate::proto::encode_shard_for;
+use stator_core::feature::{Feature, PeerVersion, supports};
 use stator_core::protocol::message::ShardMessage;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl ShardEncoder {
         queue: &mut FrameQueue,
     ) -> Result<(), FrameError> {
         let is_small = compact::state_bytes(message).is_some_and(|bytes| bytes <= MAX_BATCH);
-        if !is_small || self.protocol < PROTOCOL_WITH_COMPACT {
+        if !is_small || !supports(PeerVersion::Protocol(self.protocol), Feature::CompactEncoding) {
             return queue.push(|out| encode_shard_for(self.protocol, message, out));
         }
         queue.push_batched(|is_first, out| {

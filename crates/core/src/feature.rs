@@ -1,0 +1,98 @@
+//! The features that nodes on an older release may be missing, during a rolling upgrade.
+//!
+//! A node announces two numbers: its protocol in the handshake, for the features of a connection, and its
+//! feature level in heartbeats, for all others. No other code compares them: it calls [`supports`].
+//!
+//! To add a feature, add a row with the next number. This build announces the highest numbers in the table.
+
+/// A number that a node has announced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerVersion {
+    /// The peer protocol, from a handshake.
+    Protocol(u32),
+    /// The feature level, from a heartbeat. The first release sends 0.
+    Level(u32),
+}
+
+macro_rules! features {
+    ($($(#[$doc:meta])+ $name:ident = $kind:ident($number:literal),)+) => {
+        /// A capability that not all releases have.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[$doc])+ $name,)+
+        }
+
+        /// The first version that has each feature, in the order of the variants.
+        const FIRST_VERSIONS: &[PeerVersion] = &[$(PeerVersion::$kind($number),)+];
+    };
+}
+
+features! {
+    /// Large messages are split into chunks.
+    Chunking = Protocol(2),
+    /// Pub/sub has a connection of its own.
+    PubSub = Protocol(3),
+    /// Reads, writes and their responses are batched in a compact encoding.
+    CompactEncoding = Protocol(4),
+
+    /// Users and permissions.
+    Users = Level(1),
+    /// Counters, sets and maps.
+    Types = Level(2),
+    /// Shards respond to probes.
+    Probes = Level(3),
+    /// Shards remember the marks of their peers' stores.
+    Witnesses = Level(3),
+    /// Heartbeats carry the sender's clock.
+    Clocks = Level(3),
+    /// A strong write can require that the whole key is unchanged, not only its version.
+    UnchangedCondition = Level(4),
+    /// The id of a retryable write also covers its metadata and renewal.
+    MetadataInWriteIds = Level(4),
+    /// Expired siblings are stripped of their values.
+    Stripping = Level(4),
+    /// Large collections are counted and ranked from an index.
+    MemberIndexes = Level(4),
+    /// Listings by prefix and in key order.
+    OrderedListings = Level(4),
+    /// Buckets can be dropped, and Redis databases made strong.
+    Lifecycles = Level(4),
+    /// Staged changes to the whole ring: the number of replicas, and rebalancing.
+    Resizing = Level(5),
+    /// An exchange can stream whole token ranges.
+    Streaming = Level(5),
+    /// An exchange can have several requests in flight.
+    PipelinedExchanges = Level(5),
+}
+
+/// The newest peer protocol of this build.
+pub const PROTOCOL: u32 = highest_numbers().0;
+/// The feature level of this build.
+pub const FEATURE_LEVEL: u32 = highest_numbers().1;
+
+const fn highest_numbers() -> (u32, u32) {
+    let (mut protocol, mut level, mut versions) = (0, 0, FIRST_VERSIONS);
+    while let [version, rest @ ..] = versions {
+        match *version {
+            PeerVersion::Protocol(number) if number > protocol => protocol = number,
+            PeerVersion::Level(number) if number > level => level = number,
+            _ => {}
+        }
+        versions = rest;
+    }
+    (protocol, level)
+}
+
+/// Whether a peer that has announced this version has the feature.
+///
+/// # Panics
+///
+/// If the caller passes a protocol for a feature that depends on the level, or the reverse.
+#[inline]
+pub const fn supports(peer: PeerVersion, feature: Feature) -> bool {
+    match (peer, FIRST_VERSIONS[feature as usize]) {
+        (PeerVersion::Protocol(number), PeerVersion::Protocol(first))
+        | (PeerVersion::Level(number), PeerVersion::Level(first)) => number >= first,
+        _ => panic!("the feature depends on the other kind of version"),
+    }
+}
