@@ -167,6 +167,18 @@ fn rdb_file(content: &[&[u8]]) -> Vec<u8> {
     [&b"REDIS0011"[..], &content.concat(), &[0xFF], &[0; 8]].concat()
 }
 
+/// A hash keeps this encoding after its last expiry is removed.
+#[test]
+fn ttl_hash_without_expiring_field_keeps_fields() {
+    let redis = rdb_file(&[b"\x18\x01h", &[0; 8], b"\x01\0\x01f\x01v"]);
+    let mut valkey = rdb_file(&[b"\x16\x01h\x01\x01f\x01v", &(-1_i64).to_le_bytes()]);
+    valkey[..9].copy_from_slice(b"VALKEY080");
+    let values =
+        [redis, valkey].map(|file| read(&file, false).expect("a valid file").remove(0).value);
+    let hash = || Value::Hash(vec![(b"f".to_vec(), b"v".to_vec())]);
+    assert_eq!(values, [hash(), hash()]);
+}
+
 /// Builds a listpack from already encoded items.
 fn encode_listpack(items: &[&[u8]]) -> Vec<u8> {
     string(&[&[0; 6][..], &items.concat(), &[0xFF]].concat())

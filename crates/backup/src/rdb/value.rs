@@ -68,16 +68,13 @@ impl<R: Read> ValueReader<R> {
 
     /// Reads a value with type code `kind`.
     pub(super) fn read(&mut self, kind: u8) -> Result<Value, RdbErrorKind> {
+        self.keep_current = self.keep_all || !is_sequence(kind);
         let value = self.read_within_budget(kind)?;
-        let is_kept =
-            self.keep_all || !matches!(value, Value::List(_) | Value::Stream(_) | Value::Array(_));
-        let is_too_large = is_kept && self.input.is_over_budget();
+        let is_too_large = self.keep_current && self.input.is_over_budget();
         Ok(if is_too_large { Value::TooLarge(value.kind()) } else { value })
     }
 
     fn read_within_budget(&mut self, kind: u8) -> Result<Value, RdbErrorKind> {
-        // The types of sets, sorted sets and hashes that are read member by member.
-        self.keep_current = self.keep_all || matches!(kind, 2..=5);
         let string = |reader: &mut Self| Ok([reader.input.string()?]);
         let pair = |reader: &mut Self| Ok([(reader.input.string()?, reader.input.string()?)]);
         Ok(match kind {
@@ -240,6 +237,11 @@ impl<R: Read> ValueReader<R> {
             }
         }
     }
+}
+
+/// Whether a type code denotes a list, a stream or an array. Only these may be skipped.
+const fn is_sequence(kind: u8) -> bool {
+    matches!(kind, 1 | 10 | 14 | 15 | 18 | 19 | 21 | 26..=28)
 }
 
 /// Converts a small hash (since Redis 7.4) from triples of field, value and expiry.
