@@ -97,11 +97,18 @@ impl Selector {
     }
 
     fn matches(&self, name: &ObjectKey) -> bool {
-        let is_match = *name.bucket().as_bytes() == self.bucket
-            && name.key().as_bytes().starts_with(&self.prefix);
-        self.has_matched.fetch_or(is_match, Ordering::Relaxed);
-        is_match
+        *name.bucket().as_bytes() == self.bucket && name.key().as_bytes().starts_with(&self.prefix)
     }
+}
+
+/// Returns whether to restore an object, and marks every selector that matches it, since they may overlap.
+fn select(selectors: &[Selector], name: &ObjectKey) -> bool {
+    let mut is_selected = selectors.is_empty();
+    for selector in selectors.iter().filter(|selector| selector.matches(name)) {
+        selector.has_matched.store(true, Ordering::Relaxed);
+        is_selected = true;
+    }
+    is_selected
 }
 
 impl fmt::Display for Selector {
@@ -282,9 +289,7 @@ pub async fn restore_objects<P: Progress>(
                 }
             }
         }
-        heads.retain(|(name, _)| {
-            selectors.is_empty() || selectors.iter().any(|selector| selector.matches(name))
-        });
+        heads.retain(|(name, _)| select(selectors, name));
         let (mut heads, mut fatal_error) = (heads.into_iter(), None);
         // Track each object until its task ends, so that none goes uncounted.
         let (mut tasks, mut in_flight) = (JoinSet::new(), BTreeMap::new());
@@ -347,3 +352,6 @@ fn stopped_error(totals: &Totals, error: &ClientError) -> Failure {
     Failure::new(format!("the restore has stopped after {stored}: {error}"))
         .with_advice(format!("run it again with {remedy}: what was restored is kept"))
 }
+
+#[cfg(test)]
+mod tests;
