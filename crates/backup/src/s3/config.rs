@@ -117,7 +117,9 @@ impl Config {
                 .into_iter()
                 .fold(options, ClientOptions::with_root_certificate);
         }
-        if let Some(excluded) = environment.get(&["AWS_PROXY_EXCLUDES", "NO_PROXY", "no_proxy"]) {
+        if let Some(excluded) =
+            environment.variable(&["AWS_PROXY_EXCLUDES", "NO_PROXY", "no_proxy"])
+        {
             options = options.with_proxy_excludes(excluded.value);
         }
         let duration = |names: &[&str]| environment.get(names).map(parse_duration).transpose();
@@ -132,7 +134,7 @@ impl Config {
             source: Source::choose(environment, &region)?,
             region,
             timeout: duration(&["AWS_TIMEOUT", "AWS_READ_TIMEOUT"])?.unwrap_or(DEFAULT_TIMEOUT),
-            has_proxy: environment.get(&PROXY_VARIABLES).is_some(),
+            has_proxy: environment.variable(&PROXY_VARIABLES).is_some(),
         })
     }
 }

@@ -86,13 +86,18 @@ impl Environment {
         Ok(Self { variables, profile_name, profile })
     }
 
+    /// Returns the first of these environment variables that is set. Their names may be lowercase.
+    pub(super) fn variable(&self, names: &[&str]) -> Option<Setting> {
+        let (name, value) = names.iter().find_map(|&name| self.variables.get_key_value(name))?;
+        Some(Setting { name: name.clone(), value: value.clone() })
+    }
+
     /// Returns the first of `names` that is set. Uppercase names are environment variables; the rest are
     /// profile settings.
     pub(super) fn get(&self, names: &[&str]) -> Option<Setting> {
         names.iter().find_map(|&name| {
             if name.starts_with(char::is_uppercase) {
-                let value = self.variables.get(name)?.clone();
-                return Some(Setting { name: name.to_owned(), value });
+                return self.variable(&[name]);
             }
             let value = self.profile.get(name).filter(|value| !value.is_empty())?.clone();
             Some(Setting { name: format!("{name} in the profile {}", self.profile_name), value })

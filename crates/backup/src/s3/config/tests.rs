@@ -153,3 +153,17 @@ fn errors_name_setting_without_leaking_secrets() {
         assert!(location.parse::<Location>().is_err(), "{location}");
     }
 }
+
+#[test]
+fn proxy_variables_are_read_in_either_case() {
+    let with = |variable: &str| config(&format!("{KEYS},{variable}"), ["", ""]).expect("valid");
+    assert!(!with("").has_proxy);
+    for name in PROXY_VARIABLES {
+        assert!(with(&format!("{name}=http://127.0.0.1:1")).has_proxy, "{name}");
+    }
+    for name in ["NO_PROXY", "no_proxy"] {
+        let options = with(&format!("{name}=localhost")).options;
+        let excluded = options.get_config_value(&ClientConfigKey::ProxyExcludes);
+        assert_eq!(excluded.as_deref(), Some("localhost"), "{name}");
+    }
+}
