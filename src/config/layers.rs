@@ -28,6 +28,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "STATOR_PASSWORD_FILE",
     "STATOR_TOKEN",
     "STATOR_TOKEN_FILE",
+    "STATOR_BACKUP_KEY_FILE",
     // `stator lock` sets it for its command.
     "STATOR_FENCE",
     OTLP_VARIABLE,

@@ -1,6 +1,9 @@
 use std::io::Write;
 
+use clap::CommandFactory;
+
 use super::*;
+use crate::cli::Cli;
 use crate::config::Settings;
 
 fn environment(pairs: &[(&str, &str)]) -> std::vec::IntoIter<(OsString, OsString)> {
@@ -89,4 +92,18 @@ fn collects_only_unknown_variables() {
     let layers = Layers::read(&ServeArgs::default(), environment(&variables)).expect("text");
     let expected = ("STATOR_NMAE".to_owned(), Some("STATOR_NAME".to_owned()));
     assert_eq!(layers.unknown_variables, [expected]);
+}
+
+#[test]
+fn variables_of_all_flags_are_known() {
+    let cli = Cli::command();
+    let (mut commands, mut variables) = (vec![&cli], BTreeMap::new());
+    while let Some(command) = commands.pop() {
+        commands.extend(command.get_subcommands());
+        let names = command.get_arguments().filter_map(clap::Arg::get_env);
+        variables.extend(names.map(|name| (name.to_owned(), OsString::from("/dev/null"))));
+    }
+    assert!(!variables.is_empty());
+    let layers = Layers::read(&ServeArgs::default(), variables.into_iter()).expect("text");
+    assert_eq!(layers.unknown_variables, []);
 }
