@@ -113,11 +113,22 @@ fn loopback_rejects_cross_site_write_without_origin() {
     };
     assert!(!is_allowed("POST", "cross-site"));
     assert!(is_allowed("GET", "cross-site") && is_allowed("POST", "same-origin"));
-    // Browsers treat another loopback origin as cross-site, but it is allowed.
-    let headers = [
-        ("host", "127.0.0.1"),
-        ("origin", "http://localhost:3000"),
-        ("sec-fetch-site", "cross-site"),
-    ];
-    assert!(allowed_on_loopback(&headers));
+}
+
+/// Browsers treat another loopback origin as cross-site.
+#[test]
+fn loopback_accepts_cross_site_write_only_from_loopback() {
+    for method in ["POST", "PUT", "DELETE"] {
+        let is_allowed = |origin| {
+            let mut req = request(&[
+                ("host", "127.0.0.1"),
+                ("origin", origin),
+                ("sec-fetch-site", "cross-site"),
+            ]);
+            *req.method_mut() = method.parse().expect("a method");
+            check(&HttpConfig::default(), &req, (RouteClass::Data, false)).is_ok()
+        };
+        assert!(is_allowed("http://localhost:3000"), "{method}");
+        assert!(!is_allowed("http://evil.example"), "{method}");
+    }
 }
