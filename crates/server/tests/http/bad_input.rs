@@ -50,7 +50,6 @@ fn bad_puts() -> Vec<BadRequest> {
         bad("PUT /v1/kv/b/k?timeout=10001", 400, "query-invalid"),
         bad("PUT /v1/kv/b", 405, "method-not-allowed"),
         bad("PATCH /v1/kv/b/k", 405, "method-not-allowed"),
-        bad("PATCH /v1/kv/b/k", 405, "method-not-allowed"),
         bad("PUT /v2/kv/b/k", 404, "no-such-path"),
         bad("PUT /", 404, "no-such-path"),
         bad_header("Stator-Context", "not base64!", 400, "context-invalid"),
