@@ -13,7 +13,7 @@
 //! strong       read-modify-write of a strong key, on a draft
 //! typed        the rows of a typed object in a bucket that is not strong
 //! session      read-your-writes and monotonic reads
-//! rescue       merges typed rows that only a removed node has
+//! rescue       which of a removed node's data may return
 //! scan         a bucket's keys in token order, page by page
 //! keys         a bucket's keys in key order, with a prefix
 //! context      contexts as text
@@ -45,7 +45,7 @@ pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
 pub use keys::KeyScan;
 pub use node::{KeyLock, Node};
 pub use objects::{Idempotency, Mutation, MutationOutcome, Preconditions, Put};
-pub use rescue::{DoubtfulPolicy, RescueOutcome};
+pub use rescue::{DoubtfulPolicy, ReplicaSummary, RescueOutcome, VersionVerdict, classify_version};
 pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};
 pub use typed::{UpdateOutcome, outline};

@@ -1,13 +1,19 @@
-//! Merges a row of a typed object that only a removed node has, for `stator cluster rescue`.
+//! Decides which of a removed node's data may return to the cluster, for `stator cluster rescue`.
 //!
-//! The row keeps its dots, as if the node had returned from a network partition. So an increment counts once however
-//! often it is rescued, and a member that the cluster has removed stays removed. The cluster forgets dots only in
-//! collection rounds (rule 13, collection), which makes a row from an earlier round doubtful.
+//! Invariant: deleted data is never resurrected. Replicas remember which writes they have seen, and forget them
+//! only in collection rounds (rule 13, collection). So an unseen write may return if its partition has had no
+//! round since the node was removed, and is doubtful otherwise.
+//!
+//! A plain version returns as a new write ([`classify_version`]). A row of a typed object keeps its dots, as if the
+//! node had returned from a network partition ([`Db::rescue`]). So an increment counts once however often it is
+//! rescued, and a member that the cluster has removed stays removed.
 
-use stator_core::object::{Cell, ObjectKey, ObjectState, Writer};
+use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Writer};
+use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::GetResponse;
-use stator_core::time::Stamp;
+use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{Change, Head, Seen, member_value};
+use stator_core::version::VersionVector;
 
 use crate::typed::{put, retry};
 use crate::{Db, Error};
@@ -29,6 +35,46 @@ pub enum RescueOutcome {
 pub enum DoubtfulPolicy {
     Skip,
     Merge,
+}
+
+/// What one of the cluster's replicas knows about an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaSummary {
+    /// The collection round of the object's partition.
+    pub round: CollectRound,
+    /// The writes that the replica has seen.
+    pub vector: VersionVector,
+    /// When its newest version was written, if it has any.
+    pub last_written_at: Option<WallTime>,
+}
+
+/// Whether a removed node's version of a plain object may return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VersionVerdict {
+    /// The cluster has seen the version, or has superseded it.
+    Known,
+    /// The cluster may have deleted the version and since collected the tombstone.
+    Doubtful,
+    Restore,
+}
+
+/// Decides whether to restore a version. `round` is its partition's collection round on the removed node.
+pub fn classify_version(
+    version: &Sibling,
+    rule: ConflictRule,
+    round: CollectRound,
+    replicas: &[ReplicaSummary],
+) -> VersionVerdict {
+    let is_seen = replicas.iter().any(|replica| replica.vector.covers(version.dot));
+    let is_overwritten = rule == ConflictRule::LastWriteWins
+        && replicas.iter().any(|replica| replica.last_written_at >= Some(version.stamp.wall()));
+    if is_seen || is_overwritten {
+        VersionVerdict::Known
+    } else if replicas.iter().any(|replica| replica.round > round) {
+        VersionVerdict::Doubtful
+    } else {
+        VersionVerdict::Restore
+    }
 }
 
 impl Db<'_> {
@@ -97,3 +143,6 @@ fn has_folded_runs(state: &ObjectState) -> bool {
         |cell: &Cell| matches!(cell, Cell::Count(step) if step.writer == Writer::Folded);
     state.entries().iter().any(|entry| is_folded(&entry.cell))
 }
+
+#[cfg(test)]
+mod tests;

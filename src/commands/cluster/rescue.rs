@@ -1,10 +1,8 @@
 //! `stator cluster rescue`: copies data that only a removed node has back to the cluster.
 //!
-//! Invariant: deleted data is never resurrected. Replicas remember which writes of an object they have seen,
-//! and forget that only in numbered collection rounds. A version that no replica has seen is restored if its
-//! partition has had no round since the node was removed. After a round, the version may have been deleted,
-//! so it is skipped unless the operator passes `--with-doubtful`. Typed objects are merged row by row
-//! instead, and the receiving node applies the same rule to each row.
+//! [`classify_version`] decides which versions may return. Those that the cluster may have deleted are skipped
+//! unless the operator passes `--with-doubtful`. Typed objects are sent row by row instead, and the receiving
+//! node decides.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -14,11 +12,14 @@ use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use stator_client::{
     Client, ClientError, Expiry, Fetched, ObjectName, ReplicaDocument, RequestOptions,
-    RescueRequest, RescueResponse, StoredValue,
+    RescueRequest, RescueResponse, StoredValue, VersionDocument,
 };
-use stator_core::object::{ConflictRule, ObjectState, Sibling, Value};
+use stator_core::object::{ObjectState, Sibling, Value};
+use stator_core::protocol::collect::CollectRound;
 use stator_core::time::WallTime;
 use stator_core::types::{Head, Seen, member_value};
+use stator_core::version::{Dot, VersionVector};
+use stator_db::{ReplicaSummary, VersionVerdict, classify_version};
 use stator_node::{OfflineObject, OfflineStore};
 use stator_tool::owners::Owners;
 use tokio::sync::Mutex;
@@ -48,14 +49,6 @@ struct Totals {
     unreadable: u64,
 }
 
-/// What to do with one version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Known,
-    Doubtful,
-    Restore,
-}
-
 struct Rescue {
     client: Client,
     owners: Owners,
@@ -82,8 +75,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         anstream::eprintln!("warning: {gap}; the rest is rescued");
     }
     let owners = Owners::discover(&client).await?;
-    let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let now = WallTime::from_millis(since_epoch.as_millis() as u64);
+    let now = wall_time(SystemTime::now());
     let rescue = Rescue { client, owners, with_doubtful, now, drop_counts: Mutex::default() };
     let mut totals = Totals::default();
     let mut failures = Vec::new();
@@ -160,11 +152,12 @@ impl Rescue {
             return Ok(counts);
         }
         let replicas = self.owners.copies(name).await?;
+        let replicas: Vec<_> = replicas.iter().map(summarize).collect::<Result<_, _>>()?;
         for (sibling, value) in live {
-            match classify(sibling, state.rule(), object.round, &replicas) {
-                Verdict::Known => {}
-                Verdict::Doubtful if !self.with_doubtful => counts.doubtful += 1,
-                Verdict::Doubtful | Verdict::Restore => {
+            match classify_version(sibling, state.rule(), CollectRound(object.round), &replicas) {
+                VersionVerdict::Known => {}
+                VersionVerdict::Doubtful if !self.with_doubtful => counts.doubtful += 1,
+                VersionVerdict::Doubtful | VersionVerdict::Restore => {
                     let was_stored =
                         self.put(name, value).await.map_err(|error| error.to_string())?;
                     counts.restored += u64::from(was_stored);
@@ -252,33 +245,26 @@ fn has_typed_value(object: &OfflineObject, state: &ObjectState, now: WallTime) -
         && member_value(state, head.map(|head| head.floor).unwrap_or_default()).is_some()
 }
 
-/// Decides whether to restore a version. `round` is its partition's collection round on the removed node.
-fn classify(
-    sibling: &Sibling,
-    rule: ConflictRule,
-    round: u64,
-    replicas: &[ReplicaDocument],
-) -> Verdict {
-    let actor = sibling.dot.actor.to_string();
-    let states = || replicas.iter().filter_map(|replica| replica.state.as_ref());
-    let is_seen = states().any(|state| {
-        let entry = state.vector.iter().find(|entry| entry.actor == actor);
-        entry.is_some_and(|entry| entry.counter >= sibling.dot.counter)
-    });
-    let written_at = Duration::from_millis(sibling.stamp.wall().as_millis());
-    let is_later = |text: &str| {
-        let at = humantime::parse_rfc3339(text).ok();
-        at.is_some_and(|at| at >= SystemTime::UNIX_EPOCH + written_at)
-    };
-    let is_overwritten = rule == ConflictRule::LastWriteWins
-        && states().flat_map(|state| &state.siblings).any(|other| is_later(&other.written_at));
-    if is_seen || is_overwritten {
-        Verdict::Known
-    } else if replicas.iter().any(|replica| replica.round > round) {
-        Verdict::Doubtful
-    } else {
-        Verdict::Restore
+/// Parses a replica's report. Fails on any invalid entry, since ignoring one could resurrect deleted data.
+fn summarize(replica: &ReplicaDocument) -> Result<ReplicaSummary, String> {
+    let invalid = |text: &str| format!("{} reported an invalid version: {text:?}", replica.name);
+    let (mut vector, mut last_written_at) = (VersionVector::new(), None);
+    if let Some(state) = &replica.state {
+        for entry in &state.vector {
+            let actor = entry.actor.parse().map_err(|_| invalid(&entry.actor))?;
+            vector.observe(Dot { actor, counter: entry.counter });
+        }
+        for VersionDocument { written_at, .. } in &state.siblings {
+            let time = humantime::parse_rfc3339(written_at).map_err(|_| invalid(written_at))?;
+            last_written_at = last_written_at.max(Some(wall_time(time)));
+        }
     }
+    Ok(ReplicaSummary { round: CollectRound(replica.round), vector, last_written_at })
+}
+
+fn wall_time(time: SystemTime) -> WallTime {
+    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    WallTime::from_millis(since_epoch.as_millis() as u64)
 }
 
 fn report(totals: &Totals, json: bool) -> CommandResult {
@@ -311,33 +297,23 @@ fn report(totals: &Totals, json: bool) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use stator_client::{EntryDocument, StateDocument, VersionDocument};
+    use serde_json::json;
     use stator_core::identity::ActorId;
-    use stator_core::object::Content;
-    use stator_core::time::Stamp;
-    use stator_core::version::Dot;
 
     use super::*;
 
-    fn version(actor: u64, counter: u64) -> Sibling {
-        let dot = Dot { actor: ActorId::new(actor), counter };
-        Sibling { dot, stamp: Stamp::at(WallTime::from_millis(5_000)), content: Content::Tombstone }
-    }
-
-    fn replica(round: u64, seen: &[(u64, u64)], written_at: &str) -> ReplicaDocument {
-        let entry = |&(actor, counter): &(u64, u64)| EntryDocument {
-            actor: ActorId::new(actor).to_string(),
-            counter,
-        };
-        let sibling =
-            VersionDocument { written_at: written_at.to_owned(), ..VersionDocument::default() };
-        let state = StateDocument {
-            vector: seen.iter().map(entry).collect(),
-            siblings: vec![sibling],
-            ..StateDocument::default()
-        };
-        let state = (!seen.is_empty()).then_some(state);
-        ReplicaDocument { round, state, counts: true, ..ReplicaDocument::default() }
+    /// A report in the format of released nodes.
+    fn replica(actor: &str, times: &[&str]) -> ReplicaDocument {
+        let dot = json!({ "actor": actor, "counter": 3 });
+        let version = |time| json!({ "dot": dot, "written_at": time, "deleted": false });
+        let document = json!({
+            "name": "n1", "id": "a1", "partition": 0, "is_replica": true, "counts": true, "round": 4,
+            "state": {
+                "digest": "", "bytes": 0, "conflicts": "siblings", "vector": [dot],
+                "siblings": times.iter().map(version).collect::<Vec<_>>(), "siblings_count": times.len(),
+            },
+        });
+        serde_json::from_value(document).expect("a valid report")
     }
 
     #[test]
@@ -348,20 +324,15 @@ mod tests {
     }
 
     #[test]
-    fn restores_only_unseen_versions_without_later_round() {
-        let (early, late) = ("1970-01-01T00:00:01Z", "1970-01-01T00:00:09Z");
-        let verdict =
-            |rule, replicas: &[ReplicaDocument]| classify(&version(7, 3), rule, 4, replicas);
-        let siblings = |replicas: &[ReplicaDocument]| verdict(ConflictRule::Siblings, replicas);
-        assert_eq!(siblings(&[replica(4, &[], early)]), Verdict::Restore);
-        assert_eq!(siblings(&[replica(4, &[(7, 2)], late)]), Verdict::Restore);
-        assert_eq!(
-            siblings(&[replica(4, &[], early), replica(9, &[(7, 3)], early)]),
-            Verdict::Known
-        );
-        assert_eq!(siblings(&[replica(4, &[], early), replica(5, &[], early)]), Verdict::Doubtful);
-        let lww = |replicas: &[ReplicaDocument]| verdict(ConflictRule::LastWriteWins, replicas);
-        assert_eq!(lww(&[replica(4, &[(8, 1)], late)]), Verdict::Known);
-        assert_eq!(lww(&[replica(4, &[(8, 1)], early)]), Verdict::Restore);
+    fn summarize_parses_ids_and_times_strictly() {
+        let times = ["1970-01-01T00:00:09.250Z", "1970-01-01T00:00:01.000Z"];
+        let expected = ReplicaSummary {
+            round: CollectRound(4),
+            vector: VersionVector::from_entries([(ActorId::new(0x1f), 3)]),
+            last_written_at: Some(WallTime::from_millis(9_250)),
+        };
+        assert_eq!(summarize(&replica("000000000000001f", &times)), Ok(expected));
+        assert!(summarize(&replica("n1", &times)).is_err());
+        assert!(summarize(&replica("1f", &["yesterday"])).is_err());
     }
 }
