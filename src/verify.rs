@@ -198,7 +198,7 @@ fn node_problems(survey: &Survey) -> Vec<Reason> {
     }
     let mut reasons = Vec::new();
     // A node that only wants to join owns no partition.
-    for node in survey.nodes.iter().filter(|node| node.member.state != "joining") {
+    for node in survey.nodes.iter().filter(|node| !node.member.is_joining()) {
         match &node.response {
             Err(cause) => reasons
                 .push(Reason::NotAsked { node: node.member.name.clone(), cause: cause.clone() }),

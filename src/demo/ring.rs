@@ -27,7 +27,7 @@ pub(super) async fn form(
         (cluster.members.len() == clients.len()).then_some(cluster)
     })
     .await?;
-    if view.members.iter().any(|member| member.state == "joining") {
+    if view.members.iter().any(MemberDocument::is_joining) {
         let plan = founder.plan().await?;
         founder.commit(plan.version).await?;
         narrator.print(&format!(
@@ -41,7 +41,7 @@ pub(super) async fn form(
         let settled = poll_until(cluster, "not all nodes have the same settled ring", async || {
             let cluster = client.cluster().await.ok()?;
             let has_all_members = cluster.members.len() == clients.len();
-            let all_up = cluster.members.iter().all(|member| member.state == "up");
+            let all_up = cluster.members.iter().all(MemberDocument::is_up);
             let same_version = ring_version.is_none_or(|version| version == cluster.ring_version);
             // Until the ring settles, only the founder serves reads, as the sole owner in the previous ring.
             let is_settled = cluster.transition.is_none();

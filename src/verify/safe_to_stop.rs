@@ -215,14 +215,14 @@ fn too_few_copies(
     let (remaining, needed) = worst?;
     let others = survey.cluster.members.iter().filter(|member| member.id != target.id);
     let causes = others
-        .filter(|member| member.state == "down" || lagging.contains(&*member.name))
+        .filter(|member| member.is_down() || lagging.contains(&*member.name))
         .map(describe_cause);
     Some(Obstacle::TooFewCopies { partitions, left: remaining, needed, because: causes.collect() })
 }
 
 fn describe_cause(member: &MemberDocument) -> String {
     let name = &member.name;
-    if member.state != "down" {
+    if !member.is_down() {
         return format!("{name} has not caught up");
     }
     let downtime = member.silent_ms.map(|downtime| {

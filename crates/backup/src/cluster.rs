@@ -89,7 +89,7 @@ impl Cluster {
         let mut others = Vec::new();
         let (mut reports, mut nodes, mut names) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        for node in responses.nodes.into_iter().filter(|node| node.member.state != "joining") {
+        for node in responses.nodes.into_iter().filter(|node| !node.member.is_joining()) {
             let Some(member) = parse_id(&node.member.id) else { continue };
             names.insert(member, node.member.name.clone());
             reports.insert(member, node.response.as_ref().ok().map(hints_report));

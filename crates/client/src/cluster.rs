@@ -103,6 +103,33 @@ pub struct MemberDocument {
     pub silent_ms: Option<u64>,
 }
 
+impl MemberDocument {
+    /// Whether the node is a member and is considered reachable.
+    pub fn is_up(&self) -> bool {
+        self.state == "up"
+    }
+
+    /// Whether the node is considered unreachable.
+    pub fn is_down(&self) -> bool {
+        self.state == "down"
+    }
+
+    /// Whether the node's join is staged but not yet committed.
+    pub fn is_joining(&self) -> bool {
+        self.state == "joining"
+    }
+
+    /// Whether the node has left the ring but is still handing over partitions.
+    pub fn is_leaving(&self) -> bool {
+        self.state == "leaving"
+    }
+
+    /// Whether the node is no longer a member.
+    pub fn is_removed(&self) -> bool {
+        self.state == "removed"
+    }
+}
+
 /// A change of the ring that is under way.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Transition))]

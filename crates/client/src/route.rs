@@ -101,8 +101,7 @@ impl Route {
         let Ok(Ok(members)) = tokio::time::timeout(MEMBERS_TIMEOUT, node.members()).await else {
             return;
         };
-        let members =
-            members.iter().filter(|member| !["joining", "removed"].contains(&&*member.state));
+        let members = members.iter().filter(|member| !member.is_joining() && !member.is_removed());
         let members = members.filter_map(|member| node.endpoint().of_member(&member.http).ok());
         let members: Vec<Endpoint> = members.collect();
         let mut nodes = self.nodes.lock();

@@ -20,6 +20,7 @@ pub mod http;
 mod listener;
 mod local;
 mod locate;
+mod member_state;
 mod memory;
 pub mod native;
 pub mod resp;

@@ -2,9 +2,12 @@
 
 use stator_client::{LocateDocument, LocatedNode};
 use stator_core::identity::NodeId;
+use stator_core::membership::admin::MemberState;
 use stator_core::object::ObjectKey;
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
+
+use crate::member_state::state_name;
 
 /// The location of an object as a node with this view sees it; none if it knows no ring.
 pub(crate) fn location(view: &View, key: &ObjectKey) -> Option<LocateDocument> {
@@ -25,6 +28,7 @@ pub(crate) fn location(view: &View, key: &ObjectKey) -> Option<LocateDocument> {
 fn located_node(view: &View, ring: &Ring, node: NodeId) -> LocatedNode {
     let id = node.to_string();
     let name = ring.members.get(&node).map_or(&id, |member| &member.name).clone();
-    let state = if view.suspected.contains_key(&node) { "down" } else { "up" };
-    LocatedNode { name, id, state: state.to_owned() }
+    let state =
+        if view.suspected.contains_key(&node) { MemberState::Down } else { MemberState::Up };
+    LocatedNode { name, id, state: state_name(state).to_owned() }
 }

@@ -28,7 +28,7 @@ impl Owners {
             }
             // A user may be allowed to export without being allowed to see the cluster's status.
             Err(ClientError::Problem(problem)) if problem.status == 403 => {
-                client.members().await?.into_iter().filter(|member| member.state == "up").collect()
+                client.members().await?.into_iter().filter(MemberDocument::is_up).collect()
             }
             Err(error) => return Err(error),
         };

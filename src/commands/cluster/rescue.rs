@@ -66,7 +66,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
             .with_advice("stop the node, and name its data directory with --data")
     })?;
     let members = client.cluster().await?.members;
-    if members.iter().any(|member| member.id == node_data.id() && member.state != "removed") {
+    if members.iter().any(|member| member.id == node_data.id() && !member.is_removed()) {
         let text =
             format!("{} is a member of the cluster, so its data is not lost", node_data.name);
         return Err(Failure::new(text).with_advice("start the node again"));

@@ -96,7 +96,7 @@ fn reports(survey: &Survey) -> impl Iterator<Item = Result<&NodeDocument, &str>>
 /// The ids of members whose replacement or removal is staged. Fetched only while a member is down. Errors are
 /// ignored, since the status is still useful without it.
 async fn departing_members(client: &Client, cluster: &ClusterDocument) -> Vec<String> {
-    if cluster.members.iter().all(|member| member.state != "down") {
+    if cluster.members.iter().all(|member| !member.is_down()) {
         return Vec::new();
     }
     let changes = client.plan().await.map(|plan| plan.changes).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The members of a large cluster in `stator cluster status`: a row for each zone, and the nodes that need attention.
 
 use stator_client::zones::by_zone;
-use stator_client::{NodeDocument, needing_attention};
+use stator_client::{MemberDocument, NodeDocument, needing_attention};
 use stator_tool::survey::SurveyEntry;
 
 use crate::output;
@@ -22,7 +22,9 @@ pub(super) fn summary(nodes: &[SurveyEntry]) -> String {
 }
 
 fn row(zone: &str, nodes: &[&SurveyEntry]) -> [String; 7] {
-    let in_state = |state: &str| nodes.iter().filter(|node| node.member.state == state).count();
+    let count = |is_in_state: fn(&MemberDocument) -> bool| {
+        nodes.iter().filter(|node| is_in_state(&node.member)).count()
+    };
     let total = |metric: fn(&NodeDocument) -> u64, render: fn(u64) -> String| {
         let values = nodes.iter().filter_map(|node| node.response.as_ref().ok()).map(metric);
         values.reduce(u64::saturating_add).map_or_else(|| "?".to_owned(), render)
@@ -30,8 +32,8 @@ fn row(zone: &str, nodes: &[&SurveyEntry]) -> [String; 7] {
     [
         zone.to_owned(),
         nodes.len().to_string(),
-        in_state("up").to_string(),
-        in_state("down").to_string(),
+        count(MemberDocument::is_up).to_string(),
+        count(MemberDocument::is_down).to_string(),
         output::percent(nodes.iter().map(|node| node.member.share).sum()),
         total(|node| node.disk_bytes, output::size),
         total(|node| node.hints.iter().map(|hints| hints.objects).sum(), |hints| hints.to_string()),

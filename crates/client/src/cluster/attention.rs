@@ -29,18 +29,17 @@ pub fn needing_attention<'a>(
 }
 
 fn checks((member, report): MemberReport<'_>) -> [(&'static str, bool); 9] {
-    let state = member.state.as_str();
     let reports = |check: fn(&NodeDocument) -> bool| report.is_ok_and(check);
     [
-        ("down", state == "down"),
-        ("can't be queried", report.is_err() && !matches!(state, "down" | "removed")),
+        ("down", member.is_down()),
+        ("can't be queried", report.is_err() && !member.is_down() && !member.is_removed()),
         ("disk nearly full", reports(|node| node.disk_reserved)),
         ("shards don't answer", reports(|node| node.silent_shards > 0)),
         ("damaged objects", reports(|node| node.set_aside > 0)),
         ("being filled", reports(|node| node.not_counting > 0)),
-        ("joining", state == "joining"),
-        ("leaving", state == "leaving"),
-        ("removed", state == "removed"),
+        ("joining", member.is_joining()),
+        ("leaving", member.is_leaving()),
+        ("removed", member.is_removed()),
     ]
 }
 

@@ -87,7 +87,7 @@ impl Health {
         {
             return Self::for_removed_node(&removed.member.name);
         }
-        members.retain(|node| !matches!(&*node.member.state, "joining" | "removed"));
+        members.retain(|node| !node.member.is_joining() && !node.member.is_removed());
         let degraded = under_replicated(&members);
         let under_replicated: Vec<_> =
             degraded.iter().map(|partition| partition.report.clone()).collect();
@@ -153,7 +153,7 @@ struct Assessment<'a> {
 impl Assessment<'_> {
     /// The cluster's state, and what still works.
     fn availability(&self) -> (HealthState, String) {
-        let up = self.members.iter().filter(|node| node.member.state != "down").count();
+        let up = self.members.iter().filter(|node| !node.member.is_down()).count();
         let needed = QUORUM.min(self.members.len());
         let without_copy = self.endures.map_or(0, |endures| endures.data.partitions_short);
         if self.members.is_empty() {
@@ -164,7 +164,7 @@ impl Assessment<'_> {
             return (HealthState::Failing, works);
         }
         let with_space = self.members.iter().filter(|node| {
-            node.member.state != "down" && !node.report.is_ok_and(|report| report.disk_reserved)
+            !node.member.is_down() && !node.report.is_ok_and(|report| report.disk_reserved)
         });
         let has_space = with_space.count() >= needed;
         let writes = if has_space { "Writes work" } else { "New values are refused" };
@@ -365,12 +365,13 @@ impl Assessment<'_> {
     }
 
     fn down(&self) -> impl Iterator<Item = &Seen<'_>> {
-        self.members.iter().filter(|node| node.member.state == "down")
+        self.members.iter().filter(|node| node.member.is_down())
     }
 
     /// Members that are up but could not be queried.
     fn silent(&self) -> impl Iterator<Item = String> {
-        let silent = self.members.iter().filter(|s| s.member.state != "down" && s.report.is_err());
+        let silent =
+            self.members.iter().filter(|node| !node.member.is_down() && node.report.is_err());
         silent.map(|node| node.member.name.clone())
     }
 
@@ -412,7 +413,7 @@ fn under_replicated(members: &[Seen<'_>]) -> Vec<DegradedPartition> {
             reports.iter().map(|(_, report)| *report).max_by_key(|report| report.in_sync.len())?;
         let mut report = best.clone();
         report.in_sync.retain(|name| !unreadable.iter().any(|node| node.name == *name));
-        let unreadable = unreadable.iter().filter(|node| node.state != "down").count();
+        let unreadable = unreadable.iter().filter(|node| !node.is_down()).count();
         Some(DegradedPartition { report, unreadable })
     });
     partitions.collect()

@@ -5,10 +5,10 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
 
-use super::status::state_name;
 use crate::http::api_state::SharedApi;
 use crate::http::json;
 use crate::http::problem::{HandlerResult, Intent, Problem};
+use crate::member_state::state_name;
 
 /// The members of the cluster.
 #[derive(Clone, Debug, Serialize)]

@@ -5,12 +5,13 @@ use stator_client::{
     ClusterDocument, EnduresDocument, LossesDocument, MemberDocument, TransitionDocument,
 };
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{ChangeStatus, ClusterStatus, MemberState, MemberStatus};
+use stator_core::membership::admin::{ChangeStatus, ClusterStatus, MemberStatus};
 use stator_core::protocol::status::ShardStatus;
 use stator_core::ring::Tolerance;
 use stator_core::ring::view::View;
 
 use crate::fault_tolerance::FaultTolerance;
+use crate::member_state::state_name;
 
 /// Status that is local to the queried node.
 pub(in crate::http) struct LocalStatus {
@@ -136,15 +137,5 @@ fn member(member: &MemberStatus, local: &LocalStatus) -> MemberDocument {
         hints: (member.id == local.id).then_some(local.hints),
         ring_version: member.ring.0,
         silent_ms: member.silent_for.map(|silent| silent.as_millis() as u64),
-    }
-}
-
-pub(super) const fn state_name(state: MemberState) -> &'static str {
-    match state {
-        MemberState::Up => "up",
-        MemberState::Down => "down",
-        MemberState::Joining => "joining",
-        MemberState::Leaving => "leaving",
-        MemberState::Removed => "removed",
     }
 }

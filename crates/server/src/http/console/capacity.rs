@@ -8,6 +8,7 @@ use stator_core::membership::admin::{MemberState, MemberStatus};
 use super::steps::{self, LastMinute};
 use super::{form, format, plot};
 use crate::http::console_state::{Survey, SurveyEntry};
+use crate::member_state::state_name;
 
 /// Disk usage of the nodes that responded.
 pub(super) struct Disks<'a> {
@@ -67,7 +68,7 @@ pub(super) fn table(survey: &Survey) -> Markup {
                                 span class={ "swatch " (format::colour(&members, node.member.id)) } {}
                                 a href={ "/console/nodes#" (node.member.id) } { (node.member.name) }
                             }
-                            td { (format::badge(format::state(node.member.state))) }
+                            td { (format::badge(state_name(node.member.state))) }
                             (stats_cells(&[node]))
                         }
                     }
@@ -91,7 +92,7 @@ pub(super) fn state_badges<'a>(members: impl Iterator<Item = &'a MemberStatus> +
     use MemberState::{Down, Joining, Leaving, Removed, Up};
     html! {
         @for state in [Up, Down, Joining, Leaving, Removed] {
-            @let (count, name) = (members.clone().filter(|member| member.state == state).count(), format::state(state));
+            @let (count, name) = (members.clone().filter(|member| member.state == state).count(), state_name(state));
             @if count > 0 { span class={ "badge " (name) } { (count) " " (name) } " " }
         }
     }

@@ -20,6 +20,7 @@ use super::{format, plot, survey};
 use crate::http::api_state::ApiState;
 use crate::http::problem::{Intent, Problem};
 use crate::http::query::ADMIN_TIMEOUT;
+use crate::member_state::state_name;
 
 pub(super) use submit::handle_post;
 
@@ -232,7 +233,7 @@ fn stage_form(api: &ApiState, cluster: &ClusterStatus) -> Markup {
             form class="grid" action="/console/changes" method="post" {
                 label for="node" { "Node" }
                 select id="node" name="node" {
-                    @for member in members() { option value=(member.id) { (member.name) " (" (format::state(member.state)) ")" } }
+                    @for member in members() { option value=(member.id) { (member.name) " (" (state_name(member.state)) ")" } }
                 }
                 label for="kind" { "Change" }
                 select id="kind" name="kind" {

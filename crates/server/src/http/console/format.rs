@@ -6,7 +6,7 @@ use std::time::Duration;
 use maud::{Markup, PreEscaped, html};
 use stator_client::types::{Document, json};
 use stator_client::zones::{by_zone, is_large};
-use stator_core::membership::admin::{MemberState, MemberStatus};
+use stator_core::membership::admin::MemberStatus;
 use stator_core::time::WallTime;
 use stator_core::types;
 
@@ -48,16 +48,6 @@ pub(super) fn prose(text: &str) -> Markup {
             @else if index + 1 < parts.len() { code { (part) } }
             @else { "`" (part) }
         }
-    }
-}
-
-pub(super) const fn state(state: MemberState) -> &'static str {
-    match state {
-        MemberState::Up => "up",
-        MemberState::Down => "down",
-        MemberState::Joining => "joining",
-        MemberState::Leaving => "leaving",
-        MemberState::Removed => "removed",
     }
 }
 

@@ -15,6 +15,7 @@ use crate::http::api_state::ApiState;
 use crate::http::console_state::{NodeReport, Survey, SurveyEntry};
 use crate::http::history;
 use crate::http::problem::Problem;
+use crate::member_state::state_name;
 
 /// The phi at which a node is considered down. The chart's axis ends at twice this value.
 const PHI_DOWN: f64 = stator_core::membership::MembershipConfig::PHI_THRESHOLD;
@@ -80,7 +81,7 @@ fn card(api: &ApiState, survey: &Survey, members: &[MemberStatus], node: &Survey
         section class={ "card " (colour) } id=(member.id) {
             h2 {
                 span class={ "swatch " (colour) } {} (member.name) " "
-                (format::badge(format::state(member.state)))
+                (format::badge(state_name(member.state)))
                 @if is_me { " " span class="quiet" { "this node" } }
             }
             dl {

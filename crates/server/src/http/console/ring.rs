@@ -19,6 +19,7 @@ use super::ring_diagram::RingDiagram;
 use super::{capacity, format, plot, survey};
 use crate::http::api_state::ApiState;
 use crate::http::problem::Problem;
+use crate::member_state::state_name;
 
 pub(super) struct RingParams {
     partition: Option<u32>,
@@ -71,7 +72,7 @@ fn no_ring(cluster: &ClusterStatus) -> Markup {
              join on a member: " code { "stator cluster plan" } ", or use the page Ring changes there."
         }
         @if !cluster.members.is_empty() {
-            ul { @for member in &cluster.members { li { (member.name) " " (format::badge(format::state(member.state))) } } }
+            ul { @for member in &cluster.members { li { (member.name) " " (format::badge(state_name(member.state))) } } }
         }
     }
 }
@@ -118,7 +119,7 @@ fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
                                     a href={ "/console/nodes#" (member.id) } { (member.name) }
                                     " " span class="quiet" { (member.zone) }
                                 }
-                                td { (format::badge(format::state(member.state))) }
+                                td { (format::badge(state_name(member.state))) }
                             }
                             td class="number" { (replicas(row, 0..usize::MAX)) }
                             td class="number" { (replicas(row, 0..1)) }
@@ -197,7 +198,7 @@ async fn partition_panel(
                                 span class={ "swatch " (format::colour(&cluster.members, *node)) } {}
                                 @match member { Some(member) => (member.name), None => (node) }
                             }
-                            td { (format::badge(member.map_or("down", |member| format::state(member.state)))) }
+                            td { (format::badge(state_name(member.map_or(MemberState::Down, |member| member.state)))) }
                             (replica_cells(report))
                         }
                     }

@@ -8,6 +8,7 @@ use super::page::{MetricsPage, flag, label, seconds};
 use super::replicas::name_of;
 use super::snapshot::MetricsSnapshot;
 use crate::fault_tolerance::FaultTolerance;
+use crate::member_state::state_name;
 
 pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     members(snapshot, page)?;
@@ -16,12 +17,12 @@ pub(super) fn write(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> f
     change(snapshot, page)
 }
 
-const STATES: [(&str, MemberState); 5] = [
-    ("up", MemberState::Up),
-    ("down", MemberState::Down),
-    ("joining", MemberState::Joining),
-    ("leaving", MemberState::Leaving),
-    ("removed", MemberState::Removed),
+const STATES: [MemberState; 5] = [
+    MemberState::Up,
+    MemberState::Down,
+    MemberState::Joining,
+    MemberState::Leaving,
+    MemberState::Removed,
 ];
 
 fn members(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
@@ -48,7 +49,7 @@ fn members(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Resul
         "stator_members",
         "Nodes of the cluster as seen by this node, by state.",
         snapshot.cluster.iter().flat_map(|cluster| {
-            STATES.map(|(name, state)| (label("state", name), count(cluster, state)))
+            STATES.map(|state| (label("state", state_name(state)), count(cluster, state)))
         }),
     )
 }
