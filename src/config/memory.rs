@@ -14,19 +14,19 @@ const CACHE_DIVISOR: u64 = 8;
 
 /// The default size of a node's caches in bytes.
 pub(super) fn default_cache_bytes() -> u64 {
-    (available_memory(Path::new("/"), of_kernel) / CACHE_DIVISOR).max(32 * MIB)
+    (available_memory(Path::new("/"), physical_memory) / CACHE_DIVISOR).max(32 * MIB)
 }
 
 /// The machine's memory as the kernel reports it to every process, in bytes.
 #[cfg(target_os = "linux")]
-fn of_kernel() -> Option<u64> {
+fn physical_memory() -> Option<u64> {
     let memory = rustix::system::sysinfo();
     u64::try_from(u128::from(memory.totalram) * u128::from(memory.mem_unit)).ok()
 }
 
 /// The machine's memory in bytes, on macOS. Runs `sysctl`, because the system call would need unsafe code.
 #[cfg(not(target_os = "linux"))]
-fn of_kernel() -> Option<u64> {
+fn physical_memory() -> Option<u64> {
     let output = std::process::Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output();
     String::from_utf8(output.ok()?.stdout).ok()?.trim().parse().ok()
 }
@@ -187,7 +187,7 @@ mod tests {
         assert_eq!(with_kernel(kernel, &[]), 8192 * MIB);
         assert_eq!(with_kernel(kernel, &[MEMINFO]), 4096 * MIB);
         assert_eq!(with_kernel(kernel, &[("sys/fs/cgroup/memory.max", "1073741824")]), 1024 * MIB);
-        assert!(of_kernel().is_some_and(|bytes| bytes > 64 * MIB));
+        assert!(physical_memory().is_some_and(|bytes| bytes > 64 * MIB));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use stator_core::identity::NodeId;
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::ring::RingVersion;
 use stator_tool::failure::Failure;
-use stator_tool::survey::{Survey as Answers, query_status};
+use stator_tool::survey::{self, query_status};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -148,7 +148,7 @@ impl ClusterView {
     }
 
     /// Surveys the cluster through the first node that works. Also returns that node's client and id.
-    async fn survey_members(&self) -> Result<(Client, String, Answers), ClientError> {
+    async fn survey_members(&self) -> Result<(Client, String, survey::Survey), ClientError> {
         let survey_via = async |client: &Client| {
             let seed_id = client.node(Detail::Sums).await?.id;
             Ok((client.clone(), seed_id, query_status(client, Detail::Partitions).await?))

@@ -124,13 +124,13 @@ impl Timer {
 
     async fn sleep_until(&self, deadline: Instant) {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        if !remaining.is_zero() && self.precisely(remaining).await.is_none() {
+        if !remaining.is_zero() && self.sleep_on_timerfd(remaining).await.is_none() {
             tokio::time::sleep_until(deadline.into()).await;
         }
     }
 
     #[cfg(target_os = "linux")]
-    async fn precisely(&self, remaining: Duration) -> Option<()> {
+    async fn sleep_on_timerfd(&self, remaining: Duration) -> Option<()> {
         let timer = self.timerfd.as_ref()?;
         let it_value = Timespec::try_from(remaining).ok()?;
         let spec = Itimerspec { it_interval: Timespec::default(), it_value };
@@ -146,7 +146,7 @@ impl Timer {
     }
 
     #[cfg(not(target_os = "linux"))]
-    async fn precisely(&self, _: Duration) -> Option<()> {
+    async fn sleep_on_timerfd(&self, _: Duration) -> Option<()> {
         None
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use stator_core::object::ObjectKey;
-use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 /// Has an entry only for keys that are locked or awaited.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KeyLocks(Arc<Mutex<HashMap<ObjectKey, Arc<Queue<()>>>>>);
+pub(crate) struct KeyLocks(Arc<Mutex<HashMap<ObjectKey, Arc<AsyncMutex<()>>>>>);
 
 /// Holds a key until it is dropped.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub struct KeyGuard {
 struct QueueTicket {
     locks: KeyLocks,
     key: ObjectKey,
-    queue: Option<Arc<Queue<()>>>,
+    queue: Option<Arc<AsyncMutex<()>>>,
 }
 
 impl KeyLocks {
@@ -35,7 +35,7 @@ impl KeyLocks {
         KeyGuard { _guard: queue.lock_owned().await, _ticket: ticket }
     }
 
-    fn queues(&self) -> MutexGuard<'_, HashMap<ObjectKey, Arc<Queue<()>>>> {
+    fn queues(&self) -> MutexGuard<'_, HashMap<ObjectKey, Arc<AsyncMutex<()>>>> {
         self.0.lock()
     }
 }

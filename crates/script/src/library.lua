@@ -1,26 +1,26 @@
--- Guards the functions of Lua's library that could run for long. Nothing interrupts a function written in C, so the
--- work of each call must be in proportion to the script's memory, which decides how often the time is checked.
+-- Wraps the standard library functions that could run for a long time. C functions can't be interrupted, so each
+-- call's work must be proportional to the script's memory, which determines how often the deadline is checked.
 local host = ...
 
-local blame, raw_pcall = host.blame, host.raw_pcall
+local attribute_error, raw_pcall = host.attribute_error, host.raw_pcall
 local error, getmetatable, rawget, rawset = error, getmetatable, rawget, rawset
 local select, tonumber, type, match, modf = select, tonumber, type, string.match, math.modf
 
--- A call with up to this many arguments is not measured.
-local FEW_ARGUMENTS = 8
+-- Calls with up to this many arguments skip the size check.
+local MAX_UNCHECKED_ARGUMENTS = 8
 local MAX_ARGUMENT_BYTES = 64 * 2 ^ 20
 
--- Calls a function that has one result. Its errors read as if the script had called it.
+-- Calls a library function with one result, and reports errors as if the script had called it directly.
 local function call(name, raw, ...)
   local ok, result = raw_pcall(raw, ...)
   if not ok then
-    error(blame(result, name), 0)
+    error(attribute_error(result, name), 0)
   end
   return result
 end
 
--- The `int` that C makes of an argument; nil if it is no number.
-local function integer(value)
+-- Converts an argument to a C `int`, as the library does. Returns nil if it is not a number.
+local function to_c_int(value)
   local number = tonumber(value)
   if not number then
     return nil
@@ -31,7 +31,7 @@ local function integer(value)
   return number < 2 ^ 31 and number or number - 2 ^ 32
 end
 
--- Each repetition of an empty string takes time, but no memory.
+-- Repeating an empty string takes time but no memory, so the memory limit doesn't bound it.
 local rep = string.rep
 function string.rep(...)
   local text, count = ...
@@ -41,7 +41,7 @@ function string.rep(...)
   return (call("rep", rep, ...))
 end
 
-local function measure(name, count, ...)
+local function check_argument_size(name, count, ...)
   local values, bytes = { ... }, 0
   for index = 1, count do
     if type(values[index]) == "string" then
@@ -49,7 +49,7 @@ local function measure(name, count, ...)
     end
   end
   if bytes > MAX_ARGUMENT_BYTES then
-    error(blame("the arguments of '" .. name .. "' have more than 64 MiB: pass fewer at a time", name), 0)
+    error(attribute_error("the arguments of '" .. name .. "' have more than 64 MiB: pass fewer at a time", name), 0)
   end
 end
 
@@ -57,29 +57,29 @@ local function guard(library, name)
   local raw = library[name]
   library[name] = function(...)
     local count = select("#", ...)
-    if count > FEW_ARGUMENTS then
-      measure(name, count, ...)
+    if count > MAX_UNCHECKED_ARGUMENTS then
+      check_argument_size(name, count, ...)
     end
     local ok, result = raw_pcall(raw, ...)
     if not ok then
-      error(blame(result, name), 0)
+      error(attribute_error(result, name), 0)
     end
     return result
   end
 end
 
--- They can read one long numeral thousands of times.
+-- One call to these can parse the same long numeric string thousands of times.
 guard(string, "char")
 guard(string, "format")
 guard(math, "max")
 guard(math, "min")
--- As `__concat`, one instruction can call them hundreds of times.
+-- Used as a `__concat` metamethod, these can run hundreds of times in one instruction.
 guard(table, "concat")
 guard(table, "getn")
 guard(table, "maxn")
 
--- Moves each element from `first` to `last` one place against `step`. A table with 30 elements can have a length of
--- a billion, and a position can be negative.
+-- Moves the elements from `first` to `last` by `-step`. Written in Lua so that it can be interrupted: a sparse table
+-- with 30 elements can have a length of a billion, and a position can be negative.
 local function shift(list, first, last, step)
   if getmetatable(list) == nil then
     for index = first, last, step do
@@ -98,7 +98,7 @@ function table.insert(...)
   if count == 2 and type(list) == "table" then
     return insert(...)
   end
-  position = count == 3 and type(list) == "table" and integer(position)
+  position = count == 3 and type(list) == "table" and to_c_int(position)
   if position then
     shift(list, #list, position, -1)
     rawset(list, position, value)
@@ -113,7 +113,7 @@ function table.remove(...)
   if position == nil and type(list) == "table" then
     return remove(list)
   end
-  position = type(list) == "table" and integer(position)
+  position = type(list) == "table" and to_c_int(position)
   if not position then
     call("remove", remove, ...)
   elseif position >= 1 and position <= #list then
@@ -124,7 +124,7 @@ function table.remove(...)
   end
 end
 
--- The time is checked only in functions written in Lua, and a script may pass one of the library.
+-- Wraps a callback, which may be a C function: the deadline is checked only in Lua code.
 local function interruptible(callback)
   return function(first, second)
     return callback(first, second)
@@ -155,14 +155,14 @@ function table.sort(...)
   if type(list) ~= "table" or is_before ~= nil and type(is_before) ~= "function" then
     call("sort", sort, ...)
   end
-  local ok, problem = raw_pcall(sort, list, is_before and interruptible(is_before) or ascending)
+  local ok, err = raw_pcall(sort, list, is_before and interruptible(is_before) or ascending)
   if ok then
     return
-  elseif problem == "invalid order function for sorting" then
-    problem = blame(problem, "sort")
-  elseif type(problem) == "string" then
-    -- The library's own comparison names no line.
-    problem = match(problem, "^prelude:%d+: (attempt to compare.*)") or problem
+  elseif err == "invalid order function for sorting" then
+    err = attribute_error(err, "sort")
+  elseif type(err) == "string" then
+    -- Strip the location, since the library's default comparison reports none.
+    err = match(err, "^prelude:%d+: (attempt to compare.*)") or err
   end
-  error(problem, 0)
+  error(err, 0)
 end

@@ -1,14 +1,15 @@
--- Runs before each script: adds what Redis adds to Lua, and removes what could run for long or reach outside.
--- The host brings the functions that need Rust.
+-- Runs before each script: adds Redis's extensions, and removes functions that could hang or escape the sandbox.
+-- `host` holds the functions that are implemented in Rust.
 local host = ...
 
-local check_time, search, message = host.check_time, host.search, host.message
+local check_time, search, error_message = host.check_time, host.search, host.error_message
 local raw_pcall, raw_load, raw_error = pcall, loadstring, error
 local sub, byte, concat, type, select = string.sub, string.byte, table.concat, type, select
 local tonumber, tostring, rawget, min, max, modf = tonumber, tostring, rawget, math.min, math.max, math.modf
 
 -- The more memory a script has, the longer an instruction can take, and a dozen instructions can fill the memory. So
--- each collection, which runs in one piece whenever the memory has doubled, finalizes a sentinel that tells the host.
+-- a full garbage collection runs whenever memory use doubles, and a sentinel's finalizer then makes the host adjust
+-- the interval between deadline checks.
 local newproxy, sentinel = newproxy, setmetatable({}, { __mode = "v" })
 local prototype = newproxy(true)
 
@@ -17,7 +18,7 @@ local function create_sentinel()
 end
 
 local function adjust_interval()
-  -- These overwrite the copies of the sentinel on the stack, which would keep it alive.
+  -- These locals overwrite stale copies of the sentinel on the stack, which would keep it alive.
   local _, _, _, _, _, _, _, _
   host.adjust_interval()
 end
@@ -30,25 +31,25 @@ end
 getmetatable(prototype).__gc = watch_memory
 collectgarbage("setstepmul", 0)
 
--- Follows everything that catches errors, among which may be that of the finalizer.
-local function resume()
+-- Call this after catching any error: it may be a timeout, or may have aborted the sentinel's finalizer.
+local function enforce_limits()
   check_time()
   if not sentinel[1] then
     watch_memory()
   end
 end
 
--- Once a script is out of time, no `pcall` of its own keeps it going. The host's errors arrive as userdata.
-local function caught(ok, ...)
-  resume()
+-- Re-raises a timeout, so that `pcall` can't suppress it, and converts the host's errors from userdata to text.
+local function finish_pcall(ok, ...)
+  enforce_limits()
   if not ok then
-    return ok, message((...))
+    return ok, error_message((...))
   end
   return ok, ...
 end
 
--- Redis's `pcall` gives the text of an error reply, whereas its `xpcall` gives the table.
-local function unwrapped(ok, ...)
+-- Redis's `pcall` returns the text of an error reply, whereas its `xpcall` returns the table.
+local function unwrap_error_reply(ok, ...)
   if not ok and type((...)) == "table" and type(rawget((...), "err")) == "string" then
     return ok, rawget((...), "err")
   end
@@ -56,11 +57,11 @@ local function unwrapped(ok, ...)
 end
 
 function pcall(...)
-  return unwrapped(caught(raw_pcall(...)))
+  return unwrap_error_reply(finish_pcall(raw_pcall(...)))
 end
 
--- The library calls the handler while the error is raised. There, nothing could stop one that never ends.
-local function handled(handler, ok, ...)
+-- Runs the handler after unwinding. The standard `xpcall` runs it earlier, where an endless loop can't be stopped.
+local function run_handler(handler, ok, ...)
   if ok then
     return ok, ...
   end
@@ -68,53 +69,56 @@ local function handled(handler, ok, ...)
 end
 
 function xpcall(f, handler)
-  return handled(handler, caught(raw_pcall(f)))
+  return run_handler(handler, finish_pcall(raw_pcall(f)))
 end
 
--- For each error of the host, a traceback searches all tables among the interpreter's globals, which can take hours.
+-- The traceback of a host error searches all tables among the interpreter's globals, which can take hours.
 -- So the interpreter gets an empty table, and scripts never see it.
 local globals, hidden_globals = _G, {}
 local raw_getfenv, raw_setfenv, rawequal = getfenv, setfenv, rawequal
 raw_setfenv(0, hidden_globals)
 
--- Skips `pcall`, the function that calls it, and that function's native wrapper.
-local function from_caller(target)
+-- Adjusts a stack level to skip `pcall`, the function that calls it, and that function's native wrapper.
+local function caller_level(target)
   local level = tonumber(target)
   return level and level >= 1 and level + 3 or target
 end
 
-getfenv = host.native("getfenv", function(target)
-  local ok, found = raw_pcall(raw_getfenv, from_caller(target == nil and 1 or target))
-  return ok, rawequal(found, hidden_globals) and globals or found
+getfenv = host.wrap_native("getfenv", function(target)
+  local ok, environment = raw_pcall(raw_getfenv, caller_level(target == nil and 1 or target))
+  return ok, rawequal(environment, hidden_globals) and globals or environment
 end)
 
-setfenv = host.native("setfenv", function(target, environment)
+setfenv = host.wrap_native("setfenv", function(target, environment)
   if tonumber(target) == 0 and type(environment) == "table" then
     globals = environment
     return true
   end
-  local ok, result = raw_pcall(raw_setfenv, from_caller(target), environment)
+  local ok, result = raw_pcall(raw_setfenv, caller_level(target), environment)
   return ok, result
 end)
 
 function loadstring(text, name)
   local max_bytes = host.max_source_bytes
-  -- Bytecode could break the interpreter.
+  -- Reject bytecode, which could corrupt the interpreter.
   if type(text) ~= "string" or byte(text) == 27 then
     return nil, "loadstring takes the text of a program"
   elseif #text > max_bytes then
     return nil, "the program has more than " .. max_bytes .. " bytes: split it, or pass data as JSON"
   end
-  local program, problem = raw_load(text, type(name) == "string" and sub(name, 1, max_bytes) or name)
-  resume()
+  local program, err = raw_load(text, type(name) == "string" and sub(name, 1, max_bytes) or name)
+  enforce_limits()
   if not program then
-    return nil, message(problem)
+    return nil, error_message(err)
   end
   return raw_setfenv(program, globals)
 end
 
--- The patterns of the library can take hours on a short text, and nothing interrupts them.
-local function shown(text, first, last, ...)
+-- The standard pattern matcher can take hours on a short string and can't be interrupted, so the functions below
+-- use the host's `search` instead.
+
+-- Returns the captures of a search, or the whole match if the pattern has none.
+local function captures(text, first, last, ...)
   if not first then
     return nil
   elseif select("#", ...) == 0 then
@@ -134,7 +138,7 @@ local function string_argument(value, position, name)
   return value .. ""
 end
 
--- It may be left out.
+-- Returns nil if the argument is omitted.
 local function integer_argument(value, position, name)
   if value == nil then
     return nil
@@ -143,104 +147,104 @@ local function integer_argument(value, position, name)
   return number ~= number and 0 or (modf(max(-2 ^ 53, min(number, 2 ^ 53))))
 end
 
--- Beyond the end of a text, a search begins at its end.
-local function start(text, init)
+-- Clamps the start of a search to the end of the text.
+local function clamp_start(text, init)
   return min(init or 1, #text + 1)
 end
 
 function string.find(text, pattern, init, is_plain)
   text, pattern = string_argument(text, 1, "find"), string_argument(pattern, 2, "find")
-  init = start(text, integer_argument(init, 3, "find"))
-  -- Without one of these, even a ")" stands for itself.
+  init = clamp_start(text, integer_argument(init, 3, "find"))
+  -- As in Lua, a pattern without these special characters is plain text, even if it contains ")".
   is_plain = is_plain or not search(pattern, "[%^%$%*%+%?%.%(%[%%%-]", 1, false)
   return search(text, pattern, init, is_plain and true or false)
 end
 
 function string.match(text, pattern, init)
   text, pattern = string_argument(text, 1, "match"), string_argument(pattern, 2, "match")
-  init = start(text, integer_argument(init, 3, "match"))
-  return shown(text, search(text, pattern, init, false))
+  init = clamp_start(text, integer_argument(init, 3, "match"))
+  return captures(text, search(text, pattern, init, false))
 end
 
 function string.gmatch(text, pattern)
   text, pattern = string_argument(text, 1, "gmatch"), string_argument(pattern, 2, "gmatch")
-  -- Here it is no anchor.
+  -- In `gmatch`, a leading "^" is a literal, not an anchor.
   if sub(pattern, 1, 1) == "^" then
     pattern = "%" .. pattern
   end
-  local at = 1
+  local position = 1
   local function step(first, last, ...)
     if first then
-      at = last >= first and last + 1 or first + 1
+      position = last >= first and last + 1 or first + 1
     end
-    return shown(text, first, last, ...)
+    return captures(text, first, last, ...)
   end
   return function()
-    return step(search(text, pattern, at, false))
+    return step(search(text, pattern, position, false))
   end
 end
 
--- Puts captures where a replacement names them: %0 is the whole match.
-local function fill(replacement, whole, ...)
-  local parts, at = {}, 1
+-- Expands %1 to %9 in a replacement to the captures, and %0 to the whole match.
+local function expand_captures(replacement, full_match, ...)
+  local parts, position = {}, 1
   while true do
-    local percent = search(replacement, "%", at, true)
+    local percent = search(replacement, "%", position, true)
     if not percent then
-      parts[#parts + 1] = sub(replacement, at)
+      parts[#parts + 1] = sub(replacement, position)
       return concat(parts)
     end
-    parts[#parts + 1] = sub(replacement, at, percent - 1)
-    local mark = sub(replacement, percent + 1, percent + 1)
-    local number = tonumber(mark)
+    parts[#parts + 1] = sub(replacement, position, percent - 1)
+    local expansion = sub(replacement, percent + 1, percent + 1)
+    local number = tonumber(expansion)
     if number == 0 or number == 1 and select("#", ...) == 0 then
-      mark = whole
+      expansion = full_match
     elseif number then
-      mark = select(number, ...) or raw_error("invalid capture index", 4)
+      expansion = select(number, ...) or raw_error("invalid capture index", 4)
     end
-    parts[#parts + 1] = mark
-    at = percent + 2
+    parts[#parts + 1] = expansion
+    position = percent + 2
   end
 end
 
-function string.gsub(text, pattern, replacement, most)
+function string.gsub(text, pattern, replacement, max_count)
   text, pattern = string_argument(text, 1, "gsub"), string_argument(pattern, 2, "gsub")
-  most = integer_argument(most, 4, "gsub") or #text + 1
+  max_count = integer_argument(max_count, 4, "gsub") or #text + 1
   local kind = type(replacement)
   if kind == "number" then
     replacement, kind = tostring(replacement), "string"
   elseif kind ~= "string" and kind ~= "table" and kind ~= "function" then
     raw_error("bad argument #3 to 'gsub' (string/function/table expected)", 2)
   end
-  local parts, at, count = {}, 1, 0
+  local parts, position, count = {}, 1, 0
   local function replace(first, last, ...)
     if not first then
       return false
     end
-    local whole = sub(text, first, last)
-    local new
+    local full_match = sub(text, first, last)
+    local substitute
     if kind == "string" then
-      new = fill(replacement, whole, ...)
+      substitute = expand_captures(replacement, full_match, ...)
     elseif kind == "table" then
-      new = replacement[(shown(text, first, last, ...))]
+      substitute = replacement[(captures(text, first, last, ...))]
     else
-      new = replacement(shown(text, first, last, ...))
+      substitute = replacement(captures(text, first, last, ...))
     end
-    if new and type(new) ~= "string" and type(new) ~= "number" then
-      raw_error("invalid replacement value (a " .. type(new) .. ")", 3)
+    if substitute and type(substitute) ~= "string" and type(substitute) ~= "number" then
+      raw_error("invalid replacement value (a " .. type(substitute) .. ")", 3)
     end
-    parts[#parts + 1] = sub(text, at, first - 1)
-    parts[#parts + 1] = new or whole
-    at = last + 1
+    parts[#parts + 1] = sub(text, position, first - 1)
+    parts[#parts + 1] = substitute or full_match
+    position = last + 1
     if last < first then
       parts[#parts + 1] = sub(text, first, first)
-      at = first + 1
+      position = first + 1
     end
     count = count + 1
-    return at <= #text + 1 and sub(pattern, 1, 1) ~= "^"
+    return position <= #text + 1 and sub(pattern, 1, 1) ~= "^"
   end
-  while count < most and replace(search(text, pattern, at, false)) do
+  while count < max_count and replace(search(text, pattern, position, false)) do
   end
-  parts[#parts + 1] = sub(text, at)
+  parts[#parts + 1] = sub(text, position)
   return concat(parts), count
 end
 
@@ -296,7 +300,7 @@ function redis.error_reply(text)
   elseif sub(text, 1, 1) == "-" then
     text = sub(text, 2)
   end
-  -- A single word is the message, not the kind of error.
+  -- A single word is a message without an error code.
   return { err = search(text, " ", 1, true) and text or "ERR " .. text }
 end
 
@@ -307,7 +311,7 @@ function redis.status_reply(text)
   return { ok = text }
 end
 
--- They matter only to Redis: here each script is one write.
+-- The replication controls have no effect, because each script is a single write.
 function redis.set_repl(...)
   if select("#", ...) ~= 1 then
     fail("redis.set_repl() requires one argument.")

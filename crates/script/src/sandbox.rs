@@ -49,9 +49,9 @@ pub(crate) fn prepare(
         "adjust_interval",
         lua.create_function(move |lua, ()| shared_budget.adjust_interval(lua))?,
     )?;
-    host.set("message", error::message_function(lua, Rc::clone(budget))?)?;
-    host.set("blame", lua.create_function(error::blame)?)?;
-    host.set("native", lua.create_function(wrap_native)?)?;
+    host.set("error_message", error::message_function(lua, Rc::clone(budget))?)?;
+    host.set("attribute_error", lua.create_function(error::attribute_error)?)?;
+    host.set("wrap_native", lua.create_function(wrap_native)?)?;
     host.set("search", pattern::search(lua, Rc::clone(budget))?)?;
     host.set("sha1hex", lua.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?)?;
     host.set("cjson", json::module(lua, budget)?)?;

@@ -68,8 +68,9 @@ pub(super) fn exit_status(totals: &Totals) -> CommandResult {
 fn describe_unsupported(totals: &Totals) -> String {
     let count = totals.left_out.values().sum();
     let kinds = totals.left_out.iter().map(|(kind, count)| format!("{kind}: {count}"));
-    let (kinds, examples) = (kinds.collect::<Vec<_>>().join(", "), totals.named.join(", "));
-    let more = if count > totals.named.len() as u64 { ", …" } else { "" };
+    let (kinds, examples) =
+        (kinds.collect::<Vec<_>>().join(", "), totals.unsupported_examples.join(", "));
+    let more = if count > totals.unsupported_examples.len() as u64 { ", …" } else { "" };
     let keys = counted(count, "key");
     format!("{keys} left out, since Stator has no such types ({kinds}): {examples}{more}")
 }

@@ -35,7 +35,7 @@ pub struct Totals {
     pub left_out: BTreeMap<&'static str, u64>,
     /// The first few keys of unsupported types.
     #[serde(skip)]
-    pub named: Vec<String>,
+    pub unsupported_examples: Vec<String>,
     pub warnings: u64,
     pub seconds: f64,
 }
@@ -64,8 +64,8 @@ impl Totals {
 
     pub(super) fn add_unsupported(&mut self, kind: &'static str, key: String) {
         *self.left_out.entry(kind).or_default() += 1;
-        if self.named.len() < MAX_EXAMPLE_KEYS {
-            self.named.push(key);
+        if self.unsupported_examples.len() < MAX_EXAMPLE_KEYS {
+            self.unsupported_examples.push(key);
         }
     }
 

@@ -76,11 +76,11 @@ impl Health {
         reports: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
         wording: Wording<'_>,
     ) -> Self {
-        let mut members: Vec<Seen<'_>> = cluster
+        let mut members: Vec<MemberReport<'_>> = cluster
             .members
             .iter()
             .zip(reports)
-            .map(|(member, report)| Seen { member, report })
+            .map(|(member, report)| MemberReport { member, report })
             .collect();
         let queried = members.iter().find(|node| node.member.hints.is_some());
         if let Some(removed) = queried.filter(|node| node.report.is_ok_and(|report| report.removed))
@@ -128,7 +128,7 @@ impl fmt::Display for Health {
     }
 }
 
-struct Seen<'a> {
+struct MemberReport<'a> {
     member: &'a MemberDocument,
     report: Result<&'a NodeDocument, &'a str>,
 }
@@ -141,7 +141,7 @@ struct Wording<'a> {
 }
 
 struct Assessment<'a> {
-    members: Vec<Seen<'a>>,
+    members: Vec<MemberReport<'a>>,
     /// Partitions that have too few copies in sync.
     degraded: Vec<DegradedPartition>,
     /// Whether partitions are moving. Reads then go to the old owners, which are not in the new ring.
@@ -221,7 +221,7 @@ impl Assessment<'_> {
         }
         let mut problems = Vec::new();
         let mut actions = Vec::new();
-        let down: Vec<&Seen<'_>> = self.down().collect();
+        let down: Vec<&MemberReport<'_>> = self.down().collect();
         if !down.is_empty() {
             problems.push(self.outage(&down));
             actions.extend(self.remedies(&down));
@@ -268,7 +268,7 @@ impl Assessment<'_> {
     }
 
     /// Describes which nodes are down, and for how long.
-    fn outage(&self, down: &[&Seen<'_>]) -> String {
+    fn outage(&self, down: &[&MemberReport<'_>]) -> String {
         if !self.wording.by_zone || down.len() <= MAX_NAMED_NODES {
             return join_names(down.iter().map(|node| {
                 let downtime = node.member.silent_ms.map(format_millis);
@@ -302,13 +302,13 @@ impl Assessment<'_> {
     }
 
     /// Recommends actions for the nodes that are down.
-    fn remedies(&self, down: &[&Seen<'_>]) -> Vec<String> {
+    fn remedies(&self, down: &[&MemberReport<'_>]) -> Vec<String> {
         // A node that answers this client is running: only its peers can't reach it.
-        let (isolated, dead): (Vec<&Seen<'_>>, _) =
+        let (isolated, dead): (Vec<&MemberReport<'_>>, _) =
             down.iter().copied().partition(|node| node.report.is_ok());
         // Removing a member requires a majority of all members.
         let has_majority = 2 * dead.len() < self.members.len();
-        let (departing, dead): (Vec<&Seen<'_>>, _) = dead
+        let (departing, dead): (Vec<&MemberReport<'_>>, _) = dead
             .into_iter()
             .partition(|node| has_majority && self.wording.departing.contains(&node.member.id));
         let mut actions = Vec::new();
@@ -339,7 +339,7 @@ impl Assessment<'_> {
     }
 
     /// Lists the nodes by name. In a large cluster, a fully affected zone is named instead of its nodes.
-    fn names(&self, nodes: &[&Seen<'_>]) -> String {
+    fn names(&self, nodes: &[&MemberReport<'_>]) -> String {
         let groups =
             zones::by_zone(nodes.iter().map(|node| (&*node.member.zone, &node.member.name)));
         join_names(groups.into_iter().flat_map(|(zone, names)| {
@@ -364,7 +364,7 @@ impl Assessment<'_> {
         reports.map(|report| report.ring_partitions).max().unwrap_or_default()
     }
 
-    fn down(&self) -> impl Iterator<Item = &Seen<'_>> {
+    fn down(&self) -> impl Iterator<Item = &MemberReport<'_>> {
         self.members.iter().filter(|node| node.member.is_down())
     }
 
@@ -393,7 +393,7 @@ struct DegradedPartition {
 /// Merges the owners' reports of under-replicated partitions. The report with the most copies wins, since a
 /// restarted node knows only its own. However, each node is authoritative on whether its own copy is
 /// readable.
-fn under_replicated(members: &[Seen<'_>]) -> Vec<DegradedPartition> {
+fn under_replicated(members: &[MemberReport<'_>]) -> Vec<DegradedPartition> {
     let mut reports: BTreeMap<u32, Vec<(&MemberDocument, &UnderReplicatedDocument)>> =
         BTreeMap::new();
     for node in members {
@@ -422,7 +422,7 @@ fn under_replicated(members: &[Seen<'_>]) -> Vec<DegradedPartition> {
 /// Lowers one node's estimate of the tolerable losses using the owners' more accurate reports.
 fn adjust_tolerance(
     reported: EnduresDocument,
-    members: &[Seen<'_>],
+    members: &[MemberReport<'_>],
     degraded: &[UnderReplicatedDocument],
 ) -> EnduresDocument {
     if degraded.is_empty() {

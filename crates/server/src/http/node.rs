@@ -46,7 +46,8 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     let status = api.backend.inspect().await;
     let mut node = document(&api, &status, list_partitions);
     let scans = status.total.partitions.values().map(|partition| &partition.scrub_stats);
-    let replicas = std::mem::take(&mut node.partitions).into_iter().zip(scans).map(Replica::new);
+    let replicas =
+        std::mem::take(&mut node.partitions).into_iter().zip(scans).map(PartitionDetail::new);
     let partitions = (list_partitions == ListPartitions::Yes).then(|| replicas.collect());
     let stats = api.backend.stats();
     let lagging_clocks =
@@ -107,13 +108,13 @@ pub(super) struct Document {
     disk: Option<DiskDocument>,
     /// Each replica; missing with `partitions=no`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    partitions: Option<Vec<Replica>>,
+    partitions: Option<Vec<PartitionDetail>>,
 }
 
 /// One partition's replica.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-struct Replica {
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Replica))]
+struct PartitionDetail {
     #[serde(flatten)]
     #[cfg_attr(test, schema(inline))]
     replica: PartitionDocument,
@@ -123,7 +124,7 @@ struct Replica {
     longest_vector: u64,
 }
 
-impl Replica {
+impl PartitionDetail {
     fn new((replica, scan): (PartitionDocument, &ScrubStats)) -> Self {
         Self {
             replica,

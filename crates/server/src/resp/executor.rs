@@ -244,8 +244,8 @@ impl Host for Executor {
         rand::random()
     }
 
-    fn check(&self, right: Permission, key: &ObjectKey) -> Result<(), Denied> {
-        self.client.authorize_unaudited(right, Resource::Key(key))
+    fn check(&self, permission: Permission, key: &ObjectKey) -> Result<(), Denied> {
+        self.client.authorize_unaudited(permission, Resource::Key(key))
     }
 
     fn cache_script(&self, source: &Bytes) -> Result<(), Failure> {

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::access::PeerScope;
 use crate::http::api_state::ApiState;
 use crate::http::cluster::plan::is_departure;
-use crate::http::cluster::status as told;
+use crate::http::cluster::status;
 use crate::http::console_state::{NodeReport, Survey, SurveyEntry};
 use crate::http::peer::{self, MAX_CONCURRENCY, call};
 use crate::http::problem::Problem;
@@ -49,8 +49,8 @@ pub(super) async fn all(api: &ApiState) -> Result<Arc<Survey>, Problem> {
     }
     let status = cluster(api).await?;
     let shards = api.backend.inspect().await.total;
-    let local = told::LocalStatus::new(&api.backend.view(), &shards);
-    let cluster = told::document(&status, &local);
+    let local = status::LocalStatus::new(&api.backend.view(), &shards);
+    let cluster = status::document(&status, &local);
     let members = status.members;
     let departing = departing(api, &members).await;
     api.console
