@@ -76,7 +76,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
         let page = Page::parse(page_path, &query_form(&request))?.for_updates();
         page.authorize(&api)?;
         if page.events_url().is_none() {
-            let detail = "this page does not keep itself up to date: open it without /events";
+            let detail = "this page has no live updates: open it without /events";
             return Err(Problem::new(kind::NO_SUCH_PATH, detail));
         }
         return events::handle(api, page);

@@ -89,13 +89,13 @@ fn open_form() -> Markup {
 fn table(usage: &StoredBucketsDocument) -> Markup {
     let counted = usage.buckets.iter().take(MAX_BUCKETS).map(row);
     let not_counted = usage.not_counted.iter().take(MAX_BUCKETS).map(|name| {
-        html! { tr { (link(name)) td colspan="4" class="quiet" { "not counted yet, or one of too many buckets" } } }
+        html! { tr { (link(name)) td colspan="4" class="quiet" { "not counted yet, or too many buckets to count" } } }
     });
     let (rows, row_count) = budget::rows(counted.chain(not_counted));
     let omitted = usage.buckets.len() + usage.not_counted.len() - row_count;
     html! {
         @if row_count == 0 {
-            p { "Nothing is stored yet, or nothing that you may list. " a href="/console/key" { "Put a first object" } "." }
+            p { "Nothing is stored yet, or you have no permission to list it. " a href="/console/key" { "Put a first object" } "." }
         } @else {
             div class="scroll" {
                 table {
@@ -109,12 +109,12 @@ fn table(usage: &StoredBucketsDocument) -> Markup {
         }
         @if usage.buckets.iter().any(|bucket| !bucket.exact) {
             p class="quiet" {
-                "~ is an estimate from the partitions that were counted."
+                "~ marks an estimate based on the partitions that were counted."
                 @if !usage.not_asked.is_empty() { " No answer from " (name_list(&usage.not_asked)) "." }
             }
         }
         p class="quiet" {
-            "Each object counts once, and not once for each replica. Deleted objects take room until their tombstones are collected."
+            "Objects are counted once, not per replica. Deleted objects use space until their tombstones are collected."
         }
     }
 }

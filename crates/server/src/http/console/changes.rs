@@ -241,7 +241,7 @@ fn stage_form(api: &ApiState, cluster: &ClusterStatus) -> Markup {
                     option value="zone" { "moves to another zone" }
                     option value="leave" { "hands over and leaves" }
                     option value="replace" { "is replaced by another node" }
-                    option value="remove-dead" { "is dead for good" }
+                    option value="remove-dead" { "is permanently dead" }
                     option value="join" { "joins" }
                     option value="replicas" { "whole ring: new number of replicas" }
                     option value="rebalance" { "whole ring: rebalance" }

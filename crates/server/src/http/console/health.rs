@@ -40,7 +40,7 @@ impl Survey {
         let low = self.nodes.iter().filter(|node| node.is_low_on_disk());
         let low: Vec<&str> = low.map(|node| &*node.member.name).collect();
         if !low.is_empty() {
-            problems.push(("little free disk", low));
+            problems.push(("low disk space", low));
         }
         problems
     }
@@ -87,7 +87,7 @@ fn open_access_warning(open_nodes: &[&str]) -> Markup {
         @if !open_nodes.is_empty() {
             section class="notice warn" aria-label="Users" {
                 p {
-                    "Anybody on other machines may do everything on "
+                    "Anyone on the network has full access to "
                     @if is_large(open_nodes.len()) { (open_nodes.len()) " nodes" } @else { (name_list(open_nodes)) }
                     ", since there are no users. Create one with " code { "stator user add" } "."
                 }

@@ -66,8 +66,8 @@ pub(super) async fn content(api: &ApiState, params: &NodesParams) -> Result<Cont
         }
         p class="quiet" {
             "State, phi and silence are as seen by " (api.backend.name()) "; each node reports \
-             the rest itself. Phi shows how unusual a silence is, as a power of ten; above "
-            (PHI_DOWN) " (the dashed line), or once a request has waited for it in vain, a node is considered down."
+             the rest itself. Phi measures how unusual a silence is, on a logarithmic scale. A node is considered down above "
+            (PHI_DOWN) " (the dashed line), or once a request to it times out."
         }
     };
     Ok(Content::new("Nodes").live("nodes", content))
@@ -90,7 +90,7 @@ fn card(api: &ApiState, survey: &Survey, members: &[MemberStatus], node: &Survey
                 @match &node.report {
                     Ok(report) => (report_rows(report, &hints_for(survey, member))),
                     Err(reason) => {
-                        dt { "hints for it" } dd { (hints_for(survey, member)) } dt { "itself" } dd class="bad" { "no data: " (reason) } },
+                        dt { "hints awaiting it" } dd { (hints_for(survey, member)) } dt { "own report" } dd class="bad" { "no data: " (reason) } },
                 }
                 dt { "addresses" }
                 dd class="addresses" {
@@ -112,15 +112,15 @@ fn suspicion(api: &ApiState, member: &MemberStatus) -> Markup {
     let current = if member.phi.is_finite() && member.phi < 1000.0 {
         format!("{:.1}", member.phi)
     } else {
-        "beyond measure".to_owned()
+        "off the scale".to_owned()
     };
     let silence =
-        member.silent_for.map(|silence| format!("heard {} ago", format::duration(silence)));
+        member.silent_for.map(|silence| format!("seen {} ago", format::duration(silence)));
     html! {
         dt { "phi" }
         dd {
             strong class=[(member.state == MemberState::Down).then_some("bad")] { (current) } " "
-            span class="quiet" { (silence.unwrap_or_else(|| "never heard".to_owned())) }
+            span class="quiet" { (silence.unwrap_or_else(|| "never seen".to_owned())) }
             (plot::sparkline(&phi, history::MAX_SAMPLES, (2.0 * PHI_DOWN, "phi"), Some(PHI_DOWN)))
         }
     }
@@ -152,7 +152,7 @@ fn report_rows(report: &NodeReport, pending_hints: &Markup) -> Markup {
                 (format::count(hints.objects)) " for " strong { (hints.owner) } " (" (format::bytes(hints.bytes)) ")"
             }
         }
-        dt { "hints for it" } dd { (pending_hints) }
+        dt { "hints awaiting it" } dd { (pending_hints) }
         dt { "runs" }
         dd {
             "Stator " (node.version) " for " (format::duration(Duration::from_secs(node.uptime_seconds)))
@@ -163,11 +163,11 @@ fn report_rows(report: &NodeReport, pending_hints: &Markup) -> Markup {
 
 fn warnings(node: &NodeDocument) -> Markup {
     html! {
-        @if node.not_counting > 0 { span class="bad" { "; " (node.not_counting) " do not count in reads until refilled" } }
+        @if node.not_counting > 0 { span class="bad" { "; " (node.not_counting) " excluded from reads until refilled" } }
         @if node.trees_building > 0 { "; " (node.trees_building) " trees being built" }
-        @if node.set_aside > 0 { span class="bad" { "; " (node.set_aside) " damaged objects set aside" } }
+        @if node.set_aside > 0 { span class="bad" { "; " (node.set_aside) " damaged objects quarantined" } }
         @if node.disk_reserved { span class="bad" { "; the disk is nearly full: new values are refused" } }
-        @if node.silent_shards > 0 { span class="bad" { "; " (node.silent_shards) " shards do not answer" } }
+        @if node.silent_shards > 0 { span class="bad" { "; " (node.silent_shards) " shards unresponsive" } }
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) async fn content(api: &ApiState) -> Result<Content, Problem> {
         div class="overview" { (disk_space(&survey, &nodes)) (load(&steps)) (latencies(&steps)) }
         p class="quiet" {
             "Load and latency: the large figures cover the last minute, the legends the last " (history::SAMPLES_PER_STEP) " s. "
-            @if unreachable > 0 { "All figures lack " (unreachable) " of " (nodes.len()) " nodes, which can’t be asked. " }
+            @if unreachable > 0 { "All figures exclude " (unreachable) " of " (nodes.len()) " nodes, which are unreachable. " }
             a href="/console/traffic" { "Traffic" } " has more."
         }
     };

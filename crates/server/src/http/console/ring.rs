@@ -69,7 +69,7 @@ fn no_ring(cluster: &ClusterStatus) -> Markup {
     html! {
         p class="notice" {
             "This node does not know the ring yet. If it was started to join a cluster, commit its \
-             join on a member: " code { "stator cluster plan" } ", or use the page Ring changes there."
+             join on a member: " code { "stator cluster plan" } ", or use that member’s Ring changes page."
         }
         @if !cluster.members.is_empty() {
             ul { @for member in &cluster.members { li { (member.name) " " (format::badge(state_name(member.state))) } } }
@@ -98,7 +98,7 @@ fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
         div class="owners" {
             table {
                 caption class="quiet" {
-                    "Bands from the outside in: first, second, third replica. Pale: the node is down."
+                    "The bands show the first, second and third replica, from the outside in. Nodes that are down are pale."
                 }
                 thead { tr {
                     th scope="col" { @if is_by_zone { "zone" } @else { "node" } } th scope="col" { "state" }
@@ -152,7 +152,7 @@ fn partition_picker(ring: &Ring, params: &RingParams) -> Markup {
                 a class="button" href={ "/console/ring?partition=" (number.checked_sub(1).unwrap_or(last)) } { "Before" }
                 a class="button" href={ "/console/ring?partition=" (if number >= last { 0 } else { number + 1 }) } { "Next" }
             } @else {
-                span class="quiet" { "or click the ring; to find the partition of a key, use the page " a href="/console/key" { "Key" } "." }
+                span class="quiet" { "or click the ring; to find the partition of a key, use the " a href="/console/key" { "Key" } " page." }
             }
         }
     }
@@ -188,7 +188,7 @@ async fn partition_panel(
             div class="scroll" { table {
                 thead { tr {
                     th scope="col" { "" } th scope="col" { "node" } th scope="col" { "state" } th scope="col" { "Merkle root" }
-                    th scope="col" class="number" { "bytes" } th scope="col" class="number" { "round" } th scope="col" { "reads" }
+                    th scope="col" class="number" { "bytes" } th scope="col" class="number" { "round" } th scope="col" { "readable" }
                 } }
                 tbody {
                     @for (index, ((node, member), report)) in owners.iter().zip(&reports).enumerate() {
@@ -236,7 +236,7 @@ fn replica_cells(report: &Result<PartitionDocument, String>) -> Markup {
                 }
                 td class="number" { (format::bytes(replica.bytes)) }
                 td class="number" { (replica.round) }
-                td { @if replica.counts { "counts" } @else { span class="bad" { "not until refilled" } } }
+                td { @if replica.counts { "yes" } @else { span class="bad" { "not until refilled" } } }
             },
             Err(reason) => td class="quiet" colspan="4" { (reason) },
         }
@@ -251,7 +251,7 @@ fn agreement_badge(reports: &[Result<PartitionDocument, String>]) -> Markup {
     html! {
         @if !all_equal { span class="badge down" { "replicas differ" } }
         @else if roots.len() == reports.len() { span class="badge up" { "replicas agree" } }
-        @else { span class="badge joining" { (roots.len()) " of " (reports.len()) " asked" @if roots.len() > 1 { ", and they agree" } } }
+        @else { span class="badge joining" { (roots.len()) " of " (reports.len()) " answered" @if roots.len() > 1 { ", and they agree" } } }
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) async fn content(api: &ApiState, params: &TrafficParams) -> Result<Co
     let names: Vec<&str> = survey.nodes.iter().map(|node| node.member.name.as_str()).collect();
     Ok(Content::new("Traffic").fixed(node_picker(params, &names)).live("traffic", html! {
         @if !missing.is_empty() {
-            p class="quiet" { "Without " (missing.join(", ")) ", which can’t be asked." }
+            p class="quiet" { "Excludes unreachable nodes: " (missing.join(", ")) "." }
         }
         (summary_table(&steps))
         (staleness::table(&nodes))
@@ -103,7 +103,7 @@ fn summary_table(steps: &[StepDocument]) -> Markup {
             tbody {
                 tr {
                     th scope="row" { "gets" } td class="number" { (rate(minute.gets)) }
-                    td class="number" colspan="2" { (format::count(minute.gets_failed)) " without an answer" }
+                    td class="number" colspan="2" { (format::count(minute.gets_failed)) " failed" }
                     @for fraction in [0.5, 0.99, 0.999] { td class="number" { (latency(&minute.get_micros, fraction)) } }
                 }
                 tr {
@@ -146,7 +146,7 @@ fn plots(steps: &[StepDocument]) -> Vec<Plot> {
             ],
         ),
         plot(
-            "Latency of gets",
+            "Get latency",
             "ms",
             vec![
                 time("p50", "first", |step| &step.get_micros, 0.5),
@@ -154,7 +154,7 @@ fn plots(steps: &[StepDocument]) -> Vec<Plot> {
             ],
         ),
         plot(
-            "Latency of puts",
+            "Put latency",
             "ms",
             vec![
                 time("p50", "first", |step| &step.put_micros, 0.5),

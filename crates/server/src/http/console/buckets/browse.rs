@@ -172,7 +172,7 @@ fn prefix_table(listing: &Listing<'_>) -> Markup {
     }));
     let unlisted =
         level.prefixes.values().skip(row_count).copied().fold(level.others, StorageUsage::plus);
-    let others = [("other prefixes", unlisted), ("keys without a further slash", level.keys)];
+    let others = [("other prefixes", unlisted), ("keys at this level", level.keys)];
     let others = others
         .into_iter()
         .filter(|(_, stats)| !level.prefixes.is_empty() && *stats != StorageUsage::default());
@@ -271,7 +271,7 @@ fn footer(listing: &Listing<'_>, text: &str) -> Markup {
                 a class="button" href=(prefix_url(bucket, prefix, &[("text", text), ("after", Some(&cursor::encode(&next)))])) {
                     @if listing.keys.next.is_some() { "More keys" } @else { "Continue search" }
                 }
-                span class="quiet" { "Keys come in the order of their hashes, and each page is sorted by itself." }
+                span class="quiet" { "Keys are fetched in hash order and sorted within each page." }
                 a href=(prefix_url(bucket, prefix, &[("order", Some("key"))])) { "List in key order" }
             }
         }

@@ -61,7 +61,7 @@ pub(super) fn forms(api: &ApiState, bucket: &BucketName, params: &Form) -> Resul
         (result_notice(params))
         @if may_delete { (form("delete", "Delete all keys with this prefix", Some("Type the prefix to confirm"))) }
         @if may_convert { (form("make-strong", "Make this empty Redis database strong", None)) }
-        @if may_drop { (form("drop", "Drop this bucket for good", Some("Type its name to confirm"))) }
+        @if may_drop { (form("drop", "Drop this bucket permanently", Some("Type its name to confirm"))) }
     })
 }
 
@@ -74,7 +74,7 @@ pub(super) fn result_notice(params: &Form) -> Markup {
             Some("dropped") => p class="notice" { "The bucket was dropped. The nodes free its space in the background." },
             Some("strong") => p class="notice" { "The database is strong now." },
             Some("deleted") => p class="notice" { "Keys deleted: " (deleted) "." },
-            Some("paused") => p class="notice warn" { "Keys deleted: " (deleted) ". More are left: delete again, or run " code { "stator delete --prefix" } "." },
+            Some("paused") => p class="notice warn" { "Keys deleted: " (deleted) ". More remain: delete again, or run " code { "stator delete --prefix" } "." },
             _ => {},
         }
     }

@@ -56,7 +56,7 @@ pub(super) async fn forms(api: &ApiState, key: &ObjectKey) -> Result<Markup, Pro
             }
             (versions)
             @if row_count < live.len() {
-                p class="warn" { "… and " (live.len() - row_count) " more, which a change replaces too." }
+                p class="warn" { "… and " (live.len() - row_count) " more, which an edit also replaces." }
             }
             (put_form(&fields, &values, &texts))
             @if !reply.state.is_unwritten() && !live.is_empty() {
@@ -67,7 +67,7 @@ pub(super) async fn forms(api: &ApiState, key: &ObjectKey) -> Result<Markup, Pro
             }
             p class="quiet" {
                 "Read from " (replicas.primaries) " primaries and " (replicas.fallbacks) " fallbacks. A change made \
-                 here replaces only the versions shown here, except that a new counter or register replaces all."
+                 here replaces only the versions shown here, except that a new counter or register replaces all versions."
             }
         }
     })
@@ -142,12 +142,12 @@ fn put_form(fields: &HiddenFields, values: &[&Value], texts: &[Option<&str>]) ->
                 @else if values.is_empty() { "Put a value" }
                 @else { "Replace the value" }
             }
-            @if merged.is_some() { p class="quiet" { "Filled in with the union of the siblings’ lists." } }
+            @if merged.is_some() { p class="quiet" { "Prefilled with the union of the siblings’ lists." } }
             @else if texts.iter().any(Option::is_none) {
                 p class="quiet" { "The current value can’t be edited as text; what you enter replaces it." }
             }
             @else if texts.len() > 1 {
-                p class="quiet" { "Filled in with all siblings, one below the other." }
+                p class="quiet" { "Prefilled with all siblings, one below the other." }
             }
             // Browsers remove the first line break of a text field.
             textarea id="value" name="value" rows="5" spellcheck="false" { (PreEscaped("\n")) (text) }
@@ -183,7 +183,7 @@ fn metadata_fields(value: &Value) -> Markup {
             input type="hidden" name=(name.as_str()) value=(format::hex(text.as_bytes()));
         }
         @if let Some(expiry) = value.metadata.expires_at {
-            p class="quiet" { "Still expires " (timestamp::rfc3339(expiry)) }
+            p class="quiet" { "Keeps its expiry time: " (timestamp::rfc3339(expiry)) }
             input type="hidden" name="expires_at" value=(expiry.as_millis());
         }
     }

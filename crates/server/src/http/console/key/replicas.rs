@@ -171,7 +171,7 @@ fn card(cluster: &ClusterStatus, copy: &NodeCopy, labels: &StateLabels) -> Marku
                         None => {},
                     }
                     @if report.is_replica && !report.counts {
-                        p class="bad" { "does not count in reads until it is refilled" }
+                        p class="bad" { "excluded from reads until it is refilled" }
                     }
                     @for hint in &report.hints {
                         h4 { "keeps a hint for " (hint.owner) }

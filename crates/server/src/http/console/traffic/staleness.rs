@@ -21,7 +21,7 @@ pub(super) fn table(nodes: &[&SurveyEntry]) -> Markup {
         div class="scroll" { table class="figures" {
             caption class="quiet" {
                 "Stale reads, estimated from " (format::count(sampled_puts)) " puts: the probability that a read through another node "
-                "misses a put that was acknowledged this long before"
+                "misses a put, by the time since its acknowledgement"
             }
             thead { tr {
                 th scope="col" { "n, r, w" }
