@@ -40,7 +40,7 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         settings: UserSettings,
         /// Revoke these permissions; may be repeated
-        #[arg(long, value_name = "RIGHTS:KEYS")]
+        #[arg(long, value_name = "PERMISSIONS:KEYS")]
         revoke: Vec<String>,
         /// Keep old passwords valid alongside the new one, until they are removed
         #[arg(long)]
@@ -76,7 +76,7 @@ pub(crate) struct UserSettings {
     ///
     /// read, write, delete and list apply to keys, and admin to buckets; all means these five. monitor,
     /// backup and cluster apply to the whole cluster and take no keys.
-    #[arg(long, value_name = "RIGHTS:KEYS")]
+    #[arg(long, value_name = "PERMISSIONS:KEYS")]
     pub(crate) grant: Vec<String>,
     /// A file with the user's password in its first line; - reads stdin
     #[arg(long, value_name = "FILE")]

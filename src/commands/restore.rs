@@ -91,7 +91,7 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     let result = report(&totals, &failures, &time.to_string(), &args);
     if restores_users {
         anstream::eprintln!(
-            "note: the users, rights and limits of the backup count from now on, unless they were changed \
+            "note: the backup's users, permissions and limits apply from now on, unless they were changed \
              or removed since"
         );
     }

@@ -96,7 +96,7 @@ async fn warn_if_no_administrator(client: &Client, changed: Option<&UserDocument
     };
     if is_missing {
         anstream::eprintln!(
-            "note: no user has the right cluster, so only the cluster's secret lets you change users from now on"
+            "note: no user has the cluster permission, so only the cluster's secret lets you change users from now on"
         );
     }
 }
@@ -169,8 +169,13 @@ fn format_grants(grants: &[String]) -> String {
 }
 
 fn list(users: &[UserDocument]) -> Result<(), Failure> {
-    let mut table =
-        output::table(["user", "rights", "passwords and tokens", "requests/s", "largest value"]);
+    let mut table = output::table([
+        "user",
+        "permissions",
+        "passwords and tokens",
+        "requests/s",
+        "largest value",
+    ]);
     for user in users {
         let describe =
             |secret: &SecretDocument| format!("{} {} ({})", secret.kind, secret.id, secret.created);

@@ -109,7 +109,7 @@ pub(super) async fn make_strong(database: u8, connection: &Connection) -> Comman
         output::json(&json!({ "database": database, "bucket": bucket }))?;
     } else {
         output::line(&format!(
-            "Redis database {database} is strong. Its bucket is {bucket}, which needs rights and limits of its own"
+            "Redis database {database} is strong. Its bucket is {bucket}, which needs its own permissions and limits"
         ))?;
     }
     Ok(Exit::Success)

@@ -48,10 +48,10 @@ pub enum ChangeError {
         "there is no user {0}: `stator user list` shows all, and `stator user add` creates one"
     )]
     Unknown(UserName),
-    #[error("{name} has no right {grant}, so nothing was changed")]
+    #[error("{name} has no permission {grant}, so nothing was changed")]
     NotGranted { name: UserName, grant: Grant },
     #[error(
-        "{name} has the right {wider}, which includes {grant}, so nothing was changed: revoke {wider}, then grant the parts to keep"
+        "{name} has the permission {wider}, which includes {grant}, so nothing was changed: revoke {wider}, then grant the parts to keep"
     )]
     WiderGrant { name: UserName, grant: Grant, wider: Box<Grant> },
     #[error(

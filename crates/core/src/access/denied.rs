@@ -6,7 +6,7 @@ use crate::object::BucketName;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// The client has not signed in, and anonymous clients don't have this permission.
-    #[error("this requires a user with the right {0}: sign in with a password or a token")]
+    #[error("this requires a user with the permission {0}: sign in with a password or a token")]
     NotSignedIn(Grant),
     #[error("only users may do this: sign in with a password or a token")]
     NoUser,
@@ -14,7 +14,7 @@ pub enum Denied {
     #[error("the user {0} was removed, or its password or token was revoked: sign in again")]
     SignedOut(UserName),
     #[error(
-        "the user {name} lacks the right {grant}, which an administrator grants with {}",
+        "the user {name} lacks the permission {grant}, which an administrator grants with {}",
         grant_command(name, grant)
     )]
     NoPermission { name: UserName, grant: Grant },

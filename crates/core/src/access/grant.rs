@@ -209,7 +209,9 @@ impl Grant {
                 .find(|permission| permission.name() == name)
                 .ok_or_else(|| {
                     let names = Permission::ALL.map(Permission::name).join(", ");
-                    InvalidGrant(format!("{name:?} is not a right: there are {names}, and all"))
+                    InvalidGrant(format!(
+                        "{name:?} is not a permission: there are {names}, and all"
+                    ))
                 })?;
             grants.push(Self { permission, scope: resolve_scope(permission, scope.as_ref())? });
         }
@@ -287,8 +289,8 @@ mod tests {
             ("read", "read needs a bucket"),
             ("all", "all needs a bucket"),
             ("read:", "the bucket is missing"),
-            ("reed:carts", "\"reed\" is not a right"),
-            ("", "\"\" is not a right"),
+            ("reed:carts", "\"reed\" is not a permission"),
+            ("", "\"\" is not a permission"),
             ("read:cart*", "only * alone"),
             ("read:carts,orders", "one bucket"),
             ("read:carts/a,b", "%2C"),

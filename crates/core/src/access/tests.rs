@@ -246,7 +246,7 @@ fn impossible_changes_are_refused() {
     let revocation =
         |text| UserChange { revoked_grants: vec![grant(text)], ..change("ann", false) };
     assert!(error(&access, &revocation("read:carts")).contains("which includes read:carts"));
-    assert!(error(&access, &revocation("write:*")).contains("has no right write:*"));
+    assert!(error(&access, &revocation("write:*")).contains("has no permission write:*"));
     let revoked =
         UserChange { revoked_secrets: Revocation::Ids(vec![SecretId(7)]), ..change("ann", false) };
     assert!(error(&access, &revoked).contains("no password or token 0000000000000007"));

@@ -268,7 +268,7 @@ fn check_not_locked_out<E>(
         return Ok(());
     }
     let detail = "nobody could administer this cluster afterwards, since it has no secret: first create a user \
-                  with the right cluster, or start its nodes with a cluster secret";
+                  with the cluster permission, or start its nodes with a cluster secret";
     Err(Problem::new(kind::LOCKED_OUT, detail))
 }
 
