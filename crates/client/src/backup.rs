@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use stator_core::object::Hex;
 use stator_core::protocol::copy::{Copied, CopyAsk, CopyRequest};
 use stator_wire::proto;
 
@@ -71,10 +72,7 @@ impl Client {
                 write!(path, "{first}-{last}{comma}").expect("writing to a String can't fail");
             }
             if let Some(from) = from {
-                path.push_str("&from=");
-                from.iter().for_each(|byte| {
-                    write!(path, "{byte:02x}").expect("writing to a String can't fail");
-                });
+                write!(path, "&from={}", Hex(from)).expect("writing to a String can't fail");
             }
         }
         let call = Call::get(path);

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, MultiValue, StdLib};
 use sha1::{Digest, Sha1};
+use stator_core::object::Hex;
 use stator_redis::{CommandResult, Failure, Protocol, Reply, Script, ScriptCommands};
 
 use self::budget::ScriptBudget;
@@ -58,10 +59,7 @@ pub enum ScriptError {
 /// The hex SHA-1 digest by which clients refer to a script.
 pub fn digest(text: &[u8]) -> String {
     let mut digest = String::with_capacity(40);
-    for byte in Sha1::digest(text) {
-        // Writing to a string can't fail.
-        let _ = write!(digest, "{byte:02x}");
-    }
+    write!(digest, "{}", Hex(&Sha1::digest(text))).expect("writing to a String can't fail");
     digest
 }
 

@@ -19,6 +19,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use stator_core::identity::BootNumber;
+use stator_core::object::Hex;
 use stator_core::protocol::effect::Ticket;
 use stator_core::protocol::mark::{Mark, RunHistory};
 use stator_core::protocol::store::{
@@ -292,8 +293,7 @@ impl Disk {
         if self.damaged.is_empty() || !self.damaged.contains(&(keyspace, key.clone())) {
             return Ok(());
         }
-        let hex: Vec<String> = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        Err(StoreError::Corrupt { keyspace, key: hex.concat() })
+        Err(StoreError::Corrupt { keyspace, key: Hex(key).to_string() })
     }
 }
 

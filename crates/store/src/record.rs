@@ -12,6 +12,7 @@
 //! and value.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use stator_core::object::Hex;
 use stator_core::protocol::store::{Keyspace, StoreError};
 
 /// How much longer a record is than its value, in bytes.
@@ -49,23 +50,13 @@ pub(crate) fn open(keyspace: Keyspace, key: &[u8], mut record: Bytes) -> Result<
 
 /// Builds the error for a damaged value.
 pub(crate) fn corrupt(keyspace: Keyspace, key: &[u8]) -> StoreError {
-    StoreError::Corrupt { keyspace, key: hex(key) }
+    StoreError::Corrupt { keyspace, key: Hex(key).to_string() }
 }
 
 fn checksum(keyspace: Keyspace, key: &[u8], value: &[u8]) -> u32 {
     let crc = crc32c::crc32c(keyspace.name().as_bytes());
     let crc = crc32c::crc32c_append(crc, &(key.len() as u32).to_le_bytes());
     crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-        text.push(char::from(DIGITS[usize::from(byte & 0x0f)]));
-    }
-    text
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
-use crate::object::ObjectKey;
 use crate::object::fields::{DecodeError, Reader, put_name};
+use crate::object::{Hex, ObjectKey};
 use crate::protocol::store::KeyRange;
 use crate::time::WallTime;
 use crate::token::Token;
@@ -28,9 +28,7 @@ pub struct HintKey(Bytes);
 
 impl fmt::Debug for HintKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("HintKey(")?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-        f.write_str(")")
+        write!(f, "HintKey({})", Hex(&self.0))
     }
 }
 

@@ -12,6 +12,7 @@ use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::hex::Hex;
 use super::name::ObjectKey;
 use super::strong::StrongState;
 
@@ -143,7 +144,7 @@ impl<'a> Cursor<'a> {
 
 impl fmt::Display for ObjectDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        write!(f, "{}", Hex(&self.0))
     }
 }
 

@@ -11,7 +11,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{DecodeError, ObjectKey};
+use super::{DecodeError, Hex, ObjectKey};
 use crate::token::Token;
 
 const TOKEN_LEN: usize = 16;
@@ -24,9 +24,7 @@ pub struct StoreKey(Bytes);
 
 impl fmt::Debug for StoreKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StoreKey(")?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-        f.write_str(")")
+        write!(f, "StoreKey({})", Hex(&self.0))
     }
 }
 

@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 use form_urlencoded::{Serializer, parse};
-use stator_core::object::{BucketName, Key, NameError, ObjectKey};
+use stator_core::object::{BucketName, Hex, Key, NameError, ObjectKey};
 
-use super::format;
 use crate::http::problem::{Problem, kind};
 
 /// Name-value pairs, in their original order.
@@ -116,7 +115,7 @@ pub(super) fn encode_name(key: &[u8]) -> (KeyEncoding, String) {
     let text = std::str::from_utf8(key).ok();
     match text.filter(|text| !text.chars().any(char::is_control)) {
         Some(text) => (KeyEncoding::Text, text.to_owned()),
-        None => (KeyEncoding::Hex, format::hex(key)),
+        None => (KeyEncoding::Hex, Hex(key).to_string()),
     }
 }
 

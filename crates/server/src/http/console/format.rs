@@ -7,6 +7,7 @@ use maud::{Markup, PreEscaped, html};
 use stator_client::types::{Document, json};
 use stator_client::zones::{by_zone, is_large};
 use stator_core::membership::admin::MemberStatus;
+use stator_core::object::Hex;
 use stator_core::time::WallTime;
 use stator_core::types;
 
@@ -252,15 +253,10 @@ fn as_text(prefix: &[u8], total_len: usize) -> Option<&str> {
 /// The beginning of a value in hex, sixteen bytes per line, and the number of bytes shown.
 fn hex_dump(prefix: &[u8]) -> (String, usize) {
     let prefix = &prefix[..prefix.len().min(MAX_HEX_BYTES)];
-    let pair = |byte: &u8| hex(&[*byte]);
+    let pair = |byte: &u8| Hex(&[*byte]).to_string();
     let line = |bytes: &[u8]| bytes.iter().map(pair).collect::<Vec<_>>().join(" ");
     let lines: Vec<String> = prefix.chunks(16).map(line).collect();
     (lines.join("\n"), prefix.len())
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 /// A value as text that can be edited and stored again unchanged; none if that is impossible or the

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use maud::{Markup, PreEscaped, html};
-use stator_core::object::{ObjectKey, Sibling, Value};
+use stator_core::object::{Hex, ObjectKey, Sibling, Value};
 use stator_core::time::WallTime;
 use stator_core::types::Document;
 use stator_db::json;
@@ -180,7 +180,7 @@ fn metadata_fields(value: &Value) -> Markup {
     html! {
         @for (name, text) in meta {
             p class="quiet" { "Keeps " (name.as_str()) ": " (String::from_utf8_lossy(text.as_bytes())) }
-            input type="hidden" name=(name.as_str()) value=(format::hex(text.as_bytes()));
+            input type="hidden" name=(name.as_str()) value=(Hex(text.as_bytes()));
         }
         @if let Some(expiry) = value.metadata.expires_at {
             p class="quiet" { "Keeps its expiry time: " (timestamp::rfc3339(expiry)) }
