@@ -56,9 +56,15 @@ fn handshake_message(bytes: &[u8]) -> Bytes {
     message.expect("a complete message")
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    cipher: Cipher,
+    messages: usize,
+}
+
 /// Each cipher, with a single message and with a full batch.
-fn cases() -> Vec<(Cipher, usize)> {
-    let batch_sizes = |cipher| [(cipher, 1), (cipher, BATCH_SIZE)];
+fn cases() -> Vec<Case> {
+    let batch_sizes = |cipher| [1, BATCH_SIZE].map(|messages| Case { cipher, messages });
     [Cipher::ChaChaPoly, Cipher::AesGcm].into_iter().flat_map(batch_sizes).collect()
 }
 
@@ -92,7 +98,7 @@ fn decode(bencher: Bencher<'_, '_>) {
 
 /// Encrypts messages that are already framed.
 #[divan::bench(args = cases())]
-fn encrypt(bencher: Bencher<'_, '_>, &(cipher, messages): &(Cipher, usize)) {
+fn encrypt(bencher: Bencher<'_, '_>, Case { cipher, messages }: Case) {
     let (mut sealer, _opener) = connect(cipher);
     let plaintext = frames(messages);
     let mut out = BytesMut::with_capacity(64 << 10);
@@ -104,7 +110,7 @@ fn encrypt(bencher: Bencher<'_, '_>, &(cipher, messages): &(Cipher, usize)) {
 
 /// All stages, from the sender's message to the receiver's.
 #[divan::bench(args = cases())]
-fn end_to_end(bencher: Bencher<'_, '_>, &(cipher, messages): &(Cipher, usize)) {
+fn end_to_end(bencher: Bencher<'_, '_>, Case { cipher, messages }: Case) {
     let (mut sealer, mut opener) = connect(cipher);
     let message = message();
     let (mut plaintext, mut ciphertext) = (BytesMut::new(), BytesMut::new());

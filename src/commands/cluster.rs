@@ -37,7 +37,7 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
         ClusterCommand::Plan(connection) => plan::run(connection).await,
         ClusterCommand::Commit { version, digest, give_up, wait, timeout, connection } => {
             let wait = wait.then_some(timeout.unwrap_or(Duration::MAX));
-            commit((version, digest), &give_up, wait, connection).await
+            commit(version, digest, &give_up, wait, connection).await
         }
         ClusterCommand::Discard(connection) => discard(connection).await,
         ClusterCommand::Leave { node, connection } => {
@@ -75,7 +75,8 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
 }
 
 async fn commit(
-    (version, digest): (u64, Option<String>),
+    version: u64,
+    digest: Option<String>,
     give_up: &[String],
     wait: Option<Duration>,
     connection: Connection,

@@ -21,7 +21,7 @@ pub(super) async fn run(args: DeleteArgs) -> CommandResult {
         let strong =
             args.connection.strong_bucket(bucket.clone(), args.write.patience.timeout).await?;
         let outcome = strong.delete_if(&key, conditions).await?;
-        return put::report_conditional(outcome, "deleted", (&bucket, &key), args.connection.json);
+        return put::report_conditional(outcome, "deleted", &bucket, &key, args.connection.json);
     }
     let name = ObjectName { bucket: &bucket, key: &key };
     let (context, options) = (args.write.context(), args.write.options());

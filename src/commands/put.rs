@@ -26,7 +26,7 @@ pub(super) async fn run(args: PutArgs) -> CommandResult {
         let strong =
             args.connection.strong_bucket(bucket.clone(), args.write.patience.timeout).await?;
         let outcome = strong.put_if(&key, object, conditions).await?;
-        return report_conditional(outcome, "stored", (&bucket, &key), args.connection.json);
+        return report_conditional(outcome, "stored", &bucket, &key, args.connection.json);
     }
     let name = ObjectName { bucket: &bucket, key: &key };
     let client = args.connection.ring_client().await?;
@@ -63,7 +63,8 @@ pub(super) async fn run(args: PutArgs) -> CommandResult {
 pub(super) fn report_conditional(
     outcome: Decided,
     verb: &str,
-    (bucket, key): (&[u8], &[u8]),
+    bucket: &[u8],
+    key: &[u8],
     json: bool,
 ) -> CommandResult {
     let display_name = format!("{}/{}", format_key(bucket), format_key(key));

@@ -41,6 +41,7 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
         client: client.clone(),
         ring: args.connection.ring_client().await?,
         overwrite: args.replace || args.delete,
+        jobs: args.jobs.get(),
         bucket_renames,
         dry_run: args.dry_run.then_some(if args.connection.json {
             print_json
@@ -53,18 +54,10 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     let mut totals =
         Totals { contained: args.delete.then(BackupKeys::default), ..Totals::default() };
     let mut failures = Vec::new();
-    let source = (&target, &backup);
     let bar = |total| Bar::new(Some(total));
     let work = async {
-        restore_objects(
-            source,
-            &parts,
-            (&restore, args.jobs.get()),
-            &mut totals,
-            &mut failures,
-            bar,
-        )
-        .await?;
+        restore_objects(&target, &backup, &parts, &restore, &mut totals, &mut failures, bar)
+            .await?;
         // Keys in a damaged file would be mistaken for new keys and deleted, as would all keys under a
         // misspelt prefix.
         if args.delete && (totals.damaged > 0 || !parts.iter().all(Selector::has_matched)) {
@@ -73,7 +66,7 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
             );
             return Ok(());
         }
-        delete_newer(&backup, &parts, (&restore, args.jobs.get()), &mut totals).await
+        delete_newer(&backup, &parts, &restore, &mut totals).await
     };
     tokio::select! {
         result = work => result?,

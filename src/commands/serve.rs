@@ -82,8 +82,7 @@ pub(super) async fn run(args: ServeArgs) -> CommandResult {
     let audit_log = settings.audit_log.clone();
     Reloader { layers, log_filter, tls: tls.clone(), audit_log }.spawn()?;
     let mut signals = StopSignals::listen()?.without_hangup();
-    while serve(&settings, (&secret, &tls), &mut signals, is_empty).await? == StopReason::RolledBack
-    {
+    while serve(&settings, &secret, &tls, &mut signals, is_empty).await? == StopReason::RolledBack {
         quarantine_store(&settings)?;
     }
     Ok(Exit::Success)
@@ -135,7 +134,8 @@ fn check_distinct_addresses(settings: &Settings) -> Result<(), Failure> {
 
 async fn serve(
     settings: &Settings,
-    (secret, tls): (&SecretSource, &Tls),
+    secret: &SecretSource,
+    tls: &Tls,
     signals: &mut StopSignals,
     is_empty: bool,
 ) -> Result<StopReason, Failure> {
@@ -169,7 +169,7 @@ async fn serve(
     })?;
     // The ports were already open during startup, so to connected clients it looked like a freeze.
     freezes.record(bound_at.elapsed());
-    let http = HttpConfig { freezes, ..http_config(settings, secret, (tls, &access)) };
+    let http = HttpConfig { freezes, ..http_config(settings, secret, tls, &access) };
     let (shutdown_tx, shutdown_rx) = watch::channel(());
     let mut apis = JoinSet::new();
     apis.spawn(stator_server::serve(
@@ -439,7 +439,8 @@ fn secrets(secret: &SecretSource) -> Vec<Secret> {
 fn http_config(
     settings: &Settings,
     secret: &SecretSource,
-    (tls, access): (&Tls, &AccessControl),
+    tls: &Tls,
+    access: &AccessControl,
 ) -> HttpConfig {
     HttpConfig {
         tls: tls.clone(),

@@ -238,9 +238,10 @@ pub async fn prepare(
 
 /// Restores all objects that match `selectors`. `progress` is called with the backup's total object count.
 pub async fn restore_objects<P: Progress>(
-    (target, backup): (&Target, &Backup),
+    target: &Target,
+    backup: &Backup,
     selectors: &[Selector],
-    (restore, jobs): (&Arc<Restore>, usize),
+    restore: &Arc<Restore>,
     totals: &mut Totals,
     failures: &mut Vec<(String, String)>,
     progress: impl FnOnce(u64) -> P,
@@ -295,7 +296,7 @@ pub async fn restore_objects<P: Progress>(
         let (mut tasks, mut in_flight) = (JoinSet::new(), BTreeMap::new());
         loop {
             while fatal_error.is_none()
-                && tasks.len() < jobs
+                && tasks.len() < restore.jobs
                 && let Some((name, state)) = heads.next()
             {
                 let (bucket, key) = (

@@ -145,7 +145,7 @@ async fn copy_cluster(
     let mut missing: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
     let mut gaps = BTreeSet::new();
     let copies = partitions.all().map(|partition| async move {
-        (partition.get(), job.copy_partition((partitions, partition)).await)
+        (partition.get(), job.copy_partition(partitions, partition).await)
     });
     let shards: usize = snapshot.nodes.values().map(|node| node.document.shards as usize).sum();
     let concurrency =
@@ -233,9 +233,10 @@ impl BackupJob {
     /// were too many.
     async fn copy_partition(
         &self,
-        position: (PartitionCount, Partition),
+        partitions: PartitionCount,
+        id: Partition,
     ) -> Result<Result<BTreeSet<NodeId>, BTreeSet<NodeId>>, Failure> {
-        let partition = position.1.get();
+        let partition = id.get();
         let reader = Reader::Partition(partition);
         let mut snapshot = match self.cluster.cached_view().await {
             Some(snapshot) => snapshot,
@@ -260,8 +261,13 @@ impl BackupJob {
             }
             let owners = snapshot.owners(partition);
             let survey = Arc::clone(&snapshot.survey);
-            let mut copy =
-                PartitionCopy::new(position, owners, survey, MAX_MISSING_REPLICAS, leaf_sums);
+            let mut copy = PartitionCopy::new(
+                (partitions, id),
+                owners,
+                survey,
+                MAX_MISSING_REPLICAS,
+                leaf_sums,
+            );
             let mut has_copied = false;
             let missing = loop {
                 match copy.step() {

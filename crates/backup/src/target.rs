@@ -146,7 +146,8 @@ impl Target {
     async fn write_paced(
         &self,
         description: &str,
-        (length, pace): (usize, WriteRate),
+        length: usize,
+        pace: WriteRate,
         seal: impl FnOnce(&dyn Fn()) -> std::io::Result<(String, Vec<u8>)> + Send + 'static,
     ) -> Result<(String, u64), Failure> {
         let root = self.store.local_dir().map(Path::to_owned);
@@ -174,7 +175,7 @@ impl Target {
         pace: WriteRate,
     ) -> Result<(String, u64), Failure> {
         let (seal, length) = (Arc::clone(&self.seal), pack.encoded_len());
-        let write = self.write_paced("a pack", (length, pace), move |yield_now| {
+        let write = self.write_paced("a pack", length, pace, move |yield_now| {
             let chunks = pack.into_chunks(CHUNK_BYTES).inspect(|_| yield_now());
             let bytes = seal.seal_chunks("pack", length, chunks)?;
             let mut hash = blake3::Hasher::new();
@@ -235,7 +236,7 @@ impl Target {
         pace: WriteRate,
     ) -> Result<(), Failure> {
         let (seal, length) = (Arc::clone(&self.seal), backup.encoded_len());
-        let write = self.write_paced(UNFINISHED, (length, pace), move |yield_now| {
+        let write = self.write_paced(UNFINISHED, length, pace, move |yield_now| {
             let plain = backup.encode_to_vec();
             let chunks = plain.chunks(CHUNK_BYTES).inspect(|_| yield_now());
             Ok((UNFINISHED.to_owned(), seal.seal_chunks(UNFINISHED, length, chunks)?))

@@ -34,10 +34,17 @@ pub(crate) trait Clock {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SystemClock(Rc<Alarms>);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Alarm {
+    deadline: Instant,
+    /// Distinguishes alarms with the same deadline.
+    id: u64,
+}
+
 /// Sleeping workers, ordered by deadline.
 #[derive(Debug, Default)]
 struct Alarms {
-    waiters: RefCell<BTreeMap<(Instant, u64), Waker>>,
+    waiters: RefCell<BTreeMap<Alarm, Waker>>,
     next_id: Cell<u64>,
     /// Notified when a worker registers a new earliest deadline.
     deadline_changed: Notify,
@@ -64,15 +71,15 @@ impl SystemClock {
     fn wake_due(&self, now: Instant) -> Option<Instant> {
         let mut waiters = self.0.waiters.borrow_mut();
         while let Some(first) = waiters.first_entry() {
-            if first.key().0 > now {
-                return Some(first.key().0);
+            if first.key().deadline > now {
+                return Some(first.key().deadline);
             }
             first.remove().wake();
         }
         None
     }
 
-    fn wake_at(&self, key: (Instant, u64), waker: Waker) {
+    fn wake_at(&self, key: Alarm, waker: Waker) {
         let mut waiters = self.0.waiters.borrow_mut();
         if waiters.first_key_value().is_none_or(|(first, _)| key < *first) {
             self.0.deadline_changed.notify_one();
@@ -87,7 +94,7 @@ impl Clock for SystemClock {
     }
 
     async fn sleep_until(&mut self, deadline: Instant) {
-        let key = (deadline, self.0.next_id.replace(self.0.next_id.get() + 1));
+        let key = Alarm { deadline, id: self.0.next_id.replace(self.0.next_id.get() + 1) };
         poll_fn(|cx| {
             if Instant::now() >= deadline {
                 self.0.waiters.borrow_mut().remove(&key);

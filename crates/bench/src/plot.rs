@@ -101,11 +101,11 @@ impl Panel {
 
     fn draw_frame(&self, out: &mut String, title: &str) {
         let title_y = self.top - 10.0;
-        text(out, (MARGIN_LEFT, title_y), "start", BLACK, title);
+        text(out, MARGIN_LEFT, title_y, "start", BLACK, title);
         for (value, label) in self.scale.ticks() {
             let y = self.y(value);
             line(out, [MARGIN_LEFT, y, WIDTH - MARGIN_RIGHT, y], "#dddddd");
-            text(out, (MARGIN_LEFT - 8.0, y + 4.0), "end", "#444444", &label);
+            text(out, MARGIN_LEFT - 8.0, y + 4.0, "end", "#444444", &label);
         }
     }
 
@@ -127,7 +127,8 @@ impl Panel {
         for (fraction, label) in ticks {
             text(
                 out,
-                (x_position(fraction), self.top + PANEL_HEIGHT + 18.0),
+                x_position(fraction),
+                self.top + PANEL_HEIGHT + 18.0,
                 "middle",
                 "#444444",
                 &label,
@@ -139,7 +140,7 @@ impl Panel {
     fn draw_legend(&self, out: &mut String, names: &[(&str, &str)]) {
         for (index, (name, colour)) in names.iter().rev().enumerate() {
             let right = 70.0_f64.mul_add(-(index as f64), WIDTH - MARGIN_RIGHT);
-            text(out, (right, self.top - 10.0), "end", colour, name);
+            text(out, right, self.top - 10.0, "end", colour, name);
         }
     }
 }
@@ -161,7 +162,7 @@ fn line(out: &mut String, [x1, y1, x2, y2]: [f64; 4], colour: &str) {
     );
 }
 
-fn text(out: &mut String, (x, y): (f64, f64), anchor: &str, colour: &str, content: &str) {
+fn text(out: &mut String, x: f64, y: f64, anchor: &str, colour: &str, content: &str) {
     let content = content.replace('&', "&amp;").replace('<', "&lt;");
     append(
         out,
@@ -183,7 +184,7 @@ pub fn svg(figure: &Figure<'_>) -> String {
              <rect width=\"{WIDTH}\" height=\"{height}\" fill=\"white\"/>\n"
         ),
     );
-    text(&mut out, (MARGIN_LEFT, 20.0), "start", BLACK, figure.title);
+    text(&mut out, MARGIN_LEFT, 20.0, "start", BLACK, figure.title);
     let top = |index: u32| f64::from(index).mul_add(PANEL_HEIGHT + PANEL_GAP, TITLE_HEIGHT + 16.0);
     draw_throughput(&mut out, figure, top(0));
     draw_latency_over_time(&mut out, figure, top(1));

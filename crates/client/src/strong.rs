@@ -181,7 +181,7 @@ impl StrongBucket {
         let mut headers = conditions.headers();
         headers.extend(put_headers(&object)?);
         let (key, body) = (key.as_ref(), object.value);
-        parse_decision(self.write(Method::PUT, (key, Query::default()), headers, body).await?)
+        parse_decision(self.write(Method::PUT, key, Query::default(), headers, body).await?)
     }
 
     /// Stores a value with its expiry if the conditions hold.
@@ -196,7 +196,7 @@ impl StrongBucket {
         headers.extend(put_headers(&object)?);
         headers.extend(extra_headers);
         let (key, body) = (key.as_ref(), object.value);
-        parse_decision(self.write(Method::PUT, (key, Query::default()), headers, body).await?)
+        parse_decision(self.write(Method::PUT, key, Query::default(), headers, body).await?)
     }
 
     /// Deletes a value if the conditions hold.
@@ -205,17 +205,23 @@ impl StrongBucket {
         key: impl AsRef<[u8]>,
         conditions: Conditions,
     ) -> Result<Decided, ClientError> {
-        let target = (key.as_ref(), Query::default());
         parse_decision(
-            self.write(Method::DELETE, target, conditions.headers(), Bytes::new()).await?,
+            self.write(
+                Method::DELETE,
+                key.as_ref(),
+                Query::default(),
+                conditions.headers(),
+                Bytes::new(),
+            )
+            .await?,
         )
     }
 
     /// Adds to a counter, which starts at 0, and returns the new total.
     pub async fn add(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, ClientError> {
         let query = Query::default().with("add", Some(delta.to_string()));
-        let target = (key.as_ref(), query);
-        let response = self.write(Method::POST, target, HeaderMap::new(), Bytes::new()).await?;
+        let response =
+            self.write(Method::POST, key.as_ref(), query, HeaderMap::new(), Bytes::new()).await?;
         let sum = std::str::from_utf8(response.body()).ok().and_then(|sum| sum.parse().ok());
         match sum.filter(|_| response.status().is_success()) {
             Some(sum) => Ok(sum),
@@ -227,7 +233,7 @@ impl StrongBucket {
     async fn renew(&self, key: &[u8], version: u64, ttl: Duration) -> Result<bool, ClientError> {
         let query = Query::default().with("renew", Some(ttl.as_secs().to_string()));
         let headers = Conditions::version(version).headers();
-        let response = self.write(Method::POST, (key, query), headers, Bytes::new()).await?;
+        let response = self.write(Method::POST, key, query, headers, Bytes::new()).await?;
         Ok(matches!(parse_decision(response)?, Decided::Done { .. }))
     }
 
@@ -235,7 +241,8 @@ impl StrongBucket {
     async fn write(
         &self,
         method: Method,
-        (key, query): (&[u8], Query),
+        key: &[u8],
+        query: Query,
         mut headers: HeaderMap,
         body: Bytes,
     ) -> Result<Response<Bytes>, ClientError> {

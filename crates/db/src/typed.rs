@@ -194,14 +194,15 @@ impl<'a> TypedObject<'a> {
         after: Option<ListPosition>,
         limit: u32,
     ) -> Result<ListPage, Error> {
-        self.list_or_query(db, (after, limit), None).await
+        self.list_or_query(db, after, limit, None).await
     }
 
     /// Lists rows, or queries their index if `query` is set.
     async fn list_or_query(
         &self,
         db: &Db<'_>,
-        (after, limit): (Option<ListPosition>, u32),
+        after: Option<ListPosition>,
+        limit: u32,
         query: Option<&IndexQuery>,
     ) -> Result<ListPage, Error> {
         let (mut round, mut retries) = (CollectRound::default(), 1..MAX_ATTEMPTS);

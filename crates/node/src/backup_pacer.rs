@@ -60,12 +60,8 @@ impl BackupPacer {
             headroom.scale(request.page_bytes.saturating_sub(MIN_PAGE_BYTES) as u64) as usize;
         let page = source
             .read(CopyRequest { page_bytes: MIN_PAGE_BYTES + extra_bytes, ..request }, deadline);
-        self.run_paced(
-            page,
-            (deadline, headroom),
-            Copied { epoch, round, answer: CopyAnswer::Busy },
-        )
-        .await
+        self.run_paced(page, deadline, headroom, Copied { epoch, round, answer: CopyAnswer::Busy })
+            .await
     }
 
     /// Runs `work` after the previous page and its pause. Returns `busy` if it can't start by `deadline`, so
@@ -73,7 +69,8 @@ impl BackupPacer {
     async fn run_paced<T>(
         &self,
         work: impl Future<Output = Option<(T, PageTiming)>>,
-        (deadline, headroom): (Instant, Headroom),
+        deadline: Instant,
+        headroom: Headroom,
         busy: T,
     ) -> Option<T> {
         let acquire = timeout_at(deadline, async {
@@ -129,7 +126,7 @@ mod tests {
                 Some((Some(started_at), PageTiming { disk: duration, shard: Duration::ZERO }))
             };
             pacer
-                .run_paced(work, (arrived_at + MAX_PAGE_WAIT, Headroom::NONE), None)
+                .run_paced(work, arrived_at + MAX_PAGE_WAIT, Headroom::NONE, None)
                 .await
                 .expect("a response")
         };

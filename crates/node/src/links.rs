@@ -104,7 +104,8 @@ impl Links {
     /// The links of a shard, which shares `trunks` with the node's other shards.
     pub(crate) fn for_shard(
         me: Arc<Me>,
-        (shard, trunks): (u8, Arc<Trunks>),
+        shard: u8,
+        trunks: Arc<Trunks>,
         on_event: OnEvent,
     ) -> Self {
         Self { trunks: Some(trunks), ..Self::new(me, Lane::Shard(shard), on_event) }
@@ -171,7 +172,7 @@ impl Links {
         to: NodeId,
         encode: impl FnOnce(&mut BytesMut),
     ) -> Result<(), SendError> {
-        self.push((to, true), |queue, _| queue.push(encode)).map(drop)
+        self.push(to, true, |queue, _| queue.push(encode)).map(drop)
     }
 
     /// Like [`Self::send`], but for a shard message. Returns its size, which is approximate if it was added
@@ -182,13 +183,14 @@ impl Links {
         message: &ShardMessage,
     ) -> Result<usize, SendError> {
         let queued_bytes =
-            self.push((to, !message.is_probe()), |queue, encoder| encoder.push(message, queue))?;
+            self.push(to, !message.is_probe(), |queue, encoder| encoder.push(message, queue))?;
         Ok(queued_bytes.saturating_sub(HEADER_LEN))
     }
 
     fn push(
         &mut self,
-        (to, needs_connection): (NodeId, bool),
+        to: NodeId,
+        needs_connection: bool,
         push: impl FnOnce(&mut FrameQueue, &mut ShardEncoder) -> Result<(), FrameError>,
     ) -> Result<usize, SendError> {
         let peer = self.peers.get_mut(to).ok_or(SendError::NotConnected)?;

@@ -214,12 +214,12 @@ impl MembershipMailbox {
     }
 
     /// Reports a bucket that was created by its first write.
-    pub(crate) fn report_new_bucket(&self, bucket: (BucketName, Generation)) {
+    pub(crate) fn report_new_bucket(&self, bucket: BucketName, generation: Generation) {
         let mut pending = self.new_buckets.0.lock();
         if pending.is_empty() {
             self.deliver(MembershipEvent::NewBuckets(self.new_buckets.clone()));
         }
-        pending.insert(bucket);
+        pending.insert((bucket, generation));
     }
 
     /// Reports a shard's progress with a change of the ring. The shard repeats this until the change is

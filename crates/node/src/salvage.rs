@@ -196,8 +196,8 @@ fn scan_partitions(
             last_logged = Instant::now();
             tracing::info!(?partition, of = partitions.get(), "checking the store");
         }
-        let tokens = partitions.range_of(partition);
-        let objects = StoreKey::range(tokens.0, tokens.1);
+        let (first, last) = partitions.range_of(partition);
+        let objects = StoreKey::range(first, last);
         let damage = find_damage(store, Keyspace::Objects, &objects)?;
         let treatment = ownership.action(partition, damage.max(min_damage));
         match treatment {
@@ -208,7 +208,7 @@ fn scan_partitions(
                 let has_keys = |range: &KeyRange| {
                     Ok(find_damage(store, Keyspace::Objects, range)? < Damage::Keys)
                 };
-                find_usable(tokens, MAX_BISECT_DEPTH, &has_keys, &mut report.partial)?;
+                find_usable(first, last, MAX_BISECT_DEPTH, &has_keys, &mut report.partial)?;
             }
         }
         if treatment != SalvageAction::Keep {
@@ -216,14 +216,15 @@ fn scan_partitions(
         }
         let has_hints = |range: &KeyRange| is_readable(store, Keyspace::Hints, range);
         report.has_lost_hints |=
-            !find_usable(tokens, MAX_BISECT_DEPTH, &has_hints, &mut report.hints)?;
+            !find_usable(first, last, MAX_BISECT_DEPTH, &has_hints, &mut report.hints)?;
     }
     Ok(())
 }
 
 /// Collects the usable parts of a range of tokens by halving it. Returns whether all of it is usable.
 fn find_usable(
-    (first, last): (Token, Token),
+    first: Token,
+    last: Token,
     depth: u32,
     is_usable: &dyn Fn(&KeyRange) -> Result<bool, StoreError>,
     usable: &mut Vec<KeyRange>,
@@ -238,8 +239,8 @@ fn find_usable(
     }
     let middle = Token::new(first.get() + (last.get() - first.get()) / 2);
     let upper_start = Token::new(middle.get() + 1);
-    let is_lower_usable = find_usable((first, middle), depth - 1, is_usable, usable)?;
-    Ok(find_usable((upper_start, last), depth - 1, is_usable, usable)? && is_lower_usable)
+    let is_lower_usable = find_usable(first, middle, depth - 1, is_usable, usable)?;
+    Ok(find_usable(upper_start, last, depth - 1, is_usable, usable)? && is_lower_usable)
 }
 
 /// Finds the readable metadata records, grouped by their first byte. Saved Merkle trees and change logs can

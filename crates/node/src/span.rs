@@ -101,7 +101,8 @@ impl Span {
     pub(crate) fn new(
         name: SpanName,
         title: &'static str,
-        (started_at, ended_at): (Instant, Instant),
+        started_at: Instant,
+        ended_at: Instant,
         clock: &Clock,
     ) -> Self {
         Self {

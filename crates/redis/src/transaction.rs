@@ -210,14 +210,14 @@ impl Transaction {
         let commands: Vec<_> = commands.into_iter().map(with_database).collect();
         let has_publish = commands.iter().any(|(_, queued)| queued.is_publish());
         match (single_strong_key(&commands, watched_key.as_ref()), watched_key) {
-            (Some(key), Some(watched_key)) => {
+            (Some((database, name)), Some(watched_key)) => {
                 let watch =
                     *watched_key.watch.get().ok_or_else(|| abort_error(ABORT_WATCH_REFUSED))?;
-                plan_step(key, commands, Some(watch))
+                plan_step(database, name, commands, Some(watch))
             }
             (None, Some(_)) => Err(abort_error(ABORT_UNWATCHED_KEY)),
-            (Some(key), None) if has_publish || needs_draft(&commands) => {
-                plan_step(key, commands, None)
+            (Some((database, name)), None) if has_publish || needs_draft(&commands) => {
+                plan_step(database, name, commands, None)
             }
             (_, None) => Ok(ExecPlan::Sequential(without_databases(commands))),
         }
@@ -329,7 +329,8 @@ fn single_strong_key(
 
 /// Splits a transaction on one strong key into its atomic step and the commands before and after it.
 fn plan_step(
-    (database, name): (u8, Bytes),
+    database: u8,
+    name: Bytes,
     mut commands: Vec<(u8, QueuedCommand)>,
     watch: Option<Watch>,
 ) -> Result<ExecPlan, Failure> {

@@ -38,10 +38,7 @@ pub(crate) fn with_location(lua: &Lua, error: Error) -> Error {
 }
 
 /// Rewrites the error of a library function that the prelude has called for a script, as if the script had called it.
-pub(crate) fn attribute_error(
-    lua: &Lua,
-    (error_value, name): (Value, String),
-) -> Result<Value, Error> {
+pub(crate) fn attribute_error(lua: &Lua, error_value: Value, name: String) -> Result<Value, Error> {
     let mut message = match &error_value {
         Value::String(text) if *text != OUT_OF_MEMORY => to_message(&text.as_bytes()),
         _ => return Ok(error_value),

@@ -50,8 +50,14 @@ pub(crate) fn prepare(
         lua.create_function(move |lua, ()| shared_budget.adjust_interval(lua))?,
     )?;
     host.set("error_message", error::message_function(lua, Rc::clone(budget))?)?;
-    host.set("attribute_error", lua.create_function(error::attribute_error)?)?;
-    host.set("wrap_native", lua.create_function(wrap_native)?)?;
+    host.set(
+        "attribute_error",
+        lua.create_function(|lua, (value, name)| error::attribute_error(lua, value, name))?,
+    )?;
+    host.set(
+        "wrap_native",
+        lua.create_function(|lua, (name, body)| wrap_native(lua, name, body))?,
+    )?;
     host.set("search", pattern::search(lua, Rc::clone(budget))?)?;
     host.set("sha1hex", lua.create_function(|_, text: LuaString| Ok(digest(&text.as_bytes())))?)?;
     host.set("cjson", json::module(lua, budget)?)?;
@@ -67,7 +73,7 @@ pub(crate) fn prepare(
 
 /// Wraps a Lua function with `pcall`-style results in a native one. A tail call to a native function keeps
 /// its caller on the stack, unlike one to a Lua function.
-fn wrap_native(lua: &Lua, (name, body): (String, Function)) -> Result<Function, Error> {
+fn wrap_native(lua: &Lua, name: String, body: Function) -> Result<Function, Error> {
     lua.create_function(move |lua, arguments: (Value, Value)| {
         let mut results: MultiValue = body.call(arguments)?;
         if results.pop_front() == Some(Value::Boolean(true)) {

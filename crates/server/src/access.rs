@@ -189,7 +189,7 @@ impl AccessControl {
         }
         let name: Option<UserName> = name.parse().ok();
         let user = name.as_ref().and_then(|name| access.user(name));
-        let id = self.0.passwords.check((name.as_ref(), user), password, client_ip).await?;
+        let id = self.0.passwords.check(name.as_ref(), user, password, client_ip).await?;
         Some(Caller::User(name?, Some(id)))
     }
 

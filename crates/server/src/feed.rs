@@ -26,7 +26,8 @@ pub(crate) struct Feed {
 impl Feed {
     pub(crate) fn new(
         backend: Arc<dyn Backend>,
-        (spec, since): (FeedSpec, FeedStart),
+        spec: FeedSpec,
+        since: FeedStart,
         ring: &Ring,
         timeout: Duration,
     ) -> Self {

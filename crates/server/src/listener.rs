@@ -64,19 +64,21 @@ impl Default for ConnectionLimits {
 }
 
 /// Accepts connections until `shutdown` resolves. Each is served by a task of its own, on the runtime
-/// that `runtime` returns; connections above the limit are refused.
+/// that `runtime` returns; connections above the limit are refused. Returns the tasks that are still running.
 pub(crate) async fn accept<F>(
-    (listener, freezes): (&TcpListener, &FreezeDetector),
+    listener: &TcpListener,
+    freezes: &FreezeDetector,
     limits: ConnectionLimits,
-    connections: &mut JoinSet<()>,
     shutdown: impl Future<Output = ()>,
     refuse: impl Fn(&TcpStream),
     runtime: impl Fn() -> Option<Handle>,
     mut serve: impl FnMut(TrackedSocket) -> F,
-) where
+) -> JoinSet<()>
+where
     F: Future<Output = ()> + Send + 'static,
 {
     let mut shutdown = std::pin::pin!(shutdown);
+    let mut connections = JoinSet::new();
     let mut refusals = RefusalLog::default();
     let mut closes_at = None;
     let mut backlog = Backlog::new(freezes.earliest_arrival());
@@ -98,7 +100,7 @@ pub(crate) async fn accept<F>(
             accepted = poll_fn(|context| poll_accept(listener, &mut backlog, context)) => accepted,
             () = grace_period => match try_accept(listener) {
                 Ok(stream) => Ok(stream),
-                Err(_) => return,
+                Err(_) => return connections,
             },
         };
         let mut serve = |stream| serve(TrackedSocket::new(stream, backlog.arrival()));

@@ -89,13 +89,14 @@ fn parse_block(
     let entries = <[u8; 16]>::try_from(base_id).ok().and_then(|base_id| {
         let [time, sequence] = [&base_id[..8], &base_id[8..]]
             .map(|half| half.iter().fold(0, |acc, &byte| acc << 8 | u64::from(byte)));
-        parse_entries((time, sequence), items, input)
+        parse_entries(time, sequence, items, input)
     });
     entries.ok_or(RdbErrorKind::Damaged("there is no valid stream"))
 }
 
 fn parse_entries(
-    (time, sequence): (u64, u64),
+    time: u64,
+    sequence: u64,
     items: Vec<Vec<u8>>,
     input: &mut Input<impl Read>,
 ) -> Option<Vec<StreamEntry>> {

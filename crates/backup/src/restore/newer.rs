@@ -37,7 +37,7 @@ fn hash(bucket: &[u8], key: &[u8]) -> [u8; 16] {
 pub async fn delete_newer(
     backup: &Backup,
     selectors: &[Selector],
-    (restore, jobs): (&Restore, usize),
+    restore: &Restore,
     totals: &mut Totals,
 ) -> Result<(), Failure> {
     let Some(BackupKeys(backup_keys)) = totals.contained.take() else { return Ok(()) };
@@ -69,7 +69,7 @@ pub async fn delete_newer(
         let deletes = listing
             .try_filter(|key| std::future::ready(is_newer(key)))
             .map_ok(delete)
-            .try_buffer_unordered(jobs);
+            .try_buffer_unordered(restore.jobs);
         let mut deletes = std::pin::pin!(deletes);
         while let Some(result) = deletes.next().await {
             result.map_err(|error| stopped_error(totals, &error))?;

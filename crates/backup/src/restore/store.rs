@@ -81,6 +81,8 @@ pub struct Restore {
     pub ring: RingClient,
     /// Whether to overwrite data written since the backup.
     pub overwrite: bool,
+    /// The number of objects to write or delete concurrently.
+    pub jobs: usize,
     /// Maps bucket names in the backup to different destination buckets.
     pub bucket_renames: BTreeMap<Bytes, Bytes>,
     /// Set for a dry run: receives each planned action, and nothing is written.
@@ -190,13 +192,13 @@ impl Restore {
         let (first, siblings) = (&object.values[0], &object.values[1..]);
         match typed.filter(|typed| object.is_same_kind(typed)) {
             Some(stored) if !self.overwrite => {
-                let rest = (object.additions(stored), &difference(siblings, &values)[..]);
-                self.finish(name, first, rest, None).await?;
+                let missing = difference(siblings, &values);
+                self.finish(name, first, object.additions(stored), &missing, None).await?;
             }
             // Apply only the differences: a full replacement deletes all members first, and might then be
             // refused.
             Some(stored) if values.len() == 1 => {
-                self.finish(name, first, (object.differences(stored), siblings), None).await?;
+                self.finish(name, first, object.differences(stored), siblings, None).await?;
             }
             _ => {
                 if let Some(index) = provisional_index.filter(|_| !self.overwrite) {
@@ -256,7 +258,8 @@ impl Restore {
         self.finish(
             name,
             first,
-            (parts.map(Update::with_members_of).collect(), siblings),
+            parts.map(Update::with_members_of).collect(),
+            siblings,
             new_context.as_ref(),
         )
         .await
@@ -268,7 +271,8 @@ impl Restore {
         &self,
         name: ObjectName<'_>,
         first: &StoredValue,
-        (updates, siblings): (Vec<Update>, &[StoredValue]),
+        updates: Vec<Update>,
+        siblings: &[StoredValue],
         context: Option<&Context>,
     ) -> Result<(), ClientError> {
         let typed = self.ring.typed(name.bucket, name.key);

@@ -14,10 +14,10 @@ pub fn needing_attention<'a>(
     nodes: impl IntoIterator<Item = MemberReport<'a>>,
 ) -> Vec<(&'static str, Vec<&'a str>)> {
     let mut by_problem: BTreeMap<(usize, &'static str), Vec<&str>> = BTreeMap::new();
-    for node in nodes {
-        for (rank, (problem, applies)) in checks(node).into_iter().enumerate() {
+    for (member, report) in nodes {
+        for (rank, (problem, applies)) in checks(member, report).into_iter().enumerate() {
             if applies {
-                by_problem.entry((rank, problem)).or_default().push(&node.0.name);
+                by_problem.entry((rank, problem)).or_default().push(&member.name);
             }
         }
     }
@@ -28,7 +28,10 @@ pub fn needing_attention<'a>(
     sorted.collect()
 }
 
-fn checks((member, report): MemberReport<'_>) -> [(&'static str, bool); 9] {
+fn checks(
+    member: &MemberDocument,
+    report: Result<&NodeDocument, &str>,
+) -> [(&'static str, bool); 9] {
     let reports = |check: fn(&NodeDocument) -> bool| report.is_ok_and(check);
     [
         ("down", member.is_down()),

@@ -17,7 +17,7 @@ use stator_core::protocol::request::PutResponse;
 use stator_core::time::{Deadline, Stamp, WallTime};
 use stator_wire::client::{ObjectResponse, ResponseSibling};
 
-use super::failure::refused;
+use super::failure::{kind, refused};
 use crate::error::ClientError;
 use crate::human;
 use crate::object::{
@@ -41,12 +41,14 @@ pub(crate) fn key(name: ObjectName<'_>) -> Result<ObjectKey, ClientError> {
 
 fn name_error(error: NameError) -> ClientError {
     let kind = match error {
-        NameError::Empty { kind: "bucket" } => (400, "bucket-empty", "The bucket name is empty"),
-        NameError::Empty { .. } => (400, "key-empty", "The key is empty"),
-        NameError::TooLong { kind: "bucket", .. } => {
-            (413, "bucket-too-large", "The bucket name is too long")
+        NameError::Empty { kind: "bucket" } => {
+            kind(400, "bucket-empty", "The bucket name is empty")
         }
-        NameError::TooLong { .. } => (413, "key-too-large", "The key is too long"),
+        NameError::Empty { .. } => kind(400, "key-empty", "The key is empty"),
+        NameError::TooLong { kind: "bucket", .. } => {
+            kind(413, "bucket-too-large", "The bucket name is too long")
+        }
+        NameError::TooLong { .. } => kind(413, "key-too-large", "The key is too long"),
     };
     refused(kind, error.to_string())
 }
@@ -60,7 +62,7 @@ pub(crate) fn timeout(options: &RequestOptions) -> Result<Duration, ClientError>
     }
     let (millis, max_millis) = (timeout.as_millis(), max_timeout.as_millis());
     let detail = format!("timeout={millis}: write a whole number from 1 to {max_millis}");
-    Err(refused((400, "query-invalid", "Invalid query parameter"), detail))
+    Err(refused(kind(400, "query-invalid", "Invalid query parameter"), detail))
 }
 
 /// Decodes a context into the nodes' format.
@@ -69,7 +71,7 @@ pub(crate) fn decode_context(context: &Context) -> Result<SealedContext, ClientE
     bytes.map(|bytes| SealedContext::new(bytes.into())).ok_or_else(|| {
         let detail = "Stator-Context is not base64url: send back the whole context of a get or a put, \
                       unchanged";
-        refused((400, "context-invalid", "The context is invalid"), detail.to_owned())
+        refused(kind(400, "context-invalid", "The context is invalid"), detail.to_owned())
     })
 }
 
@@ -109,7 +111,7 @@ pub(crate) fn ttl(object: &NewObject) -> Result<Option<Duration>, ClientError> {
     match object.ttl.map(|ttl| ttl.as_secs()) {
         Some(0) => {
             let detail = "the time to live is too short: use whole seconds, at least 1".to_owned();
-            Err(refused((400, "ttl-invalid", "The time to live is invalid"), detail))
+            Err(refused(kind(400, "ttl-invalid", "The time to live is invalid"), detail))
         }
         seconds => Ok(seconds.map(Duration::from_secs)),
     }

@@ -41,88 +41,102 @@ impl Retry {
     }
 }
 
+/// A problem type of the HTTP API.
+#[derive(Clone, Copy)]
+pub(super) struct ProblemKind {
+    status: u16,
+    slug: &'static str,
+    title: &'static str,
+}
+
+pub(super) const fn kind(status: u16, slug: &'static str, title: &'static str) -> ProblemKind {
+    ProblemKind { status, slug, title }
+}
+
 /// Converts a node's error to the HTTP API's status and slug, so that callers need not know which protocol
 /// was used.
 pub(super) fn client_error(error: &CallError, effect: Effect) -> ClientError {
-    let (status, slug, title) = kind(error, effect);
     let outcome = match error {
         CallError::Request(error) if error.outcome() == CoreOutcome::Indeterminate => {
             effect.unacked_outcome()
         }
         _ => Outcome::Refused,
     };
-    problem((status, slug, title), error.to_string(), outcome)
+    problem(call_kind(error, effect), error.to_string(), outcome)
 }
 
 /// The error for a request that fails local validation. Nothing was sent.
-pub(super) fn refused(kind: (u16, &str, &str), detail: String) -> ClientError {
+pub(super) fn refused(kind: ProblemKind, detail: String) -> ClientError {
     problem(kind, detail, Outcome::Refused)
 }
 
-fn problem(
-    (status, slug, title): (u16, &str, &str),
-    detail: String,
-    outcome: Outcome,
-) -> ClientError {
-    let (slug, title) = (slug.to_owned(), title.to_owned());
+fn problem(kind: ProblemKind, detail: String, outcome: Outcome) -> ClientError {
     ClientError::Problem(Box::new(Problem {
-        status,
-        slug,
-        title,
+        status: kind.status,
+        slug: kind.slug.to_owned(),
+        title: kind.title.to_owned(),
         detail,
         outcome,
         retry_after: None,
     }))
 }
 
-const fn kind(error: &CallError, effect: Effect) -> (u16, &'static str, &'static str) {
+const fn call_kind(error: &CallError, effect: Effect) -> ProblemKind {
     match error {
         CallError::Request(error) => request_kind(error, effect),
         CallError::TooLarge { part: OversizedPart::Key, .. } => {
-            (413, "key-too-large", "The key is too long")
+            kind(413, "key-too-large", "The key is too long")
         }
         CallError::TooLarge { part: OversizedPart::Metadata, .. } => {
-            (431, "metadata-too-large", "The metadata is too large")
+            kind(431, "metadata-too-large", "The metadata is too large")
         }
-        CallError::TooLarge { .. } => (413, "object-too-large", "The object is too large"),
-        CallError::Denied { reason: Denial::SignIn, .. } => (401, "not-signed-in", "Sign in first"),
+        CallError::TooLarge { .. } => kind(413, "object-too-large", "The object is too large"),
+        CallError::Denied { reason: Denial::SignIn, .. } => {
+            kind(401, "not-signed-in", "Sign in first")
+        }
         CallError::Denied { reason: Denial::NoPermission, .. } => {
-            (403, "no-right", "The user has no right to do this")
+            kind(403, "no-right", "The user has no right to do this")
         }
         CallError::Denied { reason: Denial::Limit, .. } => {
-            (429, "too-fast", "Too many requests a second")
+            kind(429, "too-fast", "Too many requests a second")
         }
-        CallError::Behind => (503, "behind", "The replicas are behind what this session has seen"),
-        CallError::Unsupported { .. } => (501, "not-built", "Not supported"),
-        _ => (503, "refused", "Refused"),
+        CallError::Behind => {
+            kind(503, "behind", "The replicas are behind what this session has seen")
+        }
+        CallError::Unsupported { .. } => kind(501, "not-built", "Not supported"),
+        _ => kind(503, "refused", "Refused"),
     }
 }
 
-const fn request_kind(error: &RequestError, effect: Effect) -> (u16, &'static str, &'static str) {
+const fn request_kind(error: &RequestError, effect: Effect) -> ProblemKind {
     match error {
-        RequestError::Context(_) => (400, "context-invalid", "The context is invalid"),
-        RequestError::Quorum(_) => (422, "impossible-quorum", "Impossible quorum"),
+        RequestError::Context(_) => kind(400, "context-invalid", "The context is invalid"),
+        RequestError::Quorum(_) => kind(422, "impossible-quorum", "Impossible quorum"),
         RequestError::NotEnoughReplicas { .. } => {
-            (503, "not-enough-replicas", "Not enough healthy replicas")
+            kind(503, "not-enough-replicas", "Not enough healthy replicas")
         }
-        RequestError::TooManySiblings { .. } => (429, "too-many-siblings", "Too many siblings"),
-        RequestError::Overloaded => (503, "overloaded", "Overloaded"),
-        RequestError::Moving { .. } => (503, "moving", "The partition is about to change owners"),
-        RequestError::NotMember => (503, "not-member", "Not a member of a cluster"),
-        RequestError::Expired => (503, "expired", "The deadline passed before the request started"),
+        RequestError::TooManySiblings { .. } => kind(429, "too-many-siblings", "Too many siblings"),
+        RequestError::Overloaded => kind(503, "overloaded", "Overloaded"),
+        RequestError::Moving { .. } => {
+            kind(503, "moving", "The partition is about to change owners")
+        }
+        RequestError::NotMember => kind(503, "not-member", "Not a member of a cluster"),
+        RequestError::Expired => {
+            kind(503, "expired", "The deadline passed before the request started")
+        }
         RequestError::Indeterminate { .. } => {
-            (504, "indeterminate", "The write may or may not appear")
+            kind(504, "indeterminate", "The write may or may not appear")
         }
         RequestError::ReadTimeout { .. } => match effect {
             Effect::Write => {
-                (503, "read-timeout", "Too few replicas could be read before the write")
+                kind(503, "read-timeout", "Too few replicas could be read before the write")
             }
-            Effect::Read => (504, "read-timeout", "Too few replicas answered"),
+            Effect::Read => kind(504, "read-timeout", "Too few replicas answered"),
         },
-        RequestError::Damaged(_) => (503, "damaged", "The object can't be read here"),
-        RequestError::Changed { .. } => (412, "condition-failed", "The object has changed"),
-        RequestError::MajorityOnly => (400, "query-invalid", "Invalid query parameter"),
-        _ => (503, "refused", "Refused"),
+        RequestError::Damaged(_) => kind(503, "damaged", "The object can't be read here"),
+        RequestError::Changed { .. } => kind(412, "condition-failed", "The object has changed"),
+        RequestError::MajorityOnly => kind(400, "query-invalid", "Invalid query parameter"),
+        _ => kind(503, "refused", "Refused"),
     }
 }
 

@@ -141,7 +141,10 @@ impl Request<'_> {
                 Retry::Once => remaining_retries = remaining_retries.min(1),
                 Retry::Anywhere => {}
             }
-            last_error = Some(pick_error(last_error, (error, retry)));
+            // An unreachable node never hides another error.
+            if last_error.is_none() || !matches!(error, ClientError::Unreachable { .. }) {
+                last_error = Some((error, retry));
+            }
             if attempts.is_empty() && remaining_retries > 0 && Instant::now() < self.deadline {
                 remaining_retries = remaining_retries.saturating_sub(1);
                 attempts.extend(candidates.next().map(|node| self.attempt(node)));
@@ -207,16 +210,5 @@ impl Request<'_> {
                 Attempt::Unknown(ClientError::TimedOut { endpoint, waited, outcome })
             }
         }
-    }
-}
-
-/// Which of two errors of a round to report: an unreachable node never hides another error.
-fn pick_error(
-    last: Option<(ClientError, Retry)>,
-    next: (ClientError, Retry),
-) -> (ClientError, Retry) {
-    match last {
-        Some(last) if matches!(next.0, ClientError::Unreachable { .. }) => last,
-        _ => next,
     }
 }

@@ -97,7 +97,7 @@ impl TypedObject<'_> {
         for _ in 0..MAX_BUILD_STEPS {
             let scope = self.db.budget.scope();
             let responses = self
-                .list_or_query(&self.db.with_budget(&scope), (None, 1), Some(&query))
+                .list_or_query(&self.db.with_budget(&scope), None, 1, Some(&query))
                 .await?
                 .index_responses;
             if responses.contains(&IndexResponse::Unavailable) {

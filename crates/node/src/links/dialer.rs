@@ -124,7 +124,7 @@ impl Dialer {
         };
         let connection = tokio::select! {
             biased;
-            () = trunk.follow((self.peer, &self.on_event), &mut is_up) => return,
+            () = trunk.follow(self.peer, &self.on_event, &mut is_up) => return,
             connection = connect => connection,
         };
         self.run(Some(ActiveConnection { is_reported: is_up, ..connection })).await;

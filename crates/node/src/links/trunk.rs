@@ -50,7 +50,7 @@ impl Trunk {
 
     /// Forwards the trunk's events to another shard's link. Never returns. `is_up` tracks the last reported
     /// state.
-    pub(super) async fn follow(&self, (peer, on_event): (NodeId, &OnEvent), is_up: &mut bool) {
+    pub(super) async fn follow(&self, peer: NodeId, on_event: &OnEvent, is_up: &mut bool) {
         let mut events = self.last_event.subscribe();
         loop {
             let last = *events.borrow_and_update();

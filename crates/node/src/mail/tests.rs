@@ -19,7 +19,7 @@ async fn one_off_report_survives_full_queue() {
     for _ in 0..MEMBERSHIP_QUEUE_CAPACITY {
         mailbox.suspect(NodeId::new(2));
     }
-    mailbox.report_new_bucket((bucket(0), Generation::FIRST));
+    mailbox.report_new_bucket(bucket(0), Generation::FIRST);
     drop(mailbox);
     for _ in 0..MEMBERSHIP_QUEUE_CAPACITY {
         receiver.recv().await.expect("a suspicion");
@@ -31,7 +31,7 @@ async fn one_off_report_survives_full_queue() {
 fn new_buckets_share_one_queue_entry() {
     let (mailbox, mut receiver) = MembershipMailbox::new();
     for _ in 0..2 {
-        (0..100).for_each(|index| mailbox.report_new_bucket((bucket(index), Generation::FIRST)));
+        (0..100).for_each(|index| mailbox.report_new_bucket(bucket(index), Generation::FIRST));
         assert_eq!(receiver.len(), 1);
         let Ok(MembershipEvent::NewBuckets(buckets)) = receiver.try_recv() else {
             panic!("no buckets")

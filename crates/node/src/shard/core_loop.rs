@@ -107,11 +107,11 @@ impl CoreLoop {
                 }
             })
         };
-        let lane = (setup.index.0, Arc::clone(&setup.parts.trunks));
+        let trunks = Arc::clone(&setup.parts.trunks);
         let tracer = ShardTracer::new(&setup.me);
         Self {
             core: Shard::new(setup.config.clone(), setup.random.clone(), setup.me.view()),
-            links: Links::for_shard(Arc::clone(&setup.me), lane, on_event),
+            links: Links::for_shard(Arc::clone(&setup.me), setup.index.0, trunks, on_event),
             setup,
             receiver,
             inbox,
@@ -397,7 +397,7 @@ impl CoreLoop {
             Effect::RolledBack { witness } => self.on_rollback(witness),
             Effect::NewerRing { peer, version } => membership.report_newer_ring(peer, version),
             Effect::BucketCreated(bucket, generation) => {
-                membership.report_new_bucket((bucket, generation));
+                membership.report_new_bucket(bucket, generation);
             }
             Effect::Inspected { conversion, is_empty } => {
                 membership.report_inspection(self.setup.index.0, conversion, is_empty);

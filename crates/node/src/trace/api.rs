@@ -44,7 +44,7 @@ fn request_span(
     tag: Option<&RequestTag>,
 ) -> Span {
     let title = request.kind.name();
-    let mut span = Span::new(name, title, (request.started_at, request.finished_at), &me.clock)
+    let mut span = Span::new(name, title, request.started_at, request.finished_at, &me.clock)
         .with_server_kind()
         .with_text("stator.node", me.node.to_string())
         .with_text("stator.door", request.api.name())

@@ -128,7 +128,7 @@ impl ShardTracer {
             ShardMessage::Read { request, key, .. } => (*request, "read", Some(key), None),
             ShardMessage::List { request, .. } => (*request, "list keys", None, None),
             ShardMessage::ForwardPut { request, body, .. } => {
-                self.start_replica_span(from, *request, "forwarded put", (Some(&body.key), None));
+                self.start_replica_span(from, *request, "forwarded put", Some(&body.key), None);
                 // The coordination here has its own id and trace.
                 return StepScope::NewRequest(
                     Origin::Node(from, *request),
@@ -142,7 +142,7 @@ impl ShardTracer {
             // Background work, which no client waits for.
             _ => return StepScope::Other,
         };
-        self.start_replica_span(from, request, title, (key, owner))
+        self.start_replica_span(from, request, title, key, owner)
             .map_or(StepScope::Other, StepScope::Serving)
     }
 
@@ -152,7 +152,8 @@ impl ShardTracer {
         from: NodeId,
         request: RequestId,
         title: &'static str,
-        (key, owner): (Option<&ObjectKey>, Option<NodeId>),
+        key: Option<&ObjectKey>,
+        owner: Option<NodeId>,
     ) -> Option<SpanName> {
         if !self.me.traces.is_sampled(from, request) {
             return None;
@@ -362,7 +363,7 @@ impl ShardTracer {
     /// A span that ends now.
     fn span(&self, name: SpanName, title: &'static str, started_at: Instant) -> Span {
         let clock = &self.me.clock;
-        let span = Span::new(name, title, (started_at, clock.instant()), clock);
+        let span = Span::new(name, title, started_at, clock.instant(), clock);
         span.with_text("stator.node", self.me.node.to_string())
     }
 }

@@ -219,17 +219,20 @@ impl Forwarder {
             .lock()
             .extend([outbound_session.protocol, inbound_session.protocol]);
         self.stats.connections.fetch_add(1, Ordering::SeqCst);
-        let halves = (inbound_session.transport.opener, outbound_session.transport.sealer);
-        let result = self.pump((inbound, inbound_buf), outbound, halves, lane).await;
+        let (opener, sealer) =
+            (inbound_session.transport.opener, outbound_session.transport.sealer);
+        let result = self.pump(inbound, inbound_buf, outbound, opener, sealer, lane).await;
         self.stats.closed_connections.fetch_add(1, Ordering::SeqCst);
         result
     }
 
     async fn pump(
         &self,
-        (mut inbound, mut inbound_buf): (TcpStream, BytesMut),
+        mut inbound: TcpStream,
+        mut inbound_buf: BytesMut,
         mut outbound: TcpStream,
-        (mut opener, mut sealer): (Opener, Sealer),
+        mut opener: Opener,
+        mut sealer: Sealer,
         lane: Lane,
     ) -> io::Result<()> {
         let (shape, count) = match lane {

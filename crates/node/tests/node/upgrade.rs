@@ -144,7 +144,7 @@ fn hello(protocols: ProtocolRange) -> Hello {
 }
 
 /// Whether `text` reports both the local and the peer's protocol range.
-fn mentions_both_ranges(text: &str, (ours, theirs): (ProtocolRange, ProtocolRange)) -> bool {
+fn mentions_both_ranges(text: &str, ours: ProtocolRange, theirs: ProtocolRange) -> bool {
     text.contains(&format!("speaks peer protocol {ours} and the peer speaks {theirs}:"))
 }
 
@@ -161,7 +161,7 @@ async fn incompatible_peer_is_refused_with_both_versions() {
     let error = initiator.finish(&response).expect_err("refused");
     let HandshakeError::Refused { code, text } = error else { panic!("{error}") };
     assert_eq!(code, RefusalCode::Protocol);
-    assert!(mentions_both_ranges(&text, (FUTURE_PROTOCOLS, ProtocolRange::SUPPORTED)), "{text}");
+    assert!(mentions_both_ranges(&text, FUTURE_PROTOCOLS, ProtocolRange::SUPPORTED), "{text}");
     let expected_message = format!(
         "speaks peer protocol {} and the peer speaks {FUTURE_PROTOCOLS}:",
         ProtocolRange::SUPPORTED

@@ -91,7 +91,7 @@ impl Audit {
         write(path, b"")
     }
 
-    fn log(&self, event: &str, caller: (&str, Option<IpAddr>), fields: Value) {
+    fn log(&self, event: &str, user: &str, client_ip: Option<IpAddr>, fields: Value) {
         let mut line = Map::from_iter([
             (
                 "at".to_owned(),
@@ -99,9 +99,9 @@ impl Audit {
             ),
             ("node".to_owned(), json!(&*self.node)),
             ("event".to_owned(), json!(event)),
-            ("user".to_owned(), json!(caller.0)),
+            ("user".to_owned(), json!(user)),
         ]);
-        line.extend(caller.1.map(|client_ip| ("from".to_owned(), json!(client_ip.to_string()))));
+        line.extend(client_ip.map(|client_ip| ("from".to_owned(), json!(client_ip.to_string()))));
         line.extend(
             RequestTag::current().map(|tag| ("request_id".to_owned(), json!(tag.as_str()))),
         );
@@ -127,7 +127,7 @@ impl Audit {
     }
 
     pub(super) fn log_failed_sign_in(&self, user: Option<&UserName>, client_ip: Option<IpAddr>) {
-        self.log("sign-in-failed", (user.map_or("", UserName::as_str), client_ip), json!({}));
+        self.log("sign-in-failed", user.map_or("", UserName::as_str), client_ip, json!({}));
     }
 
     pub(super) fn log_denial(
@@ -141,7 +141,7 @@ impl Audit {
         if let Denied::NotSignedIn(grant) | Denied::NoPermission { grant, .. } = denied {
             fields["right"] = json!(grant.permission.to_string());
         }
-        self.log("denied", (caller.name(), client_ip), fields);
+        self.log("denied", caller.name(), client_ip, fields);
     }
 
     /// Logs that a limit was hit, at most once a second per user, with the number of requests refused since
@@ -161,7 +161,7 @@ impl Audit {
             std::mem::take(&mut user.refused_count)
         };
         let fields = json!({ "why": denied.to_string(), "requests": refused_count });
-        self.log("limited", (caller.name(), client_ip), fields);
+        self.log("limited", caller.name(), client_ip, fields);
     }
 
     pub(super) fn log_backup(&self, caller: &Caller, client_ip: Option<IpAddr>, step: BackupStep) {
@@ -178,7 +178,7 @@ impl Audit {
             }
             BackupStep::Complete => "complete",
         };
-        self.log("backup", (caller.name(), client_ip), json!({ "what": action }));
+        self.log("backup", caller.name(), client_ip, json!({ "what": action }));
     }
 
     pub(super) fn log_change(
@@ -198,18 +198,18 @@ impl Audit {
                     if !tail.is_empty() {
                         fields["continues"] = json!(true);
                     }
-                    self.log("changed", (caller.name(), client_ip), fields);
+                    self.log("changed", caller.name(), client_ip, fields);
                     rest = tail;
                 }
             }
             // Don't log the name: it may be a token that was entered by mistake in an attempt to revoke it.
             Some(AdminError::User(ChangeError::Unknown(_))) => {
                 let fields = json!({ "what": "change or remove a user", "why": "no such user" });
-                self.log("change-failed", (caller.name(), client_ip), fields);
+                self.log("change-failed", caller.name(), client_ip, fields);
             }
             Some(error) => {
                 let fields = json!({ "what": action, "why": error.to_string() });
-                self.log("change-failed", (caller.name(), client_ip), fields);
+                self.log("change-failed", caller.name(), client_ip, fields);
             }
         }
     }
@@ -237,7 +237,7 @@ impl Audit {
             },
         };
         let fields = json!({ "what": action, "object": key.to_string() });
-        self.log("write", (caller.name(), client_ip), fields);
+        self.log("write", caller.name(), client_ip, fields);
     }
 }
 

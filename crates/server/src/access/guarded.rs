@@ -100,7 +100,8 @@ impl GuardedBackend {
     pub(crate) fn new(
         node: Arc<dyn Backend>,
         control: AccessControl,
-        (caller, client_ip): (Caller, Option<IpAddr>),
+        caller: Caller,
+        client_ip: Option<IpAddr>,
     ) -> Self {
         Self { node, control, caller: ArcSwap::from_pointee(caller), client_ip }
     }

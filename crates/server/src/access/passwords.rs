@@ -100,7 +100,8 @@ impl Passwords {
     /// after a delay.
     pub(super) async fn check(
         &self,
-        (name, user): (Option<&UserName>, Option<&User>),
+        name: Option<&UserName>,
+        user: Option<&User>,
         password: &[u8],
         client_ip: Option<IpAddr>,
     ) -> Option<SecretId> {

@@ -79,7 +79,7 @@ impl ApiState {
         body_timeout: Duration,
     ) -> SharedApi {
         let client =
-            GuardedBackend::new(Arc::clone(&node), config.access.clone(), (Caller::Operator, None));
+            GuardedBackend::new(Arc::clone(&node), config.access.clone(), Caller::Operator, None);
         let common = Arc::new(CommonState {
             requests: RequestTracker::new(first_id(&*node)),
             unguarded: node,
@@ -156,10 +156,7 @@ impl ApiState {
     /// Creates the state for `caller`, connecting from the given address.
     pub(super) fn for_caller(&self, caller: Caller, from: Option<IpAddr>) -> SharedApi {
         let (node, access) = (Arc::clone(&self.unguarded), self.config.access.clone());
-        Self::from_parts(
-            GuardedBackend::new(node, access, (caller, from)),
-            Arc::clone(&self.common),
-        )
+        Self::from_parts(GuardedBackend::new(node, access, caller, from), Arc::clone(&self.common))
     }
 
     /// A database handle with this client's permissions and budget.

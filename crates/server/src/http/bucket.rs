@@ -125,7 +125,7 @@ async fn set(api: SharedApi, bucket: BucketName, request: Request) -> HandlerRes
         limits = new_limits;
     }
     let document =
-        properties::document(&bucket, &props, (limits, &api.backend.view().lifecycles), true);
+        properties::document(&bucket, &props, limits, &api.backend.view().lifecycles, true);
     Ok(json::response(StatusCode::OK, &document))
 }
 
@@ -144,12 +144,7 @@ fn describe(
     props: &BucketProperties,
     exists: bool,
 ) -> properties::Document {
-    properties::document(
-        bucket,
-        props,
-        (limits(api, bucket), &api.backend.view().lifecycles),
-        exists,
-    )
+    properties::document(bucket, props, limits(api, bucket), &api.backend.view().lifecycles, exists)
 }
 
 /// The bucket's limits, shared by all its users.

@@ -146,7 +146,7 @@ impl ChangeStream {
         api.admit(|| [(watched.bucket.clone(), 1)].into())?;
         let (backend, timeout) = (Arc::clone(&api.backend), api.config.request_timeout);
         let (mut feed, by_member) =
-            (Feed::new(backend, (watched.clone(), since), ring, timeout), params.flag("members")?);
+            (Feed::new(backend, watched.clone(), since, ring, timeout), params.flag("members")?);
         if by_member {
             feed.enable_member_events();
         }

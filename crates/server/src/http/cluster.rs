@@ -44,7 +44,7 @@ pub(super) async fn plan(api: SharedApi, request: Request) -> HandlerResult {
     };
     let (view, shards) = (api.backend.view(), api.backend.inspect().await.total);
     let local = status::LocalStatus::new(&view, &shards);
-    let document = plan::document(&plan, &view, (local.replica_bytes, shards.budget));
+    let document = plan::document(&plan, &view, local.replica_bytes, shards.budget);
     Ok(json::response(StatusCode::OK, &document))
 }
 

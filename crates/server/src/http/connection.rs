@@ -86,14 +86,14 @@ pub fn serve_with_limits(
         let api = ApiState::new(backend, config, limits.body_timeout);
         api.console.set_closing(closing.clone());
         let server = Arc::new(Server::new(limits, &api));
-        let mut connections = JoinSet::new();
         let mut background = JoinSet::new();
         background.spawn(Arc::clone(&server).watch_stalls());
         background.spawn(node::history::run_sampler(Arc::downgrade(&api)));
         let serve = |stream| Arc::clone(&server).serve(stream, closing.clone());
         let runtime = || api.backend.runtime();
-        let source = (&listener, &api.config.freezes);
-        listener::accept(source, limits, &mut connections, shutdown, refuse, runtime, serve).await;
+        let freezes = &api.config.freezes;
+        let connections =
+            listener::accept(&listener, freezes, limits, shutdown, refuse, runtime, serve).await;
         drop((listener, closing_tx, api));
         listener::drain(connections, limits).await;
         Ok(())
@@ -198,13 +198,14 @@ impl Server {
             }
             Ok(Err(PreambleError::Io)) | Err(_) => return,
         };
-        self.serve_connection(preamble, (stream, peer), self.new_tracker(closing)).await;
+        self.serve_connection(preamble, stream, peer, self.new_tracker(closing)).await;
     }
 
     async fn serve_connection(
         &self,
         preamble: Preamble,
-        (stream, peer): (Socket, Peer),
+        stream: Socket,
+        peer: Peer,
         tracker: Arc<ResponseTracker>,
     ) {
         let Preamble { version, buffered, target, reservation: _reservation } = preamble;

@@ -54,7 +54,8 @@ pub(super) fn check_one_host<B>(request: &Request<B>) -> Result<(), Problem> {
 pub(super) fn check<B>(
     config: &HttpConfig,
     request: &Request<B>,
-    (class, has_users): (RouteClass, bool),
+    class: RouteClass,
+    has_users: bool,
 ) -> Result<(), Problem> {
     if class == RouteClass::Probe {
         return Ok(());

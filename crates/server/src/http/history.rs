@@ -76,7 +76,8 @@ impl History {
     /// Adds a sample, and an event for everything that has changed since the last one.
     pub(super) fn record(
         &self,
-        me: (NodeId, &str),
+        id: NodeId,
+        name: &str,
         stats: NodeStats,
         status: &NodeStatus,
         cluster: &ClusterStatus,
@@ -94,7 +95,7 @@ impl History {
         }
         let mut inner = self.lock();
         inner.add(sample);
-        let events = inner.detector.compare(me, cluster, totals);
+        let events = inner.detector.compare(id, name, cluster, totals);
         let at = clock::now();
         inner.push_events(events.into_iter().map(|text| Event { at, text }));
     }

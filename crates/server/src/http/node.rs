@@ -46,8 +46,10 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     let status = api.backend.inspect().await;
     let mut node = document(&api, &status, list_partitions);
     let scans = status.total.partitions.values().map(|partition| &partition.scrub_stats);
-    let replicas =
-        std::mem::take(&mut node.partitions).into_iter().zip(scans).map(PartitionDetail::new);
+    let replicas = std::mem::take(&mut node.partitions)
+        .into_iter()
+        .zip(scans)
+        .map(|(replica, scan)| PartitionDetail::new(replica, scan));
     let partitions = (list_partitions == ListPartitions::Yes).then(|| replicas.collect());
     let stats = api.backend.stats();
     let lagging_clocks =
@@ -125,7 +127,7 @@ struct PartitionDetail {
 }
 
 impl PartitionDetail {
-    fn new((replica, scan): (PartitionDocument, &ScrubStats)) -> Self {
+    fn new(replica: PartitionDocument, scan: &ScrubStats) -> Self {
         Self {
             replica,
             tombstones: scan.tombstones,

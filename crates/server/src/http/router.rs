@@ -146,13 +146,13 @@ fn route(rule: AccessRule, handler: Handler) -> MethodRouter<SharedApi> {
             let index = usize::from(Intent::from_method(&method) != Intent::Read);
             let (class, needs) = (rule.class[index], rule.needs[index]);
             let is_enforced = anonymous.backend.view().access.is_enforced();
-            guard::check(&anonymous.config, &request, (class, is_enforced))?;
+            guard::check(&anonymous.config, &request, class, is_enforced)?;
             let peer = request.extensions().get::<Peer>().copied();
-            let head = (request.uri().path(), request.headers());
+            let (path, headers) = (request.uri().path(), request.headers());
             // A probe that still sends an old token must not report a healthy node as failed.
             let api = match class {
                 RouteClass::Probe => SharedApi::clone(&anonymous),
-                _ => sign_in::authenticate(&anonymous, peer, head).await?,
+                _ => sign_in::authenticate(&anonymous, peer, path, headers).await?,
             };
             api.client.require(needs).map_err(|denied| Problem::from(&denied))?;
             check_abandoned(&api, class, &request)?;

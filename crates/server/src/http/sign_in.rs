@@ -26,7 +26,8 @@ pub(super) struct Peer {
 pub(super) async fn authenticate(
     anonymous: &SharedApi,
     peer: Option<Peer>,
-    (path, headers): (&str, &HeaderMap),
+    path: &str,
+    headers: &HeaderMap,
 ) -> Result<SharedApi, Problem> {
     let view = anonymous.backend.view();
     if !view.access.is_enforced() && anonymous.config.access.audit().is_none() {

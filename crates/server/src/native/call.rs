@@ -48,7 +48,8 @@ pub(super) struct Call {
 impl Call {
     /// Creates a call whose timeout starts now.
     pub(super) fn new(
-        (api, node): (SharedApi, Arc<GuardedBackend>),
+        api: SharedApi,
+        node: Arc<GuardedBackend>,
         call: ClientCall,
         arrival: Arrival,
     ) -> Self {

@@ -111,7 +111,7 @@ async fn close(
     let (responses, receiver) = mpsc::channel(1);
     let _ = responses.try_send(Outgoing::closing(api.ring(), 0, text));
     drop(responses);
-    Writer::new(write, sealer, (api.limits.head_timeout, &api.memory)).run(receiver).await
+    Writer::new(write, sealer, api.limits.head_timeout, &api.memory).run(receiver).await
 }
 
 async fn serve_connection(
@@ -122,14 +122,15 @@ async fn serve_connection(
     let (read, write) = TcpStream::from_std(client.stream)?.into_split();
     let read = TrackedSocket::new(read, api.config.freezes.arrival_after(client.welcomed_at));
     let (responses, receiver) = mpsc::channel(MAX_CALLS + 1);
-    let limits = (api.limits.head_timeout, &api.memory);
-    let frame_writer = Writer::new(write, client.transport.sealer, limits);
+    let frame_writer =
+        Writer::new(write, client.transport.sealer, api.limits.head_timeout, &api.memory);
     let mut writer = tokio::spawn(frame_writer.run(receiver));
     let reader =
-        Reader::new(read, client.transport.opener, (client.raw, client.plaintext), &api, closing);
+        Reader::new(read, client.transport.opener, client.raw, client.plaintext, &api, closing);
     let access = api.config.access.clone();
-    let identity = (access.native_caller(), Some(client.remote_addr.ip().to_canonical()));
-    let node = GuardedBackend::new(Arc::clone(&api.backend), access, identity);
+    let (caller, client_ip) =
+        (access.native_caller(), Some(client.remote_addr.ip().to_canonical()));
+    let node = GuardedBackend::new(Arc::clone(&api.backend), access, caller, client_ip);
     let connection = Connection {
         api,
         node: Arc::new(node),
@@ -194,7 +195,7 @@ impl Connection {
             };
             last_id = call.id.max(last_id);
             let (api, responses) = (Arc::clone(&self.api), self.responses.clone());
-            let call = Call::new((api, Arc::clone(&self.node)), call, arrival);
+            let call = Call::new(api, Arc::clone(&self.node), call, arrival);
             let supports_users = self.supports_users;
             calls.spawn(async move {
                 let (id, ring, outcome) = call.execute().await;

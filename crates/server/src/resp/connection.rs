@@ -27,7 +27,6 @@ use stator_redis::{
 };
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
 use self::stream::{IoEvent, ReadMode, Stream};
@@ -84,7 +83,6 @@ pub fn serve_with_limits(
 ) -> BoxFuture<'_, io::Result<()>> {
     Box::pin(async move {
         let api = ApiState::new(backend, config, limits, listener.local_addr()?.ip())?;
-        let mut connections = JoinSet::new();
         let (closing_tx, closing) = watch::channel(());
         let serve = |stream| {
             let (api, closing) = (Arc::clone(&api), closing.clone());
@@ -109,8 +107,9 @@ pub fn serve_with_limits(
             }
         };
         let runtime = || api.backend.runtime();
-        let source = (&listener, &api.config.freezes);
-        listener::accept(source, limits, &mut connections, shutdown, refuse, runtime, serve).await;
+        let freezes = &api.config.freezes;
+        let connections =
+            listener::accept(&listener, freezes, limits, shutdown, refuse, runtime, serve).await;
         drop((listener, closing_tx));
         listener::drain(connections, limits).await;
         Ok(())
@@ -156,7 +155,7 @@ impl Connection {
         let stall_tracker = StallTracker::register(&api.memory);
         let from = stream.tcp().peer_addr().ok().map(|address| address.ip().to_canonical());
         let access = api.config.access.clone();
-        let node = GuardedBackend::new(Arc::clone(&api.backend), access, (Caller::Anonymous, from));
+        let node = GuardedBackend::new(Arc::clone(&api.backend), access, Caller::Anonymous, from);
         let node = Arc::new(node);
         let input = Arc::clone(stream.input());
         Self {

@@ -145,8 +145,8 @@ fn case(line: &str, path: &'static str, body: &'static str, status: u16) -> Case
     Case { line: line.to_owned(), path, headers: Vec::new(), body, status }
 }
 
-fn with_header(header: (&'static str, &'static str), case: Case) -> Case {
-    Case { headers: vec![header], ..case }
+fn with_header(name: &'static str, value: &'static str, case: Case) -> Case {
+    Case { headers: vec![(name, value)], ..case }
 }
 
 const OBJECT: &str = "/v1/kv/{bucket}/{key}";
@@ -160,29 +160,26 @@ async fn real_node_responses_match_spec() {
     let node = SingleNode::start().await;
     let api = &node.api;
     let description = Description::fetch(api).await;
-    let json = ("Accept", "application/json");
-    let openmetrics = ("Accept", "application/openmetrics-text");
-    let ndjson = ("Content-Type", "application/x-ndjson");
     let batch = r#"[{"op":"put","key":"k","value":"AA==","meta":{"a":"b"}},{"op":"get","key":"k"},
         {"op":"get","key":"none"},{"op":"put","key":"k","value":"","w":9},{"op":"delete","key":"k"},
         {"op":"get","bucket":"b","key":"two"}]"#;
     let cases = [
         case("GET /v1/kv/b/k", OBJECT, "", 404),
-        with_header(("Stator-Meta-Colour", "red"), case("PUT /v1/kv/b/k", OBJECT, "v", 204)),
+        with_header("Stator-Meta-Colour", "red", case("PUT /v1/kv/b/k", OBJECT, "v", 204)),
         case("GET /v1/kv/b/k", OBJECT, "", 200),
         case("PUT /v1/kv/b/two", OBJECT, "v", 204),
-        with_header(("Stator-TTL", "1000"), case("PUT /v1/kv/b/two", OBJECT, "w", 204)),
-        with_header(json, case("GET /v1/kv/b/two", OBJECT, "", 300)),
+        with_header("Stator-TTL", "1000", case("PUT /v1/kv/b/two", OBJECT, "w", 204)),
+        with_header("Accept", "application/json", case("GET /v1/kv/b/two", OBJECT, "", 300)),
         case("GET /v1/kv/b/two", OBJECT, "", 300),
         case("DELETE /v1/kv/b/k", OBJECT, "", 204),
         case("GET /v1/kv/b/k", OBJECT, "", 404),
         case("PUT /v1/kv/b/k?w=9", OBJECT, "v", 422),
         case("PUT /v1/kv/b/k?W=9", OBJECT, "v", 400),
-        with_header(("Stator-Context", "AAAA"), case("PUT /v1/kv/b/k", OBJECT, "v", 400)),
-        with_header(("If-Match", "\"x\""), case("PUT /v1/kv/b/k", OBJECT, "v", 501)),
-        with_header(("If-None-Match", "*"), case("PUT /v1/kv/strong.b/k", OBJECT, "1", 204)),
-        with_header(("If-None-Match", "*"), case("PUT /v1/kv/strong.b/k", OBJECT, "1", 412)),
-        with_header(("If-Match", "\"9\""), case("DELETE /v1/kv/strong.b/k", OBJECT, "", 412)),
+        with_header("Stator-Context", "AAAA", case("PUT /v1/kv/b/k", OBJECT, "v", 400)),
+        with_header("If-Match", "\"x\"", case("PUT /v1/kv/b/k", OBJECT, "v", 501)),
+        with_header("If-None-Match", "*", case("PUT /v1/kv/strong.b/k", OBJECT, "1", 204)),
+        with_header("If-None-Match", "*", case("PUT /v1/kv/strong.b/k", OBJECT, "1", 412)),
+        with_header("If-Match", "\"9\"", case("DELETE /v1/kv/strong.b/k", OBJECT, "", 412)),
         case("POST /v1/kv/strong.b/k?add=2", OBJECT, "", 200),
         case("POST /v1/kv/strong.b/k?add=two", OBJECT, "", 400),
         case("POST /v1/kv/b/counter", OBJECT, r#"{"add":1.5}"#, 200),
@@ -199,7 +196,8 @@ async fn real_node_responses_match_spec() {
         case("GET /v1/kv/b?after=%25", "/v1/kv/{bucket}", "", 400),
         case("POST /v1/batch", "/v1/batch", batch, 200),
         with_header(
-            ndjson,
+            "Content-Type",
+            "application/x-ndjson",
             case("POST /v1/batch", "/v1/batch", "{\"op\":\"get\",\"key\":\"k\"}\n", 200),
         ),
         case("POST /v1/batch", "/v1/batch", "[7]", 400),
@@ -249,10 +247,14 @@ async fn real_node_responses_match_spec() {
         case("GET /v1/node?partitions=maybe", "/v1/node", "", 400),
         case("GET /livez", "/livez", "", 200),
         case("GET /readyz", "/readyz", "", 200),
-        with_header(("Host", "evil.example"), case("GET /v1/node", "/v1/node", "", 403)),
+        with_header("Host", "evil.example", case("GET /v1/node", "/v1/node", "", 403)),
         case("GET /openapi.json", "/openapi.json", "", 200),
         case("GET /metrics", "/metrics", "", 200),
-        with_header(openmetrics, case("GET /metrics", "/metrics", "", 200)),
+        with_header(
+            "Accept",
+            "application/openmetrics-text",
+            case("GET /metrics", "/metrics", "", 200),
+        ),
         case("GET /console", "/console", "", 200),
         case("GET /v1/node/history", "/v1/node/history", "", 200),
         case("GET /v1/node/history?x", "/v1/node/history", "", 400),
@@ -282,7 +284,7 @@ async fn real_node_responses_match_spec() {
         case("GET /v1/users/ann", USER, "", 200),
         case("GET /v1/users/native", USER, "", 200),
         case("GET /v1/kv/b/k", OBJECT, "", 401),
-        with_header(("Authorization", "Bearer none"), case("GET /v1/kv/b/k", OBJECT, "", 401)),
+        with_header("Authorization", "Bearer none", case("GET /v1/kv/b/k", OBJECT, "", 401)),
         case("GET /v1/users", "/v1/users", "", 200),
         case("DELETE /v1/users/ann", USER, "", 204),
         case("DELETE /v1/users", "/v1/users", "", 204),
@@ -296,7 +298,10 @@ async fn real_node_responses_match_spec() {
         assert_eq!(response.status, status, "{line}: {}", String::from_utf8_lossy(&response.body));
         let method = line.split(' ').next().unwrap_or_default().to_lowercase();
         description.check_response(path, &method, &line, &response);
-        if status < 300 && !body.is_empty() && !headers.contains(&ndjson) {
+        if status < 300
+            && !body.is_empty()
+            && !headers.contains(&("Content-Type", "application/x-ndjson"))
+        {
             description.check_request(path, &method, &line, body);
         }
     }

@@ -3,7 +3,12 @@ use serde_json::json;
 use super::*;
 
 /// A cluster with nodes in these states. Down nodes were last seen 312 s ago.
-fn cluster(states: &[&str], tolerable: (u32, u32), partitions_short: u32) -> ClusterDocument {
+fn cluster(
+    states: &[&str],
+    data_tolerance: u32,
+    quorum_tolerance: u32,
+    partitions_short: u32,
+) -> ClusterDocument {
     let members = states.iter().zip(1..).map(|(state, number)| {
         let silent = (*state == "down").then_some(312_000);
         let name = format!("n{number}");
@@ -12,7 +17,7 @@ fn cluster(states: &[&str], tolerable: (u32, u32), partitions_short: u32) -> Clu
     let losses =
         |nodes, short| json!({ "nodes": nodes, "zones": nodes, "partitions_short": short });
     let endures = json!({
-        "data": losses(tolerable.0, partitions_short), "quorum": losses(tolerable.1, 0),
+        "data": losses(data_tolerance, partitions_short), "quorum": losses(quorum_tolerance, 0),
     });
     let document = json!({
         "ring_version": 2, "members": members.collect::<Vec<_>>(), "endures": endures,
@@ -35,7 +40,7 @@ fn degraded(partition: u32, in_sync: &[&str]) -> UnderReplicatedDocument {
 
 #[test]
 fn healthy_summary() {
-    let (cluster, node) = (cluster(&["up", "up", "up"], (2, 1), 0), node());
+    let (cluster, node) = (cluster(&["up", "up", "up"], 2, 1, 0), node());
     let health = Health::of(&cluster, [Ok(&node), Ok(&node), Ok(&node)]);
     assert_eq!(
         health.to_string(),
@@ -46,7 +51,7 @@ fn healthy_summary() {
 
 #[test]
 fn degraded_summary_has_downtime_impact_and_advice() {
-    let (cluster, mut node) = (cluster(&["up", "up", "down"], (1, 0), 0), node());
+    let (cluster, mut node) = (cluster(&["up", "up", "down"], 1, 0, 0), node());
     node.under_replicated = Some(vec![degraded(7, &["n1", "n2"])]);
     let health = Health::of(&cluster, [Ok(&node), Ok(&node), Err("refused")]);
     assert_eq!(
@@ -58,7 +63,7 @@ fn degraded_summary_has_downtime_impact_and_advice() {
 
 #[test]
 fn refilling_copy_is_unreadable_despite_peer_reports() {
-    let (cluster, mut intact) = (cluster(&["down", "up", "up"], (1, 0), 0), node());
+    let (cluster, mut intact) = (cluster(&["down", "up", "up"], 1, 0, 0), node());
     intact.under_replicated = Some(vec![degraded(7, &["n2", "n3"])]);
     let mut refilling = node();
     refilling.under_replicated = Some(vec![degraded(7, &["n2"])]);
@@ -73,7 +78,7 @@ fn refilling_copy_is_unreadable_despite_peer_reports() {
 #[test]
 fn uncompared_copies_are_readable() {
     // n1 has just restarted, and n2 is restarting now.
-    let (cluster, mut node) = (cluster(&["up", "down", "up"], (1, 0), 0), node());
+    let (cluster, mut node) = (cluster(&["up", "down", "up"], 1, 0, 0), node());
     node.under_replicated = Some(vec![degraded(7, &["n1"])]);
     let other = NodeDocument { under_replicated: Some(vec![degraded(7, &["n3"])]), ..node.clone() };
     let health = Health::of(&cluster, [Ok(&node), Err("refused"), Ok(&other)]);
@@ -82,7 +87,7 @@ fn uncompared_copies_are_readable() {
 
 #[test]
 fn fallbacks_cover_down_or_empty_owners() {
-    let (two_down, mut node) = (cluster(&["up", "up", "down", "down"], (0, 0), 0), node());
+    let (two_down, mut node) = (cluster(&["up", "up", "down", "down"], 0, 0, 0), node());
     node.under_replicated = Some(vec![degraded(7, &["n1"])]);
     let other = NodeDocument { under_replicated: Some(vec![degraded(8, &["n2"])]), ..node.clone() };
     let refused = Err("refused");
@@ -92,7 +97,7 @@ fn fallbacks_cover_down_or_empty_owners() {
     assert_eq!((health.state, &*health.works), (HealthState::Degraded, expected));
 
     // n2 has lost its data, and n3 is its only possible fallback.
-    let one_down = cluster(&["up", "up", "up", "down"], (0, 0), 0);
+    let one_down = cluster(&["up", "up", "up", "down"], 0, 0, 0);
     let empty = NodeDocument { under_replicated: Some(vec![degraded(7, &["n1"])]), ..node.clone() };
     let fallback = self::node();
     let health = Health::of(&one_down, [Ok(&node), Ok(&empty), Ok(&fallback), refused]);
@@ -103,7 +108,7 @@ fn fallbacks_cover_down_or_empty_owners() {
 
 #[test]
 fn peer_reports_override_restarted_owner() {
-    let mut cluster = cluster(&["up", "up", "up"], (0, 0), 1);
+    let mut cluster = cluster(&["up", "up", "up"], 0, 0, 1);
     cluster.members[0].hints = Some(0);
     let mut refilling = node();
     refilling.under_replicated = Some(vec![degraded(7, &[])]);
@@ -115,7 +120,7 @@ fn peer_reports_override_restarted_owner() {
 
 #[test]
 fn removed_node_is_reported_only_when_queried() {
-    let mut cluster = cluster(&["removed", "up", "up"], (1, 0), 0);
+    let mut cluster = cluster(&["removed", "up", "up"], 1, 0, 0);
     let (node, removed) = (node(), NodeDocument { removed: true, ..node() });
     let health = Health::of(&cluster, [Ok(&removed), Ok(&node), Ok(&node)]);
     assert_eq!(health.state, HealthState::Healthy, "another node was asked: {health}");
@@ -128,7 +133,7 @@ fn removed_node_is_reported_only_when_queried() {
 
 #[test]
 fn copies_stay_readable_during_scale_out() {
-    let (mut cluster, mut node) = (cluster(&["up", "up", "up"], (0, 0), 0), node());
+    let (mut cluster, mut node) = (cluster(&["up", "up", "up"], 0, 0, 0), node());
     cluster.transition = Some(serde_json::from_value(json!({ "version": 2 })).expect("a change"));
     node.under_replicated = Some(vec![degraded(7, &["n1"])]);
     let health = Health::of(&cluster, [Ok(&node), Ok(&node), Ok(&node)]);
@@ -137,7 +142,7 @@ fn copies_stay_readable_during_scale_out() {
 
 #[test]
 fn failing_without_quorum() {
-    let (cluster, node) = (cluster(&["up", "down", "down"], (0, 0), 0), node());
+    let (cluster, node) = (cluster(&["up", "down", "down"], 0, 0, 0), node());
     let health = Health::of(&cluster, [Ok(&node), Err("refused"), Err("refused")]);
     assert_eq!(health.state, HealthState::Failing);
     assert!(
@@ -150,7 +155,7 @@ fn failing_without_quorum() {
 
 #[test]
 fn failing_when_too_many_disks_are_full() {
-    let (cluster, node) = (cluster(&["up", "up", "up"], (2, 1), 0), node());
+    let (cluster, node) = (cluster(&["up", "up", "up"], 2, 1, 0), node());
     let full = NodeDocument { disk_reserved: true, ..node.clone() };
     let health = Health::of(&cluster, [Ok(&node), Ok(&node), Ok(&full)]);
     assert_eq!((health.state, &*health.works), (HealthState::Degraded, "Reads and writes work"));
@@ -160,14 +165,14 @@ fn failing_when_too_many_disks_are_full() {
         "Failing: the disk of n2 and n3 is nearly full, so new values are refused there. Reads and deletes \
          work; new values are refused. Free disk space on n2 and n3."
     );
-    let without_copies = self::cluster(&["up", "up", "up"], (0, 0), 4);
+    let without_copies = self::cluster(&["up", "up", "up"], 0, 0, 4);
     let health = Health::of(&without_copies, [Ok(&full), Ok(&full), Ok(&full)]);
     assert!(health.works.starts_with("New values are refused; objects in 4 of 64"), "{health}");
 }
 
 #[test]
 fn empty_node_does_not_count_as_copy() {
-    let (cluster, mut intact) = (cluster(&["up", "up", "up"], (2, 1), 0), node());
+    let (cluster, mut intact) = (cluster(&["up", "up", "up"], 2, 1, 0), node());
     intact.under_replicated = Some(vec![degraded(7, &["n1"])]);
     let mut empty = node();
     // This node knows only that it has no copy itself.
@@ -182,7 +187,7 @@ fn empty_node_does_not_count_as_copy() {
 
 #[test]
 fn isolated_node_gets_network_advice() {
-    let (cluster, node) = (cluster(&["up", "up", "down"], (1, 0), 0), node());
+    let (cluster, node) = (cluster(&["up", "up", "down"], 1, 0, 0), node());
     let health = Health::of(&cluster, [Ok(&node), Ok(&node), Ok(&node)]);
     assert!(health.to_do.contains("check the network"), "{health}");
     assert!(!health.to_do.contains("Start n3"), "{health}");
@@ -190,7 +195,7 @@ fn isolated_node_gets_network_advice() {
 
 #[test]
 fn old_nodes_without_copy_reports_are_healthy() {
-    let mut cluster = cluster(&["up", "up"], (1, 0), 0);
+    let mut cluster = cluster(&["up", "up"], 1, 0, 0);
     cluster.endures = None;
     let old = NodeDocument { under_replicated: None, ..node() };
     let health = Health::of(&cluster, [Ok(&old), Ok(&old)]);
@@ -202,7 +207,7 @@ fn old_nodes_without_copy_reports_are_healthy() {
 fn large_cluster(is_down: fn(usize) -> bool, down_nodes_respond: bool) -> Health {
     let states: Vec<&str> =
         (1..=60).map(|number| if is_down(number) { "down" } else { "up" }).collect();
-    let (mut cluster, node) = (cluster(&states, (1, 0), 0), node());
+    let (mut cluster, node) = (cluster(&states, 1, 0, 0), node());
     for (member, zone) in cluster.members.iter_mut().zip(["a", "b", "c"].into_iter().cycle()) {
         zone.clone_into(&mut member.zone);
     }
@@ -235,12 +240,12 @@ fn large_cluster_names_each_down_node_once() {
 #[test]
 fn commit_is_advised_only_with_majority() {
     let (node, refused, departing) = (node(), Err("refused"), ["n3".to_owned()]);
-    let one_down = cluster(&["up", "up", "down"], (1, 0), 0);
+    let one_down = cluster(&["up", "up", "down"], 1, 0, 0);
     assert_eq!(
         Health::summary(&one_down, [Ok(&node), Ok(&node), refused], &departing).to_do,
         "A change that takes n3 out of the ring is staged: review it with `stator cluster plan`, and commit it"
     );
-    let two_down = cluster(&["up", "down", "down"], (0, 0), 0);
+    let two_down = cluster(&["up", "down", "down"], 0, 0, 0);
     let health = Health::summary(&two_down, [Ok(&node), refused, refused], &departing);
     assert!(health.to_do.starts_with("Start n2 and n3 again"), "{health}");
 }

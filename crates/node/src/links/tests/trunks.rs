@@ -12,7 +12,7 @@ fn shards<const N: usize>(me: &Arc<Me>) -> [(Links, Arc<Inbox<LinkEvent>>); N] {
     std::array::from_fn(|shard| {
         let (template, events) = links(me);
         (
-            Links::for_shard(Arc::clone(me), (shard as u8, Arc::clone(&trunks)), template.on_event),
+            Links::for_shard(Arc::clone(me), shard as u8, Arc::clone(&trunks), template.on_event),
             events,
         )
     })

@@ -91,7 +91,8 @@ pub(in crate::http) enum LevelDocument {
 pub(super) fn document(
     bucket: &BucketName,
     properties: &BucketProperties,
-    (limits, lifecycles): (Limits, &Lifecycles),
+    limits: Limits,
+    lifecycles: &Lifecycles,
     exists: bool,
 ) -> Document {
     let n = properties.fixed.n;

@@ -84,7 +84,8 @@ struct Share {
 pub(super) fn document(
     plan: &Plan,
     view: &View,
-    (replica_bytes, bytes_per_second): (u64, u64),
+    replica_bytes: u64,
+    bytes_per_second: u64,
 ) -> Document {
     let duration =
         |old_ring| estimate::duration(&plan.moves, old_ring, replica_bytes, bytes_per_second);

@@ -121,7 +121,7 @@ fn suspicion(api: &ApiState, member: &MemberStatus) -> Markup {
         dd {
             strong class=[(member.state == MemberState::Down).then_some("bad")] { (current) } " "
             span class="quiet" { (silence.unwrap_or_else(|| "never seen".to_owned())) }
-            (plot::sparkline(&phi, history::MAX_SAMPLES, (2.0 * PHI_DOWN, "phi"), Some(PHI_DOWN)))
+            (plot::sparkline(&phi, history::MAX_SAMPLES,2.0 * PHI_DOWN, "phi", Some(PHI_DOWN)))
         }
     }
 }
@@ -140,7 +140,7 @@ fn report_rows(report: &NodeReport, pending_hints: &Markup) -> Markup {
         dd {
             strong { (format::number(rates.last().copied().unwrap_or(0.0))) } " requests/s "
             span class="quiet" { "coordinated" }
-            (plot::sparkline(&rates, steps::STEPS, (y_max, "requests/s"), None))
+            (plot::sparkline(&rates, steps::STEPS,y_max, "requests/s", None))
         }
         dt { "holds" }
         dd { (format::bytes(node.disk_bytes)) " on disk, " @if let Some(disk) = report.disk { (format::bytes(disk.free_bytes)) " free, " } (node.replicas) " partition replicas" (warnings(node)) }

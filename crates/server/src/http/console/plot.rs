@@ -67,7 +67,8 @@ impl Plot {
 pub(super) fn sparkline(
     values: &[f64],
     slots: usize,
-    (y_max, unit): (f64, &str),
+    y_max: f64,
+    unit: &str,
     threshold: Option<f64>,
 ) -> Markup {
     let values: Vec<Option<f64>> = values.iter().map(|value| Some(value.min(y_max))).collect();

@@ -9,7 +9,7 @@ fn request(headers: &[(&str, &str)]) -> Request<()> {
 }
 
 fn allowed_on_loopback(headers: &[(&str, &str)]) -> bool {
-    check(&HttpConfig::default(), &request(headers), (RouteClass::Admin, false)).is_ok()
+    check(&HttpConfig::default(), &request(headers), RouteClass::Admin, false).is_ok()
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn every_host_header_is_checked() {
 #[test]
 fn target_authority_is_checked_as_host() {
     let foreign = Request::builder().uri("http://evil.example/livez").body(()).expect("a request");
-    assert!(check(&HttpConfig::default(), &foreign, (RouteClass::Data, false)).is_err());
+    assert!(check(&HttpConfig::default(), &foreign, RouteClass::Data, false).is_err());
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn remote_admin_requires_token() {
         ..HttpConfig::default()
     };
     let is_allowed =
-        |headers: &[(&str, &str)], class| check(&config, &request(headers), (class, false)).is_ok();
+        |headers: &[(&str, &str)], class| check(&config, &request(headers), class, false).is_ok();
     assert!(is_allowed(&[("host", "n1.example")], RouteClass::Data));
     assert!(!is_allowed(&[], RouteClass::Admin));
     for wrong in ["Bearer s3cres", "Bearer s3cre", "Bearer s3crett", "Basic s3cret", "Bearer", ""] {
@@ -61,7 +61,7 @@ fn remote_admin_requires_token() {
 
     let no_secret = HttpConfig { is_loopback: false, ..HttpConfig::default() };
     let empty_token = request(&[("authorization", "Bearer ")]);
-    assert!(check(&no_secret, &empty_token, (RouteClass::Admin, false)).is_err());
+    assert!(check(&no_secret, &empty_token, RouteClass::Admin, false).is_err());
 }
 
 /// Covers the header combinations that browsers and proxies send.
@@ -71,7 +71,7 @@ fn remote_writes_require_same_origin() {
     let is_allowed = |method: &str, headers: &[(&str, &str)]| {
         let mut req = request(&[&[("host", "n1.example:7411")], headers].concat());
         *req.method_mut() = method.parse().expect("a method");
-        check(&config, &req, (RouteClass::Data, false)).is_ok()
+        check(&config, &req, RouteClass::Data, false).is_ok()
     };
     let site = |site| ("sec-fetch-site", site);
     let origin = |origin| ("origin", origin);
@@ -109,7 +109,7 @@ fn loopback_rejects_cross_site_write_without_origin() {
     let is_allowed = |method: &str, site: &str| {
         let mut req = request(&[("host", "localhost"), ("sec-fetch-site", site)]);
         *req.method_mut() = method.parse().expect("a method");
-        check(&HttpConfig::default(), &req, (RouteClass::Data, false)).is_ok()
+        check(&HttpConfig::default(), &req, RouteClass::Data, false).is_ok()
     };
     assert!(!is_allowed("POST", "cross-site"));
     assert!(is_allowed("GET", "cross-site") && is_allowed("POST", "same-origin"));
@@ -126,7 +126,7 @@ fn loopback_accepts_cross_site_write_only_from_loopback() {
                 ("sec-fetch-site", "cross-site"),
             ]);
             *req.method_mut() = method.parse().expect("a method");
-            check(&HttpConfig::default(), &req, (RouteClass::Data, false)).is_ok()
+            check(&HttpConfig::default(), &req, RouteClass::Data, false).is_ok()
         };
         assert!(is_allowed("http://localhost:3000"), "{method}");
         assert!(!is_allowed("http://evil.example"), "{method}");

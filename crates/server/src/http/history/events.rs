@@ -32,7 +32,8 @@ impl EventDetector {
     /// Describes what has changed since the last comparison, and remembers the present state.
     pub(super) fn compare(
         &mut self,
-        (id, me): (NodeId, &str),
+        id: NodeId,
+        me: &str,
         cluster: &ClusterStatus,
         status: &ShardStatus,
     ) -> Vec<String> {
@@ -44,7 +45,7 @@ impl EventDetector {
             self.compare_change(cluster, &mut events);
             self.compare_hints(me, status, &mut events);
         }
-        let refill = self.compare_refill((id, me), cluster, status);
+        let refill = self.compare_refill(id, me, cluster, status);
         // Logged here for all partitions together; shards would log one line for each.
         if let Some(refill) = &refill {
             tracing::info!("{refill}");
@@ -111,7 +112,8 @@ impl EventDetector {
 
     fn compare_refill(
         &mut self,
-        (id, me): (NodeId, &str),
+        id: NodeId,
+        me: &str,
         cluster: &ClusterStatus,
         status: &ShardStatus,
     ) -> Option<String> {

@@ -11,7 +11,7 @@ use stator_core::token::{Partition, PartitionCount};
 
 use super::*;
 
-const N1: (NodeId, &str) = (NodeId::new(1), "n1");
+const N1: NodeId = NodeId::new(1);
 
 fn with_gets(gets: u64) -> Sample {
     Sample { stats: NodeStats { gets, ..NodeStats::default() }, ..Sample::default() }
@@ -76,26 +76,26 @@ fn events_report_changes_since_last_comparison() {
     let mut detector = EventDetector::default();
     let idle = ShardStatus::default();
     let up = cluster(MemberState::Up, None);
-    assert_eq!(detector.compare(N1, &up, &idle), [""; 0], "no baseline yet");
-    assert_eq!(detector.compare(N1, &up, &idle), [""; 0]);
+    assert_eq!(detector.compare(N1, "n1", &up, &idle), [""; 0], "no baseline yet");
+    assert_eq!(detector.compare(N1, "n1", &up, &idle), [""; 0]);
     let hint_stats = HintStats { objects: 3, bytes: 9, oldest: Some(WallTime::from_millis(1)) };
     let hints =
         ShardStatus { hints: [(NodeId::new(2), hint_stats)].into(), ..ShardStatus::default() };
     let down = cluster(MemberState::Down, None);
-    assert_eq!(detector.compare(N1, &down, &hints), ["n2 is down"]);
+    assert_eq!(detector.compare(N1, "n1", &down, &hints), ["n2 is down"]);
     assert_eq!(
-        detector.compare(N1, &down, &hints),
+        detector.compare(N1, "n1", &down, &hints),
         [""; 0],
         "hints may still be delivered promptly"
     );
-    assert_eq!(detector.compare(N1, &down, &hints), ["n1 keeps hints for n2"]);
-    assert_eq!(detector.compare(N1, &down, &hints), [""; 0], "already reported");
+    assert_eq!(detector.compare(N1, "n1", &down, &hints), ["n1 keeps hints for n2"]);
+    assert_eq!(detector.compare(N1, "n1", &down, &hints), [""; 0], "already reported");
     assert_eq!(
-        detector.compare(N1, &ClusterStatus::default(), &idle),
+        detector.compare(N1, "n1", &ClusterStatus::default(), &idle),
         [""; 0],
         "a membership timeout yields no events"
     );
-    assert_eq!(detector.compare(N1, &up, &idle), ["n2 is up", "n1 has no more hints for n2"]);
+    assert_eq!(detector.compare(N1, "n1", &up, &idle), ["n2 is up", "n1 has no more hints for n2"]);
     let change = ChangeStatus {
         version: RingVersion(2),
         partitions: 9,
@@ -103,9 +103,12 @@ fn events_report_changes_since_last_comparison() {
         replicas_left: 3,
         waits_for: Vec::new(),
     };
-    let moving = detector.compare(N1, &cluster(MemberState::Up, Some(change)), &idle);
+    let moving = detector.compare(N1, "n1", &cluster(MemberState::Up, Some(change)), &idle);
     assert_eq!(moving, ["9 partitions start to move to their owners in ring 2"]);
-    assert_eq!(detector.compare(N1, &up, &idle), ["all partitions moved by ring 2 are settled"]);
+    assert_eq!(
+        detector.compare(N1, "n1", &up, &idle),
+        ["all partitions moved by ring 2 are settled"]
+    );
 }
 
 /// Only one of the shards has learned of the new ring so far.
@@ -133,8 +136,12 @@ fn new_owner_reports_all_incoming_partitions() {
         partitions: [(Partition::new(2), incoming)].into(),
         ..ShardStatus::default()
     };
-    let events =
-        EventDetector::default().compare(N1, &cluster(MemberState::Up, Some(change)), &status);
+    let events = EventDetector::default().compare(
+        N1,
+        "n1",
+        &cluster(MemberState::Up, Some(change)),
+        &status,
+    );
     assert!(events.iter().any(|text| text.starts_with("n1 takes over 4 partitions")), "{events:?}");
 }
 

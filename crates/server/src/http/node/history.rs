@@ -33,8 +33,8 @@ pub(in crate::http) async fn run_sampler(api: Weak<ApiState>) {
             Ok(AdminResponse::Status(cluster)) => cluster,
             _ => ClusterStatus::default(),
         };
-        let (me, stats) = ((api.backend.me(), api.backend.name()), api.backend.stats());
-        api.history.record(me, stats, &status, &cluster);
+        let stats = api.backend.stats();
+        api.history.record(api.backend.me(), api.backend.name(), stats, &status, &cluster);
     }
 }
 

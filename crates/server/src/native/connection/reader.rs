@@ -53,7 +53,8 @@ impl Reader {
     pub(super) fn new(
         stream: TrackedSocket<OwnedReadHalf>,
         opener: Opener,
-        (raw, plaintext): (BytesMut, BytesMut),
+        raw: BytesMut,
+        plaintext: BytesMut,
         api: &SharedApi,
         closing: watch::Receiver<()>,
     ) -> Self {

@@ -59,7 +59,8 @@ impl Writer {
     pub(super) fn new(
         stream: OwnedWriteHalf,
         sealer: Sealer,
-        (write_timeout, memory): (Duration, &Memory),
+        write_timeout: Duration,
+        memory: &Memory,
     ) -> Self {
         let stall_tracker = StallTracker::register(memory);
         let (plain, sealed) = (BytesMut::new(), BytesMut::new());

@@ -42,14 +42,19 @@ pub(super) fn other_subcommand(
 }
 
 /// A supported command with its group.
-type Row = (&'static str, &'static Command);
+struct Row {
+    group: &'static str,
+    command: &'static Command,
+}
 
 fn supported_commands() -> impl Iterator<Item = Row> {
-    commands().filter(|(_, command)| !matches!(command.handler, Handler::Unsupported(_)))
+    commands()
+        .map(|(group, command)| Row { group, command })
+        .filter(|row| !matches!(row.command.handler, Handler::Unsupported(_)))
 }
 
 fn find_command(name: &Bytes) -> Option<Row> {
-    supported_commands().find(|(_, command)| name.eq_ignore_ascii_case(command.name.as_bytes()))
+    supported_commands().find(|row| name.eq_ignore_ascii_case(row.command.name.as_bytes()))
 }
 
 /// `COMMAND [COUNT | DOCS name … | INFO name … | LIST]`.
@@ -63,9 +68,7 @@ pub(super) fn command(arguments: &[Bytes]) -> CommandResult {
         return Ok(Reply::count(supported_commands().count()));
     }
     if is(b"LIST") && names.is_empty() {
-        return Ok(Reply::Array(
-            supported_commands().map(|(_, command)| lower_name(command)).collect(),
-        ));
+        return Ok(Reply::Array(supported_commands().map(|row| lower_name(row.command)).collect()));
     }
     if is(b"INFO") {
         if names.is_empty() {
@@ -91,7 +94,7 @@ fn lower_name(command: &Command) -> Reply {
 
 /// Name, arity, flags, positions of keys; then categories, tips, key specifications and subcommands,
 /// which are left empty.
-fn command_info((_, command): Row) -> Reply {
+fn command_info(Row { command, .. }: Row) -> Reply {
     let flag = match command.access {
         Access::Writes | Access::Clears => "write",
         Access::Reads | Access::Scans => "readonly",
@@ -110,7 +113,7 @@ fn command_info((_, command): Row) -> Reply {
     Reply::Array(fields)
 }
 
-fn command_docs((group, command): Row) -> (Reply, Reply) {
+fn command_docs(Row { group, command }: Row) -> (Reply, Reply) {
     let pair = |key: &str, value: &str| (Reply::text(key), Reply::text(value));
     let fields =
         vec![pair("summary", command.summary), pair("since", "1.0.0"), pair("group", group)];

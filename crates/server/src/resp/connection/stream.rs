@@ -102,7 +102,8 @@ impl Timeouts {
     fn poll(
         &mut self,
         context: &mut Context<'_>,
-        (last_activity, started_at): (Instant, Instant),
+        last_activity: Instant,
+        started_at: Instant,
         limit: Duration,
     ) -> Poll<()> {
         // Without a budget, tokio registers nothing and polls the task again.
@@ -216,7 +217,7 @@ impl Stream {
             ReadMode::MidCommand => (self.limits.head_timeout, Instant::now()),
             ReadMode::Subscriber => (Duration::MAX, self.last_activity),
         };
-        let times = (self.last_activity, started_at);
+        let last_activity = self.last_activity;
         let read = {
             let Self { stream, closing, timeouts, stall_tracker, .. } = self;
             let mut evicted = pin!(stall_tracker.evicted());
@@ -226,7 +227,9 @@ impl Stream {
                 }
                 let is_covered =
                     closing.has_changed().is_ok() && timeouts.is_registered(context, limit);
-                if !is_covered && timeouts.poll(context, times, limit).is_ready() {
+                if !is_covered
+                    && timeouts.poll(context, last_activity, started_at, limit).is_ready()
+                {
                     return Poll::Ready(Ok(0));
                 }
                 evicted.as_mut().poll(context).map(|()| Ok(0))

@@ -90,7 +90,7 @@ impl Database {
             let due: Vec<_> =
                 self.expiries().by_time.iter().take_while(|(at, _)| *at <= now).cloned().collect();
             stream::iter(due)
-                .for_each_concurrent(MAX_CONCURRENT_CHECKS, |due| self.check(due))
+                .for_each_concurrent(MAX_CONCURRENT_CHECKS, |(due, key)| self.check(due, key))
                 .await;
             sleep(POLL_INTERVAL).await;
         }
@@ -138,7 +138,7 @@ impl Database {
     }
 
     /// Reads a key that is due, since it may just have been renewed. If that fails, the key stays due.
-    async fn check(&self, (due, key): (WallTime, Key)) {
+    async fn check(&self, due: WallTime, key: Key) {
         let key = ObjectKey::new(self.bucket.clone(), key);
         let node = LocalNode::Internal(Arc::clone(&self.backend));
         let Ok(reply) = node.reader(self.timeout).get_row(key.clone()).await else { return };

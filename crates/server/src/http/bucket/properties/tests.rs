@@ -17,7 +17,8 @@ fn apply_changes(document: &Value) -> Result<Document, Problem> {
     Ok(super::document(
         &name,
         &BucketProperties { fixed, mutable },
-        (limits, &Lifecycles::default()),
+        limits,
+        &Lifecycles::default(),
         true,
     ))
 }

@@ -37,7 +37,7 @@ pub(super) async fn forms(api: &ApiState, key: &ObjectKey) -> Result<Markup, Pro
     let replicas = reply.replicas;
     let has_siblings = live.len() > 1;
     let (versions, row_count) = budget::rows(
-        live.iter().map(|sibling| version(&fields, (sibling, sample.as_ref()), now, has_siblings)),
+        live.iter().map(|sibling| version(&fields, sibling, sample.as_ref(), now, has_siblings)),
     );
     let values: Vec<&Value> = live.iter().filter_map(|sibling| sibling.live(now)).collect();
     let bytes: usize = values.iter().map(|value| value.bytes.len()).sum();
@@ -93,7 +93,8 @@ impl HiddenFields {
 
 fn version(
     fields: &HiddenFields,
-    (sibling, sample): (&Sibling, Option<&Document>),
+    sibling: &Sibling,
+    sample: Option<&Document>,
     now: WallTime,
     has_siblings: bool,
 ) -> Markup {
