@@ -10,9 +10,10 @@ use stator_tool::failure::Failure;
 use tokio::sync::oneshot;
 
 use crate::clock::SystemClock;
+use crate::ledger::Ledger;
 use crate::pace::Pacer;
 use crate::plan::{LoadPlan, Targets};
-use crate::protocol::{HttpProtocol, Keyspace, NativeProtocol, Protocol, RespProtocol};
+use crate::protocol::{HttpProtocol, Keyspace, NativeProtocol, Protocol, RespProtocol, WithLedger};
 use crate::tally::Tally;
 use crate::worker::{MissingKeys, Worker, Workload};
 
@@ -22,6 +23,7 @@ pub(crate) struct Shared {
     pub(crate) plan: Arc<LoadPlan>,
     pub(crate) workload: Arc<Workload>,
     pub(crate) keyspace: Keyspace,
+    pub(crate) ledger: Option<Arc<Ledger>>,
 }
 
 /// A thread that is waiting for the load to start.
@@ -87,10 +89,8 @@ impl Shared {
         match &plan.targets {
             Targets::Http(endpoints) => {
                 let protocol = |index: usize| {
-                    HttpProtocol::new(
-                        endpoints[index % endpoints.len()].clone(),
-                        self.keyspace.clone(),
-                    )
+                    let endpoint = endpoints[index % endpoints.len()].clone();
+                    self.with_ledger(HttpProtocol::new(endpoint, self.keyspace.clone()))
                 };
                 self.drive(indexes, protocol, missing_tx, start_rx).await
             }
@@ -106,10 +106,16 @@ impl Shared {
                     RingOptions::new(endpoints[0].clone()).with_key(Some(key.clone()));
                 options.endpoints = endpoints.clone();
                 let client = RingClient::new(options);
-                let protocol = |_| NativeProtocol::new(client.clone(), self.keyspace.clone());
+                let protocol = |_| {
+                    self.with_ledger(NativeProtocol::new(client.clone(), self.keyspace.clone()))
+                };
                 self.drive(indexes, protocol, missing_tx, start_rx).await
             }
         }
+    }
+
+    fn with_ledger<P>(&self, protocol: P) -> WithLedger<P> {
+        WithLedger { protocol, ledger: self.ledger.clone() }
     }
 
     async fn drive<D: Protocol>(

@@ -32,8 +32,9 @@ impl Ledger {
     }
 
     /// Claims a key, or the next one that is free, with the context of its last put. There are always
-    /// more keys than claims.
+    /// more keys than claims. Keys beyond the ledger's range wrap around.
     pub(crate) fn claim(&self, key: u32) -> Claim<'_> {
+        let key = key % self.key_count;
         let candidates = (key..self.key_count).chain(0..key);
         for key in candidates {
             let mut stripe = self.stripe(key);

@@ -10,9 +10,12 @@
 //! tally    latencies, total and over time    plot     charts of the latencies
 //! ```
 //!
+//! [`measure`] runs a load of fixed length. [`BackgroundLoad`] runs the same workers until it is stopped.
+//!
 //! Invariant: the client must not be the bottleneck. Each thread has its own connections, random generators
 //! and histograms, and recording a latency doesn't allocate.
 
+mod background;
 mod client;
 mod clock;
 mod keys;
@@ -28,10 +31,12 @@ mod servers;
 mod tally;
 mod worker;
 
+pub use background::{BackgroundLoad, BackgroundPlan};
 pub use keys::Distribution;
 pub use load::{Measurement, all_failed_error, measure};
 pub use mix::{Mix, ValueSize};
 pub use plan::{LoadPlan, RespTargets, Targets};
 pub use progress::LoadProgress;
+pub use protocol::{CausalProtocol, NOT_FOUND};
 pub use servers::{DiskIo, ProcessUsage, ResourceUsage, Servers};
 pub use tally::{ErrorKind, Slot, Tally};

@@ -12,7 +12,7 @@ use crate::client::{ClientThread, RunningThread, Shared};
 use crate::keys::KeyGenerator;
 use crate::ledger::Ledger;
 use crate::mix::Mix;
-use crate::pace::{Arrivals, Pacer, Window};
+use crate::pace::{Pacer, Window};
 use crate::plan::{LoadPlan, Targets};
 use crate::progress::{LoadProgress, with_progress};
 use crate::protocol::{Keyspace, NOT_RESP};
@@ -20,8 +20,6 @@ use crate::servers::{ResourceUsage, Servers};
 use crate::tally::Tally;
 use crate::worker::{MissingKeys, ValueGenerator, Workload};
 
-/// The window length for loads that have no time limit.
-const UNBOUNDED_DURATION: Duration = Duration::from_hours(24 * 365);
 /// The error for operations that were never sent.
 const NOT_SENT: &str = "due, and not sent before the end: the rate is too high";
 
@@ -121,11 +119,9 @@ async fn run_load(
 fn shared_state(plan: &Arc<LoadPlan>) -> Shared {
     let has_contexts = matches!(plan.targets, Targets::Http(_) | Targets::Native(..));
     let needs_ledger = has_contexts && plan.mix != Mix::Load && plan.mix.has_writes();
-    let keyspace = Keyspace {
-        bucket: plan.bucket.as_str().into(),
-        prefix: plan.prefix.as_str().into(),
-        ledger: needs_ledger.then(|| Arc::new(Ledger::new(plan.keys.get()))),
-    };
+    let keyspace =
+        Keyspace { bucket: plan.bucket.as_str().into(), prefix: plan.prefix.as_str().into() };
+    let ledger = needs_ledger.then(|| Arc::new(Ledger::new(plan.keys.get())));
     let workload = Workload {
         mix: plan.mix,
         keys: KeyGenerator::new(plan.keys, plan.distribution, plan.zipf_exponent),
@@ -134,14 +130,19 @@ fn shared_state(plan: &Arc<LoadPlan>) -> Shared {
         slot: plan.slot,
         filled_keys: AtomicU64::new(0),
     };
-    Shared { plan: plan.clone(), workload: Arc::new(workload), keyspace }
+    Shared { plan: plan.clone(), workload: Arc::new(workload), keyspace, ledger }
 }
 
 /// Waits until all threads have stored the missing keys.
 async fn fill(threads: &mut [ClientThread]) -> Result<(), Failure> {
     let receivers = threads.iter_mut().map(|thread| &mut thread.missing);
     let missing = join_all(receivers).await.into_iter().map(Result::unwrap_or_default);
-    let missing = missing.fold(MissingKeys::default(), MissingKeys::merge);
+    check_filled(missing)
+}
+
+/// Fails if any worker could not store its keys.
+pub(crate) fn check_filled(missing: impl IntoIterator<Item = MissingKeys>) -> Result<(), Failure> {
+    let missing = missing.into_iter().fold(MissingKeys::default(), MissingKeys::merge);
     if missing.count == 0 {
         return Ok(());
     }
@@ -154,15 +155,12 @@ async fn fill(threads: &mut [ClientThread]) -> Result<(), Failure> {
 fn pacer(plan: &LoadPlan) -> Pacer {
     let start = Instant::now();
     if plan.mix == Mix::Load {
-        let window = Window { start, end: start + UNBOUNDED_DURATION };
+        let window = Window::unbounded(start);
         return Pacer::Once { window, remaining: AtomicU64::new(plan.keys.get().into()) };
     }
     let window_start = start + clamp_duration(plan.warm_up);
     let window = Window { start: window_start, end: window_start + clamp_duration(plan.duration) };
-    match plan.rate {
-        Some(rate) => Pacer::Open(window, Arrivals::new(start, rate)),
-        None => Pacer::Closed(window),
-    }
+    Pacer::new(start, window, plan.rate)
 }
 
 /// The error for a load in which every operation failed.

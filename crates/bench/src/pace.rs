@@ -22,6 +22,11 @@ pub(crate) struct Window {
 }
 
 impl Window {
+    /// The window of a load that has no time limit.
+    pub(crate) fn unbounded(start: Instant) -> Self {
+        Self { start, end: start + Duration::from_hours(24 * 365) }
+    }
+
     pub(crate) fn contains(self, at: Instant) -> bool {
         self.start <= at && at < self.end
     }
@@ -39,6 +44,14 @@ pub(crate) enum Pacer {
 }
 
 impl Pacer {
+    /// An open loop with `rate` requests per second from `start` on, or a closed loop if there is no rate.
+    pub(crate) const fn new(start: Instant, window: Window, rate: Option<NonZeroU32>) -> Self {
+        match rate {
+            Some(rate) => Self::Open(window, Arrivals::new(start, rate)),
+            None => Self::Closed(window),
+        }
+    }
+
     /// Takes the next request and returns its due time, which may be in the future. Returns `None` once the
     /// load is over.
     pub(crate) fn next(&self, now: Instant) -> Option<Instant> {

@@ -21,7 +21,7 @@ pub(crate) use resp::RespProtocol;
 /// The response timeout, which is longer than any server's own timeout.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 /// The error for reading a missing key.
-pub(crate) const NOT_FOUND: &str = "get: not found";
+pub const NOT_FOUND: &str = "get: not found";
 /// The error for a server that doesn't speak the Redis protocol.
 pub(crate) const NOT_RESP: &str = "an answer that is not RESP";
 /// How long to wait before trying to connect again.
@@ -76,10 +76,10 @@ pub(crate) trait Protocol {
 }
 
 /// A protocol that sends one request at a time, and whose puts carry a causal context.
-trait CausalProtocol {
-    fn ledger(&self) -> Option<Arc<Ledger>>;
-
-    /// Reads an object, or just its metadata if `head_only`, and returns its context.
+#[allow(async_fn_in_trait, reason = "workers stay on one thread, so futures need not be Send")]
+pub trait CausalProtocol {
+    /// Reads an object, or just its metadata if `head_only`, and returns its context. Fails with
+    /// [`NOT_FOUND`] if the object is absent.
     async fn read(&mut self, key: u32, head_only: bool) -> Result<Option<Context>, ErrorKind>;
 
     /// Stores a value, and returns the new context.
@@ -89,32 +89,41 @@ trait CausalProtocol {
         value: &Bytes,
         context: Option<&Context>,
     ) -> Result<Option<Context>, ErrorKind>;
+}
 
+/// A [`CausalProtocol`] whose puts take their contexts from a shared ledger.
+pub(crate) struct WithLedger<P> {
+    pub(crate) protocol: P,
+    /// `None` if puts use no context.
+    pub(crate) ledger: Option<Arc<Ledger>>,
+}
+
+impl<P: CausalProtocol> WithLedger<P> {
     async fn execute_one(&mut self, key: u32, task: &Task) -> Result<(), ErrorKind> {
         match task {
-            Task::Get => drop(self.read(key, false).await?),
+            Task::Get => drop(self.protocol.read(key, false).await?),
             Task::Probe => {
-                let context = self.read(key, true).await?;
-                if let (Some(ledger), Some(context)) = (self.ledger(), context) {
+                let context = self.protocol.read(key, true).await?;
+                if let (Some(ledger), Some(context)) = (&self.ledger, context) {
                     ledger.set_context(key, context);
                 }
             }
             Task::Put(value) | Task::Modify(value) => {
-                let Some(ledger) = self.ledger() else {
-                    return self.put(key, value, None).await.map(drop);
+                let Some(ledger) = &self.ledger else {
+                    return self.protocol.put(key, value, None).await.map(drop);
                 };
                 let mut claim = ledger.claim(key);
                 if matches!(task, Task::Modify(_)) {
-                    claim.context = self.read(claim.key, false).await?;
+                    claim.context = self.protocol.read(claim.key, false).await?;
                 }
-                claim.context = self.put(claim.key, value, claim.context.as_ref()).await?;
+                claim.context = self.protocol.put(claim.key, value, claim.context.as_ref()).await?;
             }
         }
         Ok(())
     }
 }
 
-impl<P: CausalProtocol> Protocol for P {
+impl<P: CausalProtocol> Protocol for WithLedger<P> {
     async fn execute(&mut self, batch: &mut [Operation]) {
         for operation in batch {
             let outcome = self.execute_one(operation.key, &operation.task).await;
@@ -123,11 +132,9 @@ impl<P: CausalProtocol> Protocol for P {
     }
 }
 
-/// Object naming and the context ledger, shared by all connections.
+/// Object naming, shared by all connections.
 #[derive(Clone, Debug)]
 pub(crate) struct Keyspace {
     pub(crate) bucket: Arc<str>,
     pub(crate) prefix: Arc<str>,
-    /// None if puts use no context.
-    pub(crate) ledger: Option<Arc<Ledger>>,
 }

@@ -109,8 +109,8 @@ impl Tally {
         }
     }
 
-    /// Adds the measurements of another worker.
-    pub(crate) fn merge(&mut self, other: &Self) {
+    /// Adds the measurements of another worker or period.
+    pub fn merge(&mut self, other: &Self) {
         let message = "the histograms have equal bounds or resize automatically";
         self.puts.add(&other.puts).expect(message);
         self.gets.add(&other.gets).expect(message);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand::rngs::SmallRng;
@@ -133,22 +133,27 @@ impl<D: Protocol, C: Clock> Worker<D, C> {
     pub(crate) async fn run(mut self, pacer: Arc<Pacer>) -> Tally {
         let mut tally = Tally::default();
         while let Some(due) = pacer.next(self.clock.now()) {
-            self.clock.sleep_until(due).await;
-            self.batch.clear();
-            let operation = self.next_operation(due);
-            self.batch.push(operation);
-            while self.batch.len() < self.workload.pipeline {
-                let Some(due) = pacer.next_due(self.clock.now()) else { break };
-                let operation = self.next_operation(due);
-                self.batch.push(operation);
-            }
-            self.protocol.execute(&mut self.batch).await;
+            self.send_batch(&pacer, due).await;
             self.record_batch(&pacer, &mut tally);
         }
         tally
     }
 
-    fn next_operation(&mut self, due: std::time::Instant) -> Operation {
+    /// Waits until `due`, and executes that request together with any others that are due by then.
+    pub(crate) async fn send_batch(&mut self, pacer: &Pacer, due: Instant) {
+        self.clock.sleep_until(due).await;
+        self.batch.clear();
+        let operation = self.next_operation(due);
+        self.batch.push(operation);
+        while self.batch.len() < self.workload.pipeline {
+            let Some(due) = pacer.next_due(self.clock.now()) else { break };
+            let operation = self.next_operation(due);
+            self.batch.push(operation);
+        }
+        self.protocol.execute(&mut self.batch).await;
+    }
+
+    fn next_operation(&mut self, due: Instant) -> Operation {
         let rng = &mut self.rng;
         let key = self.workload.keys.next(rng);
         let task = match self.workload.mix.pick(rng.random_range(0..100)) {
@@ -159,7 +164,7 @@ impl<D: Protocol, C: Clock> Worker<D, C> {
         Operation::new(key, task, due)
     }
 
-    fn record_batch(&mut self, pacer: &Pacer, tally: &mut Tally) {
+    pub(crate) fn record_batch(&mut self, pacer: &Pacer, tally: &mut Tally) {
         let window = pacer.window();
         for operation in self.batch.drain(..) {
             let kind = operation.task.kind();

@@ -1,7 +1,5 @@
 //! HTTP: one keep-alive connection with one request at a time.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
@@ -14,7 +12,6 @@ use stator_tool::wire;
 
 use super::{CausalProtocol, Keyspace, NOT_FOUND, RECONNECT_DELAY, TIMEOUT};
 use crate::keys;
-use crate::ledger::Ledger;
 use crate::tally::ErrorKind;
 
 const CONTEXT: HeaderName = HeaderName::from_static("stator-context");
@@ -109,10 +106,6 @@ impl HttpProtocol {
 }
 
 impl CausalProtocol for HttpProtocol {
-    fn ledger(&self) -> Option<Arc<Ledger>> {
-        self.keyspace.ledger.clone()
-    }
-
     async fn read(&mut self, key: u32, head_only: bool) -> Result<Option<Context>, ErrorKind> {
         let method = if head_only { Method::HEAD } else { Method::GET };
         let mut response = self.send(method, key, None, Bytes::new()).await?;

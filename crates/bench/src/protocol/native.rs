@@ -1,8 +1,6 @@
 //! The native protocol. All workers of a thread share one ring-aware client and its connections. Each worker
 //! has one request in flight at a time.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use stator_client::{
     ClientError, Context, Fetched, NewObject, ObjectName, RequestOptions, RingClient,
@@ -10,7 +8,6 @@ use stator_client::{
 
 use super::{CausalProtocol, Keyspace, NOT_FOUND, RECONNECT_DELAY};
 use crate::keys;
-use crate::ledger::Ledger;
 use crate::tally::ErrorKind;
 
 /// Sends one request at a time through a client.
@@ -32,10 +29,6 @@ impl NativeProtocol {
 }
 
 impl CausalProtocol for NativeProtocol {
-    fn ledger(&self) -> Option<Arc<Ledger>> {
-        self.keyspace.ledger.clone()
-    }
-
     async fn read(&mut self, key: u32, _: bool) -> Result<Option<Context>, ErrorKind> {
         keys::write_name(&self.keyspace.prefix, key, &mut self.name);
         match self.client.get(self.object(), &RequestOptions::default()).await {

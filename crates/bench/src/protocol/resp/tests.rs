@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::*;
 
 fn protocol(wait: Option<u32>) -> RespProtocol {
-    let keyspace = Keyspace { bucket: "b".into(), prefix: "k".into(), ledger: None };
+    let keyspace = Keyspace { bucket: "b".into(), prefix: "k".into() };
     let wait = wait.and_then(NonZeroU32::new);
     let targets = RespTargets {
         addresses: Vec::new(),
