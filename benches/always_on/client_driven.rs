@@ -1,97 +1,72 @@
-//! Who coordinates: a client that knows the ring and goes straight to a replica, against a node that
-//! a load balancer picks.
+//! Compares a ring-aware client with one behind a load balancer (the paper, 6.4 and table 2).
 //!
-//! The paper, 6.4 and table 2. All ways are measured in one run, in turns of a second that begin with
-//! another one each time, so that what else the machine does meets them alike.
+//! The routes alternate every second, in rotating order, so that noise on the machine affects them equally.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use stator_bench::Tally;
 use stator_client::{ClientKey, Coordinators, RingClient, RingOptions};
 use stator_wire::secret::Secret;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-use crate::BoxError;
-use crate::filling::fill;
-use crate::harness::Cluster;
-use crate::load::{Load, Mix, Work};
-use crate::options::Options;
-use crate::report::Report;
-use crate::values::Values;
-use crate::way::Way;
+use crate::dataset::{ALL_ERRORS, Dataset, Defaults, PUTS_AND_GETS, Route};
+use crate::phases::{peak_rate, start};
+use crate::{Cluster, Options, Report, Result};
 
-/// How long one way is measured before it is another's turn.
-const TURN: Duration = Duration::from_secs(1);
-/// How long each way is asked for all that it can do.
-const CALIBRATION: Duration = Duration::from_secs(2);
-
-pub(crate) async fn measure(
-    cluster: &mut Cluster,
-    options: &Options,
-    report: &mut Report,
-) -> Result<(), BoxError> {
-    let values = Values::new(options.value_bytes(1024));
-    let (objects, clients_at_once) =
-        (options.objects.unwrap_or(20_000), options.clients.unwrap_or(16));
-    fill(cluster, objects, values, report).await?;
-
+pub(crate) async fn run(cluster: &Cluster, options: &Options, report: &mut Report) -> Result {
+    let defaults = Defaults { objects: 20_000, value_bytes: 1024, clients: 16, mix: PUTS_AND_GETS };
+    let mut dataset = Dataset::fill(cluster, options, defaults, report).await?;
     let key = ClientKey::derive(&Secret::new(*b""));
-    let natively = |coordinators| {
-        let ring = RingOptions::new(cluster.nodes[0].http.parse()?).with_key(Some(key.clone()));
-        Ok::<_, BoxError>(Way::Ring(RingClient::new(ring.with_coordinators(coordinators))))
-    };
-    let balancer = RingOptions::new(balancer(cluster).await?.to_string().parse()?);
-    let ways = [
-        ("client_driven", natively(Coordinators::Replicas)?),
-        ("any_node_native", natively(Coordinators::Anyone)?),
-        ("server_driven", Way::Ring(RingClient::new(balancer))),
-    ];
-    let mix = Mix { work: Work::PutsAndGets, clients: clients_at_once, objects, values };
-    let load = Load::new(mix, ways[0].1.clone());
-    let mut least = f64::INFINITY;
-    for (name, way) in &ways {
-        report.progress(&format!("{name}: as much as it does"));
-        load.take(way);
-        let most = load.most(CALIBRATION).await;
-        report.say(&format!("{name}_most_requests_a_second"), most.round(), format!("{most:.0}"));
-        least = least.min(most);
-    }
-    let rate = options.rate.map_or(least / 4.0, |rate| rate as f64);
-    report.say("load_a_second", rate.round(), format!("{rate:.0}"));
+    let native = RingOptions::new(cluster.nodes[0].http.parse()?).with_key(Some(key));
+    let mut routes = [
+        ("client_driven", native.clone().with_coordinators(Coordinators::Replicas)),
+        ("any_node_native", native.with_coordinators(Coordinators::Anyone)),
+        ("server_driven", RingOptions::new(start_proxy(cluster).await?.to_string().parse()?)),
+    ]
+    .map(|(name, options)| (name, Route::Ring(RingClient::new(options)), Tally::default()));
 
-    load.pace(rate);
-    sleep(TURN).await;
-    let turns = options.duration(60).as_secs() as usize / ways.len();
-    report.progress(&format!("{turns} turns of each"));
-    for turn in 0..turns {
-        for step in 0..ways.len() {
-            let (name, way) = &ways[(turn + step) % ways.len()];
-            load.phase(name);
-            load.take(way);
-            sleep(TURN).await;
-        }
+    let mut min_peak = u32::MAX;
+    for (name, route, _) in &routes {
+        dataset.route = route.clone();
+        let peak = peak_rate(&dataset).await?;
+        report.record(&format!("{name}_peak_rate"), peak);
+        min_peak = min_peak.min(peak);
     }
-    let seen = load.stop(report).await?;
-    seen.none_refused(None, report);
-    seen.none_in_doubt(report);
+    let rate = options.rate.unwrap_or((min_peak / 4).try_into()?);
+    report.record("rate", rate.get());
+    // Let the nodes work off the backlog from the calibration.
+    sleep(Duration::from_secs(1)).await;
+    for _ in 0..options.duration(60).as_secs().div_ceil(routes.len() as u64) {
+        for (_, route, tally) in &mut routes {
+            dataset.route = route.clone();
+            let load = start(&dataset, Some(rate)).await?;
+            sleep(Duration::from_secs(1)).await;
+            tally.merge(&load.stop().await?);
+        }
+        routes.rotate_left(1);
+    }
+    for (name, _, tally) in routes {
+        report.phase(name, tally, ALL_ERRORS);
+    }
     Ok(())
 }
 
-/// A load balancer that knows nothing of what it carries: each connection goes to the next node.
-async fn balancer(cluster: &Cluster) -> Result<SocketAddr, BoxError> {
+/// Starts a round-robin TCP proxy, which adds a real load balancer's network hop.
+async fn start_proxy(cluster: &Cluster) -> Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.http.clone()).collect();
     tokio::spawn(async move {
-        for node in nodes.iter().cycle() {
+        for node in nodes.into_iter().cycle() {
             let Ok((mut client, _)) = listener.accept().await else { return };
-            let node = node.clone();
             tokio::spawn(async move {
-                let Ok(mut server) = TcpStream::connect(node).await else { return };
-                let _ = (client.set_nodelay(true), server.set_nodelay(true));
-                let _ = copy_bidirectional(&mut client, &mut server).await;
+                let mut server = TcpStream::connect(node).await?;
+                client.set_nodelay(true)?;
+                server.set_nodelay(true)?;
+                copy_bidirectional(&mut client, &mut server).await
             });
         }
     });

@@ -1,95 +1,109 @@
-//! The test suite's cluster as it is measured: nodes with default settings, asked over HTTP.
+//! Runs the test harness's nodes with default settings, polls their status, and balances requests over them.
 
-use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use stator_client::{Client, Detail, NodeDocument};
+use futures_util::future::try_join_all;
+use stator_client::{Client, ClientError, Detail, NodeDocument};
 use tokio::time::sleep;
 
-use crate::BoxError;
+use crate::Result;
 use crate::harness::{Cluster, DEFAULT_TIMEOUT_FLAGS, Node};
 
-/// How long anything may take that has no time limit of its own.
-const PATIENCE: Duration = Duration::from_mins(5);
-/// How long replicas may take to agree.
-pub(crate) const AGREES_WITHIN: &str = "15m";
-/// How often what is waited for is looked at.
-const LOOK: Duration = Duration::from_millis(50);
-/// One for each core, as by default. The tests' nodes have two.
-const SHARDS: [&str; 2] = ["--shards", "0"];
+pub(crate) const CONVERGE_TIMEOUT: &str = "15m";
+const WAIT_TIMEOUT: Duration = Duration::from_mins(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Nodes that are not started yet, and always will be with these flags.
-pub(crate) fn to_be(count: usize, flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::unstarted(0, &[]);
-    add(&mut cluster, count, flags);
-    cluster
-}
-
-/// More of them.
-pub(crate) fn add(cluster: &mut Cluster, count: usize, flags: &[&str]) {
+/// Adds unstarted nodes with the default shard count and timeout, which the harness otherwise overrides.
+pub(crate) fn add_nodes(cluster: &mut Cluster, count: usize, flags: &[&str]) {
     let parent = std::process::id().to_string();
-    let ours =
-        [&SHARDS[..], &DEFAULT_TIMEOUT_FLAGS, &["--stop-with-parent", &parent], flags].concat();
-    cluster.add(count, &ours);
+    let common = ["--shards", "0", "--stop-with-parent", &parent];
+    cluster.add(count, &[&common[..], &DEFAULT_TIMEOUT_FLAGS, flags].concat());
 }
 
-pub(crate) fn clients(cluster: &Cluster) -> Vec<Client> {
-    cluster.nodes.iter().map(Node::api).collect()
+pub(crate) fn clients(nodes: &[Node]) -> Vec<Client> {
+    nodes.iter().map(Node::api).collect()
 }
 
-/// What every node says of itself; none if one can't be asked.
-pub(crate) async fn survey(clients: &[Client]) -> Option<Vec<NodeDocument>> {
-    let mut said = Vec::with_capacity(clients.len());
-    for client in clients {
-        said.push(client.node(Detail::Sums).await.ok()?);
+/// Calls `poll` until it returns a value.
+pub(crate) async fn wait_until<T>(
+    description: &str,
+    mut poll: impl AsyncFnMut() -> Option<T>,
+) -> Result<T> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while Instant::now() < deadline {
+        if let Some(value) = poll().await {
+            return Ok(value);
+        }
+        sleep(POLL_INTERVAL).await;
     }
-    Some(said)
+    Err(format!("timed out waiting until {description}").into())
 }
 
-/// The same, as soon as all can be asked.
-pub(crate) async fn told(cluster: &Cluster) -> Result<Vec<NodeDocument>, BoxError> {
-    let clients = clients(cluster);
-    until("every node says how it is", async || survey(&clients).await).await
-}
-
-/// Bytes that nodes have sent to compare and to repair replicas since they started.
-pub(crate) fn bytes_sent(said: &[NodeDocument]) -> u64 {
-    // Clients don't know these counts by name.
-    let counts = ["exchange_bytes_sent", "repair_bytes_sent"];
-    let of = |node: &NodeDocument| -> u64 {
-        counts.iter().filter_map(|&count| node.since_start.more.get(count)).sum()
+/// Polls the status of `nodes` until all respond and `condition` holds.
+pub(crate) async fn wait_for_status(
+    nodes: &[Node],
+    description: &str,
+    condition: impl Fn(&[NodeDocument]) -> bool,
+) -> Result<Vec<NodeDocument>> {
+    let clients = clients(nodes);
+    let poll = async || {
+        let status = try_join_all(clients.iter().map(|client| client.node(Detail::Sums))).await;
+        status.ok().filter(|status| condition(status))
     };
-    said.iter().map(of).sum()
+    wait_until(description, poll).await
 }
 
-/// What a node's store takes up on disk.
-pub(crate) fn disk_bytes(node: &Node) -> u64 {
-    let files = walkdir::WalkDir::new(node.data.join("store")).into_iter().filter_map(Result::ok);
-    files.filter_map(|file| file.metadata().ok()).map(|file| file.blocks() * 512).sum()
+pub(crate) async fn status(nodes: &[Node]) -> Result<Vec<NodeDocument>> {
+    wait_for_status(nodes, "all nodes respond", |_| true).await
 }
 
-/// Asks again and again until there is an answer.
-pub(crate) async fn until<T>(
-    what: &str,
-    ask: impl AsyncFnMut() -> Option<T>,
-) -> Result<T, BoxError> {
-    until_within(PATIENCE, what, ask).await
+/// The bytes that nodes have sent to compare and repair replicas since they started.
+pub(crate) fn bytes_sent(nodes: &[NodeDocument]) -> u64 {
+    let counters = ["exchange_bytes_sent", "repair_bytes_sent"];
+    nodes.iter().flat_map(|node| counters.map(|name| node.since_start.more[name])).sum()
 }
 
-/// The same with a time limit of its own.
-pub(crate) async fn until_within<T>(
-    within: Duration,
-    what: &str,
-    mut ask: impl AsyncFnMut() -> Option<T>,
-) -> Result<T, BoxError> {
-    let deadline = Instant::now() + within;
-    loop {
-        if let Some(answer) = ask().await {
-            return Ok(answer);
+/// A round-robin load balancer that skips nodes while they are unreachable or not ready.
+pub(crate) struct Balancer {
+    nodes: Vec<(Client, AtomicBool)>,
+    next: AtomicUsize,
+}
+
+impl Balancer {
+    pub(crate) fn start(nodes: &[Node]) -> Arc<Self> {
+        let nodes = nodes.iter().map(|node| (node.api(), AtomicBool::new(true))).collect();
+        let balancer = Arc::new(Self { nodes, next: AtomicUsize::new(0) });
+        let weak = Arc::downgrade(&balancer);
+        tokio::spawn(async move {
+            while let Some(balancer) = weak.upgrade() {
+                for (client, is_ready) in &balancer.nodes {
+                    is_ready.store(client.ready().await.is_ok(), Ordering::Relaxed);
+                }
+                sleep(HEALTH_CHECK_INTERVAL).await;
+            }
+        });
+        balancer
+    }
+
+    /// Sends a request to the next ready node. Tries another only if the connection was refused.
+    pub(crate) async fn send<T>(
+        &self,
+        request: impl AsyncFn(&Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let first = self.next.fetch_add(1, Ordering::Relaxed) % self.nodes.len();
+        for (client, is_ready) in self.nodes[first..].iter().chain(&self.nodes[..first]) {
+            if is_ready.load(Ordering::Relaxed) {
+                match request(client).await {
+                    Err(ClientError::Unreachable { .. }) => {
+                        is_ready.store(false, Ordering::Relaxed)
+                    }
+                    result => return result,
+                }
+            }
         }
-        if Instant::now() >= deadline {
-            return Err(format!("{what}: not within {} s", within.as_secs()).into());
-        }
-        sleep(LOOK).await;
+        Err(ClientError::Invalid("no node is ready".to_owned()))
     }
 }

@@ -1,99 +1,62 @@
-//! All keys of a large bucket are listed while others go on reading and writing.
-//!
-//! A listing is a scan: each node reads all of its keys in token order, one page of one partition at a
-//! time. It must hold no more than that in memory, and must not be felt by anybody else.
+//! Lists a large bucket, alone and under load. Nodes scan one page of one partition at a time, so a listing
+//! should need little memory and barely slow other requests.
 
 use std::time::Instant;
 
+use bytes::Bytes;
 use stator_client::KeysQuery;
 use tokio::time::sleep;
 
-use crate::BoxError;
-use crate::filling::{BUCKET, fill, key};
-use crate::harness::{Cluster, Node};
-use crate::load::{Load, Mix, Work};
-use crate::options::Options;
-use crate::report::Report;
-use crate::values::Values;
+use crate::dataset::{ALL_ERRORS, BUCKET, Dataset, Defaults, PUTS_AND_GETS, key_name};
+use crate::harness::Node;
+use crate::phases::start_steady;
+use crate::{Cluster, Options, Report, Result};
 
-pub(crate) async fn measure(
-    cluster: &mut Cluster,
-    options: &Options,
-    report: &mut Report,
-) -> Result<(), BoxError> {
-    let values = Values::new(options.value_bytes(32));
-    let (objects, length) = (options.objects.unwrap_or(1_000_000), options.duration(20));
-    let way = fill(cluster, objects, values, report).await?;
-    list(cluster, objects, report, "alone").await?;
-
-    let mix =
-        Mix { work: Work::PutsAndGets, clients: options.clients.unwrap_or(8), objects, values };
-    let load = Load::new(mix, way);
-    load.steadily(options, "before", report).await;
-    sleep(length).await;
-    load.phase("during");
-    list(cluster, objects, report, "under_load").await?;
-    load.phase("after");
-    sleep(length).await;
-    let seen = load.stop(report).await?;
-    let [before, during, after] =
-        ["before", "during", "after"].map(|phase| seen.phase(phase).millis(99.0));
-    // Before it, the store may still be putting away what was loaded.
-    let slower = during / before.min(after);
-    report.ratio("p99_during_the_listing_over_p99_before_or_after", slower);
-    report.must(slower <= 2.0, "p99 while keys are listed is at most twice that before or after");
-    seen.none_refused(None, report);
-    seen.none_in_doubt(report);
+pub(crate) async fn run(cluster: &Cluster, options: &Options, report: &mut Report) -> Result {
+    let defaults = Defaults { objects: 1_000_000, value_bytes: 32, clients: 8, mix: PUTS_AND_GETS };
+    let dataset = Dataset::fill(cluster, options, defaults, report).await?;
+    let idle_keys = list(cluster, "alone", report).await?;
+    let load = start_steady(&dataset, report).await?;
+    sleep(options.duration(20)).await;
+    let p99_before = report.phase("before", load.take_tally(), ALL_ERRORS);
+    let busy_keys = list(cluster, "under_load", report).await?;
+    let p99 = report.phase("listing", load.take_tally(), ALL_ERRORS);
+    sleep(options.duration(20)).await;
+    let p99_after = report.phase("after", load.stop().await?, ALL_ERRORS);
+    // Use the lower baseline, since the store may still be compacting after the fill.
+    report.require_at_most("listing_p99_over_baseline", p99 / p99_before.min(p99_after), 2.0);
+    for mut keys in [idle_keys, busy_keys] {
+        keys.sort_unstable();
+        let is_exact = keys.into_iter().eq(dataset.keys().map(key_name));
+        report.require(is_exact, "every key is listed exactly once");
+    }
     Ok(())
 }
 
-/// Lists all keys through the first node.
-async fn list(
-    cluster: &Cluster,
-    objects: u64,
-    report: &mut Report,
-    how: &str,
-) -> Result<(), BoxError> {
-    report.progress(&format!("listing all keys, {how}"));
+/// Lists all keys through the first node, and records the rate and each node's additional memory.
+async fn list(cluster: &Cluster, name: &str, report: &mut Report) -> Result<Vec<Bytes>> {
+    let mut baselines = Vec::new();
     for node in &cluster.nodes {
-        // The most that is in memory is counted anew from now on.
+        // Reset the peak to the current resident size.
         std::fs::write(format!("/proc/{}/clear_refs", node.pid()), "5")?;
+        baselines.push(peak_memory_kib(node)?);
     }
-    let before = memory(cluster, "VmRSS")?;
-    let begun = Instant::now();
-    let mut keys = cluster.nodes[0].api().keys(BUCKET, KeysQuery::default());
-    let mut times_seen = vec![0_u8; objects as usize];
-    let mut all = 0_u64;
-    while let Some(entry) = keys.next().await? {
-        all += 1;
-        // Others are those of the load.
-        let Some(times) = number(&entry.key).and_then(|n| times_seen.get_mut(n)) else { continue };
-        *times = times.saturating_add(1);
+    let (started_at, mut keys) = (Instant::now(), Vec::new());
+    let mut listing = cluster.nodes[0].api().keys(BUCKET, KeysQuery::default());
+    while let Some(entry) = listing.next().await? {
+        keys.push(entry.key);
     }
-    let rate = (all as f64 / begun.elapsed().as_secs_f64()).round();
-    report.say(&format!("keys_a_second_{how}"), rate, rate);
-    let peaks = memory(cluster, "VmHWM")?;
-    let grown: Vec<u64> =
-        peaks.iter().zip(before).map(|(peak, before)| (peak - before) / 1024).collect();
-    report.say(&format!("additional_mebibytes_{how}"), grown.clone(), format!("{grown:?}"));
-    let is_once = times_seen.iter().all(|&times| times == 1);
-    report.must(is_once, &format!("every stored key is listed once, {how}"));
-    Ok(())
+    let rate = keys.len() as f64 / started_at.elapsed().as_secs_f64();
+    report.record(&format!("{name}_keys_per_second"), rate.round());
+    for (node, baseline) in cluster.nodes.iter().zip(baselines) {
+        let growth = peak_memory_kib(node)?.saturating_sub(baseline);
+        report.record(&format!("{name}_{}_additional_mib", node.name), growth / 1024);
+    }
+    Ok(keys)
 }
 
-/// The number of the stored object that has this key.
-fn number(listed: &[u8]) -> Option<usize> {
-    let number = std::str::from_utf8(listed.strip_prefix(b"object/")?).ok()?.parse().ok()?;
-    (key(number).as_bytes() == listed).then_some(number as usize)
-}
-
-/// A line of what the system tells of each node's memory, in KiB.
-fn memory(cluster: &Cluster, line: &str) -> Result<Vec<u64>, BoxError> {
-    let of = |node: &Node| {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()))?;
-        let found = status.lines().find_map(|it| it.strip_prefix(line)?.strip_prefix(':'));
-        let kilobytes = found.and_then(|it| it.trim().strip_suffix(" kB")).ok_or("no such line")?;
-        Ok(kilobytes.parse()?)
-    };
-    cluster.nodes.iter().map(of).collect()
+fn peak_memory_kib(node: &Node) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()))?;
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    Ok(peak.ok_or("the kernel reports no VmHWM")?.trim().parse()?)
 }

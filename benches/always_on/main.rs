@@ -1,35 +1,26 @@
-//! Measurements of a cluster that goes on while it loses nodes and stores, grows and shrinks, on real
-//! processes of the `stator` binary on loopback. `docs/internals/measurements.md` says what each measures.
+//! Measures real `stator` processes on loopback while nodes fail, join and leave. The load comes from
+//! [`stator_bench`], and `docs/internals/measurements.md` describes the scenarios.
 //!
 //! ```text
 //! cargo bench --bench always_on -- SCENARIO [--seconds N] [--json] ...
-//!
-//! cluster   the test suite's cluster, as it is measured     load      clients at work through all phases
-//! filling   objects that are there before, and read back    way       how clients reach the cluster
-//! change    a change of the ring, and what it moves         weighing  what replicas weigh
 //! ```
 //!
-//! What a scenario must show is judged as well: the exit status is 1 if it does not hold.
+//! Each scenario also checks its requirements, and exits with status 1 if one is violated.
 
-mod change;
-mod client_driven;
+// Shared by all scenarios.
 mod cluster;
-mod damaged;
-mod elastic;
-mod filling;
-mod listing;
-mod load;
-mod lost_store;
-mod million_keys;
+mod dataset;
 mod options;
-mod replace;
+mod phases;
 mod report;
+
+// The scenarios.
+mod client_driven;
+mod damaged;
+mod failures;
+mod listing;
+mod ring_changes;
 mod staleness;
-mod tally;
-mod two_of_five;
-mod values;
-mod way;
-mod weighing;
 
 #[path = "../../tests/stator"]
 #[allow(dead_code, unused_imports, reason = "the tests use all of it")]
@@ -40,55 +31,53 @@ mod stator {
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-use tokio::runtime::Runtime;
 
+use harness::Cluster;
 use options::{Options, Scenario};
 use report::Report;
 use stator::harness;
 
-/// Why a measurement could not be made.
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
+type Result<T = (), E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 
-fn main() -> ExitCode {
-    let options = Options::parse();
+// Scenarios run on the main thread, because a node exits with the thread that started it.
+#[tokio::main]
+async fn main() -> ExitCode {
+    let options = &Options::parse();
     let Some(scenario) = options.scenario else {
-        // Whoever runs all benches, or builds and runs all targets as tests, did not mean these.
+        // A plain `cargo bench` or `cargo test --all-targets` must not start a scenario.
         eprintln!("{}", Options::command().render_long_help());
         return ExitCode::SUCCESS;
     };
-    let runtime = Runtime::new().expect("threads");
-    let mut report = Report::new(scenario.name());
-    // Nodes end with the thread that has started them, so that it must be this one.
-    if let Err(failed) = runtime.block_on(measure(scenario, &options, &mut report)) {
-        report.must(false, &format!("the measurement was made to its end: {failed}"));
-    }
-    report.print(options.json);
-    if report.holds() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-/// Forms a cluster and measures it. Its data and logs are kept if something does not hold that must.
-async fn measure(
-    scenario: Scenario,
-    options: &Options,
-    report: &mut Report,
-) -> Result<(), BoxError> {
-    let (count, founding) = scenario.cluster(options);
-    let mut cluster = cluster::to_be(count, &[]);
-    cluster.form(founding);
-    let cluster = &mut cluster;
-    let measured = match scenario {
-        Scenario::TwoOfFive => two_of_five::measure(cluster, options, report).await,
-        Scenario::LostStore => lost_store::measure(cluster, options, report).await,
-        Scenario::Replace => replace::measure(cluster, options, report).await,
-        Scenario::Elastic => elastic::measure(cluster, options, report).await,
-        Scenario::MillionKeys => million_keys::measure(cluster, options, report).await,
-        Scenario::Damaged => damaged::measure(cluster, options, report).await,
-        Scenario::Listing => listing::measure(cluster, options, report).await,
-        Scenario::ClientDriven => client_driven::measure(cluster, options, report).await,
-        Scenario::Staleness => staleness::measure(cluster, options, report).await,
+    let (nodes, founder_flags): (usize, &[&str]) = match scenario {
+        Scenario::TwoOfFive | Scenario::LostStore | Scenario::Replace => (5, &["--init"]),
+        Scenario::MillionKeys => (2, &["--init", "--replicas", "2"]),
+        Scenario::ClientDriven => (options.nodes.into(), &["--init"]),
+        _ => (3, &["--init"]),
     };
-    if measured.is_err() || !report.holds() {
-        cluster.keep_data();
+    let report = &mut Report::default();
+    let cluster = &mut Cluster::unstarted(0, &[]);
+    cluster::add_nodes(cluster, nodes, &[]);
+    cluster.form(founder_flags);
+    let result = match scenario {
+        Scenario::TwoOfFive => failures::two_of_five(cluster, options, report).await,
+        Scenario::LostStore => failures::lost_store(cluster, options, report).await,
+        Scenario::MillionKeys => failures::million_keys(cluster, options, report).await,
+        Scenario::Replace => ring_changes::replace(cluster, options, report).await,
+        Scenario::Elastic => ring_changes::elastic(cluster, options, report).await,
+        Scenario::Damaged => damaged::run(cluster, options, report).await,
+        Scenario::Listing => listing::run(cluster, options, report).await,
+        Scenario::ClientDriven => client_driven::run(cluster, options, report).await,
+        Scenario::Staleness => staleness::run(cluster, options, report).await,
+    };
+    if let Err(error) = result {
+        report.require(false, &format!("the scenario completes: {error}"));
     }
-    measured
+    if options.json {
+        println!("{:#}", serde_json::json!(report));
+    }
+    if report.has_violations() {
+        cluster.keep_data();
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
 }

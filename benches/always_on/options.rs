@@ -1,100 +1,78 @@
-//! What is measured, and at which size.
+//! The command line.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
+use clap::{Parser, ValueEnum, value_parser};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Scenario {
-    /// Two of five nodes are killed under 64 writers and come back
+    /// Kill and restart two of five nodes under 64 writers
     TwoOfFive,
-    /// A node's store is deleted and refilled under load
+    /// Delete a node's store and refill it under load
     LostStore,
-    /// Two replicas of a million keys that differ in ten are compared
+    /// Repair ten differences between two replicas of a million keys
     MillionKeys,
-    /// All keys of a large bucket are listed under load
+    /// List a large bucket under load
     Listing,
-    /// Bytes of stored values are changed on disk
+    /// Corrupt stored values on disk
     Damaged,
-    /// Three nodes become six and then four under load, and one is killed in the middle of it
+    /// Grow from three nodes to six and shrink to four under load, killing one as it joins
     Elastic,
-    /// A dead node in five is replaced by a new one
+    /// Replace a dead node in a cluster of five
     Replace,
-    /// A client that knows the ring against a node that a balancer picks
+    /// Compare a ring-aware client with a load balancer
     ClientDriven,
-    /// Reads that follow writes through other nodes, and what the nodes estimate of them
+    /// Compare observed stale reads with the nodes' estimates
     Staleness,
 }
 
-impl Scenario {
-    /// As it is typed.
-    pub(crate) fn name(self) -> String {
-        self.to_possible_value().expect("none is hidden").get_name().to_owned()
-    }
-
-    /// Nodes of the cluster, and the flags with which the first is started.
-    pub(crate) fn cluster(self, options: &Options) -> (usize, &'static [&'static str]) {
-        match self {
-            Self::TwoOfFive | Self::LostStore | Self::Replace => (5, &["--init"]),
-            Self::MillionKeys => (2, &["--init", "--replicas", "2"]),
-            Self::ClientDriven => (options.nodes.map_or(3, |nodes| nodes as usize), &["--init"]),
-            Self::Elastic | Self::Listing | Self::Damaged | Self::Staleness => (3, &["--init"]),
-        }
-    }
-}
-
 /// Measures a cluster of real processes on loopback; see docs/internals/measurements.md
-#[derive(Clone, Debug, Parser)]
+#[derive(Parser)]
 #[command(name = "always_on")]
 pub(crate) struct Options {
-    /// What to measure
     pub(crate) scenario: Option<Scenario>,
-    /// Length of the load: all of it in two-of-five and client-driven (60), each undisturbed part in
-    /// lost-store, listing (20) and elastic (30), each setting in staleness (15)
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    /// Duration of the whole load in two-of-five and client-driven (60), of each steady phase in lost-store,
+    /// listing (20) and elastic (30), and of each quorum in staleness (15)
+    #[arg(long, value_parser = value_parser!(u64).range(1..))]
     seconds: Option<u64>,
-    /// Objects that are there: lost-store and replace (200000), million-keys and listing (1000000),
-    /// damaged, elastic and client-driven (20000)
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) objects: Option<u64>,
-    /// Bytes of a value, at least 16: 1024, in million-keys and listing 32, in replace 128
-    #[arg(long, value_parser = clap::value_parser!(u64).range(16..))]
-    value_bytes: Option<u64>,
-    /// Clients at a time: two-of-five (64), lost-store and listing (8), elastic (32), client-driven (16), staleness (4)
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) clients: Option<u64>,
-    /// Requests a second in lost-store, listing and client-driven, updates a second in elastic;
-    /// without it a third (in client-driven a quarter) of what the cluster does at most
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) rate: Option<u64>,
-    /// million-keys: the node that misses writes is killed, so that it builds its trees anew,
-    /// instead of stopped
+    /// Objects to store first: two-of-five (1024), elastic and client-driven (20000), damaged (60000),
+    /// lost-store and replace (200000), million-keys and listing (1000000)
+    #[arg(long)]
+    pub(crate) objects: Option<u32>,
+    /// Size of a value: million-keys and listing (32), replace (128), all others (1024)
+    #[arg(long, value_parser = value_parser!(u32).range(16..))]
+    pub(crate) value_bytes: Option<u32>,
+    /// Concurrent clients: two-of-five (64), elastic (32), client-driven (16), lost-store and listing (8),
+    /// staleness (4)
+    #[arg(long)]
+    pub(crate) clients: Option<usize>,
+    /// Operations per second in lost-store, listing, elastic and client-driven. The default is a third of the
+    /// peak rate, or a quarter in client-driven
+    #[arg(long)]
+    pub(crate) rate: Option<NonZeroU32>,
+    /// million-keys: kill the node instead of stopping it, so that it rebuilds its Merkle trees
     #[arg(long)]
     pub(crate) kill: bool,
-    /// damaged: how often the damaged node looks at every object
+    /// damaged: the scrub interval of the damaged node
     #[arg(long, default_value = "5", value_name = "SECONDS")]
     pub(crate) scrub_interval: u64,
-    /// damaged: how many objects are damaged
+    /// damaged: the number of objects to corrupt
     #[arg(long, default_value = "100")]
     pub(crate) flips: usize,
-    /// client-driven: nodes of the cluster (3), of which each key has three
-    #[arg(long, value_parser = clap::value_parser!(u64).range(3..=16))]
-    nodes: Option<u64>,
-    /// One JSON document instead of a summary
+    /// client-driven: the number of nodes
+    #[arg(long, default_value = "3", value_parser = value_parser!(u8).range(3..=16))]
+    pub(crate) nodes: u8,
+    /// Also print all results as one JSON document on stdout
     #[arg(long)]
     pub(crate) json: bool,
-    /// What `cargo bench` adds
+    /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
 }
 
 impl Options {
-    /// How long the load is.
-    pub(crate) fn duration(&self, usual: u64) -> Duration {
-        Duration::from_secs(self.seconds.unwrap_or(usual))
-    }
-
-    pub(crate) fn value_bytes(&self, usual: u64) -> usize {
-        self.value_bytes.unwrap_or(usual) as usize
+    pub(crate) fn duration(&self, default_seconds: u64) -> Duration {
+        Duration::from_secs(self.seconds.unwrap_or(default_seconds))
     }
 }

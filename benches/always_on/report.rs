@@ -1,92 +1,44 @@
-//! What came out: figures for people and for programs alike, and what must hold.
+//! Collects a scenario's figures and requirements, and prints each to stderr as soon as it is known.
 
-use std::fmt::Display;
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::time::Instant;
 
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
-/// A scenario's figures, in the order in which they were found.
+#[derive(Default, Serialize)]
 pub(crate) struct Report {
-    scenario: String,
-    begun: Instant,
-    figures: Map<String, Value>,
-    rows: Vec<(String, String)>,
-    judged: Vec<(String, bool)>,
+    figures: BTreeMap<String, Value>,
+    requirements: BTreeMap<String, bool>,
 }
 
 impl Report {
-    pub(crate) fn new(scenario: String) -> Self {
-        Self {
-            scenario,
-            begun: Instant::now(),
-            figures: Map::new(),
-            rows: Vec::new(),
-            judged: Vec::new(),
-        }
+    pub(crate) fn record(&mut self, name: &str, value: impl Into<Value>) {
+        let value = value.into();
+        eprintln!("{name:40} {value}");
+        self.figures.insert(name.to_owned(), value);
     }
 
-    /// What is being done now, on stderr.
-    pub(crate) fn progress(&self, text: &str) {
-        eprintln!("[{:7.1} s] {text}", self.begun.elapsed().as_secs_f64());
+    pub(crate) fn record_elapsed(&mut self, name: &str, since: Instant) {
+        self.record(&format!("{name}_seconds"), round(since.elapsed().as_secs_f64()));
     }
 
-    /// A figure, and how people read it.
-    pub(crate) fn say(&mut self, name: &str, value: impl Into<Value>, text: impl Display) {
-        self.figures.insert(name.to_owned(), value.into());
-        self.rows.push((name.replace('_', " "), text.to_string()));
+    pub(crate) fn require(&mut self, holds: bool, requirement: &str) {
+        eprintln!("{}: {requirement}", if holds { "ok" } else { "VIOLATED" });
+        *self.requirements.entry(requirement.to_owned()).or_insert(true) &= holds;
     }
 
-    pub(crate) fn count(&mut self, name: &str, count: u64) {
-        self.say(name, count, count);
+    pub(crate) fn require_at_most(&mut self, name: &str, value: f64, max: f64) {
+        self.record(name, round(value));
+        self.require(value <= max, &format!("{name} is at most {max}"));
     }
 
-    pub(crate) fn seconds(&mut self, name: &str, duration: Duration) {
-        let seconds = (duration.as_secs_f64() * 1000.0).round() / 1000.0;
-        self.say(&format!("{name}_seconds"), seconds, format!("{seconds:.1} s"));
+    pub(crate) fn has_violations(&self) -> bool {
+        self.requirements.values().any(|holds| !holds)
     }
+}
 
-    pub(crate) fn ratio(&mut self, name: &str, ratio: f64) {
-        let ratio = (ratio * 1000.0).round() / 1000.0;
-        self.say(name, ratio, format!("{ratio:.2}"));
-    }
-
-    /// Something that must hold.
-    pub(crate) fn must(&mut self, holds: bool, what: &str) {
-        self.judged.push((what.to_owned(), holds));
-        if !holds {
-            self.progress(&format!("DOES NOT HOLD: {what}"));
-        }
-    }
-
-    /// Whether everything holds that must.
-    pub(crate) fn holds(&self) -> bool {
-        self.judged.iter().all(|(_, holds)| *holds)
-    }
-
-    /// Everything on stdout.
-    pub(crate) fn print(&self, as_json: bool) {
-        if as_json {
-            let judged: Vec<Value> = self
-                .judged
-                .iter()
-                .map(|(what, holds)| json!({ "what": what, "holds": holds }))
-                .collect();
-            let document = json!({
-                "scenario": self.scenario,
-                "holds": self.holds(),
-                "judged": judged,
-                "figures": self.figures,
-            });
-            println!("{document:#}");
-            return;
-        }
-        println!("\n{}", self.scenario);
-        let width = self.rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-        for (name, text) in &self.rows {
-            println!("  {name:width$}  {text}");
-        }
-        for (what, holds) in &self.judged {
-            println!("  {} {what}", if *holds { "holds:" } else { "!!! DOES NOT HOLD:" });
-        }
-    }
+/// Rounds to three decimal places.
+pub(crate) fn round(value: f64) -> f64 {
+    (value * 1e3).round() / 1e3
 }

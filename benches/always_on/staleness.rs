@@ -1,178 +1,184 @@
-//! How stale reads are, beside how stale the nodes say that they are.
+//! Compares observed stale reads with the estimates of `stator_core::staleness` (the paper, 4.5).
 //!
-//! The paper, 4.5; probabilistically bounded staleness as in `stator_core::staleness`. Each write is of
-//! a key of its own; a while after its acknowledgement it is read through another node, and the read is
-//! stale if it finds nothing. At the end of each setting the nodes are asked for their estimate. Once on
-//! loopback as it is, and once with relays between the nodes that hold up what they send.
+//! Each probe writes a new key, waits, and reads it through another node. The read is stale if it finds nothing.
+//! This runs first on plain loopback, and then through relays that delay peer traffic.
 //!
-//! On loopback there is hardly a network: what is long there is a process that waits for a processor, and
-//! that looks like one. It holds up a read as it holds up the write before it, so that estimates may be too
-//! high there, and must not be too low.
+//! On loopback, delays come from CPU scheduling, which slows the read as much as the write. So estimates may be
+//! too high there, but must not be too low.
 
 mod relay;
-mod trial;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
-use stator_client::{Client, EstimateDocument, StalenessQuery};
+use futures_util::future::try_join_all;
+use serde_json::json;
+use stator_client::{Client, EstimateDocument, Fetched, NewObject, RequestOptions, StalenessQuery};
+use stator_core::quorum::{Level, QuorumOptions};
+use tokio::time::sleep;
 
-use self::relay::ADVERTISED;
-use self::trial::{Cell, Estimated, Quorums, Tried};
-use crate::BoxError;
-use crate::cluster::{clients, to_be, until};
-use crate::harness::Cluster;
-use crate::options::Options;
-use crate::report::Report;
+use crate::cluster::{add_nodes, clients, wait_until};
+use crate::dataset::{object, read_options};
+use crate::report::round;
+use crate::{Cluster, Options, Report, Result};
 
-/// Nodes of the cluster, all of which have every key.
-const NODES: usize = 3;
-/// The two networks.
-const LOOPBACK: &str = "loopback";
-const DELAYED: &str = "delayed";
-/// How long after an acknowledgement reads begin, as far as timers can tell.
-const AFTER_MS: [u64; 5] = [0, 1, 5, 10, 50];
-/// What is measured before it counts: connections, and the first watched puts.
-const WARM: Duration = Duration::from_secs(3);
-
-/// What is asked for: of three replicas, and of those on disk.
-const QUORUMS: [Quorums; 5] = [
-    Quorums { r: 1, w: 1, dw: 0 },
-    Quorums { r: 1, w: 1, dw: 1 },
-    Quorums { r: 1, w: 2, dw: 2 },
-    Quorums { r: 2, w: 1, dw: 1 },
-    Quorums { r: 2, w: 2, dw: 2 },
+/// Every node is a replica of every key.
+const NODES: u8 = 3;
+/// The delays between an acknowledgement and its read.
+const DELAYS_MS: [u64; 5] = [0, 1, 5, 10, 50];
+/// Lets all shards connect, and the nodes sample their first puts.
+const WARM_UP: Duration = Duration::from_secs(3);
+/// Each estimate averages over this many quantiles of the actual delays.
+const QUANTILES: usize = 5;
+const QUORUMS: [Quorum; 5] = [
+    Quorum { r: 1, w: 1, dw: 0 },
+    Quorum { r: 1, w: 1, dw: 1 },
+    Quorum { r: 1, w: 2, dw: 2 },
+    Quorum { r: 2, w: 1, dw: 1 },
+    Quorum { r: 2, w: 2, dw: 2 },
 ];
 
-pub(crate) async fn measure(
-    cluster: &mut Cluster,
-    options: &Options,
-    report: &mut Report,
-) -> Result<(), BoxError> {
-    report.progress("loopback as it is");
-    compare(cluster, LOOPBACK, options, report).await?;
-    if !report.holds() {
+#[derive(Clone, Copy)]
+struct Quorum {
+    r: u8,
+    w: u8,
+    dw: u8,
+}
+
+struct Probe {
+    nominal_delay_ms: u64,
+    /// The time from acknowledgement to read at the client. At the nodes, it is about one round trip longer.
+    delay: Duration,
+    round_trip: Duration,
+    is_stale: bool,
+}
+
+pub(crate) async fn run(cluster: &mut Cluster, options: &Options, report: &mut Report) -> Result {
+    compare(cluster, Network::Loopback, options, report).await?;
+    if report.has_violations() {
         cluster.keep_data();
     }
-
-    report.progress("with relays between the nodes");
-    *cluster = to_be(NODES, &["--advertise", ADVERTISED]);
-    let _relays = relay::before(&cluster.nodes).await?;
+    *cluster = Cluster::unstarted(0, &[]);
+    add_nodes(cluster, NODES.into(), &["--advertise", relay::HOST]);
+    for node in &cluster.nodes {
+        relay::start(node.peer.parse()?).await?;
+    }
     cluster.form(&["--init"]);
-    compare(cluster, DELAYED, options, report).await
+    compare(cluster, Network::Delayed, options, report).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Network {
+    Loopback,
+    Delayed,
 }
 
 async fn compare(
     cluster: &Cluster,
-    part: &str,
+    network: Network,
     options: &Options,
     report: &mut Report,
-) -> Result<(), BoxError> {
-    let clients = clients(cluster);
-    until("all shards are connected", async || trial::all_reached(&clients).await.ok()).await?;
-    trial::run(&clients, QUORUMS[4], options.clients.unwrap_or(4), WARM).await?;
-    let (mut seen, mut within, mut reached) = (0, true, true);
-    for quorums in QUORUMS {
-        report.progress(&format!("{part}: {quorums}"));
-        let during = options.duration(15);
-        let tried = trial::run(&clients, quorums, options.clients.unwrap_or(4), during).await?;
-        let estimates = estimates(&clients, quorums, &tried).await?;
-        tell_delays(report, &format!("{part}_{}", quorums.name()), &clients, &tried).await?;
-        for ((after, cell), estimated) in AFTER_MS.iter().zip(&tried.cells).zip(estimates) {
-            seen += cell.stale;
-            within &= cell.is_within(estimated, quorums);
-            reached &= cell.reaches(estimated);
-            tell(report, &format!("{part}_{}_after_{after}_ms", quorums.name()), cell, estimated);
-        }
-        if quorums.overlap() {
-            let stale: u64 = tried.cells.iter().map(|cell| cell.stale).sum();
-            report.must(stale == 0, &format!("{part}: no read is stale with {quorums}"));
+) -> Result {
+    let name = if network == Network::Delayed { "delayed" } else { "loopback" };
+    let nodes = &clients(&cluster.nodes);
+    let probe_all = |quorum, duration| {
+        let clients = 0..options.clients.unwrap_or(4);
+        try_join_all(clients.map(move |client| run_probes(nodes, client, quorum, duration)))
+    };
+    let all = Quorum { r: NODES, w: NODES, dw: NODES };
+    wait_until("all shards are connected", async || probe_all(all, WARM_UP).await.ok()).await?;
+
+    let (mut total_stale, mut is_too_stale, mut is_too_fresh) = (0, false, false);
+    for quorum @ Quorum { r, w, dw } in QUORUMS {
+        let probes = probe_all(quorum, options.duration(15)).await?;
+        for delay_ms in DELAYS_MS {
+            let mut probes: Vec<_> = probes
+                .iter()
+                .flatten()
+                .filter(|probe| probe.nominal_delay_ms == delay_ms)
+                .collect();
+            probes.sort_unstable_by_key(|probe| probe.delay + probe.round_trip);
+            let [max, likely, min] = estimate(nodes, quorum, &probes).await?;
+            let stale = probes.iter().filter(|probe| probe.is_stale).count();
+            let observed = stale as f64 / probes.len() as f64;
+            // A quarter of the estimate, half a percentage point, and three standard errors.
+            let margin =
+                |p: f64| p / 4.0 + 0.005 + 3.0 * (p * (1.0 - p) / probes.len() as f64).sqrt();
+            total_stale += stale;
+            is_too_stale |= observed > max + margin(max);
+            is_too_fresh |= observed < min - margin(min);
+            if r + w > NODES {
+                let requirement = format!("{name}: overlapping quorums rule out stale reads");
+                report.require(stale == 0 && max == 0.0, &requirement);
+            }
+            let [observed, likely, min, max] =
+                [observed, likely, min, max].map(|p| round(p * 100.0));
+            let figures = json!({
+                "reads": probes.len(), "observed_percent": observed, "estimated_percent": likely,
+                "range_percent": [min, max],
+            });
+            report.record(&format!("{name}_r{r}_w{w}_dw{dw}_after_{delay_ms}_ms"), figures);
         }
     }
-    report.must(within, &format!("{part}: reads are no staler than is estimated"));
-    if part == DELAYED {
-        report.must(reached, &format!("{part}: and no fresher"));
-        // On loopback there may be next to none.
-        report.must(seen >= 20, &format!("{part}: there was staleness to be seen"));
+    report.require(!is_too_stale, &format!("{name}: reads are no staler than estimated"));
+    if network == Network::Delayed {
+        report.require(!is_too_fresh, "delayed: reads are no fresher than estimated");
+        report.require(total_stale >= 20, "delayed: at least 20 reads are stale");
     }
     Ok(())
 }
 
-/// What all nodes together estimate of the reads of each cell: for some of the times at which those
-/// began, and the mean of that.
-async fn estimates(
-    clients: &[Client],
-    quorums: Quorums,
-    tried: &Tried,
-) -> Result<Vec<Estimated>, BoxError> {
-    let mut estimates = Vec::new();
-    for cell in &tried.cells {
-        let query = StalenessQuery {
-            n: Some(NODES as u8),
-            r: Some(quorums.r),
-            w: Some(quorums.w),
-            dw: Some(quorums.dw),
-            after_ms: cell.times_ms(),
-        };
-        let mut told = Vec::new();
-        for client in clients {
-            told.push(client.staleness(&query).await?);
+/// The estimated fraction of stale reads among `probes`, if their delays at the nodes were longer by zero, one
+/// and two round trips. The probes must be sorted by delay.
+async fn estimate(nodes: &[Client], quorum: Quorum, probes: &[&Probe]) -> Result<[f64; 3]> {
+    let mut after_ms = Vec::new();
+    for quantile in 0..QUANTILES {
+        let index = (2 * quantile + 1) * probes.len() / (2 * QUANTILES);
+        let probe = probes.get(index).ok_or("too few probes: raise --seconds")?;
+        let delays = [0, 1, 2].map(|trips| probe.delay + probe.round_trip * trips);
+        after_ms.extend(delays.map(|delay| delay.as_micros() as f64 / 1e3));
+    }
+    let Quorum { r, w, dw } = quorum;
+    let query = StalenessQuery { n: Some(NODES), r: Some(r), w: Some(w), dw: Some(dw), after_ms };
+    let reports = try_join_all(nodes.iter().map(|node| node.staleness(&query))).await?;
+    let combined = EstimateDocument::together(&reports);
+    let points = &combined.first().ok_or("no node has an estimate")?.stale;
+    Ok([0, 1, 2].map(|trips| {
+        let sum: f64 = points.iter().skip(trips).step_by(3).map(|point| point.probability).sum();
+        sum / QUANTILES as f64
+    }))
+}
+
+/// Runs one client's probes, cycling through all delays and all pairs of nodes.
+async fn run_probes(
+    nodes: &[Client],
+    client: usize,
+    quorum: Quorum,
+    duration: Duration,
+) -> Result<Vec<Probe>> {
+    let (w, dw) = (Some(Level::Count(quorum.w)), Some(Level::Count(quorum.dw)));
+    let write_quorum = QuorumOptions { w, dw, node_confirms: w, ..QuorumOptions::default() };
+    let write_options = RequestOptions { quorum: write_quorum, timeout: None };
+    let (started_at, mut probes) = (Instant::now(), Vec::new());
+    while started_at.elapsed() < duration {
+        let index = client + probes.len();
+        let offset = 1 + index / nodes.len() % (nodes.len() - 1);
+        let (writer, reader) =
+            (&nodes[index % nodes.len()], &nodes[(index + offset) % nodes.len()]);
+        let key = rand::random::<u128>().to_string();
+        let value = NewObject { value: vec![7; 64].into(), ..NewObject::default() };
+        writer.put(object(&key), value, None, &write_options).await?;
+        let acknowledged_at = Instant::now();
+        let nominal_delay_ms = DELAYS_MS[probes.len() % DELAYS_MS.len()];
+        if nominal_delay_ms > 0 {
+            sleep(Duration::from_millis(nominal_delay_ms)).await;
         }
-        let together = EstimateDocument::together(&told);
-        let steps = &together.first().ok_or("no node estimates anything")?.stale;
-        let steps: Vec<f64> = steps.iter().map(|step| step.probability).collect();
-        estimates.push(Estimated::of(&steps));
+        let delay = acknowledged_at.elapsed();
+        let response = reader.get(object(&key), &read_options(quorum.r)).await?;
+        let is_stale = matches!(response, Fetched::NotFound { .. });
+        // A read that the node serves locally takes about one round trip.
+        let sent_at = Instant::now();
+        reader.get(object("absent"), &read_options(1)).await?;
+        probes.push(Probe { nominal_delay_ms, delay, round_trip: sent_at.elapsed(), is_stale });
     }
-    Ok(estimates)
-}
-
-/// What the nodes' writes met, and what requests took at clients.
-async fn tell_delays(
-    report: &mut Report,
-    name: &str,
-    clients: &[Client],
-    tried: &Tried,
-) -> Result<(), BoxError> {
-    let mut delays = Vec::new();
-    for client in clients {
-        let told =
-            client.staleness(&StalenessQuery { r: Some(1), ..StalenessQuery::default() }).await?;
-        let sync = told.own_sync.unwrap_or_default();
-        let trips = told.replicas.iter().map(|replica| replica.trip);
-        let trips: Vec<String> =
-            trips.map(|trip| format!("{:.2} ({:.1})", trip.p50_ms, trip.p99_ms)).collect();
-        delays.push(format!(
-            "sync {:.2} ({:.1}), there and back {}",
-            sync.p50_ms,
-            sync.p99_ms,
-            trips.join(" and ")
-        ));
-    }
-    let median = |times: &Histogram<u64>| times.value_at_quantile(0.5) as f64 / 1e3;
-    let (put, get) = (median(&tried.puts), median(&tried.gets));
-    report.say(
-        &format!("{name}_delays_ms"),
-        serde_json::json!({ "put_p50": put, "get_p50": get, "nodes": delays }),
-        format!("put {put:.2}, get {get:.2}; nodes, p50 (p99): {}", delays.join("; ")),
-    );
-    Ok(())
-}
-
-fn tell(report: &mut Report, name: &str, cell: &Cell, estimated: Estimated) {
-    let percent = |share: f64| (share * 1e5).round() / 1e3;
-    let observed = percent(cell.observed());
-    let Estimated { most, likely, least } = estimated;
-    let [most, likely, least] = [most, likely, least].map(percent);
-    let after = (cell.mean_after_ms() * 100.0).round() / 100.0;
-    report.say(
-        name,
-        serde_json::json!({ "reads": cell.reads, "after_ms": after, "observed_percent": observed,
-                            "estimated_percent": likely, "at_most_percent": most,
-                            "at_least_percent": least }),
-        format!(
-            "observed {observed:6.2} %, estimated {likely:6.2} % ({least:.2} to {most:.2}; {} reads, \
-             {after} ms after)",
-            cell.reads
-        ),
-    );
+    Ok(probes)
 }
