@@ -28,7 +28,7 @@ impl Fixture {
     fn new(bucket: &[u8]) -> RefCell<Self> {
         let mut cluster = Cluster::new(3, NoopObserver);
         let preload = |number| {
-            let key = cluster.key(bucket, number, (COORDINATOR, true));
+            let key = cluster.key(bucket, number, COORDINATOR, true);
             let context = cluster.put(COORDINATOR, &key, value(number), None).context;
             (key, context)
         };

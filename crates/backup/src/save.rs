@@ -261,13 +261,8 @@ impl BackupJob {
             }
             let owners = snapshot.owners(partition);
             let survey = Arc::clone(&snapshot.survey);
-            let mut copy = PartitionCopy::new(
-                (partitions, id),
-                owners,
-                survey,
-                MAX_MISSING_REPLICAS,
-                leaf_sums,
-            );
+            let mut copy =
+                PartitionCopy::new(partitions, id, owners, survey, MAX_MISSING_REPLICAS, leaf_sums);
             let mut has_copied = false;
             let missing = loop {
                 match copy.step() {

@@ -42,7 +42,8 @@ const MAX_BATCH_LEAVES: usize = MAX_LEAVES_COPIED / 2;
 /// Copies the changed leaves of one partition. The caller sends the requests.
 #[derive(Debug)]
 pub struct PartitionCopy {
-    partition: (PartitionCount, Partition),
+    partitions: PartitionCount,
+    partition: Partition,
     survey: Arc<Survey>,
     /// How many copies of a write may be missing: W - 1.
     max_missing: usize,
@@ -111,13 +112,15 @@ impl PartitionCopy {
     /// Starts with the nodes that are known to have the partition. `backup_sums` are the leaf sums of the
     /// existing backup.
     pub fn new(
-        partition: (PartitionCount, Partition),
+        partitions: PartitionCount,
+        partition: Partition,
         nodes: impl IntoIterator<Item = NodeId>,
         survey: Arc<Survey>,
         max_missing: usize,
         backup_sums: Vec<TreeSum>,
     ) -> Self {
         Self {
+            partitions,
             partition,
             survey,
             max_missing,
@@ -127,7 +130,7 @@ impl PartitionCopy {
             leaves: BTreeMap::new(),
             round: CollectRound::default(),
             sources: None,
-            source_index: partition.1.index(),
+            source_index: partition.index(),
             missing: BTreeSet::new(),
             equal_leaves: BTreeMap::new(),
             divergent_leaves: BTreeSet::new(),
@@ -142,7 +145,7 @@ impl PartitionCopy {
         if self.sources.is_none() && self.unqueried.is_empty() {
             self.compare();
         }
-        let (partition, round) = (self.partition.1, self.round);
+        let (partition, round) = (self.partition, self.round);
         if let Some(&node) = self.unqueried.last() {
             return CopyAction::Send(node, CopyRequest::new(partition, round, CopyAsk::Leaves));
         }
@@ -337,7 +340,7 @@ impl PartitionCopy {
             leaves.insert(leaf, CopiedLeaf { leaf, sum, objects });
         }
         for (key, state) in batch.objects {
-            let leaf = leaves.get_mut(&LeafIndex::for_token(self.partition.0, key.token()));
+            let leaf = leaves.get_mut(&LeafIndex::for_token(self.partitions, key.token()));
             let Some(leaf) = leaf else { continue };
             leaf.sum = leaf.sum.plus(TreeSum::for_object(&key, state.digest()));
             leaf.objects.push((key, state));

@@ -193,7 +193,7 @@ impl Reader {
         self.ring = ring.version;
         for (source, unconfirmed) in self.gets.take_finished() {
             match source {
-                Source::Log(node, shard) => self.logs.finish_page(now, (node, shard), unconfirmed),
+                Source::Log(node, shard) => self.logs.finish_page(now, node, shard, unconfirmed),
                 Source::Scan => self.scan.finish_page(now, unconfirmed),
             }
         }
@@ -226,8 +226,7 @@ impl Reader {
                 Ok(Response::Changes(page)),
             ) => {
                 let bucket = &self.spec.bucket;
-                if let Some((keys, partitions)) =
-                    self.logs.on_page(now, (node, shard), bucket, *page)
+                if let Some((keys, partitions)) = self.logs.on_page(now, node, shard, bucket, *page)
                 {
                     // Redis subscribers can't resume, and a scan would announce unchanged keys to them.
                     if self.spec.may_resume {
@@ -237,10 +236,10 @@ impl Reader {
                 }
             }
             (OperationTag::Page(Source::Log(node, shard)), Err(RequestError::Overloaded)) => {
-                self.logs.on_overloaded(now, (node, shard));
+                self.logs.on_overloaded(now, node, shard);
             }
             (OperationTag::Page(Source::Log(node, shard)), _) => {
-                self.logs.on_failure(now, (node, shard))
+                self.logs.on_failure(now, node, shard)
             }
             (OperationTag::Page(Source::Scan), Ok(Response::List(page))) => {
                 self.gets.add(Source::Scan, self.scan.on_page(page, &self.spec));

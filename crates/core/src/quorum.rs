@@ -188,9 +188,10 @@ impl ReadQuorum {
         let pr = resolve_sub_quorum(
             count,
             "pr",
-            (requested.pr, bucket.pr),
+            requested.pr,
+            bucket.pr,
             Level::Count(0),
-            ("r", r, requested.r),
+            Total { name: "r", count: r, is_requested: requested.r.is_some() },
         )?;
         let mode = requested.mode.or(bucket.mode).unwrap_or_default();
         Ok(Self { r: r.max(pr), pr, mode })
@@ -232,14 +233,18 @@ impl WriteQuorum {
         if w == 0 {
             return Err(ImpossibleQuorum::Zero { name: "w" });
         }
-        let total = ("w", w, requested.w);
-        let pw =
-            resolve_sub_quorum(count, "pw", (requested.pw, bucket.pw), Level::Count(0), total)?;
-        let dw =
-            resolve_sub_quorum(count, "dw", (requested.dw, bucket.dw), Level::Count(w), total)?;
-        let confirms = (requested.node_confirms, bucket.node_confirms);
-        let node_confirms =
-            resolve_sub_quorum(count, "node_confirms", confirms, Level::Count(w), total)?;
+        let total = Total { name: "w", count: w, is_requested: requested.w.is_some() };
+        let pw = resolve_sub_quorum(count, "pw", requested.pw, bucket.pw, Level::Count(0), total)?;
+        let dw = resolve_sub_quorum(count, "dw", requested.dw, bucket.dw, Level::Count(w), total)?;
+
+        let node_confirms = resolve_sub_quorum(
+            count,
+            "node_confirms",
+            requested.node_confirms,
+            bucket.node_confirms,
+            Level::Count(w),
+            total,
+        )?;
         let mode = requested.mode.or(bucket.mode).unwrap_or_default();
         Ok(Self { w: w.max(pw).max(dw).max(node_confirms), pw, dw, node_confirms, mode })
     }
@@ -269,29 +274,39 @@ impl WriteQuorum {
     }
 }
 
+/// The resolved `r` or `w` that a sub-quorum is part of.
+#[derive(Clone, Copy)]
+struct Total {
+    name: &'static str,
+    count: u8,
+    /// Whether the request set it, rather than the bucket or a default.
+    is_requested: bool,
+}
+
 /// Resolves a sub-quorum (`pr` of `r`, `dw` of `w`). If it exceeds the total, the result depends on which of
 /// them the request sets. Setting both is an error, setting only the sub-quorum raises the total, and a
 /// default sub-quorum is capped at the total.
 fn resolve_sub_quorum(
     count: ReplicaCount,
     name: &'static str,
-    (requested, bucket): (Option<Level>, Option<Level>),
+    requested: Option<Level>,
+    bucket: Option<Level>,
     default: Level,
-    (total_name, total, requested_total): (&'static str, u8, Option<Level>),
+    total: Total,
 ) -> Result<u8, ImpossibleQuorum> {
     let required = count.resolve(name, requested, bucket, default)?;
-    if required <= total {
+    if required <= total.count {
         return Ok(required);
     }
     if requested.is_none() {
-        return Ok(total);
+        return Ok(total.count);
     }
-    if requested_total.is_some() {
+    if total.is_requested {
         return Err(ImpossibleQuorum::MoreThanTotal {
             name,
             requested: required,
-            total_name,
-            total,
+            total_name: total.name,
+            total: total.count,
         });
     }
     Ok(required)

@@ -203,10 +203,10 @@ impl Replica {
             let bucket =
                 if is_dropped { None } else { self.trees.buckets.get_or_assign(key.bucket()) };
             if let Some(tree) = self.trees.by_partition.get_mut(&partition) {
-                tree.update((bucket, leaf), old_counts, new_counts);
+                tree.update(bucket, leaf, old_counts, new_counts);
             }
             if let Some(tree) = self.scrub.tree_covering(partition, store_key) {
-                tree.update((bucket, leaf), old_counts, new_counts);
+                tree.update(bucket, leaf, old_counts, new_counts);
             }
         }
         let is_indexed = location.is_some() && !is_dropped && self.key_indexes.covers(key);
@@ -225,14 +225,14 @@ impl Replica {
                 .then(|| encoded.decode().ok().map(Box::new))
                 .flatten();
             let state = decoded.or(lazily_decoded.as_deref()).filter(|_| needs_state);
-            self.cache.insert(store_key, encoded, summary.cache_fields(), || {
+            self.cache.insert(store_key, encoded, summary.digest, summary.sum_and_count(), || {
                 Some(state?.clone().outline())
             });
             if let Some(state) = state {
                 if is_indexed {
                     let is_new = matches!(before, OldState::Absent | OldState::Unknown)
                         || self.quarantine.contains(store_key);
-                    self.key_indexes.on_write((key, is_new), Some((encoded, state)), &mut batch);
+                    self.key_indexes.on_write(key, is_new, Some((encoded, state)), &mut batch);
                 }
                 self.quarantine.on_write(store_key, state);
                 entry = self.changes.append(
@@ -247,7 +247,7 @@ impl Replica {
             batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
             self.cache.remove(store_key);
             if is_indexed {
-                self.key_indexes.on_write((key, false), None, &mut batch);
+                self.key_indexes.on_write(key, false, None, &mut batch);
             }
             entry = self.changes.append((key, partition), before, None, cause, &mut batch);
         }

@@ -480,16 +480,20 @@ impl Shard {
             Operation::List(body) => self
                 .start_machine(info.id, env, |ring, cx| start_list(info, client, *body, ring, cx)),
             Operation::Changes(body) => {
-                let fetch = (body.node, ShardMessage::Changes { request: info.id, body });
-                self.start_machine(info.id, env, |_, cx| start_fetch(info, client, fetch, cx))
+                let (node, message) = (body.node, ShardMessage::Changes { request: info.id, body });
+                self.start_machine(info.id, env, |_, cx| {
+                    start_fetch(info, client, node, message, cx)
+                })
             }
             Operation::Keys(body) if body.node == self.config.me => {
                 let reply = page_result(self.serve_keys(&body, env).map(Response::Keys));
                 return env.out.push(Effect::Reply { request: client, reply });
             }
             Operation::Keys(body) => {
-                let question = (body.node, ShardMessage::Keys { request: info.id, body });
-                self.start_machine(info.id, env, |_, cx| start_fetch(info, client, question, cx))
+                let (node, message) = (body.node, ShardMessage::Keys { request: info.id, body });
+                self.start_machine(info.id, env, |_, cx| {
+                    start_fetch(info, client, node, message, cx)
+                })
             }
         };
         let Err(error) = result else { return };
@@ -544,13 +548,14 @@ impl Shard {
     /// of a delete.
     fn admit_put(
         &mut self,
-        (origin, ring): (PutOrigin, RingVersion),
+        origin: PutOrigin,
+        ring: RingVersion,
         request: PutRequest,
         deadline: Deadline,
         env: &mut Env<'_>,
     ) {
         match self.admit(env.now, deadline) {
-            Ok(info) => self.start_admitted_put(info, (origin, ring), request, env),
+            Ok(info) => self.start_admitted_put(info, origin, ring, request, env),
             Err(error) => origin.reply(Err(error), &mut self.step_context(env)),
         }
     }
@@ -558,7 +563,8 @@ impl Shard {
     fn start_admitted_put(
         &mut self,
         info: RequestInfo,
-        (origin, sender_ring): (PutOrigin, RingVersion),
+        origin: PutOrigin,
+        sender_ring: RingVersion,
         request: PutRequest,
         env: &mut Env<'_>,
     ) {
@@ -683,8 +689,7 @@ impl Shard {
                 };
                 let put =
                     PutRequest { key, context, value, quorum, precedence: Precedence::Newest };
-                let origin = (PutOrigin::Client(client), RingVersion::NONE);
-                self.admit_put(origin, put, deadline, env);
+                self.admit_put(PutOrigin::Client(client), RingVersion::NONE, put, deadline, env);
             }
         }
     }
@@ -703,7 +708,7 @@ impl Shard {
                 Waiter::Peer { node, request, partition, hint_owner, received_at } => {
                     let round = self.replica.rounds.get(partition);
                     let service_time = env.now.instant.since(received_at);
-                    self.acknowledge(node, request, (round, hint_owner), service_time, env);
+                    self.acknowledge(node, request, round, hint_owner, service_time, env);
                 }
                 Waiter::Proposer { node, request, number, partition, epoch } => {
                     let requester = Requester { node, request, number };
@@ -754,7 +759,7 @@ impl Shard {
             let (origin, key) = (Origin::ForwardedPut { node: from, request }, put.key.clone());
             return match ParsedRequest::put(put, env.now.wall, &self.config.sealer) {
                 Ok(parsed) => {
-                    self.on_forwarded_strong((from, request), origin, parsed.request, expires, env);
+                    self.on_forwarded_strong(from, request, origin, parsed.request, expires, env);
                 }
                 Err(error) => {
                     Host::run(self, env, |_, host| strong::refuse(origin, key, error, host));
@@ -762,25 +767,26 @@ impl Shard {
             };
         }
         let origin = PutOrigin::Forwarded { node: from, request, expires };
-        match self.admit_forwarded((from, request), env) {
+        match self.admit_forwarded(from, request, env) {
             Admission::Duplicate => {}
             Admission::Full => {
                 origin.reply(Err(RequestError::Overloaded), &mut self.step_context(env));
             }
-            Admission::New => self.admit_put((origin, ring), put, deadline, env),
+            Admission::New => self.admit_put(origin, ring, put, deadline, env),
         }
     }
 
     /// Handles a forwarded request for a strong key. Duplicates are ignored, as for puts (rule 2).
     fn on_forwarded_strong(
         &mut self,
-        sender: (NodeId, RequestId),
+        from: NodeId,
+        id: RequestId,
         origin: Origin,
         request: StrongRequest,
         deadline: Deadline,
         env: &mut Env<'_>,
     ) {
-        let admission = match self.admit_forwarded(sender, env) {
+        let admission = match self.admit_forwarded(from, id, env) {
             Admission::Duplicate => return,
             Admission::Full => Err(RequestError::Overloaded),
             Admission::New => self.admit(env.now, deadline),
@@ -795,7 +801,8 @@ impl Shard {
     /// Checks a forwarded request for duplicates, and records it if new.
     fn admit_forwarded(
         &mut self,
-        (from, request): (NodeId, RequestId),
+        from: NodeId,
+        request: RequestId,
         env: &mut Env<'_>,
     ) -> Admission {
         let admission = self.forwarded.admit(env.now.instant, from, request);

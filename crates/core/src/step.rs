@@ -167,7 +167,8 @@ impl StepContext<'_> {
         &mut self,
         round: CollectRound,
         to: NodeId,
-        (key, state): (&ObjectKey, &EncodedState),
+        key: &ObjectKey,
+        state: &EncodedState,
         reason: DeliveryReason,
     ) -> bool {
         let Some(ring) = &self.view.ring else { return false };
@@ -219,13 +220,14 @@ impl StepContext<'_> {
     /// the deadline late.
     pub(crate) fn suspect(
         &mut self,
-        (peer, kind): (NodeId, RequestKind),
+        peer: NodeId,
+        kind: RequestKind,
         elapsed: Duration,
         deadline: Deadline,
     ) {
         let now = self.now.instant;
         let stalled = now.since(deadline.at()) > STALL_THRESHOLD;
-        if stalled || elapsed < self.peers.hedge_delay(now, (peer, kind)) {
+        if stalled || elapsed < self.peers.hedge_delay(now, peer, kind) {
             return;
         }
         if self.peers.suspect(now, peer) {

@@ -94,8 +94,14 @@ impl Owners {
         mut before_request: impl FnMut(&mut Self, &CopyRequest),
     ) -> Result<Vec<CopiedLeaf>, BTreeSet<NodeId>> {
         let survey = Arc::new(self.survey(&[]));
-        let partition = (one_partition(), Partition::new(0));
-        let mut copy = PartitionCopy::new(partition, [node(1)], survey, 1, backup_sums);
+        let mut copy = PartitionCopy::new(
+            one_partition(),
+            Partition::new(0),
+            [node(1)],
+            survey,
+            1,
+            backup_sums,
+        );
         let mut copied = Vec::new();
         loop {
             match copy.step() {

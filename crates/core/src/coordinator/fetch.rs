@@ -17,8 +17,10 @@ pub struct Fetch {
 
 impl Fetch {
     pub(super) fn start(
-        (info, client): (RequestInfo, ClientRequestId),
-        (target, message): (NodeId, ShardMessage),
+        info: RequestInfo,
+        client: ClientRequestId,
+        target: NodeId,
+        message: ShardMessage,
         cx: &mut StepContext<'_>,
     ) -> Result<Self, RequestError> {
         if !cx.peers.is_reachable(cx.view, target) {

@@ -205,7 +205,7 @@ impl Forward {
             return ForwardProgress::Waiting;
         }
         let now = cx.now;
-        cx.peers.record_latency(now.instant, (from, RequestKind::Put), self.info.elapsed(now));
+        cx.peers.record_latency(now.instant, from, RequestKind::Put, self.info.elapsed(now));
         match result {
             Err(
                 refusal @ (RequestError::NotEnoughReplicas { .. }
@@ -253,7 +253,7 @@ impl Forward {
 
     fn on_deadline(&self, cx: &mut StepContext<'_>) -> ForwardProgress {
         let elapsed = self.info.elapsed(cx.now);
-        cx.suspect((self.target, RequestKind::Put), elapsed, self.info.deadline);
+        cx.suspect(self.target, RequestKind::Put, elapsed, self.info.deadline);
         self.finish(Err(RequestError::Indeterminate { needed: self.needed, acked: 0 }), cx)
     }
 
@@ -288,8 +288,7 @@ fn next_replica(
     let is_healthy =
         |node: &NodeId| *node != cx.view.me && cx.peers.is_healthy(cx.view, now, *node);
     let by_speed = |nodes| {
-        let candidates = (nodes, TieBreak::from(key));
-        cx.peers.healthy_by_speed(cx.view, (now, RequestKind::Put), candidates)
+        cx.peers.healthy_by_speed(cx.view, now, RequestKind::Put, nodes, TieBreak::from(key))
     };
     let healthy_owners = owners().flat_map(by_speed);
     let healthy_fallbacks = fallbacks.iter().copied().filter(is_healthy);

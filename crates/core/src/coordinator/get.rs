@@ -193,7 +193,7 @@ impl Get {
         self.round = Some(self.round.map_or(round, |earliest| earliest.min(round)));
     }
 
-    fn record_response(&mut self, from: NodeId, (round, response): (CollectRound, ReadResponse)) {
+    fn record_response(&mut self, from: NodeId, round: CollectRound, response: ReadResponse) {
         let payload = match response {
             ReadResponse::State(state) => {
                 ReadPayload::State(state.map(|encoded| (encoded.digest(), encoded)))
@@ -218,7 +218,7 @@ impl Get {
     ) -> GetProgress {
         match event {
             Event::Response(from, ShardMessage::ReadResponse { response, round, .. }) => {
-                self.on_response(from, (response, round), ring, cx)
+                self.on_response(from, response, round, ring, cx)
             }
             Event::NotSent(peer) | Event::LinkDown(peer) => self.on_unreachable(peer, cx),
             Event::Hedge => self.on_hedge(cx),
@@ -231,7 +231,8 @@ impl Get {
     fn on_response(
         &mut self,
         from: NodeId,
-        (response, round): (ReadResponse, CollectRound),
+        response: ReadResponse,
+        round: CollectRound,
         ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> GetProgress {
@@ -248,9 +249,9 @@ impl Get {
         };
         if let Some(sent_at) = self.responses.requested_at(from, kind) {
             let now = cx.now.instant;
-            cx.peers.record_latency(now, (from, RequestKind::Read), now.since(sent_at));
+            cx.peers.record_latency(now, from, RequestKind::Read, now.since(sent_at));
         }
-        self.record_response(from, (round, response));
+        self.record_response(from, round, response);
         self.advance(cx)
     }
 
@@ -286,10 +287,10 @@ impl Get {
 
     /// Whether `node` may substitute for a slow replica.
     fn may_hedge_to(&self, node: NodeId, cx: &StepContext<'_>) -> bool {
-        let (primaries, now) = (self.primaries(), (cx.view, cx.now.instant));
+        let primaries = self.primaries();
         let can_replace = |slow_node| {
             !primaries.contains(&slow_node)
-                || cx.peers.may_use_fallback(now, (node, slow_node), primaries)
+                || cx.peers.may_use_fallback(cx.view, cx.now.instant, node, slow_node, primaries)
         };
         primaries.contains(&node) || self.tally.outstanding().any(can_replace)
     }
@@ -298,7 +299,7 @@ impl Get {
     fn set_hedge_timer(&self, cx: &mut StepContext<'_>) -> Option<Instant> {
         self.spare.first()?;
         let at =
-            cx.peers.hedge_deadline((cx.now.instant, RequestKind::Read), self.tally.outstanding());
+            cx.peers.hedge_deadline(cx.now.instant, RequestKind::Read, self.tally.outstanding());
         cx.set_timer(at, Timer::Hedge(self.info.id));
         Some(at)
     }
@@ -313,7 +314,7 @@ impl Get {
     fn on_deadline(&mut self, cx: &mut StepContext<'_>) -> GetProgress {
         for (peer, sent_at) in self.responses.pending() {
             let elapsed = cx.now.instant.since(sent_at);
-            cx.suspect((peer, RequestKind::Read), elapsed, self.info.deadline);
+            cx.suspect(peer, RequestKind::Read, elapsed, self.info.deadline);
         }
         let has_quorum =
             self.tally.verdict() == Verdict::Met && self.replica_counts().primaries > 0;

@@ -149,8 +149,8 @@ impl List {
         if self.spare.is_empty() {
             return;
         }
-        let request = (cx.now.instant, RequestKind::List);
-        let at = cx.peers.hedge_deadline(request, self.tally.outstanding());
+        let at =
+            cx.peers.hedge_deadline(cx.now.instant, RequestKind::List, self.tally.outstanding());
         cx.set_timer(at, Timer::Hedge(self.info.id));
     }
 
@@ -158,7 +158,7 @@ impl List {
     fn on_deadline(&self, cx: &mut StepContext<'_>) -> ListProgress {
         for (peer, sent_at) in self.pending() {
             let elapsed = cx.now.instant.since(sent_at);
-            cx.suspect((peer, RequestKind::List), elapsed, self.info.deadline);
+            cx.suspect(peer, RequestKind::List, elapsed, self.info.deadline);
         }
         ListProgress::Finished(Err(self.timeout_error()))
     }
@@ -264,7 +264,7 @@ impl StepContext<'_> {
 fn record_latencies(requests: impl Iterator<Item = (NodeId, Instant)>, cx: &mut StepContext<'_>) {
     let now = cx.now.instant;
     for (peer, sent_at) in requests {
-        cx.peers.record_latency(now, (peer, RequestKind::List), now.since(sent_at));
+        cx.peers.record_latency(now, peer, RequestKind::List, now.since(sent_at));
     }
 }
 

@@ -93,7 +93,7 @@ impl Put {
             origin,
             partition: plan.partition,
             quorum: plan.serving.quorum,
-            sets: WriteSets::new(cx.view.me, (&plan.serving, plan.other.as_ref()), plan.minter),
+            sets: WriteSets::new(cx.view.me, &plan.serving, plan.other.as_ref(), plan.minter),
             requested_quorum: request.quorum,
             epoch: plan.epoch,
             required_epoch: None,
@@ -162,7 +162,7 @@ impl Put {
     fn send_hint_with(&mut self, node: NodeId, is_hedge: bool, cx: &mut StepContext<'_>) {
         let (peers, view, now) = (&*cx.peers, cx.view, cx.now.instant);
         let rate = |Fallback { node, owner }, primaries: &[NodeId]| {
-            if is_hedge && !peers.may_use_fallback((view, now), (node, owner), primaries) {
+            if is_hedge && !peers.may_use_fallback(view, now, node, owner, primaries) {
                 Suitability::Unsuitable
             } else if peers.is_healthy(view, now, node) {
                 Suitability::Healthy
@@ -203,7 +203,7 @@ impl Put {
         match event {
             Event::Response(from, ShardMessage::Replicated { stage, round, hint_owner, .. }) => {
                 let copy = AckedCopy { holder: from, hint_owner };
-                return self.on_replicated(copy, (stage, round), ring, cx);
+                return self.on_replicated(copy, stage, round, ring, cx);
             }
             Event::Synced => {
                 self.sets.mark_durable(AckedCopy { holder: cx.view.me, hint_owner: None });
@@ -228,7 +228,8 @@ impl Put {
     fn on_replicated(
         &mut self,
         copy: AckedCopy,
-        (stage, round): (Result<AckStage, ReplicateRefusal>, CollectRound),
+        stage: Result<AckStage, ReplicateRefusal>,
+        round: CollectRound,
         ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> Progress {
@@ -310,7 +311,7 @@ impl Put {
         }
         let me = cx.view.me;
         let others = self.sets.outstanding().filter(|&node| node != me);
-        let at = cx.peers.hedge_deadline((cx.now.instant, RequestKind::Put), others);
+        let at = cx.peers.hedge_deadline(cx.now.instant, RequestKind::Put, others);
         cx.set_timer(at, Timer::Hedge(self.info.id));
     }
 
@@ -321,7 +322,7 @@ impl Put {
         for peer in self.sets.pending_nodes() {
             if peer != cx.view.me && !waited_for_ring && !self.unsent.contains(peer) {
                 let elapsed = self.info.elapsed(cx.now);
-                cx.suspect((peer, RequestKind::Put), elapsed, self.info.deadline);
+                cx.suspect(peer, RequestKind::Put, elapsed, self.info.deadline);
             }
         }
         self.finish(Err(self.sets.indeterminate(self.n)), cx)

@@ -123,7 +123,7 @@ impl ReadRepair {
                     && cx.replica.merge(key, &state, waiter, cx.store, cx.out).is_ok()
             } else {
                 !cx.deliveries.is_in_flight(primary, key)
-                    && cx.deliver(round, primary, (key, &state), DeliveryReason::ReadRepair)
+                    && cx.deliver(round, primary, key, &state, DeliveryReason::ReadRepair)
             };
             if repaired {
                 cx.counts.read_repairs += 1;

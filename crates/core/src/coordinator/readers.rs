@@ -94,8 +94,7 @@ impl ReadTargets {
         let ReadPlan { primaries, fallbacks, thresholds, .. } = *plan;
         let me = cx.view.me;
         let now = cx.now.instant;
-        let candidates = (primaries, tie_break);
-        let mut initial = cx.peers.healthy_by_speed(cx.view, (now, kind), candidates);
+        let mut initial = cx.peers.healthy_by_speed(cx.view, now, kind, primaries, tie_break);
         if primaries.contains(&me) {
             insert_at(&mut initial, 0, me);
         }

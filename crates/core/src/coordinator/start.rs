@@ -80,10 +80,11 @@ pub fn start_list(
 pub fn start_fetch(
     info: RequestInfo,
     client: ClientRequestId,
-    request: (NodeId, ShardMessage),
+    target: NodeId,
+    message: ShardMessage,
     cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    Ok((Machine::Fetch(Box::new(Fetch::start((info, client), request, cx)?)), Step::Waiting))
+    Ok((Machine::Fetch(Box::new(Fetch::start(info, client, target, message, cx)?)), Step::Waiting))
 }
 
 /// Mints a put locally if this node is one of its primaries. Forwards it to a primary if this node isn't one,

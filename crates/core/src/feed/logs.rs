@@ -283,7 +283,8 @@ impl Logs {
     pub(super) fn on_page(
         &mut self,
         now: Instant,
-        (id, shard): (NodeId, u8),
+        id: NodeId,
+        shard: u8,
         bucket: &BucketName,
         page: ChangesPage,
     ) -> Option<PageWork> {
@@ -329,14 +330,14 @@ impl Logs {
     }
 
     /// Handles a request that this node was too busy to send. The log is not marked unreachable.
-    pub(super) fn on_overloaded(&mut self, now: Instant, log_id: (NodeId, u8)) {
-        if let Some(log) = self.log_mut(log_id) {
+    pub(super) fn on_overloaded(&mut self, now: Instant, id: NodeId, shard: u8) {
+        if let Some(log) = self.log_mut(id, shard) {
             log.state = State::Sleeping(now);
         }
     }
 
-    pub(super) fn on_failure(&mut self, now: Instant, log_id: (NodeId, u8)) {
-        let Some(log) = self.log_mut(log_id) else { return };
+    pub(super) fn on_failure(&mut self, now: Instant, id: NodeId, shard: u8) {
+        let Some(log) = self.log_mut(id, shard) else { return };
         log.state = State::Sleeping(now.after(MAX_RETRY_DELAY));
         let is_new_failure = log.is_reachable.replace(false) != Some(false);
         self.activity.updates += u64::from(is_new_failure);
@@ -346,10 +347,11 @@ impl Logs {
     pub(super) fn finish_page(
         &mut self,
         now: Instant,
-        log_id: (NodeId, u8),
+        id: NodeId,
+        shard: u8,
         unconfirmed: Option<Offset>,
     ) {
-        let Some(log) = self.log_mut(log_id) else { return };
+        let Some(log) = self.log_mut(id, shard) else { return };
         let State::Reading { end_offset, has_more } = log.state else { return };
         let offset = Some(unconfirmed.map_or(end_offset, Offset::previous));
         let is_stuck = unconfirmed.is_some() && offset == log.offset;
@@ -364,7 +366,7 @@ impl Logs {
         };
     }
 
-    fn log_mut(&mut self, (id, shard): (NodeId, u8)) -> Option<&mut Log> {
+    fn log_mut(&mut self, id: NodeId, shard: u8) -> Option<&mut Log> {
         self.nodes.get_mut(&id)?.logs.get_mut(usize::from(shard))
     }
 

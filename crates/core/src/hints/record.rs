@@ -16,9 +16,9 @@ use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::fields::{DecodeError, Reader, put_name};
 use crate::object::{Hex, ObjectKey};
+use crate::protocol::message::TokenRange;
 use crate::protocol::store::KeyRange;
 use crate::time::WallTime;
-use crate::token::Token;
 
 const KEY_LEN: usize = 16 + 8 + 16;
 
@@ -62,8 +62,9 @@ impl HintKey {
         &self.0
     }
 
-    /// The key range from token `first` to token `last`, inclusive, starting after `after` if given.
-    pub(super) fn range((first, last): (Token, Token), after: Option<&Self>) -> KeyRange {
+    /// The key range of these tokens, starting after `after` if given.
+    pub(super) fn range(tokens: TokenRange, after: Option<&Self>) -> KeyRange {
+        let (first, last) = tokens;
         let from = match after {
             None => Bytes::copy_from_slice(&first.to_be_bytes()),
             Some(after) => [&after.0[..], &[0]].concat().into(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::{Hint, HintKey, encode};
 use crate::protocol::effect::{Effects, Ticket};
+use crate::protocol::message::TokenRange;
 use crate::protocol::store::{Batch, Keyspace, ReadStore, scan_page};
 use crate::replica::{Buffer, CommitQueue, Unreadable};
 use crate::token::Token;
@@ -85,7 +86,7 @@ impl StoredHints {
     /// must not block the hints after it.
     pub(crate) fn page(
         &self,
-        tokens: (Token, Token),
+        tokens: TokenRange,
         after: Option<&HintKey>,
         limit: usize,
         store: &dyn ReadStore,

@@ -80,20 +80,23 @@ impl ObjectState {
     /// other has not seen it. Commutative, associative and idempotent.
     pub fn merge(self, other: Self) -> Self {
         let rule = self.rule.max(other.rule);
-        let vectors = (&self.vector, &other.vector);
         // Last-write-wins compares only (stamp, actor). If coverage counted as well, one
         // version could cover the other and be outranked by it, and both would vanish (rule 7).
         let keeps_all = rule == ConflictRule::LastWriteWins;
         let siblings = merge_by_dot(
-            (self.siblings, other.siblings),
-            vectors,
+            self.siblings,
+            &self.vector,
+            other.siblings,
+            &other.vector,
             keeps_all,
             |sibling| sibling.dot,
             Sibling::is_stripped,
         );
         let entries = merge_by_dot(
-            (self.entries, other.entries),
-            vectors,
+            self.entries,
+            &self.vector,
+            other.entries,
+            &other.vector,
             false,
             |entry| entry.dot,
             |_| false,
@@ -142,8 +145,10 @@ impl ObjectState {
 /// Joins two lists that are sorted by dot. An item that only one has stays if the other's vector has not seen it. A
 /// value wins over its stripped copy, so that one wrong clock destroys nothing (rule 25).
 fn merge_by_dot<T>(
-    (ours, theirs): (Vec<T>, Vec<T>),
-    (our_vector, their_vector): (&VersionVector, &VersionVector),
+    ours: Vec<T>,
+    our_vector: &VersionVector,
+    theirs: Vec<T>,
+    their_vector: &VersionVector,
     keeps_all: bool,
     dot: impl Fn(&T) -> Dot,
     is_stripped: impl Fn(&T) -> bool,

@@ -74,7 +74,7 @@ mod tests {
     }
 
     /// Times one request that is sent at `from` and completes at `to`, in milliseconds.
-    fn time_request(round_trip: &mut RoundTrip, (from, to): (u64, u64), service_time: u64) {
+    fn time_request(round_trip: &mut RoundTrip, from: u64, to: u64, service_time: u64) {
         let request = RequestId::new(0, from);
         round_trip.on_request(at(from), request);
         round_trip.on_response(at(to), request, Duration::from_millis(service_time));
@@ -83,11 +83,11 @@ mod tests {
     #[test]
     fn estimate_ignores_stalls_but_follows_route_change() {
         let mut round_trip = RoundTrip::default();
-        time_request(&mut round_trip, (0, 11), 10);
+        time_request(&mut round_trip, 0, 11, 10);
         assert_eq!(round_trip.micros(), 1_000, "the peer's disk does not count");
         for sample in 1..=SAMPLES as u64 {
             assert_eq!(round_trip.micros(), 1_000);
-            time_request(&mut round_trip, (100 * sample, 100 * sample + 70), 0);
+            time_request(&mut round_trip, 100 * sample, 100 * sample + 70, 0);
         }
         assert_eq!(round_trip.micros(), 70_000);
         assert_eq!(
@@ -100,9 +100,9 @@ mod tests {
     fn timing_resumes_after_lost_request() {
         let mut round_trip = RoundTrip::default();
         round_trip.on_request(at(0), RequestId::new(0, 0));
-        time_request(&mut round_trip, (100, 105), 0);
+        time_request(&mut round_trip, 100, 105, 0);
         assert_eq!(round_trip.micros(), 0, "one request at a time");
-        time_request(&mut round_trip, (2_000, 2_005), 0);
+        time_request(&mut round_trip, 2_000, 2_005, 0);
         assert_eq!(round_trip.micros(), 5_000);
     }
 }

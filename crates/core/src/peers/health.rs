@@ -77,7 +77,7 @@ struct Candidate {
 impl Candidate {
     /// Lower is better. An unmeasured node comes first among the near ones, so that it gets tried.
     #[inline]
-    fn sort_key(&self, (nearest, fastest): (u64, u64)) -> u64 {
+    fn sort_key(&self, nearest: u64, fastest: u64) -> u64 {
         let is_distant = self.round_trip > 2 * nearest + DISTANT_MICROS;
         let rank =
             self.latency_micros.map_or(0, |micros| 1 + LatencyEstimate::rank(micros, fastest));
@@ -141,7 +141,8 @@ impl Peers {
     pub fn record_latency(
         &mut self,
         now: Instant,
-        (peer, kind): (NodeId, RequestKind),
+        peer: NodeId,
+        kind: RequestKind,
         latency: Duration,
     ) {
         self.latencies.get_or_default(peer)[kind as usize].observe(now, latency);
@@ -171,8 +172,10 @@ impl Peers {
     /// could be lost together.
     pub fn may_use_fallback(
         &self,
-        (view, now): (&View, Instant),
-        (fallback, owner): (NodeId, NodeId),
+        view: &View,
+        now: Instant,
+        fallback: NodeId,
+        owner: NodeId,
         primaries: &[NodeId],
     ) -> bool {
         let is_responsive = self.is_healthy(view, now, owner)
@@ -228,8 +231,10 @@ impl Peers {
     pub fn healthy_by_speed(
         &self,
         view: &View,
-        (now, kind): (Instant, RequestKind),
-        (nodes, tie_break): (&[NodeId], TieBreak),
+        now: Instant,
+        kind: RequestKind,
+        nodes: &[NodeId],
+        tie_break: TieBreak,
     ) -> Nodes {
         let count = (nodes.len() - usize::from(nodes.contains(&view.me))) as u64;
         let first_position = count - tie_break.0.checked_rem(count).unwrap_or_default();
@@ -239,8 +244,7 @@ impl Peers {
             (first_position..).zip(nodes.iter().filter(|&&node| node != view.me))
         {
             if self.is_healthy(view, now, node) {
-                let latency_micros =
-                    self.latency((node, kind)).map(|estimate| estimate.micros(now));
+                let latency_micros = self.latency(node, kind).map(|estimate| estimate.micros(now));
                 fastest = fastest.min(latency_micros.unwrap_or(u64::MAX));
                 let (is_slow, round_trip) = self.probes.status(node);
                 nearest = nearest.min(round_trip);
@@ -256,12 +260,16 @@ impl Peers {
                 });
             }
         }
-        let (healthy, best) = (healthy.as_mut_slice(), (nearest, fastest));
+        let healthy = healthy.as_mut_slice();
         match healthy {
             // Fast path for the common case, where calling the sort would dominate the cost.
-            [first, second] if first.sort_key(best) > second.sort_key(best) => healthy.swap(0, 1),
+            [first, second]
+                if first.sort_key(nearest, fastest) > second.sort_key(nearest, fastest) =>
+            {
+                healthy.swap(0, 1)
+            }
             [_, _] => {}
-            _ => healthy.sort_unstable_by_key(|candidate| candidate.sort_key(best)),
+            _ => healthy.sort_unstable_by_key(|candidate| candidate.sort_key(nearest, fastest)),
         }
         let mut sorted = Nodes::new();
         for candidate in healthy {
@@ -279,28 +287,29 @@ impl Peers {
     }
 
     /// How long to wait for a peer before hedging this kind of request to another one (rule 10, reads).
-    pub fn hedge_delay(&self, now: Instant, target: (NodeId, RequestKind)) -> Duration {
-        Duration::from_micros(self.hedge_delay_micros(now, target))
+    pub fn hedge_delay(&self, now: Instant, peer: NodeId, kind: RequestKind) -> Duration {
+        Duration::from_micros(self.hedge_delay_micros(now, peer, kind))
     }
 
-    fn hedge_delay_micros(&self, now: Instant, target: (NodeId, RequestKind)) -> u64 {
-        let (_, round_trip) = self.probes.status(target.0);
+    fn hedge_delay_micros(&self, now: Instant, peer: NodeId, kind: RequestKind) -> u64 {
+        let (_, round_trip) = self.probes.status(peer);
         let default = round_trip + LatencyEstimate::UNKNOWN_MICROS;
-        self.latency(target)
+        self.latency(peer, kind)
             .map_or(default, |estimate| estimate.hedge_delay_micros(now, round_trip))
     }
 
-    fn latency(&self, (peer, kind): (NodeId, RequestKind)) -> Option<&LatencyEstimate> {
+    fn latency(&self, peer: NodeId, kind: RequestKind) -> Option<&LatencyEstimate> {
         Some(&self.latencies.get(peer)?[kind as usize]).filter(|estimate| estimate.samples > 0)
     }
 
     /// When the hedge delay for this kind of request will have passed for all `peers`.
     pub fn hedge_deadline(
         &self,
-        (now, kind): (Instant, RequestKind),
+        now: Instant,
+        kind: RequestKind,
         peers: impl Iterator<Item = NodeId>,
     ) -> Instant {
-        let max_delay = peers.map(|peer| self.hedge_delay_micros(now, (peer, kind))).max();
+        let max_delay = peers.map(|peer| self.hedge_delay_micros(now, peer, kind)).max();
         Instant::from_micros(
             now.as_micros().saturating_add(max_delay.unwrap_or(LatencyEstimate::UNKNOWN_MICROS)),
         )
@@ -427,18 +436,18 @@ mod tests {
     fn hedge_delay_tracks_latency() {
         let mut peers = Peers::default();
         let now = Instant::default();
-        let delay = |peers: &Peers| peers.hedge_delay(now, (PEER, RequestKind::Read));
+        let delay = |peers: &Peers| peers.hedge_delay(now, PEER, RequestKind::Read);
         assert_eq!(delay(&peers), Duration::from_micros(LatencyEstimate::UNKNOWN_MICROS));
-        peers.record_latency(now, (PEER, RequestKind::Read), Duration::from_millis(20));
+        peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(20));
         assert_eq!(delay(&peers), Duration::from_millis(60), "one sample has a wide margin");
         for _ in 0..100 {
-            peers.record_latency(now, (PEER, RequestKind::Read), Duration::from_millis(20));
-            peers.record_latency(now, (PEER, RequestKind::Put), Duration::from_secs(1));
+            peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(20));
+            peers.record_latency(now, PEER, RequestKind::Put, Duration::from_secs(1));
         }
         let expected = Duration::from_millis(20)..Duration::from_millis(30);
         assert!(expected.contains(&delay(&peers)), "puts don't affect the read estimate");
         for _ in 0..100 {
-            peers.record_latency(now, (PEER, RequestKind::Read), Duration::from_millis(80));
+            peers.record_latency(now, PEER, RequestKind::Read, Duration::from_millis(80));
         }
         assert!(delay(&peers) >= Duration::from_millis(80));
     }
@@ -450,16 +459,14 @@ mod tests {
         for (&node, micros) in nodes.iter().zip([40_000, 511, 513]) {
             peers.link_up(node);
             let elapsed = Duration::from_micros(micros);
-            peers.record_latency(Instant::default(), (node, RequestKind::Read), elapsed);
+            peers.record_latency(Instant::default(), node, RequestKind::Read, elapsed);
         }
         (peers, nodes)
     }
 
-    fn by_speed(peers: &Peers, now: Instant, (nodes, tie_break): (&[NodeId], u64)) -> Vec<NodeId> {
+    fn by_speed(peers: &Peers, now: Instant, nodes: &[NodeId], tie_break: u64) -> Vec<NodeId> {
         let view = View::alone(NodeId::new(1));
-        peers
-            .healthy_by_speed(&view, (now, RequestKind::Read), (nodes, TieBreak(tie_break)))
-            .to_vec()
+        peers.healthy_by_speed(&view, now, RequestKind::Read, nodes, TieBreak(tie_break)).to_vec()
     }
 
     /// Connects a peer that responds to a probe after `millis`.
@@ -482,15 +489,12 @@ mod tests {
         for (node, millis) in nodes.into_iter().zip([70, 1, 70]) {
             connect_at_distance(&mut peers, node, millis);
         }
-        peers.record_latency(now, (nodes[1], RequestKind::Read), Duration::from_millis(2));
+        peers.record_latency(now, nodes[1], RequestKind::Read, Duration::from_millis(2));
         assert_eq!(
-            [0, 1, 2].map(|tie_break| by_speed(&peers, now, (&nodes, tie_break))[0]),
+            [0, 1, 2].map(|tie_break| by_speed(&peers, now, &nodes, tie_break)[0]),
             [nodes[1]; 3]
         );
-        assert_eq!(
-            peers.hedge_delay(now, (nodes[0], RequestKind::Put)),
-            Duration::from_millis(120)
-        );
+        assert_eq!(peers.hedge_delay(now, nodes[0], RequestKind::Put), Duration::from_millis(120));
     }
 
     #[test]
@@ -506,11 +510,7 @@ mod tests {
         );
         let allowed = |peers: &Peers| {
             [4, 5, 6, 7].map(|fallback| {
-                peers.may_use_fallback(
-                    (&view, now),
-                    (NodeId::new(fallback), late_primary),
-                    &primaries,
-                )
+                peers.may_use_fallback(&view, now, NodeId::new(fallback), late_primary, &primaries)
             })
         };
         let mut peers = Peers::default();
@@ -528,19 +528,19 @@ mod tests {
         for secs in 0..100 {
             let now = Instant::default().after(Duration::from_secs(secs));
             for tie_break in 0..3 {
-                let first = by_speed(&peers, now, (&nodes, tie_break))[0];
+                let first = by_speed(&peers, now, &nodes, tie_break)[0];
                 first_choices.insert(first);
                 if first == nodes[0] && retried_at.is_none() {
                     retried_at = Some(secs);
                 }
-                peers.record_latency(now, (first, RequestKind::Read), Duration::from_micros(600));
+                peers.record_latency(now, first, RequestKind::Read, Duration::from_micros(600));
             }
         }
         // After six halvings, 40 ms have become less than twice 600 µs.
         assert_eq!(retried_at, Some(60));
         assert_eq!(first_choices.len(), 3);
         let end = Instant::default().after(Duration::from_secs(100));
-        assert!((0..3).any(|tie_break| by_speed(&peers, end, (&nodes, tie_break))[0] == nodes[0]));
+        assert!((0..3).any(|tie_break| by_speed(&peers, end, &nodes, tie_break)[0] == nodes[0]));
     }
 
     #[test]
@@ -550,18 +550,18 @@ mod tests {
         for _ in 0..60 {
             now = now.after(Duration::from_secs(1));
             for &fast in &nodes[1..] {
-                peers.record_latency(now, (fast, RequestKind::Read), Duration::from_micros(600));
+                peers.record_latency(now, fast, RequestKind::Read, Duration::from_micros(600));
             }
         }
-        assert_eq!(by_speed(&peers, now, (&nodes, 0))[0], nodes[0]);
-        peers.record_latency(now, (nodes[0], RequestKind::Read), Duration::from_millis(40));
-        assert!((0..3).all(|tie_break| by_speed(&peers, now, (&nodes, tie_break))[2] == nodes[0]));
+        assert_eq!(by_speed(&peers, now, &nodes, 0)[0], nodes[0]);
+        peers.record_latency(now, nodes[0], RequestKind::Read, Duration::from_millis(40));
+        assert!((0..3).all(|tie_break| by_speed(&peers, now, &nodes, tie_break)[2] == nodes[0]));
     }
 
     #[test]
     fn fastest_peers_come_first_and_ties_rotate() {
         let (peers, nodes) = peers_with_one_slow();
-        let order = |tie_break| by_speed(&peers, Instant::default(), (&nodes, tie_break));
+        let order = |tie_break| by_speed(&peers, Instant::default(), &nodes, tie_break);
         assert_eq!(order(0), [nodes[1], nodes[2], nodes[0]]);
         assert_eq!(order(2), [nodes[2], nodes[1], nodes[0]], "511 and 513 microseconds are equal");
     }

@@ -79,8 +79,10 @@ impl DelaySampler {
     pub fn on_response(
         &mut self,
         now: Instant,
-        (from, request): (NodeId, RequestId),
-        (stage, service_time): (Result<AckStage, ReplicateRefusal>, Option<Duration>),
+        from: NodeId,
+        request: RequestId,
+        stage: Result<AckStage, ReplicateRefusal>,
+        service_time: Option<Duration>,
     ) {
         let service_time = match (stage, service_time) {
             (Ok(AckStage::Received), _) => return,

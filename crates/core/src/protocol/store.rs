@@ -227,7 +227,7 @@ pub trait ReadStore {
         range: &KeyRange,
         limit: usize,
     ) -> Result<(Vec<SizedKey>, bool), StoreError> {
-        let (items, has_more) = scan_bounded(self, keyspace, range, (limit, PAGE_BYTES))?;
+        let (items, has_more) = scan_bounded(self, keyspace, range, limit, PAGE_BYTES)?;
         let to_sized_key = |item: ScanItem| SizedKey { bytes: item.bytes() as u64, key: item.key };
         Ok((items.into_iter().map(to_sized_key).collect(), has_more))
     }
@@ -246,7 +246,7 @@ pub fn scan_page(
     range: &KeyRange,
     limit: usize,
 ) -> Result<(Vec<ScanItem>, bool), StoreError> {
-    scan_bounded(store, keyspace, range, (limit, PAGE_BYTES))
+    scan_bounded(store, keyspace, range, limit, PAGE_BYTES)
 }
 
 /// Like [`scan_page`], but with an explicit, approximate byte limit.
@@ -254,7 +254,8 @@ pub(crate) fn scan_bounded(
     store: &(impl ReadStore + ?Sized),
     keyspace: Keyspace,
     range: &KeyRange,
-    (limit, max_bytes): (usize, usize),
+    limit: usize,
+    max_bytes: usize,
 ) -> Result<(Vec<ScanItem>, bool), StoreError> {
     let (mut items, mut range) = (Vec::new(), range.clone());
     let (mut bytes, mut count) = (0, (max_bytes / ASSUMED_ENTRY_BYTES).clamp(1, 4).min(limit));
@@ -291,8 +292,7 @@ impl NextPage {
         let (mut rows, mut bytes) = (self.limit, PAGE_BYTES);
         for range in std::iter::once(&self.range).chain(&self.extra_ranges) {
             // The shard will hit the same error and report it.
-            let Ok((items, _)) = scan_bounded(store, Keyspace::Objects, range, (rows, bytes))
-            else {
+            let Ok((items, _)) = scan_bounded(store, Keyspace::Objects, range, rows, bytes) else {
                 return;
             };
             rows -= items.len();

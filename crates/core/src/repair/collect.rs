@@ -78,7 +78,8 @@ impl Collection {
     /// can't agree to it.
     pub fn start(
         id: RequestId,
-        (partition, last): (Partition, CollectRound),
+        partition: Partition,
+        last: CollectRound,
         candidates: Vec<Candidate>,
         cx: &mut StepContext<'_>,
     ) -> Option<Self> {
@@ -88,7 +89,7 @@ impl Collection {
         let round = cx.replica.rounds.get(partition).max(last).next();
         let safe_time = cx.view.safe_time(partition, cx.now);
         let agreement =
-            cx.replica.agree(safe_time, (partition, round), &candidates, cx.store, cx.out)?;
+            cx.replica.agree(safe_time, partition, round, &candidates, cx.store, cx.out)?;
         cx.replica.commits.wait(agreement.ticket, Waiter::Coordinator(id));
         let mut collection = Self {
             id,
@@ -206,7 +207,8 @@ impl Collection {
                 self.phase = Phase::Dropping;
                 let safe_time = self.safe_time.min(cx.view.safe_time(self.partition, cx.now));
                 cx.drop_collected(
-                    (self.partition, self.round),
+                    self.partition,
+                    self.round,
                     safe_time,
                     &self.candidates,
                     &self.live_actors,
@@ -278,7 +280,8 @@ impl StepContext<'_> {
     /// Drops the data that all nodes have agreed on, and reports it.
     pub(crate) fn drop_collected(
         &mut self,
-        (partition, round): (Partition, CollectRound),
+        partition: Partition,
+        round: CollectRound,
         safe_time: WallTime,
         candidates: &[Candidate],
         live: &BTreeSet<ActorId>,
@@ -287,12 +290,7 @@ impl StepContext<'_> {
         let is_leader = owners.is_some_and(|owners| owners.first() == Some(&self.view.me))
             && self.replica.rounds.get(partition) == round;
         let dropped = self.replica.drop_collected(
-            safe_time,
-            (partition, is_leader),
-            candidates,
-            live,
-            self.store,
-            self.out,
+            safe_time, partition, is_leader, candidates, live, self.store, self.out,
         );
         self.counts.collected += u64::from(dropped.tombstones);
         self.counts.pruned += u64::from(dropped.pruned);

@@ -159,7 +159,8 @@ impl Exchange {
     /// Starts comparing a partition with a peer. Returns `None` if this node's tree is not ready.
     pub fn start(
         id: RequestId,
-        (partition, peer): Pair,
+        partition: Partition,
+        peer: NodeId,
         mode: ExchangeMode,
         cx: &mut StepContext<'_>,
     ) -> Option<Self> {
@@ -286,7 +287,8 @@ impl Exchange {
                 };
                 if self.may_stream(cx) {
                     self.streams = Streams::for_empty_leaves(
-                        (ring.partitions, self.partition),
+                        ring.partitions,
+                        self.partition,
                         tree,
                         &mut differing,
                     );
@@ -320,7 +322,7 @@ impl Exchange {
                     self.is_throttled = true;
                     cx.budget.request_wake();
                 }
-                self.on_page(ranges, (states, next), round, cx)
+                self.on_page(ranges, states, next, round, cx)
             }
             _ => Progress::Aborted,
         }
@@ -333,7 +335,8 @@ impl Exchange {
     fn on_page(
         &mut self,
         ranges: Vec<TokenRange>,
-        (states, next): (Vec<(ObjectKey, EncodedState)>, Option<Token>),
+        states: Vec<(ObjectKey, EncodedState)>,
+        next: Option<Token>,
         round: CollectRound,
         cx: &mut StepContext<'_>,
     ) -> Progress {

@@ -59,9 +59,9 @@ impl Summary {
         Self { digest, sum: Some(sum), len: encoded.as_bytes().len() as u64, values }
     }
 
-    /// The fields that the cache stores alongside a state.
-    pub(super) fn cache_fields(self) -> (ObjectDigest, Option<(TreeSum, u32)>) {
-        (self.digest, self.sum.map(|sum| (sum, self.values)))
+    /// The tree sum and the number of values, if a write has computed them.
+    pub(super) fn sum_and_count(self) -> Option<(TreeSum, u32)> {
+        self.sum.map(|sum| (sum, self.values))
     }
 
     fn from_header(Header { digest, sum, len, values }: Header, payload: &[u8]) -> Option<Self> {
@@ -129,7 +129,8 @@ impl ObjectCache {
         &mut self,
         key: &StoreKey,
         encoded: &EncodedState,
-        (digest, sum_and_count): (ObjectDigest, Option<(TreeSum, u32)>),
+        digest: ObjectDigest,
+        sum_and_count: Option<(TreeSum, u32)>,
         outline: impl FnOnce() -> Option<ObjectState>,
     ) {
         let (segment, hash) = self.locate(key);

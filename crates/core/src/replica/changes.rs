@@ -99,7 +99,8 @@ impl ChangeLogs {
         &mut self,
         is_first_step: bool,
         store: &dyn ReadStore,
-        (commits, out): (&mut CommitQueue, &mut Effects),
+        commits: &mut CommitQueue,
+        out: &mut Effects,
     ) {
         let Ok(heads) = rows::load_heads(store) else { return };
         let LogSettings { shard, shards, .. } = self.settings;
@@ -190,7 +191,8 @@ impl ChangeLogs {
         bucket: &BucketName,
         exists: impl Fn(&BucketName) -> bool,
         complete: BTreeSet<Partition>,
-        (commits, out): (&mut CommitQueue, &mut Effects),
+        commits: &mut CommitQueue,
+        out: &mut Effects,
     ) -> Result<(), Denied> {
         if let Some(head) = self.evict_if_full(bucket, exists)? {
             let mut batch = Batch::new();
@@ -244,8 +246,10 @@ impl ChangeLogs {
     /// entry so that readers scan them.
     pub fn update_coverage(
         &mut self,
-        (owned, complete): (&BTreeSet<Partition>, &BTreeSet<Partition>),
-        (commits, out): (&mut CommitQueue, &mut Effects),
+        owned: &BTreeSet<Partition>,
+        complete: &BTreeSet<Partition>,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
     ) {
         let (mut batch, mut first_offset) = (Batch::new(), None);
         for head in self.logs.values_mut() {
@@ -276,10 +280,11 @@ impl ChangeLogs {
     pub fn trim(
         &mut self,
         store: &dyn ReadStore,
-        (commits, out): (&mut CommitQueue, &mut Effects),
+        commits: &mut CommitQueue,
+        out: &mut Effects,
     ) -> bool {
         if !self.is_loaded {
-            self.load(false, store, (commits, out));
+            self.load(false, store, commits, out);
             return false;
         }
         let (wall, mut batch) = (self.now.wall, Batch::new());

@@ -86,14 +86,14 @@ impl Replica {
                 } else {
                     let is_prunable =
                         state.vector().len() > PRUNE_THRESHOLD && state.has_prunable(live);
-                    must_be_cleared((&key, &state), wall)
+                    must_be_cleared(&key, &state, wall)
                         || (is_prunable
                             || has_many_runs(&state)
-                            || replica.is_garbage((&key, &state), wall, store))
-                            && replica.allows_collecting((&key, &state), wall, store)
+                            || replica.is_garbage(&key, &state, wall, store))
+                            && replica.allows_collecting(&key, &state, wall, store)
                 };
                 if !is_candidate {
-                    replica.mark_for_later(&key, (&encoded, &state), wall, store);
+                    replica.mark_for_later(&key, &encoded, &state, wall, store);
                     return ControlFlow::Continue(());
                 }
                 if key.bucket().is_strong() && !encoded.is_strong() {
@@ -116,30 +116,31 @@ impl Replica {
     fn mark_for_later(
         &mut self,
         key: &ObjectKey,
-        row: (&EncodedState, &ObjectState),
+        encoded: &EncodedState,
+        state: &ObjectState,
         wall: WallTime,
         store: &dyn ReadStore,
     ) {
-        let (state, target) = (row.1, (key, extent_of(key, row.1)));
-        let is_hidden = !state.entries().is_empty() && self.is_invisible((key, state), wall, store);
+        let extent = extent_of(key, state);
+        let is_hidden = !state.entries().is_empty() && self.is_invisible(key, state, wall, store);
         let due = if is_hidden {
             Some(retention_end(state))
         } else {
-            DueTimes::for_row(key, row, wall).collect
+            DueTimes::for_row(key, encoded, state, wall).collect
         };
         if let Some(due) = due.filter(|due| *due > wall) {
-            self.add_mark(GcTask::Collect, target, due);
+            self.add_mark(GcTask::Collect, key, extent, due);
         }
         if is_hidden && key.is_member() && state.has_values() {
             // This can happen if a crash lost the mark that was set when the object was deleted.
-            self.add_mark(GcTask::Expire, target, wall);
+            self.add_mark(GcTask::Expire, key, extent, wall);
         }
     }
 
     /// Marks the candidates that a round failed to agree on, so that they are retried.
     pub fn retry_candidates(&mut self, tokens: &[Token], wall: WallTime) {
         for &token in tokens {
-            self.mark_token(GcTask::Collect, (token, Extent::Row), wall);
+            self.mark_token(GcTask::Collect, token, Extent::Row, wall);
         }
     }
 
@@ -148,7 +149,8 @@ impl Replica {
     pub fn agree(
         &mut self,
         wall: WallTime,
-        (partition, round): (Partition, CollectRound),
+        partition: Partition,
+        round: CollectRound,
         candidates: &[Candidate],
         store: &dyn ReadStore,
         out: &mut Effects,
@@ -191,9 +193,11 @@ impl Replica {
         let (key, encoded) = self.sole_object_at(candidate.token, store)?;
         let state = encoded.decode().ok()?;
         let is_same = TreeSum::for_object(&key, encoded.digest()) == candidate.sum;
-        let row = (&key, &state);
-        (is_same && (must_be_cleared(row, wall) || self.allows_collecting(row, wall, store)))
-            .then_some((key, encoded, state))
+
+        (is_same
+            && (must_be_cleared(&key, &state, wall)
+                || self.allows_collecting(&key, &state, wall, store)))
+        .then_some((key, encoded, state))
     }
 
     pub(super) fn sole_object_at(
@@ -213,7 +217,8 @@ impl Replica {
     pub fn drop_collected(
         &mut self,
         wall: WallTime,
-        (partition, is_leader): (Partition, bool),
+        partition: Partition,
+        is_leader: bool,
         candidates: &[Candidate],
         live: &BTreeSet<ActorId>,
         store: &dyn ReadStore,
@@ -232,14 +237,14 @@ impl Replica {
                 continue;
             }
             // A head must outlive its members, so it first gets the floor that deletes them.
-            let has_expired = must_be_cleared((&key, &state), wall);
-            if !has_expired && self.is_garbage((&key, &state), wall, store) {
+            let has_expired = must_be_cleared(&key, &state, wall);
+            if !has_expired && self.is_garbage(&key, &state, wall, store) {
                 self.write_state(&key, &before, None, WriteCause::Changed, out);
                 dropped.tombstones += 1;
                 tokens.push(candidate.token);
                 if key.is_member() {
                     // The head may be collectable now that this member is gone.
-                    self.add_mark(GcTask::Collect, (&key.head(), Extent::Row), wall);
+                    self.add_mark(GcTask::Collect, &key.head(), Extent::Row, wall);
                 }
                 continue;
             }
@@ -247,7 +252,7 @@ impl Replica {
             let mint = || self.actors.mint(&partition);
             let compacted = match (is_leader, has_expired) {
                 (false, _) => None,
-                (true, false) => compact_row(&state, (floor, wall), live, mint),
+                (true, false) => compact_row(&state, floor, wall, live, mint),
                 (true, true) => Some(without_expired(state.clone(), wall, mint)),
             };
             let (state, cause) = compacted.map_or((state, WriteCause::Maintenance), |compacted| {
@@ -274,7 +279,7 @@ impl Replica {
     }
 }
 
-fn must_be_cleared((key, state): (&ObjectKey, &ObjectState), safe_time: WallTime) -> bool {
+fn must_be_cleared(key: &ObjectKey, state: &ObjectState, safe_time: WallTime) -> bool {
     cleared_at(key, state).is_some_and(|expiry| expiry <= safe_time)
 }
 

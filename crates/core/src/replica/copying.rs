@@ -29,21 +29,22 @@ impl Replica {
     /// incomplete.
     pub fn copy(
         &self,
-        location: (PartitionCount, Partition),
+        partitions: PartitionCount,
+        partition: Partition,
         leaves: &BTreeSet<LeafIndex>,
         from: Option<&Bytes>,
         page_bytes: usize,
         store: &dyn ReadStore,
     ) -> Result<CopyPage, Unreadable> {
         let mut page = CopyPage::default();
-        for range in ranges(location, leaves, from) {
+        for range in ranges(partitions, partition, leaves, from) {
             let remaining = MAX_PAGE_OBJECTS.saturating_sub(page.objects.len());
             if remaining == 0 || page.bytes >= page_bytes {
                 page.next = Some(range.from);
                 return Ok(page);
             }
             let chunk =
-                self.read_page_bounded(&range, (remaining, page_bytes - page.bytes), store)?;
+                self.read_page_bounded(&range, remaining, page_bytes - page.bytes, store)?;
             for row in chunk.rows {
                 let (key, state) = row.object.map_err(|damaged| Unreadable(damaged.0))?;
                 page.bytes += state.as_bytes().len();
@@ -66,9 +67,9 @@ pub fn read_ahead(partitions: PartitionCount, request: &CopyRequest, store: &dyn
         return;
     }
     let (mut objects, mut bytes) = (MAX_PAGE_OBJECTS, request.page_bytes);
-    for range in ranges((partitions, request.partition), leaves, from.as_ref()) {
+    for range in ranges(partitions, request.partition, leaves, from.as_ref()) {
         // The shard will hit the same error and report it.
-        let result = scan_bounded(store, Keyspace::Objects, &range, (objects, bytes));
+        let result = scan_bounded(store, Keyspace::Objects, &range, objects, bytes);
         let Ok((items, has_more)) = result else { return };
         objects -= items.len();
         bytes = bytes.saturating_sub(items.iter().map(ScanItem::bytes).sum());
@@ -80,7 +81,8 @@ pub fn read_ahead(partitions: PartitionCount, request: &CopyRequest, store: &dyn
 
 /// The key ranges of `leaves`, starting at `from`.
 fn ranges(
-    (partitions, partition): (PartitionCount, Partition),
+    partitions: PartitionCount,
+    partition: Partition,
     leaves: &BTreeSet<LeafIndex>,
     from: Option<&Bytes>,
 ) -> impl Iterator<Item = KeyRange> {

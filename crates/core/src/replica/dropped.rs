@@ -65,7 +65,8 @@ impl Replica {
 
     pub(super) fn delete_dropped(
         &mut self,
-        (key, state): (&ObjectKey, EncodedState),
+        key: &ObjectKey,
+        state: EncodedState,
         partition: Partition,
         out: &mut Effects,
     ) {

@@ -44,7 +44,8 @@ pub(super) struct DueTimes {
 impl DueTimes {
     pub(super) fn for_row(
         key: &ObjectKey,
-        (encoded, state): (&EncodedState, &ObjectState),
+        encoded: &EncodedState,
+        state: &ObjectState,
         now: WallTime,
     ) -> Self {
         if encoded.is_strong() {
@@ -114,7 +115,7 @@ impl Replica {
         let lazily_decoded = after.decoded.is_none().then(|| after.encoded.decode().ok()).flatten();
         let Some(state) = after.decoded.or(lazily_decoded.as_ref()) else { return };
         let now = self.changes.now.wall;
-        self.mark_row(key, (after.encoded, state), now);
+        self.mark_row(key, after.encoded, state, now);
         if let OldState::State(old) = before
             && !key.is_member()
             && ObjectState::is_typed(old.as_bytes())
@@ -122,21 +123,22 @@ impl Replica {
             && old.container(WallTime::default()).is_some()
             && Head::from_state(state).floor > old.floor
         {
-            self.add_mark(GcTask::Expire, (key, Extent::Members), now);
+            self.add_mark(GcTask::Expire, key, Extent::Members, now);
         }
     }
 
     pub(super) fn mark_row(
         &mut self,
         key: &ObjectKey,
-        row: (&EncodedState, &ObjectState),
+        encoded: &EncodedState,
+        state: &ObjectState,
         now: WallTime,
     ) {
-        let DueTimes { expire, collect } = DueTimes::for_row(key, row, now);
-        let collect = if is_compactable(row.1) { Some(now) } else { collect };
+        let DueTimes { expire, collect } = DueTimes::for_row(key, encoded, state, now);
+        let collect = if is_compactable(state) { Some(now) } else { collect };
         for (task, due) in [(GcTask::Expire, expire), (GcTask::Collect, collect)] {
             if let Some(due) = due {
-                self.add_mark(task, (key, extent_of(key, row.1)), due);
+                self.add_mark(task, key, extent_of(key, state), due);
             }
         }
     }
@@ -144,7 +146,8 @@ impl Replica {
     /// Runs one step of the expiry passes. Unless `may_strip` is set, plain values are left for collection.
     pub fn expire(
         &mut self,
-        (safe_time, may_strip): (impl Fn(&ObjectKey) -> WallTime, bool),
+        safe_time: impl Fn(&ObjectKey) -> WallTime,
+        may_strip: bool,
         partitions: &[Partition],
         store: &dyn ReadStore,
         out: &mut Effects,
@@ -156,7 +159,7 @@ impl Replica {
                 let now = safe_time(&key);
                 let stripped = if key.is_member() {
                     without_deleted(&state, durable_floor(&key, &mut last_floor, store))
-                } else if replica.has_expired(&key, (&encoded, &state), now) {
+                } else if replica.has_expired(&key, &encoded, &state, now) {
                     let is_plain = !encoded.is_strong();
                     // The version of a legacy object depends on its values (rule 21).
                     if is_plain && may_strip && !key.bucket().is_strong() {
@@ -164,11 +167,12 @@ impl Replica {
                     } else {
                         replica.add_mark(
                             GcTask::Expire,
-                            (&key, extent_of(&key, &state)),
+                            &key,
+                            extent_of(&key, &state),
                             now.after(RETRY_AFTER),
                         );
                         if is_plain {
-                            replica.add_mark(GcTask::Collect, (&key, Extent::Leaf), now);
+                            replica.add_mark(GcTask::Collect, &key, Extent::Leaf, now);
                         } else {
                             strong_keys.push(key.clone());
                         }
@@ -204,13 +208,14 @@ impl Replica {
     fn has_expired(
         &mut self,
         key: &ObjectKey,
-        row: (&EncodedState, &ObjectState),
+        encoded: &EncodedState,
+        state: &ObjectState,
         now: WallTime,
     ) -> bool {
-        let Some(expiry) = DueTimes::for_row(key, row, now).expire else { return false };
+        let Some(expiry) = DueTimes::for_row(key, encoded, state, now).expire else { return false };
         let has_expired = expiry <= now;
         if !has_expired {
-            self.add_mark(GcTask::Expire, (key, extent_of(key, row.1)), expiry);
+            self.add_mark(GcTask::Expire, key, extent_of(key, state), expiry);
         }
         has_expired
     }

@@ -79,12 +79,7 @@ impl KeyIndex {
         }
     }
 
-    fn put(
-        &self,
-        key: &ObjectKey,
-        (encoded, state): (&EncodedState, &ObjectState),
-        batch: &mut Batch,
-    ) {
+    fn put(&self, key: &ObjectKey, encoded: &EncodedState, state: &ObjectState, batch: &mut Batch) {
         let value = match self.head.order {
             Order::Key => IndexEntry::new(encoded, state).encode(key.key()),
             Order::Token => bytes::Bytes::new(),
@@ -120,14 +115,15 @@ impl KeyIndexes {
     /// before.
     pub(super) fn on_write(
         &self,
-        (key, is_new): (&ObjectKey, bool),
+        key: &ObjectKey,
+        is_new: bool,
         after: Option<(&EncodedState, &ObjectState)>,
         batch: &mut Batch,
     ) {
         for index in self.indexes.get(key.bucket()).into_iter().flatten() {
             match after {
-                Some(after) if is_new || index.head.order == Order::Key => {
-                    index.put(key, after, batch);
+                Some((encoded, state)) if is_new || index.head.order == Order::Key => {
+                    index.put(key, encoded, state, batch);
                 }
                 Some(_) => {}
                 None => batch.delete(Keyspace::Meta, index.id.row_key(index.head.order, key)),
@@ -225,7 +221,8 @@ impl Replica {
     /// example because an older release ran in between.
     pub fn load_key_indexes(
         &mut self,
-        (shard, shards): (u8, u8),
+        shard: u8,
+        shards: u8,
         boot: BootNumber,
         store: &dyn ReadStore,
         out: &mut Effects,
@@ -291,7 +288,8 @@ impl Replica {
     /// step.
     fn ensure_key_index(
         &mut self,
-        (bucket, order): (&BucketName, Order),
+        bucket: &BucketName,
+        order: Order,
         partitions: &BTreeSet<Partition>,
         store: &dyn ReadStore,
         out: &mut Effects,
@@ -307,8 +305,7 @@ impl Replica {
             };
             self.key_indexes.create(head, &mut batch);
         }
-        let build_result =
-            self.build_key_index((bucket, order), partitions, &mut batch, store, out);
+        let build_result = self.build_key_index(bucket, order, partitions, &mut batch, store, out);
         let ticket = (!batch.is_empty()).then(|| self.commits.write(batch, out));
         let synced = self.key_indexes.synced;
         let Some(index) = self.key_indexes.get_mut(bucket, order) else { return Ok(None) };
@@ -323,7 +320,8 @@ impl Replica {
 
     fn build_key_index(
         &mut self,
-        (bucket, order): (&BucketName, Order),
+        bucket: &BucketName,
+        order: Order,
         partitions: &BTreeSet<Partition>,
         batch: &mut Batch,
         store: &dyn ReadStore,
@@ -347,7 +345,7 @@ impl Replica {
                 }
                 let range =
                     StoreKey::range_after(count, partition, after.as_ref().map(StoreKey::as_bytes));
-                let page = self.read_page_bounded(&range, (rows_left, bytes_left), store)?;
+                let page = self.read_page_bounded(&range, rows_left, bytes_left, store)?;
                 rows_left = rows_left.saturating_sub(page.rows.len().max(1));
                 bytes_left = bytes_left
                     .saturating_sub(page.rows.iter().map(Row::bytes).sum::<u64>() as usize);
@@ -366,7 +364,7 @@ impl Replica {
             let Some(index) = self.key_indexes.get_mut(bucket, order) else { break };
             for (key, encoded) in objects {
                 if let Ok(state) = encoded.decode() {
-                    index.put(&key, (&encoded, &state), batch);
+                    index.put(&key, &encoded, &state, batch);
                 }
             }
             if let Some(last) = resume_after {

@@ -72,11 +72,7 @@ impl GcMarks {
         if self.pass.is_empty() { self.earliest } else { Some(WallTime::default()) }
     }
 
-    fn start_pass(
-        &mut self,
-        (partitions, partition): (PartitionCount, Partition),
-        cutoff: WallTime,
-    ) {
+    fn start_pass(&mut self, partitions: PartitionCount, partition: Partition, cutoff: WallTime) {
         if !self.pass.is_empty() || self.earliest.is_none_or(|earliest| earliest > cutoff) {
             return;
         }
@@ -101,18 +97,14 @@ impl Replica {
     pub(super) fn add_mark(
         &mut self,
         task: GcTask,
-        (key, extent): (&ObjectKey, Extent),
+        key: &ObjectKey,
+        extent: Extent,
         due: WallTime,
     ) {
-        self.mark_token(task, (key.token(), extent), due);
+        self.mark_token(task, key.token(), extent, due);
     }
 
-    pub(super) fn mark_token(
-        &mut self,
-        task: GcTask,
-        (token, extent): (Token, Extent),
-        due: WallTime,
-    ) {
+    pub(super) fn mark_token(&mut self, task: GcTask, token: Token, extent: Extent, due: WallTime) {
         let Some((partition, leaf)) = self.trees.locate_token(token) else { return };
         let marks = self.marks.entry((task, partition)).or_default();
         let span = if extent == Extent::Members { token.member_range() } else { (token, token) };
@@ -148,7 +140,7 @@ impl Replica {
         if let Some((partitions, marks)) =
             self.trees.partitions.zip(self.marks.get_mut(&(task, partition)))
         {
-            marks.start_pass((partitions, partition), cutoff);
+            marks.start_pass(partitions, partition, cutoff);
         }
     }
 
@@ -173,7 +165,8 @@ impl Replica {
     /// Runs one step of these passes, stopping early if `visit` breaks. Returns the number of bytes read.
     pub(super) fn visit_marked(
         &mut self,
-        (task, partitions): (GcTask, &[Partition]),
+        task: GcTask,
+        partitions: &[Partition],
         store: &dyn ReadStore,
         mut visit: impl FnMut(&mut Self, ObjectKey, EncodedState) -> ControlFlow<()>,
     ) -> u64 {
@@ -187,8 +180,10 @@ impl Replica {
             {
                 ranges += 1;
                 // If the range can't be read, the next scrub marks it again.
-                let limits = (self.limits.marked_rows - rows, PAGE_BYTES - bytes);
-                let Ok(page) = self.read_page_bounded(&range, limits, store) else { continue };
+                let (limit, max_bytes) = (self.limits.marked_rows - rows, PAGE_BYTES - bytes);
+                let Ok(page) = self.read_page_bounded(&range, limit, max_bytes, store) else {
+                    continue;
+                };
                 rows += page.rows.len();
                 bytes += page.rows.iter().map(Row::bytes).sum::<u64>() as usize;
                 let mut readable =

@@ -215,7 +215,7 @@ impl Replica {
         let mut index = existing.unwrap_or_else(|| MemberIndex::new(head, query));
         if let Some(unindexed) = index.unindexed.take() {
             let page =
-                self.read_page_bounded(&unindexed, (self.limits.index_rows, PAGE_BYTES), store)?;
+                self.read_page_bounded(&unindexed, self.limits.index_rows, PAGE_BYTES, store)?;
             is_large |= page.rows.len() >= MIN_ROWS || page.resume_after.is_some();
             index.unindexed = page.resume_after.map(|last| unindexed.after(last.as_bytes()));
             for row in page.rows {

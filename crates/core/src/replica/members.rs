@@ -109,19 +109,21 @@ impl Replica {
     /// Whether a row has no visible data, and no metadata that a late update needs.
     pub(super) fn is_garbage(
         &self,
-        (key, state): (&ObjectKey, &ObjectState),
+        key: &ObjectKey,
+        state: &ObjectState,
         wall: WallTime,
         store: &dyn ReadStore,
     ) -> bool {
         if state.entries().is_empty() {
             return is_dead(state, wall);
         }
-        is_past_retention(state, wall) && self.is_invisible((key, state), wall, store)
+        is_past_retention(state, wall) && self.is_invisible(key, state, wall, store)
     }
 
     pub(super) fn is_invisible(
         &self,
-        (key, state): (&ObjectKey, &ObjectState),
+        key: &ObjectKey,
+        state: &ObjectState,
         wall: WallTime,
         store: &dyn ReadStore,
     ) -> bool {
@@ -142,17 +144,18 @@ impl Replica {
     /// reappear when the key is reused.
     pub(super) fn allows_collecting(
         &self,
-        (key, state): (&ObjectKey, &ObjectState),
+        key: &ObjectKey,
+        state: &ObjectState,
         wall: WallTime,
         store: &dyn ReadStore,
     ) -> bool {
         // An owner whose clock is ahead would drop the row alone, and get it back with the next exchange.
-        if !is_past_retention(state, wall) && self.is_invisible((key, state), wall, store) {
+        if !is_past_retention(state, wall) && self.is_invisible(key, state, wall, store) {
             return false;
         }
         if key.is_member() {
             let is_compactable = state.entries().len().max(state.vector().len()) > PRUNE_THRESHOLD;
-            return is_compactable || self.is_garbage((key, state), wall, store);
+            return is_compactable || self.is_garbage(key, state, wall, store);
         }
         let head = Head::from_state(state);
         match self.member_status(key, &head, store) {

@@ -77,7 +77,7 @@ impl Replica {
         let their_state = theirs.decode().map_err(|_| MergeError::Undecodable)?;
         let store_key = key.store_key();
         if key.bucket().is_strong() {
-            return self.replace_older(key, (theirs, &their_state), store, out);
+            return self.replace_older(key, theirs, &their_state, store, out);
         }
         let mut before = match preloaded {
             Some(before) => before,
@@ -116,7 +116,8 @@ impl Replica {
     fn replace_older(
         &mut self,
         key: &ObjectKey,
-        (theirs, their_state): (&EncodedState, &ObjectState),
+        theirs: &EncodedState,
+        their_state: &ObjectState,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {

@@ -254,7 +254,7 @@ impl Replica {
         out: &mut Effects,
     ) {
         let Some((partition, leaf)) = self.trees.locate(key) else { return };
-        self.add_to_quarantine(store_key, Some(key), (partition, leaf), damaged, out);
+        self.add_to_quarantine(store_key, Some(key), partition, leaf, damaged, out);
     }
 
     /// Quarantines an intact object, for tests.
@@ -277,14 +277,15 @@ impl Replica {
         };
         let leaf = LeafIndex::for_token(partitions, token);
         let name = store_key.object_key().ok().flatten();
-        self.add_to_quarantine(store_key, name.as_ref(), (partition, leaf), damaged, out);
+        self.add_to_quarantine(store_key, name.as_ref(), partition, leaf, damaged, out);
     }
 
     fn add_to_quarantine(
         &mut self,
         store_key: &StoreKey,
         name: Option<&ObjectKey>,
-        (partition, leaf): (Partition, LeafIndex),
+        partition: Partition,
+        leaf: LeafIndex,
         damaged: &Damaged,
         out: &mut Effects,
     ) {

@@ -252,7 +252,8 @@ impl ReadablePartitions {
         partition: Partition,
         owner: NodeId,
         lost_at: BootNumber,
-        (started_at, now): (Instant, Instant),
+        started_at: Instant,
+        now: Instant,
     ) {
         if let Some(recovery) = self.unreadable.get_mut(&partition) {
             let lost = recovery.lost.entry(owner).or_insert(PeerLoss {
@@ -285,8 +286,8 @@ impl ReadablePartitions {
         let is_resolved = |&(partition, owner): &(Partition, NodeId), loss: &mut SharedLoss| {
             loss.is_readable || !view.placement(ring, partition, None).owns(owner, partition)
         };
-        for (key, _) in self.shared_losses.extract_if(.., is_resolved) {
-            batch.delete(Keyspace::Meta, shared_loss_key(key));
+        for ((partition, owner), _) in self.shared_losses.extract_if(.., is_resolved) {
+            batch.delete(Keyspace::Meta, shared_loss_key(partition, owner));
         }
         for partition in recovered {
             let Recovery { lost, synced_with, .. } =
@@ -296,7 +297,7 @@ impl ReadablePartitions {
             {
                 self.shared_losses
                     .insert((partition, owner), SharedLoss { lost_at, is_readable: false });
-                batch.put(Keyspace::Meta, shared_loss_key((partition, owner)), lost_value(lost_at));
+                batch.put(Keyspace::Meta, shared_loss_key(partition, owner), lost_value(lost_at));
             }
             batch.delete(Keyspace::Meta, row_key(partition));
             out.push(Effect::Observe(Observation::Refilled(partition)));
@@ -385,7 +386,7 @@ fn parse_lost_value(value: &Bytes) -> Option<BootNumber> {
     value.strip_prefix(LOST)?.try_get_u64().ok().map(BootNumber)
 }
 
-fn shared_loss_key((partition, owner): (Partition, NodeId)) -> Bytes {
+fn shared_loss_key(partition: Partition, owner: NodeId) -> Bytes {
     [SHARED_LOSS_PREFIX, &partition.get().to_be_bytes(), &owner.get().to_be_bytes()].concat().into()
 }
 

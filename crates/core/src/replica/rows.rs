@@ -55,17 +55,18 @@ impl Replica {
         limit: usize,
         store: &dyn ReadStore,
     ) -> Result<RowPage, Unreadable> {
-        self.read_page_bounded(range, (limit, PAGE_BYTES), store)
+        self.read_page_bounded(range, limit, PAGE_BYTES, store)
     }
 
     /// Like [`Self::read_page`], but with an explicit, approximate byte limit.
     pub(super) fn read_page_bounded(
         &self,
         range: &KeyRange,
-        limits: (usize, usize),
+        limit: usize,
+        max_bytes: usize,
         store: &dyn ReadStore,
     ) -> Result<RowPage, Unreadable> {
-        let result = scan_bounded(store, Keyspace::Objects, range, limits);
+        let result = scan_bounded(store, Keyspace::Objects, range, limit, max_bytes);
         let (stored, has_more) = result.map_err(Unreadable::from_error)?;
         self.overlay_buffer(range, stored, has_more)
     }

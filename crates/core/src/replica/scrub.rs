@@ -88,15 +88,17 @@ impl Scrub {
 impl ActiveScrub {
     fn add(
         &mut self,
-        location: (Option<usize>, LeafIndex),
+        bucket: Option<usize>,
+        leaf: LeafIndex,
         key: &ObjectKey,
-        (encoded, state): (&EncodedState, Option<&ObjectState>),
+        encoded: &EncodedState,
+        state: Option<&ObjectState>,
         wall: WallTime,
     ) {
         let values = state.map_or(0, ObjectState::count_distinct_values);
         let usage = StorageUsage::object(values, encoded.as_bytes().len() as u64);
         let counts = ObjectCounts::new(key, encoded.digest(), usage);
-        self.tree.update(location, Some(ObjectCounts::default()), counts);
+        self.tree.update(bucket, leaf, Some(ObjectCounts::default()), counts);
         let Some(state) = state else { return };
         let stats = &mut self.tree.stats;
         let vector_len = state.vector().len() as u32;
@@ -164,7 +166,8 @@ impl Replica {
     pub fn scrub_page(
         &mut self,
         now: Now,
-        (partition, page): (Partition, &NextPage),
+        partition: Partition,
+        page: &NextPage,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<(ScrubProgress, u64), Unreadable> {
@@ -203,7 +206,7 @@ impl Replica {
         out: &mut Effects,
     ) -> Option<ScrubProgress> {
         let (partition, page) = self.next_scrub_page(now.instant, interval, max_bytes)?;
-        Some(self.scrub_page(now, (partition, &page), store, out).expect("readable").0)
+        Some(self.scrub_page(now, partition, &page, store, out).expect("readable").0)
     }
 
     fn next_scrub_partition(&self, now: Instant, interval: Duration) -> Option<Partition> {
@@ -234,7 +237,7 @@ impl Replica {
                 }
             }
             Ok((key, state)) if self.lifecycles.is_dropped(&key) => {
-                self.delete_dropped((&key, state), scrub.partition, out);
+                self.delete_dropped(&key, state, scrub.partition, out);
             }
             Ok((key, encoded)) => {
                 if !self.scrub.announced.contains(key.bucket()) {
@@ -244,12 +247,12 @@ impl Replica {
                 let Some((_, leaf)) = self.trees.locate(&key) else { return };
                 let bucket = self.trees.buckets.get_or_assign(key.bucket());
                 let state = encoded.decode().ok();
-                scrub.add((bucket, leaf), &key, (&encoded, state.as_ref()), wall);
+                scrub.add(bucket, leaf, &key, &encoded, state.as_ref(), wall);
                 let Some(state) = state else { return };
-                self.mark_row(&key, (&encoded, &state), wall);
+                self.mark_row(&key, &encoded, &state, wall);
                 if !state.entries().is_empty() {
                     // Whether a typed row is garbage may depend on the object's other rows.
-                    self.add_mark(GcTask::Collect, (&key, Extent::Leaf), wall);
+                    self.add_mark(GcTask::Collect, &key, Extent::Leaf, wall);
                 }
             }
         }

@@ -164,7 +164,8 @@ fn garbage_key(partition: Partition) -> Bytes {
 /// Decodes the number of rows awaiting collection and each task's due time, provided that the row was written
 /// during `boot` and reflects all bucket drops.
 fn decode_garbage(
-    (boot, drops): (BootNumber, u64),
+    boot: BootNumber,
+    drops: u64,
     mut row: Bytes,
 ) -> Option<(u64, [Option<WallTime>; 2])> {
     let mut number = || row.try_get_u64().ok();
@@ -224,7 +225,7 @@ impl Replica {
                     self.lifecycles.drop_count(),
                 );
                 let (garbage, due) = match row
-                    .and_then(|row| decode_garbage((previous_boot, drops), row))
+                    .and_then(|row| decode_garbage(previous_boot, drops, row))
                 {
                     Some(saved) => saved,
                     // Earlier releases saved no marks, so everything is visited once.

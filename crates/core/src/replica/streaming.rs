@@ -25,9 +25,10 @@ impl Replica {
             if page.is_full() {
                 return Ok(page.into_response(Some(first)));
             }
-            let limits =
+            let (limit, max_bytes) =
                 (MAX_STREAM_OBJECTS - page.states.len(), page_bytes.saturating_sub(page.bytes));
-            let mut chunk = self.read_page_bounded(&StoreKey::range(first, last), limits, store)?;
+            let mut chunk =
+                self.read_page_bounded(&StoreKey::range(first, last), limit, max_bytes, store)?;
             let last_token = chunk.resume_after.as_ref().and_then(StoreKey::token);
             if let (Some(after), Some(token)) = (&chunk.resume_after, last_token) {
                 let from = [after.as_bytes(), &[0][..]].concat().into();

@@ -69,7 +69,8 @@ impl Replica {
     pub fn write_strong(
         &mut self,
         key: &ObjectKey,
-        (state, current): (&EncodedStrong, LocalState),
+        state: &EncodedStrong,
+        current: LocalState,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Ticket, Unreadable> {

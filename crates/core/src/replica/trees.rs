@@ -126,7 +126,8 @@ impl PartitionTree {
     /// Applies a change to one of the partition's objects. `bucket` is the bucket's index, if it is tracked.
     pub(super) fn update(
         &mut self,
-        (bucket, leaf): (Option<usize>, LeafIndex),
+        bucket: Option<usize>,
+        leaf: LeafIndex,
         before: Option<ObjectCounts>,
         after: ObjectCounts,
     ) {

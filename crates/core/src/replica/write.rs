@@ -145,7 +145,7 @@ impl Write<'_> {
                 let state = merge_seen(state, &change, self.is_seen_outdated)?;
                 if self
                     .undisputed_time
-                    .is_some_and(|time| change.removes_disputed(&state, (wall, time)))
+                    .is_some_and(|time| change.removes_disputed(&state, wall, time))
                 {
                     return Err(MintError::ClocksDisagree);
                 }
@@ -167,7 +167,7 @@ impl Write<'_> {
         state.write(self.rule, &self.context, Sibling { dot, stamp, content });
         if self.context.is_typed || !entries.is_empty() {
             let minter = Minter { next_dot: mint, stamp, wall };
-            Change::mark_overwritten(&mut state, (entries, &self.context), minter);
+            Change::mark_overwritten(&mut state, entries, &self.context, minter);
         }
         let context = self.context.after_put(dot, &state);
         Ok((state, dot, context))

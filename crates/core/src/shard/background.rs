@@ -42,7 +42,7 @@ impl Shard {
             self.phase = Phase::Running;
         }
         self.witness.load(env.store);
-        self.replica.changes.load(true, env.store, (&mut self.replica.commits, env.out));
+        self.replica.changes.load(true, env.store, &mut self.replica.commits, env.out);
         if self.view.ring.is_some() {
             self.start_ticks(env);
         }
@@ -157,7 +157,7 @@ impl Shard {
         let Some(page) = self.read_ahead.take(Scan::Scrub, page, env.out) else {
             return self.replica.is_scrubbing() || self.replica.needs_recount();
         };
-        let result = self.replica.scrub_page(env.now, (partition, &page), env.store, env.out);
+        let result = self.replica.scrub_page(env.now, partition, &page, env.store, env.out);
         match result.map(|(progress, bytes)| {
             self.budget.spend(env.now.instant, bytes);
             progress
@@ -199,7 +199,8 @@ impl Shard {
         self.raise_rounds_after_drop(&Lifecycles::default(), env.out);
         self.load_trees(env.store);
         self.replica.load_key_indexes(
-            (self.config.shard, self.config.shards),
+            self.config.shard,
+            self.config.shards,
             self.config.boot,
             env.store,
             env.out,
@@ -226,7 +227,7 @@ impl Shard {
         let scrubbing = self.scrub(env);
         let dropping = !self.is_moving && self.drop_handed_over(env);
         self.update_log_coverage(env);
-        let trimming = self.replica.changes.trim(env.store, (&mut self.replica.commits, env.out));
+        let trimming = self.replica.changes.trim(env.store, &mut self.replica.commits, env.out);
         let trimming =
             self.replica.maintain_key_indexes(!self.is_moving, env.store, env.out) || trimming;
         self.notify_tasks(&Event::CapacityAvailable, env);

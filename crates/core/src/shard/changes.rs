@@ -24,7 +24,8 @@ impl Shard {
                 &request.bucket,
                 |bucket| self.view.buckets.contains_key(bucket),
                 complete,
-                (&mut self.replica.commits, env.out),
+                &mut self.replica.commits,
+                env.out,
             )?;
         }
         let (view, n) = (&self.view, self.view.bucket(&request.bucket).fixed.n);
@@ -38,9 +39,12 @@ impl Shard {
     pub(super) fn update_log_coverage(&mut self, env: &mut Env<'_>) {
         if !self.replica.changes.is_idle() {
             let (owned, complete) = self.partitions_to_cover();
-            self.replica
-                .changes
-                .update_coverage((&owned, &complete), (&mut self.replica.commits, env.out));
+            self.replica.changes.update_coverage(
+                &owned,
+                &complete,
+                &mut self.replica.commits,
+                env.out,
+            );
         }
     }
 

@@ -76,7 +76,8 @@ impl Shard {
             (self.ids.next(), items.iter().map(|candidate| candidate.token).collect());
         match Collection::start(
             id,
-            (partition, CollectRound(max_version)),
+            partition,
+            CollectRound(max_version),
             items,
             &mut self.step_context(env),
         ) {
@@ -206,7 +207,8 @@ impl Shard {
     pub(super) fn on_round_unknown(
         &mut self,
         from: NodeId,
-        (partition, round): (Partition, CollectRound),
+        partition: Partition,
+        round: CollectRound,
         out: &mut Effects,
     ) {
         if self.replica.rounds.is_known(partition) {
@@ -227,8 +229,10 @@ impl Shard {
     /// Serves one step of a round led by a peer.
     pub(super) fn serve_collect(
         &mut self,
-        (from, request): (NodeId, RequestId),
-        (partition, round): (Partition, CollectRound),
+        from: NodeId,
+        request: RequestId,
+        partition: Partition,
+        round: CollectRound,
         body: CollectRequest,
         env: &mut Env<'_>,
     ) {
@@ -237,7 +241,7 @@ impl Shard {
                 CollectResponse::Round
             }
             CollectRequest::Agree(candidates) => {
-                return self.agree((from, request), (partition, round), &candidates, env);
+                return self.agree(from, request, partition, round, &candidates, env);
             }
             CollectRequest::Confirm if self.replica.rounds.has_agreed(partition, round) => {
                 CollectResponse::Confirmed
@@ -247,7 +251,8 @@ impl Shard {
             {
                 let safe_time = self.view.safe_time(partition, env.now);
                 self.step_context(env).drop_collected(
-                    (partition, round),
+                    partition,
+                    round,
                     safe_time,
                     &candidates,
                     &live,
@@ -265,8 +270,10 @@ impl Shard {
 
     fn agree(
         &mut self,
-        (from, request): (NodeId, RequestId),
-        (partition, round): (Partition, CollectRound),
+        from: NodeId,
+        request: RequestId,
+        partition: Partition,
+        round: CollectRound,
         candidates: &[Candidate],
         env: &mut Env<'_>,
     ) {
@@ -274,7 +281,7 @@ impl Shard {
             .may_agree(from, partition)
             .then(|| {
                 let safe_time = self.view.safe_time(partition, env.now);
-                self.replica.agree(safe_time, (partition, round), candidates, env.store, env.out)
+                self.replica.agree(safe_time, partition, round, candidates, env.store, env.out)
             })
             .flatten();
         let local_round = self.replica.rounds.get(partition);

@@ -33,9 +33,9 @@ impl Shard {
                 CopyAnswer::Busy
             }
             CopyAsk::Objects { leaves, from } => {
-                let location = (ring.partitions, partition);
                 match self.replica.copy(
-                    location,
+                    ring.partitions,
+                    partition,
                     leaves,
                     from.as_ref(),
                     request.page_bytes,

@@ -47,7 +47,7 @@ impl Shard {
         let safe_time =
             |key: &ObjectKey| self.view.safe_time(partition_of(&self.view, key), env.now);
         let ExpiryOutcome { strong_keys, bytes } =
-            self.replica.expire((safe_time, may_strip), &partitions, env.store, env.out);
+            self.replica.expire(safe_time, may_strip, &partitions, env.store, env.out);
         self.budget.spend(env.now.instant, bytes);
         for key in strong_keys {
             if self.is_first_healthy_primary(&key, env) {

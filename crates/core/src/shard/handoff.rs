@@ -97,7 +97,7 @@ impl Shard {
             }
             let mut cx = self.step_context(env);
             let outcome =
-                send_partition((owner, partition), &ring, &mut cursor, &mut remaining, &mut cx);
+                send_partition(owner, partition, &ring, &mut cursor, &mut remaining, &mut cx);
             if outcome != ScanOutcome::Done {
                 self.hint_cursors.insert(owner, cursor);
                 return outcome == ScanOutcome::StepLimit;
@@ -140,7 +140,8 @@ impl Shard {
 }
 
 fn send_partition(
-    (owner, partition): (NodeId, Partition),
+    owner: NodeId,
+    partition: Partition,
     ring: &Ring,
     cursor: &mut Cursor,
     remaining: &mut usize,
@@ -234,7 +235,7 @@ fn deliver_or_readdress(
     };
     let Some(to) = to.filter(|&to| !cx.deliveries.is_in_flight(to, &hint.key)) else { return true };
     let round = cx.replica.rounds.get(partition);
-    cx.deliver(round, to, (&hint.key, &hint.state), DeliveryReason::Hint { owner })
+    cx.deliver(round, to, &hint.key, &hint.state, DeliveryReason::Hint { owner })
 }
 
 /// Replaces a hint with one for each current primary. If this node is a primary, it stores the state as its

@@ -23,7 +23,8 @@ impl Shard {
         &mut self,
         node: NodeId,
         request: RequestId,
-        (round, hint_owner): (CollectRound, Option<NodeId>),
+        round: CollectRound,
+        hint_owner: Option<NodeId>,
         service_time: Duration,
         env: &mut Env<'_>,
     ) {
@@ -51,7 +52,7 @@ impl Shard {
         }
         match message {
             ShardMessage::Probe { request, mark, .. } => {
-                self.serve_probe((from, request), mark, env);
+                self.serve_probe(from, request, mark, env);
             }
             ShardMessage::ProbeResponse { response, .. } => {
                 self.on_probe_response(from, response, env)
@@ -118,17 +119,16 @@ impl Shard {
                 let deadline =
                     self.sender_deadline(deadline, expires.filter(|_| body.work != Work::Read));
                 let origin = Origin::Forwarded { node: from, request, keeps_value };
-                self.on_forwarded_strong((from, request), origin, *body, deadline, env);
+                self.on_forwarded_strong(from, request, origin, *body, deadline, env);
             }
             ShardMessage::Exchange { request, ring, partition, round, body } => {
                 // The sender rejects states read at an earlier round than its own.
                 self.replica.advance_round(partition, round, env.out);
-                let target = (ring, partition);
-                self.serve_exchange((from, request), target, &body, env);
+
+                self.serve_exchange(from, request, ring, partition, &body, env);
             }
             ShardMessage::Collect { request, partition, round, body, .. } => {
-                let target = (partition, round);
-                self.serve_collect((from, request), target, body, env);
+                self.serve_collect(from, request, partition, round, body, env);
             }
             ShardMessage::CollectResponse {
                 partition,
@@ -144,7 +144,7 @@ impl Shard {
                 response: CollectResponse::Declined,
                 ..
             } if !self.replica.rounds.is_known(partition) => {
-                self.on_round_unknown(from, (partition, round), env.out);
+                self.on_round_unknown(from, partition, round, env.out);
             }
             ShardMessage::ExchangeResponse { request, .. }
             | ShardMessage::CollectResponse { request, .. } => {
@@ -153,7 +153,7 @@ impl Shard {
                 }
             }
             ShardMessage::Replicated { request, hint_owner: None, service_time, stage, .. } => {
-                self.sampler.on_response(env.now.instant, (from, request), (stage, service_time));
+                self.sampler.on_response(env.now.instant, from, request, stage, service_time);
                 self.dispatch(request, Event::Response(from, message), env);
             }
             ShardMessage::Replicated { request, .. }
@@ -179,7 +179,7 @@ impl Shard {
         // The sender will have another node mint a refused write, so a duplicate must not be minted here later.
         if let ShardMessage::ForwardPut { request, .. }
         | ShardMessage::ForwardStrong { request, .. } = message
-            && self.admit_forwarded((from, *request), env) == Admission::Duplicate
+            && self.admit_forwarded(from, *request, env) == Admission::Duplicate
         {
             return;
         }

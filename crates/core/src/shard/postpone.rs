@@ -80,7 +80,7 @@ impl Shard {
         let info = RequestInfo { id: self.ids.next(), ..info };
         match request {
             PostponedRequest::Put(origin, put) => {
-                self.start_admitted_put(info, (origin, ring), put, env);
+                self.start_admitted_put(info, origin, ring, put, env);
             }
             PostponedRequest::Read(id, operation) => {
                 let request = ClientRequest { id, operation, deadline: info.deadline };

@@ -61,7 +61,8 @@ impl Shard {
 
     pub(super) fn serve_probe(
         &mut self,
-        (from, request): (NodeId, RequestId),
+        from: NodeId,
+        request: RequestId,
         mark: Mark,
         env: &mut Env<'_>,
     ) {
@@ -93,7 +94,7 @@ impl Shard {
             && let ShardMessage::ReadResponse { request, .. } = response
             && !self.requests.contains_key(request)
         {
-            self.peers.record_latency(now, (from, RequestKind::Read), elapsed);
+            self.peers.record_latency(now, from, RequestKind::Read, elapsed);
         }
     }
 

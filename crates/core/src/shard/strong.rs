@@ -368,7 +368,7 @@ impl StrongKeys {
             *highest = round.max(*highest);
         }
         self.step_proposer(id, host, |proposer, draw, now, step| {
-            proposer.on_response(from, (number, response), draw, now, step);
+            proposer.on_response(from, number, response, draw, now, step);
         });
     }
 
@@ -400,7 +400,7 @@ impl StrongKeys {
             }
             Executor::Forwarded(forwarded) => {
                 let elapsed = host.now().instant.since(call.info.started_at);
-                host.cx().suspect((forwarded.to, RequestKind::Put), elapsed, call.info.deadline);
+                host.cx().suspect(forwarded.to, RequestKind::Put, elapsed, call.info.deadline);
                 self.abandon(id, host);
             }
         }

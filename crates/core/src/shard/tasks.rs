@@ -178,9 +178,9 @@ impl Shard {
 
     /// The (partition, peer) pairs that this shard must compare, including those of a move.
     fn pairs(&self) -> Vec<Pair> {
-        let shard = (self.config.shard, self.config.shards);
-        let mut all: Vec<Pair> =
-            (self.view.ring.iter()).flat_map(|ring| pairs(ring, self.config.me, shard)).collect();
+        let mut all: Vec<Pair> = (self.view.ring.iter())
+            .flat_map(|ring| pairs(ring, self.config.me, self.config.shard, self.config.shards))
+            .collect();
         all.extend(self.old_pairs());
         all.extend(self.inbound_pairs());
         all.extend(self.outbound_pairs());
@@ -267,7 +267,7 @@ impl Shard {
             } else {
                 ExchangeMode::Sync
             };
-            match Exchange::start(id, pair, goal, &mut self.step_context(env)) {
+            match Exchange::start(id, partition, peer, goal, &mut self.step_context(env)) {
                 Some(exchange) => {
                     running += weight(self, peer);
                     self.tasks.insert(id, Task::Exchange(Box::new(exchange)));
@@ -316,8 +316,13 @@ impl Shard {
                     && let Completeness::Lost(lost_at) = outcome.completeness
                     && outcome.started_at >= self.readable.recovery_starts_at
                 {
-                    let times = (outcome.started_at, env.now.instant);
-                    self.readable.record_peer_loss(outcome.partition, outcome.peer, lost_at, times);
+                    self.readable.record_peer_loss(
+                        outcome.partition,
+                        outcome.peer,
+                        lost_at,
+                        outcome.started_at,
+                        env.now.instant,
+                    );
                 }
                 self.record_pull(&outcome, env.out);
                 self.record_push(&outcome);
@@ -364,8 +369,10 @@ impl Shard {
     /// Serves one step of an exchange initiated by a peer.
     pub(super) fn serve_exchange(
         &mut self,
-        (from, request): (NodeId, RequestId),
-        (sender_ring, partition): (RingVersion, Partition),
+        from: NodeId,
+        request: RequestId,
+        sender_ring: RingVersion,
+        partition: Partition,
         body: &ExchangeRequest,
         env: &mut Env<'_>,
     ) {

@@ -216,21 +216,19 @@ fn at(micros: u64) -> Instant {
     Instant::from_micros(micros)
 }
 
-fn durable_ack(sync_micros: u64) -> (Result<AckStage, ReplicateRefusal>, Option<Duration>) {
-    (Ok(AckStage::Durable), Some(Duration::from_micros(sync_micros)))
-}
+const DURABLE: Result<AckStage, ReplicateRefusal> = Ok(AckStage::Durable);
 
 #[test]
 fn sampler_records_sync_and_round_trip_times() {
     let mut sampler = DelaySampler::default();
     let put = RequestId::new(0, 5);
     sampler.start(at(1000), put, 2);
-    sampler.on_response(at(1400), (PEER, put), (Ok(AckStage::Received), Some(Duration::ZERO)));
+    sampler.on_response(at(1400), PEER, put, Ok(AckStage::Received), Some(Duration::ZERO));
     sampler.on_synced(at(3000), put);
-    sampler.on_response(at(4000), (PEER, put), durable_ack(2000));
+    sampler.on_response(at(4000), PEER, put, DURABLE, Some(Duration::from_micros(2000)));
     assert_eq!(sampler.delays().replicas.get(&OTHER), None, "no response yet");
-    sampler.on_response(at(900_000), (OTHER, put), durable_ack(100));
-    sampler.on_response(at(900_000), (OTHER, put), durable_ack(100));
+    sampler.on_response(at(900_000), OTHER, put, DURABLE, Some(Duration::from_micros(100)));
+    sampler.on_response(at(900_000), OTHER, put, DURABLE, Some(Duration::from_micros(100)));
     let delays = sampler.delays();
     let count_and_max =
         |delays: &DelayHistogram| (delays.count(), delays.quantile(1.0).map(|d| d.as_micros()));
@@ -249,12 +247,12 @@ fn sampler_records_sync_and_round_trip_times() {
 
 #[test]
 fn sampler_ignores_refusals_and_acks_without_timing() {
-    for response in [(Err(ReplicateRefusal::EarlierRound), None), (Ok(AckStage::Durable), None)] {
+    for stage in [Err(ReplicateRefusal::EarlierRound), DURABLE] {
         let mut sampler = DelaySampler::default();
         let put = RequestId::new(0, 5);
         sampler.start(at(1000), put, 2);
-        sampler.on_response(at(1400), (PEER, put), response);
-        sampler.on_response(at(1500), (PEER, put), durable_ack(10));
+        sampler.on_response(at(1400), PEER, put, stage, None);
+        sampler.on_response(at(1500), PEER, put, DURABLE, Some(Duration::from_micros(10)));
         sampler.on_synced(at(3000), put);
         assert_eq!(sampler.delays(), &WriteDelays::default());
     }

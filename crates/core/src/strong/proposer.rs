@@ -140,6 +140,15 @@ struct WriteAttempt {
     phase: Phase,
 }
 
+/// The result of a successful prepare phase.
+struct Promised {
+    ballot: Ballot,
+    /// The newest state among the majority that promised.
+    base: StrongState,
+    /// Whether a majority has `base` on disk, so that it can be returned without an accept.
+    is_committed: bool,
+}
+
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one for each key that is being written")]
 enum Phase {
@@ -227,7 +236,8 @@ impl Proposer {
     pub fn on_response(
         &mut self,
         from: NodeId,
-        (rpc_id, response): (u64, PaxosResponse),
+        rpc_id: u64,
+        response: PaxosResponse,
         draw: u64,
         now: Now,
         step: &mut Step,
@@ -238,7 +248,7 @@ impl Proposer {
         if self.active_write.as_ref().is_some_and(|attempt| attempt.rpc_id == rpc_id) {
             self.on_write_response(from, response, draw, now, step);
         } else {
-            self.on_read_response(from, (rpc_id, response), now, step);
+            self.on_read_response(from, rpc_id, response, now, step);
         }
         self.start_queued(draw, now, step);
     }
@@ -315,7 +325,10 @@ impl Proposer {
             match self.prepared.take() {
                 // Another node may have written since. Only a majority accepting the next state rules that
                 // out.
-                Some((ballot, base)) => self.decide(requests, 0, ballot, (base, false), now, step),
+                Some((ballot, base)) => {
+                    let promised = Promised { ballot, base, is_committed: false };
+                    self.decide(requests, 0, promised, now, step);
+                }
                 None => self.prepare(requests, 0, draw, now, step),
             }
         }
@@ -350,14 +363,15 @@ impl Proposer {
         let ballot = Ballot { round: self.highest_round, draw };
         let rpc_id = self.send(self.all_owners(), PaxosRequest::Prepare(ballot), step);
         let phase = Phase::Preparing(BTreeMap::new());
-        self.start_write_attempt(rpc_id, ballot, (requests, retries), phase, now);
+        self.start_write_attempt(rpc_id, ballot, requests, retries, phase, now);
     }
 
     fn start_write_attempt(
         &mut self,
         rpc_id: u64,
         ballot: Ballot,
-        (requests, retries): (Vec<Request>, u32),
+        requests: Vec<Request>,
+        retries: u32,
         phase: Phase,
         now: Now,
     ) {
@@ -443,7 +457,8 @@ impl Proposer {
                     };
                     let is_committed = self.is_majority(has_base);
                     let WriteAttempt { ballot, requests, retries, .. } = attempt;
-                    return self.decide(requests, retries, ballot, (base, is_committed), now, step);
+                    let promised = Promised { ballot, base, is_committed };
+                    return self.decide(requests, retries, promised, now, step);
                 }
             }
             (PaxosResponse::Accepted, Phase::Accepting { state, next, outcomes, accepted_by }) => {
@@ -468,17 +483,16 @@ impl Proposer {
             && (requests.iter().any(Request::is_from_client) || state.has_expired(self.safe_time))
     }
 
-    /// Applies `requests` to `base`, the newest state among a majority. If `is_committed`, a majority has
-    /// `base` on disk, so it can be returned without an accept.
+    /// Applies `requests` to the newest state among a majority.
     fn decide(
         &mut self,
         mut requests: Vec<Request>,
         retries: u32,
-        ballot: Ballot,
-        (base, is_committed): (StrongState, bool),
+        promised: Promised,
         now: Now,
         step: &mut Step,
     ) {
+        let Promised { ballot, base, is_committed } = promised;
         // If the process was paused, responses may be handled before overdue timers.
         let expired = requests.extract_if(.., |request| request.deadline.is_expired(now.instant));
         step.outcomes.extend(expired.map(|request| request.timed_out()));
@@ -532,7 +546,7 @@ impl Proposer {
         let rpc_id = self.send(self.all_owners(), request, step);
         let accepted_by = NodeSet::default();
         let phase = Phase::Accepting { state, next, outcomes, accepted_by };
-        self.start_write_attempt(rpc_id, ballot, (requests, retries), phase, now);
+        self.start_write_attempt(rpc_id, ballot, requests, retries, phase, now);
     }
 }
 

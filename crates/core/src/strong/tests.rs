@@ -257,9 +257,9 @@ impl World {
         match message {
             Message::Request(rpc_id, request) => self.on_request(from, to, rpc_id, &request),
             Message::Response(rpc_id, response) if rpc_id >> 32 == self.nodes[&to].boot => {
-                let response = (rpc_id & u64::from(u32::MAX), response);
+                let rpc_id = rpc_id & u64::from(u32::MAX);
                 self.propose(to, |proposer, draw, now, step| {
-                    proposer.on_response(from, response, draw, now, step);
+                    proposer.on_response(from, rpc_id, response, draw, now, step);
                 });
             }
             Message::Response(..) => {}
@@ -466,7 +466,7 @@ fn new_version_exceeds_replaced_version() {
     let state = StrongState { ballot, version: 50, ..StrongState::default() };
     let rpc_id = step.outgoing.pop().expect("a prepare is sent").id;
     let response = PaxosResponse::State { state, is_durable: true };
-    proposer.on_response(me, (rpc_id, response), 7, now, &mut step);
+    proposer.on_response(me, rpc_id, response, 7, now, &mut step);
     let next = step.outgoing.pop().expect("a second request is sent").request;
     assert!(matches!(next, PaxosRequest::Prepare(ballot) if ballot.round > 50), "{next:?}");
 }

@@ -120,7 +120,8 @@ impl Change {
     pub fn removes_disputed(
         &self,
         state: &ObjectState,
-        (wall, undisputed): (WallTime, WallTime),
+        wall: WallTime,
+        undisputed: WallTime,
     ) -> bool {
         if wall == undisputed || self.head_stamps.is_some() {
             return false;
@@ -252,7 +253,8 @@ impl Change {
     /// Adds a delete marker for those of `old_entries` that a plain write has replaced.
     pub fn mark_overwritten(
         state: &mut ObjectState,
-        (old_entries, context): (Vec<Entry>, &Context),
+        old_entries: Vec<Entry>,
+        context: &Context,
         minter: Minter<'_>,
     ) {
         let is_removed = |old: &Entry| !state.entries().iter().any(|entry| entry.dot == old.dot);

@@ -47,7 +47,8 @@ pub fn is_past_retention(state: &ObjectState, wall: WallTime) -> bool {
 /// round, or a replica that still has the runs would bring them back.
 pub fn compact_row(
     state: &ObjectState,
-    (floor, wall): (Option<Stamp>, WallTime),
+    floor: Option<Stamp>,
+    wall: WallTime,
     live_actors: &BTreeSet<ActorId>,
     mut mint: impl FnMut() -> Dot,
 ) -> Option<ObjectState> {

@@ -242,7 +242,7 @@ fn ended_runs_fold_into_one_entry() {
     let live_actors = BTreeSet::from([ActorId::new(1)]);
     let compact_at = |wall| {
         let mint = || Dot { actor: ActorId::new(1), counter: 1000 };
-        compact_row(&replicas.rows[0], (Some(Stamp::default()), wall), &live_actors, mint)
+        compact_row(&replicas.rows[0], Some(Stamp::default()), wall, &live_actors, mint)
             .expect("ended runs")
     };
     assert_eq!(compact_at(NOW).entries().len(), 52, "clients may still repeat their increments");
@@ -267,7 +267,7 @@ fn reset_removes_folded_sum_only_if_it_saw_runs() {
         replicas.converge();
         let mint = || Dot { actor: ActorId::new(9), counter: 1 };
         let folded =
-            compact_row(&replicas.rows[0], (Some(Stamp::default()), NOW), &BTreeSet::new(), mint);
+            compact_row(&replicas.rows[0], Some(Stamp::default()), NOW, &BTreeSet::new(), mint);
         replicas.rows[0] = folded.expect("two runs have ended");
         if reset_sees_runs {
             replicas.write(2, None).expect("a removal");
@@ -323,7 +323,7 @@ fn compaction_drops_deleted_runs_that_cannot_continue() {
     assert_eq!(deleted_runs(&replicas.rows[0]).count(), 31);
     for (wall, expected_runs) in [(NOW, 2), (NOW.after(DEDUP_RETENTION), 1)] {
         let mint = || Dot { actor: ActorId::new(99), counter: wall.as_millis() };
-        let compacted = compact_row(&replicas.rows[0], (None, wall), &BTreeSet::new(), mint);
+        let compacted = compact_row(&replicas.rows[0], None, wall, &BTreeSet::new(), mint);
         replicas.rows[0] = compacted.expect("some runs have ended");
         assert_eq!(replicas.converge(), Some(counter(1)));
         assert_eq!(deleted_runs(&replicas.rows[0]).count(), expected_runs);

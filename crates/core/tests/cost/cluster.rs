@@ -167,7 +167,8 @@ impl<W: Observer> Cluster<W> {
         &self,
         bucket: &[u8],
         index: usize,
-        (node, is_replica): (u64, bool),
+        node: u64,
+        is_replica: bool,
     ) -> ObjectKey {
         let bucket = BucketName::new(Bytes::copy_from_slice(bucket)).expect("a name");
         let keys = (0..).map(|suffix| format!("key-{index}-{suffix}"));

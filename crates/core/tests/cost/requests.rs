@@ -162,32 +162,33 @@ struct Fixture {
 impl Fixture {
     /// The coordinator is a replica of every object.
     fn at_replica(bucket: &[u8]) -> Self {
-        Self::new(3, bucket, (1, true))
+        Self::new(3, bucket, 1, true)
     }
 
     /// The coordinator is not a replica of any object.
     fn at_non_replica(bucket: &[u8]) -> Self {
-        Self::new(4, bucket, (4, false))
+        Self::new(4, bucket, 4, false)
     }
 
     /// Like [`Self::at_replica`], but with caches disabled.
     fn uncached(bucket: &[u8]) -> Self {
-        Self::with_cache(0, 3, bucket, (1, true))
+        Self::with_cache(0, 3, bucket, 1, true)
     }
 
-    fn new(nodes: u64, bucket: &[u8], placement: (u64, bool)) -> Self {
-        Self::with_cache(CACHE_BYTES, nodes, bucket, placement)
+    fn new(nodes: u64, bucket: &[u8], coordinator: u64, is_replica: bool) -> Self {
+        Self::with_cache(CACHE_BYTES, nodes, bucket, coordinator, is_replica)
     }
 
     fn with_cache(
         cache_bytes: u64,
         nodes: u64,
         bucket: &[u8],
-        (coordinator, is_replica): (u64, bool),
+        coordinator: u64,
+        is_replica: bool,
     ) -> Self {
         let mut cluster = Cluster::with_cache(cache_bytes, nodes, Counts::default());
         let put_object = |index| {
-            let key = cluster.key(bucket, index, (coordinator, is_replica));
+            let key = cluster.key(bucket, index, coordinator, is_replica);
             let context = cluster.put(coordinator, &key, value(index), None).context;
             (key, context)
         };
@@ -258,7 +259,7 @@ fn get_seals_context_only_on_request() {
 fn first_put_needs_one_lookup_per_replica() {
     let mut cluster = Cluster::new(3, Counts::default());
     let put = |index| {
-        let key = cluster.key(SIBLINGS_BUCKET, index, (1, true));
+        let key = cluster.key(SIBLINGS_BUCKET, index, 1, true);
         cluster.observer.take();
         cluster.put(1, &key, value(index), None);
         cluster.observer.take()

@@ -95,10 +95,16 @@ impl World {
             };
             let nodes = statuses.iter().filter(has_partition).map(|(node, _)| *node);
             let saved_sums = backups.saved.get(&partition).map(sums).unwrap_or_default();
-            let target = (self.layout.ring.partitions, partition);
+            let partitions = self.layout.ring.partitions;
             let survey = Arc::new(active.survey.clone());
-            active.copy =
-                Some(PartitionCopy::new(target, nodes, survey, MAX_MISSING_COPIES, saved_sums));
+            active.copy = Some(PartitionCopy::new(
+                partitions,
+                partition,
+                nodes,
+                survey,
+                MAX_MISSING_COPIES,
+                saved_sums,
+            ));
         }
         if let (Some(copy), Some(&partition)) = (&mut active.copy, active.remaining.last()) {
             let saved = backups.saved.entry(partition).or_default();

@@ -73,9 +73,10 @@ pub(super) fn plan_write<'r>(
     let partition = ring.partition_of(request.key.token());
     let placement = view.placement(ring, partition, None);
     let properties = view.bucket(request.key.bucket());
-    let bucket = (&properties, &request.quorum);
-    let mut serving = Replicas::new(placement.read_ring, partition, bucket)?;
-    let other = placement.second_ring.map(|ring| Replicas::new(ring, partition, bucket));
+    let mut serving = Replicas::new(placement.read_ring, partition, &properties, &request.quorum)?;
+    let other = placement
+        .second_ring
+        .map(|ring| Replicas::new(ring, partition, &properties, &request.quorum));
     let mut other = other.transpose()?;
     if let Some(other) = &mut other {
         // While a cluster grows, one of the two rings may have fewer nodes than the put needs.
@@ -110,7 +111,8 @@ impl<'a> Replicas<'a> {
     pub(super) fn new(
         ring: &'a Ring,
         partition: Partition,
-        (properties, options): (&BucketProperties, &QuorumOptions),
+        properties: &BucketProperties,
+        options: &QuorumOptions,
     ) -> Result<Self, RequestError> {
         let n = properties.fixed.n;
         let primaries = ring.primaries(partition, n);

@@ -149,7 +149,7 @@ impl Put {
         let replicas_in = |ring| {
             let properties = view.bucket(self.key.bucket());
             let mut replicas =
-                Replicas::new(ring, self.partition, (&properties, &self.requested_quorum))?;
+                Replicas::new(ring, self.partition, &properties, &self.requested_quorum)?;
             // This node has the write already.
             replicas.fallbacks.retain(|&node| node != me);
             Ok::<_, RequestError>(replicas)

@@ -31,7 +31,8 @@ impl WriteSets {
     /// Creates sets that expect only the minting node `me`.
     pub(super) fn new(
         me: NodeId,
-        (serving, other): (&Replicas<'_>, Option<&Replicas<'_>>),
+        serving: &Replicas<'_>,
+        other: Option<&Replicas<'_>>,
         minter: MinterRole,
     ) -> Self {
         let as_fallback = |owner: Option<NodeId>| owner.map(|owner| Fallback { node: me, owner });

@@ -66,7 +66,7 @@ fn replicate(
     state: &EncodedState,
     round: CollectRound,
 ) -> Option<Result<AckStage, ReplicateRefusal>> {
-    world.replicate(to, ("k", state), round)
+    world.replicate(to, "k", state, round)
 }
 
 #[test]

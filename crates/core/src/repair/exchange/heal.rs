@@ -67,8 +67,10 @@ impl Heal {
         let all_owners = &ring.table[partition.index()];
         let owners = cx.peers.healthy_by_speed(
             cx.view,
-            (cx.now.instant, RequestKind::Read),
-            (all_owners, TieBreak::from(partition)),
+            cx.now.instant,
+            RequestKind::Read,
+            all_owners,
+            TieBreak::from(partition),
         );
         let required = live_co_owners(cx.view, all_owners).count();
         if required == 0 {

@@ -38,7 +38,7 @@ pub fn respond(
         ExchangeRequest::States(tokens) => {
             let max_bytes =
                 usize::try_from(budget_bytes).unwrap_or(usize::MAX).min(MAX_STATES_BYTES);
-            states(ring, (partition, tokens), max_bytes, replica, store)
+            states(ring, partition, tokens, max_bytes, replica, store)
         }
         ExchangeRequest::Ranges { ranges, page_bytes } => {
             let bounds = || ranges.iter().flat_map(|&(first, last)| [first, last]);
@@ -100,7 +100,8 @@ fn items(
 
 fn states(
     ring: &Ring,
-    (partition, tokens): (Partition, &[Token]),
+    partition: Partition,
+    tokens: &[Token],
     max_bytes: usize,
     replica: &Replica,
     store: &dyn ReadStore,

@@ -150,12 +150,13 @@ impl Schedule {
 
 /// Whether this node initiates a pair's regular exchanges. Each of the two owners does so for half of the
 /// partitions.
-pub fn is_initiator(me: NodeId, (partition, peer): Pair) -> bool {
+pub fn is_initiator(me: NodeId, pair: Pair) -> bool {
+    let (partition, peer) = pair;
     (partition.get() % 2 == 0) == (me < peer)
 }
 
 /// All pairs of one shard of an owner, in the order of partitions.
-pub fn pairs(ring: &Ring, me: NodeId, (shard, shards): (u8, u8)) -> impl Iterator<Item = Pair> {
+pub fn pairs(ring: &Ring, me: NodeId, shard: u8, shards: u8) -> impl Iterator<Item = Pair> {
     ring.partitions
         .all()
         .filter(move |&partition| partition.shard(shards) == shard && ring.owns(me, partition))

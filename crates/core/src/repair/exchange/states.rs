@@ -245,7 +245,7 @@ impl StateTransfer {
             return;
         }
         let round = cx.replica.rounds.get(self.partition);
-        if cx.deliver(round, self.peer, (&key, state), DeliveryReason::Task(self.id)) {
+        if cx.deliver(round, self.peer, &key, state, DeliveryReason::Task(self.id)) {
             cx.counts.exchanged_bytes += state.as_bytes().len() as u64;
             self.in_flight += 1;
         } else {

@@ -19,7 +19,8 @@ impl Streams {
     /// Removes the leaves that are empty in `ours` from `differing`, and streams them. Two leaves share a
     /// range if no local object lies between them.
     pub(super) fn for_empty_leaves(
-        (partitions, partition): (PartitionCount, Partition),
+        partitions: PartitionCount,
+        partition: Partition,
         ours: &Tree,
         differing: &mut Vec<LeafIndex>,
     ) -> Self {
@@ -92,7 +93,7 @@ mod tests {
         }
         let mut differing = [1, 3, 5, 6, 19, 21].map(leaf).to_vec();
         let mut streams =
-            Streams::for_empty_leaves((partitions, Partition::new(0)), &ours, &mut differing);
+            Streams::for_empty_leaves(partitions, Partition::new(0), &ours, &mut differing);
         let span = |first, last| {
             (
                 leaf(first).range(partitions, Token::new(0)).0,

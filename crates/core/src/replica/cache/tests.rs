@@ -227,7 +227,7 @@ fn memory_is_bounded() {
     let mut cache = ObjectCache::with_capacity(BYTES);
     for number in 0..200_000_u64 {
         let key = object("carts", &number.to_be_bytes());
-        cache.insert(&StoreKey::for_object(&key), &encoded, (encoded.digest(), None), || {
+        cache.insert(&StoreKey::for_object(&key), &encoded, encoded.digest(), None, || {
             Some(state.clone().outline())
         });
     }
@@ -244,10 +244,10 @@ fn distinguishes_keys_with_same_token() {
     let store_key = |suffix| StoreKey::from_bytes(Bytes::from([&[7; 40][..], suffix].concat()));
     let (key, other, longer) = (store_key(b"a"), store_key(b"b"), store_key(b"ab"));
     let (mut cache, (encoded, state)) = (ObjectCache::with_capacity(CACHE_BYTES), state(10));
-    cache.insert(&key, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
+    cache.insert(&key, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
     assert_eq!(cache.state(&key), Some((encoded.clone(), encoded.digest())));
     assert_eq!((cache.state(&other), cache.digest(&longer)), (None, None));
-    cache.insert(&longer, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
+    cache.insert(&longer, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
     assert!(cache.state(&key).is_some() && cache.state(&longer).is_some());
     cache.remove(&longer);
     assert!(cache.state(&key).is_some() && cache.state(&longer).is_none());
@@ -258,7 +258,7 @@ fn zero_capacity_caches_nothing() {
     let (encoded, state) = state(10);
     let mut cache = ObjectCache::with_capacity(0);
     let store_key = StoreKey::for_object(&object("carts", b"a"));
-    cache.insert(&store_key, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
+    cache.insert(&store_key, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
     assert_eq!(cache.digest(&store_key), None);
 }
 
@@ -270,9 +270,8 @@ fn caches_small_states_fully_and_large_ones_as_outlines() {
     for bytes in [10, MAX_CACHED_STATE_BYTES + 1, 1000, 990, 11, 20, MAX_CACHED_STATE_BYTES * 20, 0]
     {
         let (encoded, state) = state(bytes);
-        cache.insert(&store_key, &encoded, (encoded.digest(), None), || {
-            Some(state.clone().outline())
-        });
+        cache
+            .insert(&store_key, &encoded, encoded.digest(), None, || Some(state.clone().outline()));
         let expected = (bytes < MAX_CACHED_STATE_BYTES).then(|| encoded.clone());
         assert_eq!(
             cache.state(&store_key),

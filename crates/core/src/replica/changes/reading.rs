@@ -62,7 +62,7 @@ impl Replica {
                 (page.end_offset, page.has_more) = (last.unwrap_or(end_offset), last.is_some());
                 entries.retain(|(offset, _)| *offset <= durable);
                 let entries = latest_per_key(entries, &request.prefix, &mut page.partitions);
-                self.fill_page(&mut page, (request, entries), is_primary, store, out);
+                self.fill_page(&mut page, request, entries, is_primary, store, out);
                 return Some(page);
             }
         }
@@ -76,7 +76,8 @@ impl Replica {
     fn fill_page(
         &mut self,
         page: &mut ChangesPage,
-        (request, entries): (&ChangesRequest, Vec<ChangeEntry>),
+        request: &ChangesRequest,
+        entries: Vec<ChangeEntry>,
         is_primary: impl Fn(Partition) -> bool,
         store: &dyn ReadStore,
         out: &mut Effects,

@@ -42,7 +42,7 @@ impl Rig {
             LogSettings { shard: 0, shards, boot: BootNumber(boot), retention: RETENTION };
         self.replica.changes = ChangeLogs::new(settings);
         self.replica.changes.now.wall = wall;
-        self.replica.changes.load(true, &self.disk, (&mut self.replica.commits, &mut self.out));
+        self.replica.changes.load(true, &self.disk, &mut self.replica.commits, &mut self.out);
         self.sync();
     }
 
@@ -59,11 +59,10 @@ impl Rig {
     fn page(&mut self) -> ChangesPage {
         let bucket = BucketName::new("carts".into()).expect("a name");
         if !self.replica.changes.is_watched(&bucket) {
-            let writer = (&mut self.replica.commits, &mut self.out);
             let complete = BTreeSet::from([PARTITION]);
             self.replica
                 .changes
-                .start(&bucket, |_| true, complete, writer)
+                .start(&bucket, |_| true, complete, &mut self.replica.commits, &mut self.out)
                 .expect("below the log limit");
         }
         let (node, prefix, after) = (NodeId::new(1), Bytes::new(), self.offset);
@@ -89,7 +88,7 @@ impl Rig {
         let bucket = BucketName::new(name.to_owned().into()).expect("a name");
         let exists = |bucket: &BucketName| !bucket.as_bytes().starts_with(b"?");
         let Replica { changes, commits, .. } = &mut self.replica;
-        let result = changes.start(&bucket, exists, BTreeSet::new(), (commits, &mut self.out));
+        let result = changes.start(&bucket, exists, BTreeSet::new(), commits, &mut self.out);
         assert_eq!(changes.is_watched(&bucket), result.is_ok());
         result
     }
@@ -97,7 +96,7 @@ impl Rig {
     fn advance_time(&mut self, duration: Duration) {
         let Replica { changes, commits, .. } = &mut self.replica;
         changes.now.wall = changes.now.wall.after(duration);
-        changes.trim(&self.disk, (commits, &mut self.out));
+        changes.trim(&self.disk, commits, &mut self.out);
         self.sync();
     }
 
@@ -164,11 +163,11 @@ fn trims_old_entries_then_ends_unread_log() {
 fn filled_partition_gets_single_entry() {
     let mut rig = Rig::new();
     let (none, all) = (BTreeSet::new(), BTreeSet::from([PARTITION]));
-    rig.replica.changes.update_coverage((&none, &none), (&mut rig.replica.commits, &mut rig.out));
+    rig.replica.changes.update_coverage(&none, &none, &mut rig.replica.commits, &mut rig.out);
     let key = object("carts", b"copied");
     let copy = mint(&mut replica(9), &mut Disk::default(), &key, "x").encoded;
     rig.replica.merge(&key, &copy, WAITER, &rig.disk, &mut rig.out).expect("merged");
-    rig.replica.changes.update_coverage((&all, &all), (&mut rig.replica.commits, &mut rig.out));
+    rig.replica.changes.update_coverage(&all, &all, &mut rig.replica.commits, &mut rig.out);
     rig.sync();
     rig.put("carts", "later");
     assert_eq!([rig.read(), rig.read()], [["scan"], ["later"]]);

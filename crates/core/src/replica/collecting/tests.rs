@@ -82,13 +82,13 @@ impl Fixture {
     }
 
     fn agree(&mut self, round: CollectRound, candidates: &[Candidate]) -> Option<Agreement> {
-        self.replica.agree(self.wall, (PARTITION, round), candidates, &self.disk, &mut self.out)
+        self.replica.agree(self.wall, PARTITION, round, candidates, &self.disk, &mut self.out)
     }
 
     fn drop_collected(&mut self, candidates: &[Candidate]) -> DropCounts {
         let live = BTreeSet::new();
         let (wall, disk) = (self.wall, &self.disk);
-        self.replica.drop_collected(wall, (PARTITION, true), candidates, &live, disk, &mut self.out)
+        self.replica.drop_collected(wall, PARTITION, true, candidates, &live, disk, &mut self.out)
     }
 }
 

@@ -66,12 +66,8 @@ impl Node {
     fn expire(&mut self, after: Duration, may_strip: bool) -> ExpiryOutcome {
         let (now, mut out) = (EXPIRY.after(after).before(EXPIRY_GRACE), Effects::new());
         self.replica.start_pass(GcTask::Expire, PARTITION, now);
-        let outcome = self.replica.expire(
-            (|_: &ObjectKey| now, may_strip),
-            &[PARTITION],
-            &self.disk,
-            &mut out,
-        );
+        let outcome =
+            self.replica.expire(|_: &ObjectKey| now, may_strip, &[PARTITION], &self.disk, &mut out);
         self.sync(&mut out);
         outcome
     }
@@ -183,7 +179,8 @@ fn expired_map_keeps_members_until_round_sets_floor() {
     {
         node.replica.drop_collected(
             safe_time,
-            (PARTITION, is_leader),
+            PARTITION,
+            is_leader,
             &candidates,
             &[].into(),
             &node.disk,

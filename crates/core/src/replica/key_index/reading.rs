@@ -37,7 +37,7 @@ impl Replica {
         partitions.retain(|partition| self.trees.owned.contains(partition));
         let mut index = None;
         if !partitions.iter().all(|&partition| self.is_bucket_empty(partition, bucket)) {
-            index = self.ensure_key_index((bucket, Order::Key), &partitions, store, out)?;
+            index = self.ensure_key_index(bucket, Order::Key, &partitions, store, out)?;
             if index.is_none() {
                 return Ok(KeysPage { is_building: true, ..KeysPage::default() });
             }
@@ -145,7 +145,7 @@ impl Replica {
             return Ok(None);
         }
         let Some(index) =
-            self.ensure_key_index((bucket, Order::Token), &[partition].into(), store, out)?
+            self.ensure_key_index(bucket, Order::Token, &[partition].into(), store, out)?
         else {
             return Ok(None);
         };
@@ -173,7 +173,8 @@ impl Replica {
             let object = KeyRange { from: object.from.max(range.from.clone()), ..object };
             let page = self.read_page_bounded(
                 &object,
-                (max_rows - result.rows.len(), PAGE_BYTES - bytes),
+                max_rows - result.rows.len(),
+                PAGE_BYTES - bytes,
                 store,
             )?;
             bytes += page.rows.iter().map(Row::bytes).sum::<u64>() as usize;

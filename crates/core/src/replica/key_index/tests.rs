@@ -24,7 +24,7 @@ struct Node {
 impl Node {
     fn start(disk: Disk, boot: u64) -> Self {
         let mut node = Self { replica: replica(boot as u8), disk, out: Effects::new() };
-        node.replica.load_key_indexes((0, 1), BootNumber(boot), &node.disk, &mut node.out);
+        node.replica.load_key_indexes(0, 1, BootNumber(boot), &node.disk, &mut node.out);
         node
     }
 

@@ -94,7 +94,7 @@ fn deleted_head_outlives_its_members() {
     set.mint(&head, Change::delete(Seen::default()), false).expect("a delete");
     let later = WallTime::default().after(2 * DEDUP_RETENTION);
     let is_collectable =
-        |key| set.replica.allows_collecting((key, &set.state(key)), later, &set.disk);
+        |key| set.replica.allows_collecting(key, &set.state(key), later, &set.disk);
     assert_eq!((is_collectable(&member), is_collectable(&head)), (true, false));
 }
 

@@ -30,14 +30,14 @@ fn total_loss_requires_pulls_after_last_detection() {
     let is_complete = |readable: &ReadablePartitions| {
         readable.unreadable[&PARTITION].is_complete([first, second].iter())
     };
-    readable.record_peer_loss(PARTITION, first, BootNumber(2), (at(20), at(21)));
+    readable.record_peer_loss(PARTITION, first, BootNumber(2), at(20), at(21));
     assert!(!is_complete(&readable), "the other one may have everything");
-    readable.record_peer_loss(PARTITION, second, BootNumber(2), (at(22), at(23)));
+    readable.record_peer_loss(PARTITION, second, BootNumber(2), at(22), at(23));
     assert!(
         !is_complete(&readable),
         "the first may have learned something from the second before its loss"
     );
-    readable.record_peer_loss(PARTITION, second, BootNumber(2), (at(24), at(25)));
+    readable.record_peer_loss(PARTITION, second, BootNumber(2), at(24), at(25));
     // By now, the first owner has detected the total loss.
     readable.record_synced(PARTITION, first, at(26));
     assert!(is_complete(&readable));
@@ -48,8 +48,8 @@ fn one_intact_owner_does_not_cover_two_losses() {
     let (mut readable, [first, second]) = (after_loss(), [2, 3].map(NodeId::new));
     let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
     readable.record_synced(PARTITION, first, at(20));
-    readable.record_peer_loss(PARTITION, second, BootNumber(2), (at(21), at(22)));
-    readable.record_peer_loss(PARTITION, second, BootNumber(2), (at(23), at(24)));
+    readable.record_peer_loss(PARTITION, second, BootNumber(2), at(21), at(22));
+    readable.record_peer_loss(PARTITION, second, BootNumber(2), at(23), at(24));
     // The two that have lost their data may have had a write that the first never had.
     assert!(!readable.unreadable[&PARTITION].is_complete([first, second].iter()));
     readable.record_synced(PARTITION, second, at(25));

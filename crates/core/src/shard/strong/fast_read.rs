@@ -50,10 +50,11 @@ pub(super) fn choose_targets(key: &ObjectKey, host: &mut Host<'_, '_>) -> Option
     if !is_eligible {
         return None;
     }
-    let request = (now.instant, RequestKind::Read);
+
     match (
         owners.contains(&view.me),
-        &peers.healthy_by_speed(view, request, (owners, TieBreak::from(key)))[..],
+        &peers.healthy_by_speed(view, now.instant, RequestKind::Read, owners, TieBreak::from(key))
+            [..],
     ) {
         (true, &[ballot_node, ..]) if can_vote => {
             Some(FastReadTargets { state_node: view.me, ballot_node })
@@ -92,7 +93,7 @@ impl StrongKeys {
             cx.send(state_node, message(strong::PaxosRequest::Read));
         }
         let peers = [state_node, ballot_node].into_iter().filter(|&node| node != me);
-        let at = cx.peers.hedge_deadline((cx.now.instant, RequestKind::Read), peers);
+        let at = cx.peers.hedge_deadline(cx.now.instant, RequestKind::Read, peers);
         cx.set_timer(at, Timer::Retry(request));
         if state_node == me {
             let (requester, body) =
@@ -117,7 +118,7 @@ impl StrongKeys {
         let (now, info) = (host.now(), call.info);
         if from != host.view().me {
             let elapsed = now.instant.since(info.started_at);
-            host.cx().peers.record_latency(now.instant, (from, RequestKind::Read), elapsed);
+            host.cx().peers.record_latency(now.instant, from, RequestKind::Read, elapsed);
         }
         match response {
             Ok(PaxosResponse::State { state, is_durable: true })

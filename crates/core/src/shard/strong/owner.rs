@@ -91,7 +91,7 @@ impl StrongKeys {
                 return self.respond(incoming.requester, Ok(response), host);
             }
             AcceptorAction::Write(state) => {
-                let result = replica.write_strong(&incoming.key, (&state, current), store, out);
+                let result = replica.write_strong(&incoming.key, &state, current, store, out);
                 let Ok(ticket) = result else { return };
                 ticket
             }

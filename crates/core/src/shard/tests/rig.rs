@@ -362,7 +362,7 @@ impl Rig {
     fn execute(&mut self, id: NodeId, effect: Effect) {
         match effect {
             Effect::Send { to, message } if message.is_probe() => {
-                self.deliver_probe((id, to), message);
+                self.deliver_probe(id, to, message);
             }
             Effect::Send { to, message } => {
                 self.trace.push(format!(
@@ -419,7 +419,7 @@ impl Rig {
     }
 
     /// Delivers a probe immediately, unless the link is cut. Probes are not traced.
-    fn deliver_probe(&mut self, (from, to): (NodeId, NodeId), message: ShardMessage) {
+    fn deliver_probe(&mut self, from: NodeId, to: NodeId, message: ShardMessage) {
         let is_down = self.down.contains(&to) || self.down.contains(&from);
         if is_down || self.broken.contains(&(from, to)) {
             self.step(from, Input::NotSent { to, message });

@@ -61,14 +61,15 @@ impl Proposer {
         now: Now,
         step: &mut Step,
     ) -> ReadAttempt {
-        self.start_read(scope, (requests, 0), false, now, step)
+        self.start_read(scope, requests, 0, false, now, step)
     }
 
     /// Requests the owners' states. If this node is an owner, ballots from the others are usually enough.
     fn start_read(
         &mut self,
         scope: Scope,
-        (requests, retries): (Vec<Request>, u32),
+        requests: Vec<Request>,
+        retries: u32,
         wants_full_states: bool,
         now: Now,
         step: &mut Step,
@@ -101,7 +102,7 @@ impl Proposer {
         if requests.is_empty() {
             return;
         }
-        let attempt = self.start_read(scope, (requests, retries), wants_full_states, now, step);
+        let attempt = self.start_read(scope, requests, retries, wants_full_states, now, step);
         self.store_attempt(attempt);
     }
 
@@ -115,7 +116,8 @@ impl Proposer {
     pub(super) fn on_read_response(
         &mut self,
         from: NodeId,
-        (rpc_id, response): (u64, PaxosResponse),
+        rpc_id: u64,
+        response: PaxosResponse,
         now: Now,
         step: &mut Step,
     ) {
@@ -162,7 +164,7 @@ impl Proposer {
             if states.clone().next().is_none() {
                 // This node is behind the others.
                 let ReadAttempt { scope, requests, retries, .. } = attempt;
-                let attempt = self.start_read(scope, (requests, retries), true, now, step);
+                let attempt = self.start_read(scope, requests, retries, true, now, step);
                 return self.store_attempt(attempt);
             }
             if !have_all && !is_due && states.clone().any(StrongState::is_legacy) {

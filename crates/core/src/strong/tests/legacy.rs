@@ -70,7 +70,7 @@ impl Owners {
                         }
                         _ => continue,
                     };
-                    proposer.on_response(node, (message.id, response), 7, now, &mut step);
+                    proposer.on_response(node, message.id, response, 7, now, &mut step);
                 }
             }
         }

@@ -46,7 +46,7 @@ impl MovingPut {
             ring.fallbacks.retain(|&node| node != me && !down.contains(&node));
             ring
         });
-        let mut sets = WriteSets::new(me, (&serving, Some(&other)), minter);
+        let mut sets = WriteSets::new(me, &serving, Some(&other), minter);
         let targets = sets.primaries(|node| node != me && !down.contains(&node));
         sets.expect(&targets);
         let mut in_flight = vec![AckedCopy { holder: me, hint_owner: minter.hint_owner }];

@@ -170,7 +170,7 @@ fn old_owner_refuses_writes_for_old_ring() {
     world.announce_move(node(1), &NEW_OWNERS, MoveLevel::Both);
     let state = EncodedState::from_state(&state_with_write(99, Bytes::from_static(b"late")));
     let epoch = Epoch { ring: RingVersion(3), level: MoveLevel::Both };
-    let response = world.replicate(node(1), ("late", &state), CollectRound::default());
+    let response = world.replicate(node(1), "late", &state, CollectRound::default());
     assert_eq!(response, Some(Err(ReplicateRefusal::Behind(epoch))));
 }
 

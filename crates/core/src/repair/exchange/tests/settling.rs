@@ -166,7 +166,7 @@ fn owners_settle_after_all_stores_are_lost() {
     (1..=3).for_each(|id| world.restart(node(id), StoreCondition::Lost));
     world.run_for(seconds(5));
     let state = EncodedState::from_state(&state_with_write(7, "new".into()));
-    world.replicate(node(2), ("new", &state), HIGH_ROUND);
+    world.replicate(node(2), "new", &state, HIGH_ROUND);
     world.run_for(seconds(120));
     for id in (1..=3).map(node) {
         assert_eq!(world.objects(id).len(), 1);
@@ -200,10 +200,7 @@ fn unsettled_replica_accepts_writes() {
     assert!(!is_settled(&world));
     let (key, state) =
         (object("new"), EncodedState::from_state(&state_with_write(7, "new".into())));
-    assert_eq!(
-        world.replicate(LOST_NODE, ("new", &state), HIGH_ROUND),
-        Some(Ok(AckStage::Received))
-    );
+    assert_eq!(world.replicate(LOST_NODE, "new", &state, HIGH_ROUND), Some(Ok(AckStage::Received)));
     world.run_for(seconds(60));
     world.faults = NetworkFaults::default();
     world.run_for(seconds(90));

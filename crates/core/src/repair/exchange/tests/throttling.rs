@@ -111,7 +111,7 @@ fn deferred_state_is_reread_before_sending() {
 
     let newer = EncodedState::from_state(&state_with_write(2, Bytes::from_static(b"newer")));
     for name in &names {
-        world.replicate(pusher, (&format!("{name} of {pusher}"), &newer), CollectRound::default());
+        world.replicate(pusher, &format!("{name} of {pusher}"), &newer, CollectRound::default());
     }
     world.sent.clear();
     world.run_for(seconds(60));

@@ -273,7 +273,8 @@ impl World {
     pub(crate) fn replicate(
         &mut self,
         to: NodeId,
-        (name, state): (&str, &EncodedState),
+        name: &str,
+        state: &EncodedState,
         round: CollectRound,
     ) -> Option<Result<AckStage, ReplicateRefusal>> {
         let message = ShardMessage::Replicate {
