@@ -39,7 +39,7 @@ use crate::stats::{Api, ApiCounters, BucketCounters, Counters, NodeStats, Writer
 use crate::store_writer::{ShardIndex, WriteQueue};
 use crate::top::{HotKeys, TopKeys};
 
-pub use request::{ResponseFuture, written_bucket};
+pub use request::ResponseFuture;
 
 /// How long to wait past the deadline of an admin request. Only a hung thread takes longer.
 const ADMIN_GRACE: Duration = Duration::from_secs(1);

@@ -58,7 +58,7 @@ pub use clients::ClientConnection;
 pub use clock::cluster_time;
 pub use config::{DiskReserve, Engine, FoundingMode, NodeConfig};
 pub use error::StartError;
-pub use handle::{NodeHandle, Readiness, ResponseFuture, written_bucket};
+pub use handle::{NodeHandle, Readiness, ResponseFuture};
 pub use key_locks::KeyGuard;
 pub use log_limit::LogLimit;
 pub use node::Node;

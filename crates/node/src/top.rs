@@ -14,7 +14,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::{Operation, Response, StrongOutcome};
-use stator_core::strong::Work;
 use stator_core::time::Instant;
 use stator_core::token::Token;
 
@@ -106,17 +105,7 @@ pub(crate) struct KeyAccess {
 impl KeyAccess {
     /// None for a listing, which has no single object.
     pub(crate) fn from_operation(operation: &Operation) -> Option<Self> {
-        let (key, write_bytes) = match operation {
-            Operation::Get { key, .. } => (key, None),
-            Operation::Delete { key, .. } => (key, Some(0)),
-            Operation::Put(request) => (&request.key, Some(request.value.bytes() as u64)),
-            Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) => return None,
-            Operation::Strong(request) => match &request.work {
-                Work::Read | Work::Repair => (&request.key, None),
-                Work::Write(write) => (&request.key, Some(write.change.bytes())),
-            },
-        };
-        Some(Self { key: key.clone(), write_bytes })
+        Some(Self { key: operation.key()?.clone(), write_bytes: operation.written_bytes() })
     }
 
     pub(crate) const fn key(&self) -> &ObjectKey {

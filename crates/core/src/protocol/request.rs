@@ -85,12 +85,60 @@ impl Operation {
 
     /// The operation's key; `None` for a listing.
     #[inline]
+    pub fn key(&self) -> Option<&ObjectKey> {
+        match self {
+            Self::Get { key, .. } | Self::Delete { key, .. } => Some(key),
+            Self::Put(put) => Some(&put.key),
+            Self::Strong(request) => Some(&request.key),
+            Self::List(_) | Self::Keys(_) | Self::Changes(_) => None,
+        }
+    }
+
+    /// Like [`Self::key`], but mutable.
+    #[inline]
     pub fn key_mut(&mut self) -> Option<&mut ObjectKey> {
         match self {
             Self::Get { key, .. } | Self::Delete { key, .. } => Some(key),
             Self::Put(put) => Some(&mut put.key),
             Self::Strong(request) => Some(&mut request.key),
             Self::List(_) | Self::Keys(_) | Self::Changes(_) => None,
+        }
+    }
+
+    /// The bucket that the operation reads or writes.
+    #[inline]
+    pub fn bucket(&self) -> &BucketName {
+        match self {
+            Self::Get { key, .. } | Self::Delete { key, .. } => key.bucket(),
+            Self::Put(put) => put.key.bucket(),
+            Self::Strong(request) => request.key.bucket(),
+            Self::List(request) => &request.bucket,
+            Self::Keys(request) => &request.bucket,
+            Self::Changes(request) => &request.bucket,
+        }
+    }
+
+    /// Whether the operation writes. Deletes do, since they store a tombstone.
+    #[inline]
+    pub fn is_write(&self) -> bool {
+        match self {
+            Self::Put(_) | Self::Delete { .. } => true,
+            Self::Strong(request) => matches!(request.work, Work::Write(_)),
+            Self::Get { .. } | Self::List(_) | Self::Keys(_) | Self::Changes(_) => false,
+        }
+    }
+
+    /// The size of the value or change that the operation writes; `None` for a read.
+    #[inline]
+    pub fn written_bytes(&self) -> Option<u64> {
+        match self {
+            Self::Put(put) => Some(put.value.bytes() as u64),
+            Self::Delete { .. } => Some(0),
+            Self::Strong(request) => match &request.work {
+                Work::Write(write) => Some(write.change.bytes()),
+                Work::Read | Work::Repair => None,
+            },
+            Self::Get { .. } | Self::List(_) | Self::Keys(_) | Self::Changes(_) => None,
         }
     }
 }

@@ -4,9 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use stator_core::object::BucketName;
 use stator_core::protocol::request::{ClientResult, Operation, RequestError, Response};
-use stator_core::strong::Work;
 use stator_core::time::{Deadline, Instant};
 
 use super::{InFlightGuard, NodeHandle};
@@ -127,7 +125,8 @@ fn submit(
     let Some(ring) = &view.ring else { return Err(RequestError::NotMember) };
     let ShardIndex(shard) =
         shard_for_partition(operation.partition(ring.partitions), shared.me.shards);
-    if let Some(bucket) = written_bucket(&operation)
+    if operation.is_write()
+        && let bucket = operation.bucket()
         && !view.buckets.contains_key(bucket)
     {
         handle.admit_bucket(bucket).map_err(Box::new)?;
@@ -136,18 +135,4 @@ fn submit(
         return Err(RequestError::NotMember);
     };
     Ok(Submission { call: mailbox.calls.submit(operation, deadline)?, shard, _guard: guard })
-}
-
-/// The bucket that an operation writes to. Deletes count, since they write a tombstone.
-pub fn written_bucket(operation: &Operation) -> Option<&BucketName> {
-    match operation {
-        Operation::Put(put) => Some(put.key.bucket()),
-        Operation::Delete { key, .. } => Some(key.bucket()),
-        Operation::Strong(request) => {
-            matches!(request.work, Work::Write(_)).then(|| request.key.bucket())
-        }
-        Operation::Get { .. } | Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) => {
-            None
-        }
-    }
 }

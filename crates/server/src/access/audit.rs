@@ -219,22 +219,16 @@ impl Audit {
         &self,
         caller: &Caller,
         client_ip: Option<IpAddr>,
-        log_operation: &Operation,
+        operation: &Operation,
     ) {
-        if !self.logs_writes {
+        if !self.logs_writes || !operation.is_write() {
             return;
         }
-        let (action, key) = match log_operation {
-            Operation::Get { .. }
-            | Operation::List(_)
-            | Operation::Keys(_)
-            | Operation::Changes(_) => return,
-            Operation::Put(put) => ("put", &put.key),
-            Operation::Delete { key, .. } => ("delete", key),
-            Operation::Strong(request) => match &request.work {
-                stator_core::strong::Work::Write(_) => ("change", &request.key),
-                _ => return,
-            },
+        let key = operation.key().expect("every write has a key");
+        let action = match operation {
+            Operation::Put(_) => "put",
+            Operation::Delete { .. } => "delete",
+            _ => "change",
         };
         let fields = json!({ "what": action, "object": key.to_string() });
         self.log("write", caller.name(), client_ip, fields);

@@ -73,28 +73,6 @@ fn required_permissions(operation: &Operation) -> &'static [Permission] {
     }
 }
 
-/// The key that an operation accesses, or `None` for a listing.
-fn object_key(operation: &Operation) -> Option<&ObjectKey> {
-    match operation {
-        Operation::Get { key, .. } | Operation::Delete { key, .. } => Some(key),
-        Operation::Put(put) => Some(&put.key),
-        Operation::Strong(request) => Some(&request.key),
-        Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) => None,
-    }
-}
-
-/// The bucket of an operation.
-pub(super) fn bucket(operation: &Operation) -> &BucketName {
-    match operation {
-        Operation::Get { key, .. } | Operation::Delete { key, .. } => key.bucket(),
-        Operation::Put(put) => put.key.bucket(),
-        Operation::Strong(request) => request.key.bucket(),
-        Operation::List(request) => &request.bucket,
-        Operation::Keys(request) => &request.bucket,
-        Operation::Changes(request) => &request.bucket,
-    }
-}
-
 impl GuardedBackend {
     /// Wraps `node` for the given client.
     pub(crate) fn new(
@@ -232,7 +210,7 @@ impl GuardedBackend {
         if !self.is_enforced() {
             return Ok(());
         }
-        match (object_key(operation), operation) {
+        match (operation.key(), operation) {
             (Some(key), _) => self.authorize(required_permissions(operation), Resource::Key(key)),
             (None, Operation::Changes(request)) => {
                 self.authorize_watch(&request.bucket, &request.prefix)
@@ -241,9 +219,8 @@ impl GuardedBackend {
                 let key = ObjectKey::new(request.bucket.clone(), members.key.clone());
                 self.authorize(&[Permission::Read], Resource::Key(&key))
             }
-            (None, _) => {
-                self.authorize(required_permissions(operation), Resource::AnyKey(bucket(operation)))
-            }
+            (None, _) => self
+                .authorize(required_permissions(operation), Resource::AnyKey(operation.bucket())),
         }
     }
 

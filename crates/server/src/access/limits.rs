@@ -11,10 +11,9 @@ use stator_core::access::{Denied, Limits, UserName};
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{ClientResult, NewValue, Operation, Response, StrongOutcome};
 use stator_core::strong::{Change, Condition, Work};
-use stator_node::written_bucket;
 
 use super::GuardedBackend;
-use super::guarded::{bucket, has_any_permission};
+use super::guarded::has_any_permission;
 use super::rate_limit::Demand;
 use crate::freeze::Arrival;
 use crate::memory::Memory;
@@ -83,7 +82,7 @@ impl Admission {
             0 => None,
             cost => Box::pin(throttle.acquire(cost)).await?,
         };
-        if written_bucket(&operation).is_some() {
+        if operation.is_write() {
             self.arrival.check(timeout)?;
         }
         let reply = self.client.execute(operation, timeout).await;
@@ -115,7 +114,7 @@ impl Admission {
 
     async fn check(&self, operation: &Operation) -> Result<(), Denied> {
         self.client.authorize_operation(operation)?;
-        let (bucket, value_bytes) = (bucket(operation), stored_bytes(operation));
+        let (bucket, value_bytes) = (operation.bucket(), stored_bytes(operation));
         self.client.check_value(bucket, value_bytes.unwrap_or(0))?;
         self.admit(|| [(bucket.clone(), 1)].into())?;
         let limits = self.client.node.view().access.limits.get(bucket).map(|(limits, _)| *limits);
