@@ -193,8 +193,7 @@ fn check_not_counter_base(
     if !matches!(Head::from_state(state).live(wall), Some(Document::Counter(_))) {
         return Ok(());
     }
-    let message = r#"this is a counter, which a put without a context can't replace: read it and put with its context, or send the update {"set": N}"#;
-    Err(MintError::Type(TypeError::Invalid(message.to_owned())))
+    Err(MintError::Type(TypeError::blind_put_to_counter()))
 }
 
 /// Merges the state that a typed change was based on, since the change only replaces entries that are present

@@ -151,6 +151,16 @@ pub enum TypeError {
     Unsupported(String),
 }
 
+impl TypeError {
+    /// Refuses a put without a context to a counter, and recommends [`Update::Set`].
+    ///
+    /// The advice can't be added by an API: released nodes and clients print this text as they receive it.
+    pub(crate) fn blind_put_to_counter() -> Self {
+        let message = r#"this is a counter, which a put without a context can't replace: read it and put with its context, or send the update {"set": N}"#;
+        Self::Invalid(message.to_owned())
+    }
+}
+
 /// Parses a sorted set score, which may be infinite.
 pub fn parse_score(text: &[u8]) -> Option<f64> {
     // Adding zero turns -0 into 0.
