@@ -5,6 +5,16 @@
 //! object, under an actor id drawn since the node started. A state changes only by a write or a merge.
 //! Until a state is on disk, it is read from the object buffer. Each replica belongs to a single shard, so
 //! all work on one key is serial.
+//!
+//! [`Replica`] is made of parts that own their state. Its methods are the operations that span several
+//! parts; `write_state` keeps them all in step with a write.
+//!
+//! ```text
+//! operations   read, write, merge, strong, listing, garbage, damage, dropped, maintenance
+//! parts        actors, buffer, cache, commits, trees (with buckets), scrub, quarantine (with lost), rounds,
+//!              expiry and collecting (with marks), key_index, member_index, changes
+//! views        rows (with copying and streaming), members
+//! ```
 
 mod actors;
 mod buckets;
@@ -14,18 +24,19 @@ mod changes;
 mod collecting;
 mod commits;
 mod copying;
+mod damage;
 mod dropped;
 mod expiry;
-mod inspection;
+mod garbage;
 mod key_index;
 mod limits;
 mod listing;
 mod lost;
+mod maintenance;
 mod marks;
 mod member_index;
 mod members;
 mod merge;
-mod purge;
 mod quarantine;
 mod read;
 pub mod readable;
@@ -34,7 +45,6 @@ mod rounds;
 mod rows;
 pub mod salvage;
 mod scrub;
-mod snapshot;
 mod streaming;
 mod strong;
 mod trees;
@@ -43,68 +53,77 @@ mod write;
 pub(crate) use actors::Actors;
 pub(crate) use buffer::Buffer;
 pub use changes::{ChangeLogs, LogSettings, change_log_rows};
-pub use collecting::{Agreement, Candidates};
+pub use collecting::Candidates;
 pub use commits::{CommitQueue, Waiter};
 pub use copying::{CopyPage, read_ahead};
+pub use dropped::InspectionStep;
 pub use expiry::ExpiryOutcome;
-pub use inspection::InspectionStep;
+pub use garbage::{Agreement, Decision};
 pub use key_index::key_index_rows;
 pub use limits::ReplicaLimits;
-pub use marks::GcTask;
+pub use maintenance::PurgeStep;
 pub use merge::{Durability, MergeError};
-pub use purge::PurgeStep;
 pub use quarantine::{drop_lost_objects, mark_quarantined, quarantine_row};
 pub use record::{decode_record, encode_record};
 pub(crate) use rounds::MAX_BALLOT_LEAD;
 pub use rounds::{RoundRecord, Rounds, decode_entry, entry_key};
 pub use scrub::ScrubProgress;
-pub use snapshot::{delete_snapshot, snapshot_rows};
 pub use streaming::MAX_STREAM_OBJECTS;
+pub use trees::snapshot::{delete_snapshot, snapshot_rows};
 pub use write::{MintError, MintedWrite, Stamps, Write};
 
 pub use crate::object::StoreKey;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use self::cache::{MAX_CACHED_STATE_BYTES, ObjectCache, Summary};
+use self::changes::{LoggedWrite, WriteCause};
+use self::collecting::Collector;
+use self::expiry::Expiry;
+use self::key_index::KeyIndexes;
+use self::member_index::MemberIndexes;
+use self::members::Members;
+use self::quarantine::Quarantine;
+use self::read::OldState;
+use self::rows::{ObjectBuffer, Rows};
+use self::scrub::Scrub;
+use self::trees::{ObjectCounts, Trees};
 use crate::encoded::{EncodedState, Manifest};
 use crate::identity::ActorId;
 use crate::lifecycle::Lifecycles;
-use crate::object::{ObjectKey, ObjectState};
+use crate::object::{BucketName, ObjectKey, ObjectState};
+use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::status::CacheCounts;
-use crate::protocol::store::{Batch, Keyspace};
+use crate::protocol::store::{Batch, Keyspace, ReadStore};
+use crate::protocol::stored::StorageUsage;
 use crate::random::Random;
-use crate::token::Partition;
-
-use cache::{MAX_CACHED_STATE_BYTES, ObjectCache, Summary};
-use changes::WriteCause;
-use quarantine::Quarantine;
-use scrub::Scrub;
-use trees::{ObjectCounts, OldState, Trees};
+use crate::time::Now;
+use crate::token::{Partition, PartitionCount};
 
 /// The replicas of one shard.
 #[derive(Clone, Debug)]
 pub struct Replica {
     /// Each partition has its own actor id.
     actors: Actors<Partition>,
-    /// The newest state of every object that has an unsynced batch; none if the object was deleted.
-    buffer: Buffer<(ObjectKey, Option<EncodedState>)>,
+    buffer: ObjectBuffer,
     cache: ObjectCache,
     /// The shard's newest stamp. Also used when minting into a hint.
     pub stamps: Stamps,
     /// The queue that orders all of the shard's write batches.
     pub commits: CommitQueue,
     limits: ReplicaLimits,
-    trees: Trees,
-    scrub: Scrub,
+    /// The time of the current step.
+    now: Now,
+    pub(crate) trees: Trees,
+    pub(crate) scrub: Scrub,
     lifecycles: Arc<Lifecycles>,
-    key_indexes: key_index::KeyIndexes,
-    member_indexes: member_index::MemberIndexes,
-    marks: BTreeMap<(GcTask, Partition), marks::GcMarks>,
-    quarantine: Quarantine,
-    /// The partitions that have no other owner.
-    sole_owned: BTreeSet<Partition>,
+    pub(crate) key_indexes: KeyIndexes,
+    member_indexes: MemberIndexes,
+    pub(crate) expiry: Expiry,
+    pub(crate) collector: Collector,
+    pub(crate) quarantine: Quarantine,
     /// The collection rounds of the shard's partitions (rule 13, collection).
     pub rounds: Rounds,
     unsynced_strong: strong::Unsynced,
@@ -160,11 +179,12 @@ impl Replica {
             trees: Trees::default(),
             scrub: Scrub::default(),
             lifecycles: Arc::default(),
-            key_indexes: key_index::KeyIndexes::default(),
-            member_indexes: member_index::MemberIndexes::with_capacity(cache_bytes),
-            marks: BTreeMap::new(),
+            key_indexes: KeyIndexes::default(),
+            member_indexes: MemberIndexes::with_capacity(cache_bytes),
+            expiry: Expiry::default(),
+            collector: Collector::default(),
             quarantine: Quarantine::default(),
-            sole_owned: BTreeSet::new(),
+            now: Now::default(),
             rounds: Rounds::default(),
             unsynced_strong: strong::Unsynced::default(),
             changes: ChangeLogs::default(),
@@ -174,6 +194,53 @@ impl Replica {
     /// The actor id under which this node mints in a partition; none if it has minted nothing yet.
     pub fn actor(&self, partition: Partition) -> Option<ActorId> {
         self.actors.get(&partition)
+    }
+
+    pub const fn limits(&self) -> &ReplicaLimits {
+        &self.limits
+    }
+
+    pub const fn set_limits(&mut self, limits: ReplicaLimits) {
+        self.limits = limits;
+        self.trees.set_max_buckets(limits.counted_buckets);
+    }
+
+    /// Sets the time of the step that is starting.
+    pub const fn set_time(&mut self, now: Now) {
+        self.now = now;
+    }
+
+    /// Sets the partitions that this node is a replica of.
+    pub fn set_owned(&mut self, partitions: PartitionCount, owned: BTreeSet<Partition>) {
+        self.scrub.set_owned(&owned);
+        self.expiry.set_owned(partitions, &owned);
+        self.collector.set_owned(partitions, &owned);
+        self.quarantine.set_partitions(partitions);
+        self.member_indexes.retain(|head| owned.contains(&partitions.partition_of(head.token())));
+        self.key_indexes.set_owned(self.trees.owned(), &owned);
+        self.trees.set_owned(partitions, owned);
+    }
+
+    /// The objects in the store, overlaid with the unsynced writes.
+    pub(crate) const fn rows<'a>(&'a self, store: &'a dyn ReadStore) -> Rows<'a> {
+        Rows::new(&self.buffer, store)
+    }
+
+    const fn members<'a>(&'a self, store: &'a dyn ReadStore) -> Members<'a> {
+        Members::new(self.rows(store), &self.quarantine, &self.limits)
+    }
+
+    /// Whether a partition is known to have no row of a bucket. Damaged rows are not counted.
+    pub fn is_bucket_empty(&self, partition: Partition, bucket: &BucketName) -> bool {
+        self.trees.bucket_usage(partition, bucket) == Some(StorageUsage::default())
+            && self.trees.merkle(partition).is_some()
+            && self.quarantine.count(partition) == 0
+    }
+
+    /// Calls [`Rounds::advance`] with this replica's commit queue.
+    #[inline]
+    pub fn advance_round(&mut self, partition: Partition, round: CollectRound, out: &mut Effects) {
+        self.rounds.advance(partition, round, &mut self.commits, out);
     }
 
     /// Writes the new state of an object, or deletes the object if `after` is `None`. The tree, the
@@ -193,16 +260,15 @@ impl Replica {
         let is_dropped = self.lifecycles.is_dropped(key);
         let cause = if is_dropped { WriteCause::Maintenance } else { cause };
         if let Some((partition, leaf)) = location {
-            self.invalidate_snapshot(partition, &mut batch);
+            self.trees.invalidate_snapshot(partition, &mut batch);
             let old_counts = ObjectCounts::from_old_state(key, before);
             let new_counts = summary.map_or_else(ObjectCounts::default, |summary| {
                 ObjectCounts::from_summary(key, &summary)
             });
             batch.freed_bytes =
                 old_counts.map_or(0, |old_counts| old_counts.freed_bytes(new_counts));
-            let bucket =
-                if is_dropped { None } else { self.trees.buckets.get_or_assign(key.bucket()) };
-            if let Some(tree) = self.trees.by_partition.get_mut(&partition) {
+            let bucket = if is_dropped { None } else { self.trees.track_bucket(key.bucket()) };
+            if let Some(tree) = self.trees.get_mut(partition) {
                 tree.update(bucket, leaf, old_counts, new_counts);
             }
             if let Some(tree) = self.scrub.tree_covering(partition, store_key) {
@@ -220,7 +286,7 @@ impl Replica {
             let needs_state = encoded.as_bytes().len() > MAX_CACHED_STATE_BYTES
                 || is_indexed
                 || self.quarantine.contains(store_key)
-                || self.changes.is_logged(key.bucket());
+                || self.changes.is_watched(key.bucket());
             let lazily_decoded = (needs_state && decoded.is_none())
                 .then(|| encoded.decode().ok().map(Box::new))
                 .flatten();
@@ -235,13 +301,9 @@ impl Replica {
                     self.key_indexes.on_write(key, is_new, Some((encoded, state)), &mut batch);
                 }
                 self.quarantine.on_write(store_key, state);
-                entry = self.changes.append(
-                    (key, partition),
-                    before,
-                    Some((encoded, state)),
-                    cause,
-                    &mut batch,
-                );
+                let write =
+                    LoggedWrite { key, partition, before, after: Some((encoded, state)), cause };
+                entry = self.changes.append(self.now, write, &mut batch);
             }
         } else {
             batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
@@ -249,7 +311,8 @@ impl Replica {
             if is_indexed {
                 self.key_indexes.on_write(key, false, None, &mut batch);
             }
-            entry = self.changes.append((key, partition), before, None, cause, &mut batch);
+            let write = LoggedWrite { key, partition, before, after: None, cause };
+            entry = self.changes.append(self.now, write, &mut batch);
         }
         if let Some(after) = after {
             self.mark_written(key, before, after);
@@ -268,7 +331,7 @@ impl Replica {
     /// waiters.
     pub fn on_synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
         self.buffer.release(ticket);
-        self.key_indexes.synced = ticket;
+        self.key_indexes.on_synced(ticket);
         self.unsynced_strong.release(ticket);
         self.changes.on_synced(ticket);
         self.commits.on_synced(ticket)
@@ -282,6 +345,20 @@ impl Replica {
     /// Number of buffered states that are not on disk yet.
     pub fn unsynced_count(&self) -> usize {
         self.buffer.len()
+    }
+
+    /// Panics if the bookkeeping of a part is inconsistent. Too slow for production.
+    pub(crate) fn check_invariants(&self) {
+        self.commits.check_invariants();
+        self.buffer.check_invariants(&self.commits);
+        self.cache.check_invariants();
+        self.trees.check_invariants();
+        self.expiry.marks().check_invariants();
+        self.collector.marks().check_invariants();
+        self.key_indexes.check_invariants();
+        self.member_indexes.check_invariants();
+        self.unsynced_strong.check_invariants();
+        self.changes.check_invariants();
     }
 }
 

@@ -39,8 +39,7 @@ use crate::coordinator::forwarded::{Admission, DEDUP_WINDOW, ForwardedPuts};
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
 use crate::coordinator::start::{start_delete, start_fetch, start_get, start_list, start_put};
 use crate::coordinator::{DeleteRequest, GetOrigin, Machine, PutOrigin, RequestInfo, Step};
-use crate::hints::HintLimits;
-use crate::hints::Hints;
+use crate::hints::{HintLimits, Hints};
 use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
 use crate::object::context::Sealer;
@@ -69,7 +68,7 @@ use crate::shard::tasks::{MAX_TASKS, Task};
 use crate::shard::transfer::{Inbound, Outbound};
 use crate::step::{Env, Event, StepContext, TaskStep};
 use crate::time::{BytesPerSecond, Deadline, Instant, Now};
-use crate::token::Partition;
+use crate::token::{Partition, ShardSlot};
 use crate::types::{Change, Head};
 
 /// Repairs of strong keys are deferred while this many strong requests are in progress.
@@ -133,6 +132,10 @@ impl ShardConfig {
     /// Whether a partition belongs to this shard.
     fn owns(&self, partition: Partition) -> bool {
         partition.shard(self.shards) == self.shard
+    }
+
+    const fn slot(&self) -> ShardSlot {
+        ShardSlot { index: self.shard, count: self.shards }
     }
 }
 
@@ -266,7 +269,7 @@ impl Shard {
     pub fn step(&mut self, now: Now, input: Input, store: &dyn ReadStore, out: &mut Effects) {
         let (now, first_effect) = (self.view.clock.correct(now), out.as_slice().len());
         let env = &mut Env { now, store, out };
-        self.replica.changes.now = now;
+        self.replica.set_time(now);
         match input {
             Input::Client(request) => self.on_client(request, env),
             Input::Peer { from, message } => {
@@ -295,7 +298,7 @@ impl Shard {
                     env.out.push(Effect::Send { to: peer, message });
                 }
                 self.schedule_catch_up(env.now, peer);
-                self.request_rounds(|owner| owner == peer, env.out);
+                self.request_rounds(|owner| owner == peer, env);
                 self.deliver_hints_to(peer, env);
                 self.notify_requests(&Event::LinkUp(peer), env);
                 self.wake_postponed(env);

@@ -88,6 +88,20 @@ impl Partition {
     }
 }
 
+/// A shard's position among the shards of its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardSlot {
+    pub index: u8,
+    pub count: u8,
+}
+
+impl ShardSlot {
+    /// Whether a partition belongs to this shard.
+    pub fn owns(self, partition: Partition) -> bool {
+        partition.shard(self.count) == self.index
+    }
+}
+
 /// Q, the number of partitions. A power of two, chosen when the cluster is founded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionCount {

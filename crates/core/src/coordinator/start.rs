@@ -70,7 +70,7 @@ pub fn start_list(
     ring: &Ring,
     cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    cx.replica.check_listing(&request).map_err(|lost| RequestError::Damaged(lost.0))?;
+    cx.replica.quarantine.check_listing(&request).map_err(|lost| RequestError::Damaged(lost.0))?;
     let (list, progress) = List::start(info, request, ring, cx)?;
     let step = finish_list(&list, progress, client, cx);
     Ok((Machine::List(Box::new(list), client), step))

@@ -9,7 +9,7 @@ use crate::protocol::collect::{Candidate, CollectRequest, CollectResponse, Colle
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
-use crate::replica::Waiter;
+use crate::replica::{Decision, Waiter};
 use crate::ring::Ring;
 use crate::step::{Event, StepContext, TaskStep};
 use crate::time::{Instant, WallTime};
@@ -289,9 +289,8 @@ impl StepContext<'_> {
         let owners = self.view.ring.as_ref().and_then(|ring| ring.table.get(partition.index()));
         let is_leader = owners.is_some_and(|owners| owners.first() == Some(&self.view.me))
             && self.replica.rounds.get(partition) == round;
-        let dropped = self.replica.drop_collected(
-            safe_time, partition, is_leader, candidates, live, self.store, self.out,
-        );
+        let decision = Decision { partition, is_leader, candidates, live };
+        let dropped = self.replica.drop_collected(safe_time, decision, self.store, self.out);
         self.counts.collected += u64::from(dropped.tombstones);
         self.counts.pruned += u64::from(dropped.pruned);
         let (dropped, pruned) = (dropped.tombstones, dropped.pruned);

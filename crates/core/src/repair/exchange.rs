@@ -164,7 +164,7 @@ impl Exchange {
         mode: ExchangeMode,
         cx: &mut StepContext<'_>,
     ) -> Option<Self> {
-        let root = cx.replica.tree(partition)?.root();
+        let root = cx.replica.trees.merkle(partition)?.root();
         let started_at = cx.now.instant;
         let mut exchange = Self {
             id,
@@ -281,7 +281,9 @@ impl Exchange {
                 self.request_leaves(&theirs, &ring, cx)
             }
             (ExchangeRequest::Leaves(branches), ExchangeResponse::Leaves(theirs)) => {
-                let Some(tree) = cx.replica.tree(self.partition) else { return Progress::Aborted };
+                let Some(tree) = cx.replica.trees.merkle(self.partition) else {
+                    return Progress::Aborted;
+                };
                 let Some(mut differing) = compare::differing_leaves(tree, branches, &theirs) else {
                     return Progress::Aborted;
                 };
@@ -366,7 +368,7 @@ impl Exchange {
         ring: &Ring,
         cx: &mut StepContext<'_>,
     ) -> Progress {
-        let tree = cx.replica.tree(self.partition);
+        let tree = cx.replica.trees.merkle(self.partition);
         let is_empty = tree.is_some_and(|tree| tree.root() == TreeSum::default());
         match tree.and_then(|tree| compare::differing_branches(tree, theirs)) {
             None => Progress::Aborted,
@@ -400,7 +402,7 @@ impl Exchange {
         }
         let mut ours = Vec::new();
         for &leaf in leaves {
-            match cx.replica.leaf_items(ring.partitions, self.partition, leaf, cx.store) {
+            match cx.replica.rows(cx.store).leaf_items(ring.partitions, self.partition, leaf) {
                 Ok(items) => ours.extend(items),
                 Err(_) => return Progress::Aborted,
             }

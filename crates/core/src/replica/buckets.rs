@@ -6,16 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Replica, ReplicaLimits};
+use super::ReplicaLimits;
 use crate::object::BucketName;
 use crate::protocol::stored::{BucketPart, PartialUsage, StorageUsage};
-use crate::token::Partition;
 
 /// The buckets whose usage a shard tracks.
 #[derive(Clone, Debug)]
 pub(super) struct CountedBuckets {
     /// See [`ReplicaLimits::counted_buckets`].
-    pub(super) max: usize,
+    max: usize,
     indexes: BTreeMap<BucketName, usize>,
     /// Number of tracked buckets when the limit was first exceeded. These have been counted since their first
     /// object.
@@ -92,7 +91,7 @@ impl CountedBuckets {
         index
     }
 
-    fn set_limited(&mut self, limited: BTreeSet<BucketName>) {
+    pub(super) fn set_limited(&mut self, limited: BTreeSet<BucketName>) {
         for bucket in &limited {
             if self.has_overflowed() && !self.indexes.contains_key(bucket) {
                 self.add(bucket);
@@ -110,7 +109,7 @@ impl CountedBuckets {
     }
 
     /// A bucket's usage in a partition; `None` if it was not counted.
-    fn usage(&self, bucket: &BucketName, counts: &BucketCounts) -> Option<StorageUsage> {
+    pub(super) fn usage(&self, bucket: &BucketName, counts: &BucketCounts) -> Option<StorageUsage> {
         match self.indexes.get(bucket) {
             Some(&index) => self.usage_at(index, counts),
             // Without an overflow, a bucket that has no index has never had an object.
@@ -160,57 +159,36 @@ impl CountedBuckets {
         }
         counts
     }
-}
 
-impl Replica {
-    /// Sets the buckets that have a size limit. Partitions are scrubbed to count any that were untracked.
-    pub fn set_limited_buckets(&mut self, limited: BTreeSet<BucketName>) {
-        self.trees.buckets.set_limited(limited);
+    pub(super) const fn set_max(&mut self, max: usize) {
+        self.max = max;
     }
 
-    /// A bucket's usage in a partition; `None` until it has been counted.
-    pub fn bucket_usage(&self, partition: Partition, bucket: &BucketName) -> Option<StorageUsage> {
-        self.trees.buckets.usage(bucket, &self.trees.by_partition.get(&partition)?.buckets)
-    }
-
-    /// Whether a partition is known to have no row of a bucket. Damaged rows are not counted.
-    pub fn is_bucket_empty(&self, partition: Partition, bucket: &BucketName) -> bool {
-        self.bucket_usage(partition, bucket) == Some(StorageUsage::default())
-            && self.tree(partition).is_some()
-            && (self.quarantine.is_empty() || self.quarantined_count(partition) == 0)
-    }
-
-    /// This shard's usage of all buckets. `replicas` gives a bucket's replication factor, which is usually
-    /// `default_replicas`. `partitions` gives the partitions to count for a replication factor.
-    pub fn usage(
+    /// Sums each bucket's usage over `partition_counts`, which selects partitions by replication factor.
+    pub(super) fn total<'a>(
         &self,
         default_replicas: u8,
         replicas: impl Fn(&BucketName) -> u8,
-        partitions: impl Fn(u8) -> Vec<Partition>,
+        partition_counts: impl Fn(u8) -> Vec<&'a BucketCounts>,
     ) -> PartialUsage {
-        let buckets = &self.trees.buckets;
-        let counts_for = |replicas| -> Vec<&BucketCounts> {
-            let partitions = partitions(replicas).into_iter();
-            let trees = partitions.filter_map(|partition| self.trees.by_partition.get(&partition));
-            trees
-                .map(|entry| &entry.buckets)
-                .filter(|entry| entry.counted_below.is_some())
-                .collect()
+        let counts_for = |replicas| {
+            let mut counts = partition_counts(replicas);
+            counts.retain(|counts| counts.counted_below.is_some());
+            counts
         };
         let mut counts_by_replicas =
             BTreeMap::from([(default_replicas, counts_for(default_replicas))]);
-        let complete_partitions = if buckets.has_overflowed() {
+        let complete_partitions = if self.has_overflowed() {
             0
         } else {
             counts_by_replicas[&default_replicas].len() as u64
         };
         let mut part = PartialUsage { buckets: BTreeMap::new(), complete_partitions };
-        for (bucket, &index) in &buckets.indexes {
+        for (bucket, &index) in &self.indexes {
             let replicas = replicas(bucket);
             let partition_counts =
                 counts_by_replicas.entry(replicas).or_insert_with(|| counts_for(replicas));
-            let usages =
-                partition_counts.iter().filter_map(|counts| buckets.usage_at(index, counts));
+            let usages = partition_counts.iter().filter_map(|counts| self.usage_at(index, counts));
             let total = usages.fold(BucketPart::default(), |total, usage| {
                 total.plus(BucketPart { usage, partitions: 1 })
             });

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use hashbrown::HashTable;
 
+use super::commits::CommitQueue;
 use crate::collections::hash_store_key;
 use crate::protocol::effect::Ticket;
 use crate::protocol::store::KeyRange;
@@ -96,6 +97,24 @@ impl<V> Buffer<V> {
 
     pub(crate) fn len(&self) -> usize {
         self.newest.len()
+    }
+
+    pub(crate) fn check_invariants(&self, commits: &CommitQueue) {
+        assert!(
+            self.writes.iter().is_sorted_by_key(|write| write.ticket),
+            "writes are ordered by ticket"
+        );
+        for write in &self.writes {
+            assert!(commits.is_pending(write.ticket), "only unsynced writes are buffered");
+            let newest = self.find(&write.key).expect("every buffered key is indexed");
+            assert_eq!(
+                write.value.is_some(),
+                std::ptr::eq(write, newest),
+                "only a key's newest write has a value"
+            );
+        }
+        let values = self.writes.iter().filter(|write| write.value.is_some());
+        assert_eq!(values.count(), self.newest.len(), "the index has only buffered keys");
     }
 }
 

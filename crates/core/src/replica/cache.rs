@@ -169,6 +169,10 @@ impl ObjectCache {
         // A segment's index uses the low bits of the hash, so the high bits select the segment.
         ((hash >> 32) as usize % self.segments.len(), hash)
     }
+
+    pub(super) fn check_invariants(&self) {
+        self.segments.iter().for_each(CircularLog::check_invariants);
+    }
 }
 
 /// Keys begin with a token, which is evenly distributed and the same in every run. Its first half is

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use self::rows::{Entry, EntryKind, LogHead, LogId};
 use super::CommitQueue;
-use super::trees::OldState;
+use super::read::OldState;
 use crate::access::Denied;
 use crate::encoded::EncodedState;
 use crate::identity::BootNumber;
@@ -50,6 +50,18 @@ pub(super) enum WriteCause {
     Maintenance,
 }
 
+/// A write of an object, as the logs see it.
+#[derive(Clone, Copy)]
+pub(super) struct LoggedWrite<'a> {
+    pub(super) key: &'a ObjectKey,
+    /// `None` if this node is not a replica of the key.
+    pub(super) partition: Option<Partition>,
+    pub(super) before: &'a OldState,
+    /// `None` if the object is deleted.
+    pub(super) after: Option<(&'a EncodedState, &'a ObjectState)>,
+    pub(super) cause: WriteCause,
+}
+
 /// The owning shard and the retention period of the logs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogSettings {
@@ -62,8 +74,6 @@ pub struct LogSettings {
 #[derive(Clone, Debug, Default)]
 pub struct ChangeLogs {
     settings: LogSettings,
-    /// The time of the current step.
-    pub now: Now,
     /// Whether the logs from earlier boots have been loaded.
     is_loaded: bool,
     logs: BTreeMap<BucketName, LogHead>,
@@ -97,6 +107,7 @@ impl ChangeLogs {
     /// isn't the shard's first step, because writes may then have gone unlogged.
     pub fn load(
         &mut self,
+        now: Now,
         is_first_step: bool,
         store: &dyn ReadStore,
         commits: &mut CommitQueue,
@@ -108,9 +119,9 @@ impl ChangeLogs {
         for (id, head) in heads.into_iter().filter(|(id, _)| id.shard % shards == shard) {
             match head.filter(|head| is_first_step && head.shards == shards) {
                 Some(mut head) => {
-                    self.last_offset = offset_at(self.last_offset.next(), self.now);
+                    self.last_offset = offset_at(self.last_offset.next(), now);
                     first_offset.get_or_insert(self.last_offset);
-                    head.append(self.last_offset, self.now.wall, EntryKind::Boot, &mut batch);
+                    head.append(self.last_offset, now.wall, EntryKind::Boot, &mut batch);
                     self.logs.insert(head.bucket.clone(), head);
                 }
                 None => self.end(id, &mut batch),
@@ -126,12 +137,11 @@ impl ChangeLogs {
     /// to [`Self::on_written`].
     pub(super) fn append(
         &mut self,
-        (key, partition): (&ObjectKey, Option<Partition>),
-        before: &OldState,
-        after: Option<(&EncodedState, &ObjectState)>,
-        cause: WriteCause,
+        now: Now,
+        write: LoggedWrite<'_>,
         batch: &mut Batch,
     ) -> Option<Offset> {
+        let LoggedWrite { key, partition, before, after, cause } = write;
         self.may_have_collected |= after.is_none();
         let head = self.logs.get_mut(key.bucket())?;
         // A partition that is being filled gets one entry when it is complete.
@@ -150,7 +160,7 @@ impl ChangeLogs {
         head.advance_checkpoint(
             self.unsynced.front().map_or(self.last_offset, |(_, offset)| offset.previous()),
         );
-        self.last_offset = offset_at(self.last_offset.next(), self.now);
+        self.last_offset = offset_at(self.last_offset.next(), now);
         let kind = match key.member() {
             Some((_, name)) if name.len() <= MAX_MEMBER_NAME_BYTES => {
                 EntryKind::Member(key.key().clone(), name)
@@ -160,7 +170,7 @@ impl ChangeLogs {
             }
             _ => EntryKind::Key(key.key().clone(), fingerprint),
         };
-        head.append(self.last_offset, self.now.wall, kind, batch);
+        head.append(self.last_offset, now.wall, kind, batch);
         Some(self.last_offset)
     }
 
@@ -174,13 +184,19 @@ impl ChangeLogs {
         while self.unsynced.pop_front_if(|(pending, _)| *pending <= ticket).is_some() {}
     }
 
-    pub(super) fn is_logged(&self, bucket: &BucketName) -> bool {
-        self.logs.contains_key(bucket)
+    /// Whether a bucket's log gets an entry for every change in a partition.
+    pub(super) fn covers(&self, bucket: &BucketName, partition: Partition) -> bool {
+        self.logs.get(bucket).is_some_and(|head| head.covered.contains(&partition))
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let is_ordered = self.unsynced.iter().is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1);
+        assert!(is_ordered, "entries become durable in the order of their offsets");
     }
 
     /// All entries up to this offset are on disk, and future ones get a higher offset.
-    fn durable_offset(&mut self) -> Offset {
-        self.last_offset = offset_at(self.last_offset, self.now);
+    fn durable_offset(&mut self, now: Now) -> Offset {
+        self.last_offset = offset_at(self.last_offset, now);
         self.unsynced.front().map_or(self.last_offset, |(_, first_offset)| first_offset.previous())
     }
 
@@ -188,13 +204,14 @@ impl ChangeLogs {
     /// the partitions for which this node has all data.
     pub fn start(
         &mut self,
+        now: Now,
         bucket: &BucketName,
         exists: impl Fn(&BucketName) -> bool,
         complete: BTreeSet<Partition>,
         commits: &mut CommitQueue,
         out: &mut Effects,
     ) -> Result<(), Denied> {
-        if let Some(head) = self.evict_if_full(bucket, exists)? {
+        if let Some(head) = self.evict_if_full(now, bucket, exists)? {
             let mut batch = Batch::new();
             self.end(head.id, &mut batch);
             commits.write(batch, out);
@@ -202,18 +219,18 @@ impl ChangeLogs {
         if !self.is_loaded {
             return Ok(());
         }
-        self.last_offset = offset_at(self.last_offset.next(), self.now);
+        self.last_offset = offset_at(self.last_offset.next(), now);
         let head = LogHead {
             id: LogId { shard: self.settings.shard, started: self.last_offset },
             shards: self.settings.shards,
             bucket: bucket.clone(),
             trimmed: self.last_offset,
-            expires_at: self.now.wall,
-            read_at: self.now.wall,
+            expires_at: now.wall,
+            read_at: now.wall,
             appended: 0,
             saved: 0,
             covered: complete,
-            recent: [Checkpoint { offset: self.last_offset, written_at: self.now.wall }].into(),
+            recent: [Checkpoint { offset: self.last_offset, written_at: now.wall }].into(),
         };
         self.logs.insert(bucket.clone(), head);
         Ok(())
@@ -223,6 +240,7 @@ impl ChangeLogs {
     /// nonexistent buckets only compete with each other.
     fn evict_if_full(
         &mut self,
+        now: Now,
         bucket: &BucketName,
         exists: impl Fn(&BucketName) -> bool,
     ) -> Result<Option<LogHead>, Denied> {
@@ -236,7 +254,7 @@ impl ChangeLogs {
         if candidates.len() < MAX_LOGS && self.logs.len() < 2 * MAX_LOGS {
             return Ok(None);
         }
-        let idle = candidates.into_iter().filter(|head| head.read_at.after(LEASE) < self.now.wall);
+        let idle = candidates.into_iter().filter(|head| head.read_at.after(LEASE) < now.wall);
         let oldest = idle.min_by_key(|head| head.expires_at).map(|head| head.bucket.clone());
         let oldest = oldest.ok_or(Denied::TooManyFeeds { max: MAX_LOGS, exists: bucket_exists })?;
         Ok(self.logs.remove(&oldest))
@@ -246,6 +264,7 @@ impl ChangeLogs {
     /// entry so that readers scan them.
     pub fn update_coverage(
         &mut self,
+        now: Now,
         owned: &BTreeSet<Partition>,
         complete: &BTreeSet<Partition>,
         commits: &mut CommitQueue,
@@ -259,11 +278,11 @@ impl ChangeLogs {
             head.covered.retain(|partition| owned.contains(partition));
             for &partition in complete {
                 if head.covered.insert(partition) {
-                    self.last_offset = offset_at(self.last_offset.next(), self.now);
+                    self.last_offset = offset_at(self.last_offset.next(), now);
                     first_offset.get_or_insert(self.last_offset);
                     head.append(
                         self.last_offset,
-                        self.now.wall,
+                        now.wall,
                         EntryKind::Partition(partition),
                         &mut batch,
                     );
@@ -279,15 +298,16 @@ impl ChangeLogs {
     /// Ends expired logs and deletes a batch of old entries. Returns whether there are more to delete.
     pub fn trim(
         &mut self,
+        now: Now,
         store: &dyn ReadStore,
         commits: &mut CommitQueue,
         out: &mut Effects,
     ) -> bool {
         if !self.is_loaded {
-            self.load(false, store, commits, out);
+            self.load(now, false, store, commits, out);
             return false;
         }
-        let (wall, mut batch) = (self.now.wall, Batch::new());
+        let (wall, mut batch) = (now.wall, Batch::new());
         // On a read error, a later step retries the deletion.
         let _ = self.delete_ended(store, &mut batch);
         let expired: Vec<_> = self.logs.extract_if(.., |_, head| head.expires_at < wall).collect();
@@ -373,7 +393,7 @@ fn is_same_collection(before: &OldState, after: &ObjectState) -> bool {
         })
 }
 
-fn fingerprint(encoded: &EncodedState, state: &ObjectState) -> Fingerprint {
+pub(super) fn fingerprint(encoded: &EncodedState, state: &ObjectState) -> Fingerprint {
     match encoded.is_strong().then(|| StrongState::decode(encoded.as_bytes())) {
         Some(Ok(strong)) => Fingerprint::with_version(state, strong.version),
         _ => Fingerprint::from_state(state),

@@ -1,38 +1,23 @@
-//! The replica side of collection: finds candidates, reports which of them it has, and drops those that all
-//! owners agreed on (rule 13, collection). All times here are the partition's safe time (rule 25).
+//! Finds the rows that a collection round may drop or compact (rule 13, collection). All times here are the
+//! partition's safe time (rule 25).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::expiry::{DueTimes, cleared_at, extent_of};
-use super::marks::{Extent, GcTask};
-use super::trees::OldState;
-use super::{NewState, Replica, StoreKey, WriteCause};
+use super::expiry::{DueTimes, Expiry, cleared_at, extent_of};
+use super::limits::ReplicaLimits;
+use super::marks::{Extent, Marks, PassStep};
+use super::members::Members;
 use crate::encoded::EncodedState;
 use crate::identity::ActorId;
+use crate::lifecycle::Lifecycles;
 use crate::merkle::TreeSum;
-use crate::object::{Cell, Content, ObjectKey, ObjectState, StrongState};
-use crate::protocol::collect::{Candidate, CollectRound, DropCounts, PRUNE_THRESHOLD};
-use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::store::ReadStore;
+use crate::object::{Cell, ObjectKey, ObjectState, StrongState};
+use crate::protocol::collect::{Candidate, PRUNE_THRESHOLD};
 use crate::strong::RETRY_WINDOW;
 use crate::time::WallTime;
-use crate::token::{Partition, Token};
-use crate::types::{compact_row, deleted_runs, retention_end, without_expired};
-
-/// This replica's response when it agrees to a round.
-#[derive(Clone, Debug)]
-pub struct Agreement {
-    /// For each candidate, whether it is on disk here in the same state.
-    pub matches: Vec<bool>,
-    /// The actor id under which this replica mints.
-    pub live: Option<ActorId>,
-    /// Earlier actor ids under which the replica still mints some matching candidates, by candidate index.
-    pub pinned: BTreeMap<u32, ActorId>,
-    /// The batch that writes the agreement.
-    pub ticket: Ticket,
-}
+use crate::token::{Partition, PartitionCount, Token};
+use crate::types::{deleted_runs, retention_end};
 
 /// A batch of objects that may be collected.
 #[derive(Clone, Debug, Default)]
@@ -44,10 +29,6 @@ pub struct Candidates {
     /// their versions monotonic.
     pub max_version: u64,
 }
-
-/// Maximum number of pinned ids per agreement, since a round's message holds only 256 live ids. Further rows
-/// wait for the next round.
-const MAX_PINNED_IDS: usize = 8;
 
 /// How long a strong key's tombstone is kept: the write retry window plus a margin for clock skew.
 pub(super) const STRONG_TOMBSTONE_TTL: Duration =
@@ -68,48 +49,95 @@ impl Candidates {
     }
 }
 
-impl Replica {
-    /// Runs one step of a partition's pass. Returns the rows that consist only of tombstones and expired
-    /// values, or that can be compacted.
-    pub fn find_candidates(
+/// The parameters of one step of the search for candidates.
+pub(super) struct Search<'a> {
+    pub(super) partition: Partition,
+    pub(super) safe_time: WallTime,
+    /// The actor id under which this replica mints.
+    pub(super) live: Option<ActorId>,
+    pub(super) lifecycles: &'a Lifecycles,
+    pub(super) limits: &'a ReplicaLimits,
+}
+
+/// Finds the candidates for collection rounds. Every replica keeps marks, but only the first owner searches.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Collector {
+    marks: Marks,
+}
+
+impl Collector {
+    pub(crate) const fn marks(&self) -> &Marks {
+        &self.marks
+    }
+
+    pub(super) fn set_owned(&mut self, partitions: PartitionCount, owned: &BTreeSet<Partition>) {
+        self.marks.set_owned(partitions, owned);
+    }
+
+    /// Schedules rows to be checked for collection.
+    pub(super) fn mark(&mut self, key: &ObjectKey, extent: Extent, due: WallTime) {
+        self.marks.add(key.token(), extent, due);
+    }
+
+    pub(super) fn mark_partition(&mut self, partition: Partition, due: WallTime) {
+        self.marks.cover(partition, due);
+    }
+
+    /// Begins a pass over the marks of a partition that are due by `cutoff`, unless one is in progress.
+    pub(crate) fn start_pass(&mut self, partition: Partition, cutoff: WallTime) {
+        self.marks.start_pass(partition, cutoff);
+    }
+
+    /// Collapses marks that another node is responsible for, to save memory. If this node takes over, it
+    /// reads the whole partition.
+    pub(crate) fn collapse_marks(&mut self, partition: Partition) {
+        if let Some(due) = self.marks.first_due(partition) {
+            self.marks.cover(partition, due);
+        }
+    }
+
+    /// Runs one step of a partition's pass. Rows that are not candidates yet are marked again.
+    pub(super) fn find_candidates(
         &mut self,
-        wall: WallTime,
-        partition: Partition,
-        store: &dyn ReadStore,
+        search: &Search<'_>,
+        members: &Members<'_>,
+        expiry: &mut Expiry,
     ) -> Candidates {
-        let (mut candidates, live) = (Candidates::default(), self.actors.get(&partition));
-        let bytes =
-            self.visit_marked((GcTask::Collect, &[partition]), store, |replica, key, encoded| {
-                let Ok(state) = encoded.decode() else { return ControlFlow::Continue(()) };
-                let is_candidate = if encoded.is_strong() {
-                    candidates.may_drop_strong(&encoded, wall)
-                } else {
-                    let is_prunable =
-                        state.vector().len() > PRUNE_THRESHOLD && state.has_prunable(live);
-                    must_be_cleared(&key, &state, wall)
-                        || (is_prunable
-                            || has_many_runs(&state)
-                            || replica.is_garbage(&key, &state, wall, store))
-                            && replica.allows_collecting(&key, &state, wall, store)
-                };
-                if !is_candidate {
-                    replica.mark_for_later(&key, &encoded, &state, wall, store);
-                    return ControlFlow::Continue(());
-                }
-                if key.bucket().is_strong() && !encoded.is_strong() {
-                    candidates.max_version = candidates.max_version.max(state.legacy_version());
-                }
-                candidates.items.push(Candidate {
-                    token: key.token(),
-                    sum: TreeSum::for_object(&key, encoded.digest()),
-                });
-                if candidates.items.len() < replica.limits.candidates {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
+        let Search { partition, safe_time: wall, live, lifecycles, limits } = *search;
+        let mut candidates = Candidates::default();
+        let mut step = PassStep::new(std::slice::from_ref(&partition), limits);
+        while let Some((key, encoded)) = step.next_row(&mut self.marks, members.rows()) {
+            if lifecycles.check(&key).is_err() {
+                continue;
+            }
+            let Ok(state) = encoded.decode() else { continue };
+            let is_candidate = if encoded.is_strong() {
+                candidates.may_drop_strong(&encoded, wall)
+            } else {
+                let is_prunable =
+                    state.vector().len() > PRUNE_THRESHOLD && state.has_prunable(live);
+                must_be_cleared(&key, &state, wall)
+                    || (is_prunable
+                        || has_many_runs(&state)
+                        || members.is_garbage(&key, &state, wall))
+                        && members.allows_collecting(&key, &state, wall)
+            };
+            if !is_candidate {
+                self.mark_for_later(&key, &encoded, &state, wall, members, expiry);
+                continue;
+            }
+            if key.bucket().is_strong() && !encoded.is_strong() {
+                candidates.max_version = candidates.max_version.max(state.legacy_version());
+            }
+            candidates.items.push(Candidate {
+                token: key.token(),
+                sum: TreeSum::for_object(&key, encoded.digest()),
             });
-        Candidates { bytes, ..candidates }
+            if candidates.items.len() >= limits.candidates {
+                break;
+            }
+        }
+        Candidates { bytes: step.finish(&mut self.marks), ..candidates }
     }
 
     /// Schedules a row that is not a candidate yet, but will become one over time.
@@ -119,167 +147,50 @@ impl Replica {
         encoded: &EncodedState,
         state: &ObjectState,
         wall: WallTime,
-        store: &dyn ReadStore,
+        members: &Members<'_>,
+        expiry: &mut Expiry,
     ) {
         let extent = extent_of(key, state);
-        let is_hidden = !state.entries().is_empty() && self.is_invisible(key, state, wall, store);
+        let is_hidden = !state.entries().is_empty() && members.is_invisible(key, state, wall);
         let due = if is_hidden {
             Some(retention_end(state))
         } else {
             DueTimes::for_row(key, encoded, state, wall).collect
         };
         if let Some(due) = due.filter(|due| *due > wall) {
-            self.add_mark(GcTask::Collect, key, extent, due);
+            self.mark(key, extent, due);
         }
         if is_hidden && key.is_member() && state.has_values() {
             // This can happen if a crash lost the mark that was set when the object was deleted.
-            self.add_mark(GcTask::Expire, key, extent, wall);
+            expiry.mark(key, extent, wall);
         }
     }
 
     /// Marks the candidates that a round failed to agree on, so that they are retried.
-    pub fn retry_candidates(&mut self, tokens: &[Token], wall: WallTime) {
+    pub(crate) fn retry_candidates(&mut self, tokens: &[Token], wall: WallTime) {
         for &token in tokens {
-            self.mark_token(GcTask::Collect, token, Extent::Row, wall);
+            self.marks.add(token, Extent::Row, wall);
         }
-    }
-
-    /// Advances to a round, and reports which candidates are on disk here in the same state. Returns `None`
-    /// if this replica can't agree.
-    pub fn agree(
-        &mut self,
-        wall: WallTime,
-        partition: Partition,
-        round: CollectRound,
-        candidates: &[Candidate],
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> Option<Agreement> {
-        let can_agree = self.rounds.is_known(partition)
-            && round > self.rounds.get(partition)
-            && self.quarantined_count(partition) == 0;
-        if !can_agree {
-            return None;
-        }
-        let partitions = self.trees.partitions?;
-        let is_match = |candidate: &Candidate| {
-            partitions.partition_of(candidate.token) == partition
-                && self.load_candidate(candidate, wall, store).is_some_and(|(key, ..)| {
-                    self.buffer.get(StoreKey::for_object(&key).as_bytes()).is_none()
-                })
-        };
-        let mut matches: Vec<bool> = candidates.iter().map(is_match).collect();
-        let mut pinned = BTreeMap::new();
-        for ((index, candidate), is_same) in (0..).zip(candidates).zip(&mut matches) {
-            if let Some(actor) = self.actors.pinned(&partition, candidate.token) {
-                *is_same &=
-                    pinned.values().any(|other| *other == actor) || pinned.len() < MAX_PINNED_IDS;
-                pinned.extend(is_same.then_some((index, actor)));
-            }
-        }
-        let live = self.actors.get(&partition);
-        let ticket = self.agree_to_round(partition, round, out);
-        Some(Agreement { matches, live, pinned, ticket })
-    }
-
-    /// Loads a candidate's object if its state matches, no other object has its token, and its related rows
-    /// allow collecting it.
-    fn load_candidate(
-        &self,
-        candidate: &Candidate,
-        wall: WallTime,
-        store: &dyn ReadStore,
-    ) -> Option<(ObjectKey, EncodedState, ObjectState)> {
-        let (key, encoded) = self.sole_object_at(candidate.token, store)?;
-        let state = encoded.decode().ok()?;
-        let is_same = TreeSum::for_object(&key, encoded.digest()) == candidate.sum;
-
-        (is_same
-            && (must_be_cleared(&key, &state, wall)
-                || self.allows_collecting(&key, &state, wall, store)))
-        .then_some((key, encoded, state))
-    }
-
-    pub(super) fn sole_object_at(
-        &self,
-        token: Token,
-        store: &dyn ReadStore,
-    ) -> Option<(ObjectKey, EncodedState)> {
-        let mut rows =
-            self.scan_rows(&StoreKey::range(token, token), 2, store).ok()?.rows.into_iter();
-        let object = rows.next()?.object.ok()?;
-        rows.next().is_none().then_some(object)
-    }
-
-    /// Drops or prunes the agreed objects, if their state is unchanged. A value that has not expired by this
-    /// replica's safe time is kept: the other owners get it back, still expired, and a later round drops it
-    /// everywhere. The round's leader also compacts typed rows and deletes their expired values.
-    pub fn drop_collected(
-        &mut self,
-        wall: WallTime,
-        partition: Partition,
-        is_leader: bool,
-        candidates: &[Candidate],
-        live: &BTreeSet<ActorId>,
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> DropCounts {
-        let (mut dropped, mut tokens) = (DropCounts::default(), Vec::new());
-        for candidate in candidates {
-            let Some((key, encoded, state)) = self.load_candidate(candidate, wall, store) else {
-                continue;
-            };
-            let before = OldState::State(encoded.clone());
-            if encoded.is_strong()
-                && state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone)
-            {
-                // Only the local clock considers the value expired.
-                continue;
-            }
-            // A head must outlive its members, so it first gets the floor that deletes them.
-            let has_expired = must_be_cleared(&key, &state, wall);
-            if !has_expired && self.is_garbage(&key, &state, wall, store) {
-                self.write_state(&key, &before, None, WriteCause::Changed, out);
-                dropped.tombstones += 1;
-                tokens.push(candidate.token);
-                if key.is_member() {
-                    // The head may be collectable now that this member is gone.
-                    self.add_mark(GcTask::Collect, &key.head(), Extent::Row, wall);
-                }
-                continue;
-            }
-            let (state, floor) = (state.pruned(live), self.floor_of(&key, store));
-            let mint = || self.actors.mint(&partition);
-            let compacted = match (is_leader, has_expired) {
-                (false, _) => None,
-                (true, false) => compact_row(&state, floor, wall, live, mint),
-                (true, true) => Some(without_expired(state.clone(), wall, mint)),
-            };
-            let (state, cause) = compacted.map_or((state, WriteCause::Maintenance), |compacted| {
-                (compacted, WriteCause::Changed)
-            });
-            let pruned = EncodedState::from_state(&state);
-            if pruned != encoded {
-                self.write_state(&key, &before, Some(NewState::new(&pruned, &state)), cause, out);
-                dropped.pruned += 1;
-            }
-        }
-        if let Some(tree) = self.trees.by_partition.get_mut(&partition) {
-            tree.stats.tombstones =
-                tree.stats.tombstones.saturating_sub(u64::from(dropped.tombstones));
-            if tree.stats.tombstones == 0 {
-                tree.stats.oldest_tombstone = None;
-            }
-        }
-        if dropped.tombstones > 0 {
-            // Some of the dropped writes may have been minted here (rule 1).
-            self.actors.rotate(&partition, &tokens);
-        }
-        dropped
     }
 }
 
-fn must_be_cleared(key: &ObjectKey, state: &ObjectState, safe_time: WallTime) -> bool {
+/// Loads a candidate's object if its state matches, no other object has its token, and its related rows
+/// allow collecting it.
+pub(super) fn load_candidate(
+    candidate: &Candidate,
+    wall: WallTime,
+    members: &Members<'_>,
+) -> Option<(ObjectKey, EncodedState, ObjectState)> {
+    let (key, encoded) = members.rows().sole_object_at(candidate.token)?;
+    let state = encoded.decode().ok()?;
+    let is_same = TreeSum::for_object(&key, encoded.digest()) == candidate.sum;
+
+    (is_same
+        && (must_be_cleared(&key, &state, wall) || members.allows_collecting(&key, &state, wall)))
+    .then_some((key, encoded, state))
+}
+
+pub(super) fn must_be_cleared(key: &ObjectKey, state: &ObjectState, safe_time: WallTime) -> bool {
     cleared_at(key, state).is_some_and(|expiry| expiry <= safe_time)
 }
 

@@ -42,6 +42,8 @@ pub enum Waiter {
 #[derive(Clone, Debug, Default)]
 pub struct CommitQueue {
     last: Ticket,
+    /// The newest batch that is on disk.
+    synced: Ticket,
     /// Sorted by ticket, then by arrival.
     waiters: VecDeque<(Ticket, Waiter)>,
 }
@@ -70,8 +72,21 @@ impl CommitQueue {
 
     /// Returns the waiters of all batches up to `ticket`, which are now on disk.
     pub fn on_synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
+        assert!(ticket <= self.last, "only written batches are synced");
+        self.synced = self.synced.max(ticket);
         let count = self.waiters.partition_point(|(other, _)| *other <= ticket);
         self.waiters.drain(..count).map(|(_, waiter)| waiter).collect()
+    }
+
+    /// Whether a batch was written and is not on disk yet.
+    pub(super) fn is_pending(&self, ticket: Ticket) -> bool {
+        self.synced < ticket && ticket <= self.last
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let mut tickets = self.waiters.iter().map(|(ticket, _)| *ticket);
+        assert!(tickets.clone().is_sorted(), "waiters are ordered by ticket");
+        assert!(tickets.all(|ticket| self.is_pending(ticket)), "each waiter has a sync to come");
     }
 }
 

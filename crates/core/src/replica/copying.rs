@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Replica, StoreKey, Unreadable};
+use super::rows::Rows;
+use super::{StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
@@ -24,17 +25,16 @@ pub struct CopyPage {
     pub next: Option<Bytes>,
 }
 
-impl Replica {
+impl Rows<'_> {
     /// Reads the objects in `leaves`, starting at `from`. Fails on a damaged object, since the copy would be
     /// incomplete.
-    pub fn copy(
+    pub(crate) fn copy(
         &self,
         partitions: PartitionCount,
         partition: Partition,
         leaves: &BTreeSet<LeafIndex>,
         from: Option<&Bytes>,
         page_bytes: usize,
-        store: &dyn ReadStore,
     ) -> Result<CopyPage, Unreadable> {
         let mut page = CopyPage::default();
         for range in ranges(partitions, partition, leaves, from) {
@@ -43,8 +43,7 @@ impl Replica {
                 page.next = Some(range.from);
                 return Ok(page);
             }
-            let chunk =
-                self.read_page_bounded(&range, remaining, page_bytes - page.bytes, store)?;
+            let chunk = self.read_page_bounded(&range, remaining, page_bytes - page.bytes)?;
             for row in chunk.rows {
                 let (key, state) = row.object.map_err(|damaged| Unreadable(damaged.0))?;
                 page.bytes += state.as_bytes().len();

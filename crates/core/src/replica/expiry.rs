@@ -1,19 +1,17 @@
-//! Marks the rows that will become garbage, and frees the bytes of expired values and deleted members (rule 25, garbage).
+//! Frees the bytes of expired values and deleted members (rule 25, garbage).
 
-use std::ops::ControlFlow;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::collecting::{STRONG_TOMBSTONE_TTL, is_compactable};
-use super::marks::{Extent, GcTask};
-use super::trees::OldState;
-use super::{NewState, Replica, WriteCause, decode_record};
+use super::collecting::{Collector, STRONG_TOMBSTONE_TTL};
+use super::decode_record;
+use super::marks::{Extent, Marks, PassStep};
+use super::rows::Rows;
 use crate::encoded::EncodedState;
 use crate::object::{ObjectKey, ObjectState, StrongState};
-use crate::protocol::collect::PRUNE_THRESHOLD;
-use crate::protocol::effect::Effects;
 use crate::protocol::store::{Keyspace, ReadStore};
 use crate::time::{Stamp, WallTime};
-use crate::token::Partition;
+use crate::token::{Partition, PartitionCount};
 use crate::types::{Head, retention_end, without_deleted};
 
 /// Delay before revisiting an expired object that couldn't be freed.
@@ -34,14 +32,15 @@ pub struct ExpiryOutcome {
     pub bytes: u64,
 }
 
-/// When a row is due for expiry and for collection, based on the row alone.
+/// When a row or partition is due for expiry and for collection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DueTimes {
-    expire: Option<WallTime>,
+    pub(super) expire: Option<WallTime>,
     pub(super) collect: Option<WallTime>,
 }
 
 impl DueTimes {
+    /// The due times that follow from the row alone.
     pub(super) fn for_row(
         key: &ObjectKey,
         encoded: &EncodedState,
@@ -97,127 +96,98 @@ pub(super) fn extent_of(key: &ObjectKey, state: &ObjectState) -> Extent {
     if key.is_member() || has_members() { Extent::Row } else { Extent::Leaf }
 }
 
-impl Replica {
-    /// Sets the marks for a state that is being written.
-    #[inline]
-    pub(super) fn mark_written(&mut self, key: &ObjectKey, before: &OldState, after: NewState<'_>) {
-        let was_typed =
-            matches!(before, OldState::State(old) if ObjectState::is_typed(old.as_bytes()));
-        if was_typed
-            || ObjectState::is_permanent(after.encoded.as_bytes(), PRUNE_THRESHOLD) != Ok(true)
-        {
-            self.mark_decoded(key, before, after);
-        }
+/// Finds expired values and deleted members. Runs on every replica.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Expiry {
+    marks: Marks,
+}
+
+/// One step of the expiry passes.
+pub(super) struct ExpiryStep<'a> {
+    pass: PassStep<'a>,
+    may_strip: bool,
+    strong_keys: Vec<ObjectKey>,
+    /// The head of the last member visited, and its floor on disk.
+    last_floor: Option<(ObjectKey, Stamp)>,
+}
+
+impl<'a> ExpiryStep<'a> {
+    pub(super) const fn new(pass: PassStep<'a>, may_strip: bool) -> Self {
+        Self { pass, may_strip, strong_keys: Vec::new(), last_floor: None }
+    }
+}
+
+impl Expiry {
+    pub(crate) const fn marks(&self) -> &Marks {
+        &self.marks
     }
 
-    #[inline(never)]
-    fn mark_decoded(&mut self, key: &ObjectKey, before: &OldState, after: NewState<'_>) {
-        let lazily_decoded = after.decoded.is_none().then(|| after.encoded.decode().ok()).flatten();
-        let Some(state) = after.decoded.or(lazily_decoded.as_ref()) else { return };
-        let now = self.changes.now.wall;
-        self.mark_row(key, after.encoded, state, now);
-        if let OldState::State(old) = before
-            && !key.is_member()
-            && ObjectState::is_typed(old.as_bytes())
-            && let Ok(old) = old.decode().map(|old| Head::from_state(&old))
-            && old.container(WallTime::default()).is_some()
-            && Head::from_state(state).floor > old.floor
-        {
-            self.add_mark(GcTask::Expire, key, Extent::Members, now);
-        }
+    pub(super) fn set_owned(&mut self, partitions: PartitionCount, owned: &BTreeSet<Partition>) {
+        self.marks.set_owned(partitions, owned);
     }
 
-    pub(super) fn mark_row(
+    /// Schedules rows to be checked for expiry.
+    pub(super) fn mark(&mut self, key: &ObjectKey, extent: Extent, due: WallTime) {
+        self.marks.add(key.token(), extent, due);
+    }
+
+    pub(super) fn mark_partition(&mut self, partition: Partition, due: WallTime) {
+        self.marks.cover(partition, due);
+    }
+
+    /// Begins a pass over the marks of a partition that are due by `cutoff`, unless one is in progress.
+    pub(crate) fn start_pass(&mut self, partition: Partition, cutoff: WallTime) {
+        self.marks.start_pass(partition, cutoff);
+    }
+
+    /// The next marked row; `None` once the step has done enough.
+    pub(super) fn next_row(
         &mut self,
+        step: &mut ExpiryStep<'_>,
+        rows: &Rows<'_>,
+    ) -> Option<(ObjectKey, EncodedState)> {
+        if step.strong_keys.len() >= MAX_STRONG_KEYS {
+            return None;
+        }
+        step.pass.next_row(&mut self.marks, rows)
+    }
+
+    /// Returns a row without its expired or deleted values, if it has any that can be freed now. Values that
+    /// must wait are marked again.
+    pub(super) fn strip(
+        &mut self,
+        step: &mut ExpiryStep<'_>,
         key: &ObjectKey,
         encoded: &EncodedState,
-        state: &ObjectState,
         now: WallTime,
-    ) {
-        let DueTimes { expire, collect } = DueTimes::for_row(key, encoded, state, now);
-        let collect = if is_compactable(state) { Some(now) } else { collect };
-        for (task, due) in [(GcTask::Expire, expire), (GcTask::Collect, collect)] {
-            if let Some(due) = due {
-                self.add_mark(task, key, extent_of(key, state), due);
-            }
-        }
-    }
-
-    /// Runs one step of the expiry passes. Unless `may_strip` is set, plain values are left for collection.
-    pub fn expire(
-        &mut self,
-        safe_time: impl Fn(&ObjectKey) -> WallTime,
-        may_strip: bool,
-        partitions: &[Partition],
+        collector: &mut Collector,
         store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> ExpiryOutcome {
-        let (mut strong_keys, mut last_floor) = (Vec::new(), None);
-        let bytes =
-            self.visit_marked((GcTask::Expire, partitions), store, |replica, key, encoded| {
-                let Ok(state) = encoded.decode() else { return ControlFlow::Continue(()) };
-                let now = safe_time(&key);
-                let stripped = if key.is_member() {
-                    without_deleted(&state, durable_floor(&key, &mut last_floor, store))
-                } else if replica.has_expired(&key, &encoded, &state, now) {
-                    let is_plain = !encoded.is_strong();
-                    // The version of a legacy object depends on its values (rule 21).
-                    if is_plain && may_strip && !key.bucket().is_strong() {
-                        Some(state.stripped())
-                    } else {
-                        replica.add_mark(
-                            GcTask::Expire,
-                            &key,
-                            extent_of(&key, &state),
-                            now.after(RETRY_AFTER),
-                        );
-                        if is_plain {
-                            replica.add_mark(GcTask::Collect, &key, Extent::Leaf, now);
-                        } else {
-                            strong_keys.push(key.clone());
-                        }
-                        None
-                    }
-                } else {
-                    None
-                };
-                if let Some(state) =
-                    stripped.filter(|_| !replica.quarantine.contains(key.store_key()))
-                {
-                    let cause =
-                        if key.is_member() { WriteCause::Maintenance } else { WriteCause::Changed };
-                    let new_encoded = EncodedState::from_state(&state);
-                    replica.write_state(
-                        &key,
-                        &OldState::State(encoded),
-                        Some(NewState::new(&new_encoded, &state)),
-                        cause,
-                        out,
-                    );
-                }
-                if strong_keys.len() < MAX_STRONG_KEYS {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
-            });
-        ExpiryOutcome { strong_keys, bytes }
+    ) -> Option<ObjectState> {
+        let state = encoded.decode().ok()?;
+        if key.is_member() {
+            return without_deleted(&state, durable_floor(key, &mut step.last_floor, store));
+        }
+        let expiry = DueTimes::for_row(key, encoded, &state, now).expire?;
+        if expiry > now {
+            self.mark(key, extent_of(key, &state), expiry);
+            return None;
+        }
+        let is_plain = !encoded.is_strong();
+        // The version of a legacy object depends on its values (rule 21).
+        if is_plain && step.may_strip && !key.bucket().is_strong() {
+            return Some(state.stripped());
+        }
+        self.mark(key, extent_of(key, &state), now.after(RETRY_AFTER));
+        if is_plain {
+            collector.mark(key, Extent::Leaf, now);
+        } else {
+            step.strong_keys.push(key.clone());
+        }
+        None
     }
 
-    /// Whether an object's values have expired. If they expire later, marks the object again.
-    fn has_expired(
-        &mut self,
-        key: &ObjectKey,
-        encoded: &EncodedState,
-        state: &ObjectState,
-        now: WallTime,
-    ) -> bool {
-        let Some(expiry) = DueTimes::for_row(key, encoded, state, now).expire else { return false };
-        let has_expired = expiry <= now;
-        if !has_expired {
-            self.add_mark(GcTask::Expire, key, extent_of(key, state), expiry);
-        }
-        has_expired
+    pub(super) fn finish(&mut self, step: ExpiryStep<'_>) -> ExpiryOutcome {
+        ExpiryOutcome { strong_keys: step.strong_keys, bytes: step.pass.finish(&mut self.marks) }
     }
 }
 

@@ -10,20 +10,21 @@ mod rows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub(super) use self::rows::Order;
-pub use self::rows::key_index_rows;
-use self::rows::{IndexEntry, IndexHead, IndexId, IndexScope};
-use super::rows::Row;
-use super::snapshot::ownership_hash;
-use super::{Replica, StoreKey, Unreadable};
+use self::rows::{IndexHead, IndexId, IndexScope};
+use super::StoreKey;
+use super::commits::CommitQueue;
+use super::trees::snapshot::ownership_hash;
 use crate::encoded::EncodedState;
 use crate::identity::BootNumber;
-use crate::object::{BucketName, ObjectKey, ObjectState};
+use crate::lifecycle::Lifecycles;
+use crate::object::{BucketName, Generation, ObjectKey, ObjectState};
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::store::{
-    Batch, KeyRange, Keyspace, PAGE_BYTES, ReadStore, StoreError, scan_page,
-};
-use crate::token::Partition;
+use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError, scan_page};
+use crate::time::WallTime;
+use crate::token::{Partition, ShardSlot};
+
+pub use self::rows::key_index_rows;
+pub(super) use self::rows::{IndexEntry, Order};
 
 /// How long an index outlives its last listing.
 const IDLE_TIMEOUT: Duration = Duration::from_hours(7 * 24);
@@ -38,7 +39,7 @@ const MAX_INDEXES: usize = 2048;
 const ROWS_PER_STEP: usize = 2048;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct KeyIndexes {
+pub(crate) struct KeyIndexes {
     shard: u8,
     scope: IndexScope,
     indexes: BTreeMap<BucketName, Vec<KeyIndex>>,
@@ -47,7 +48,7 @@ pub(super) struct KeyIndexes {
     /// Dropped indexes, each with the range of rows still to be deleted.
     dropped: Vec<(IndexId, KeyRange)>,
     /// The last batch that is on disk.
-    pub(super) synced: Ticket,
+    synced: Ticket,
 }
 
 #[derive(Clone, Debug)]
@@ -63,6 +64,20 @@ struct KeyIndex {
     stale: BTreeSet<Partition>,
     /// Whether the index is invalid and waiting to be dropped.
     is_invalid: bool,
+}
+
+/// One step of building a bucket's index for some partitions.
+pub(super) struct BuildStep<'a> {
+    bucket: &'a BucketName,
+    order: Order,
+    partitions: &'a BTreeSet<Partition>,
+    batch: Batch,
+}
+
+/// Reads a bucket's index, once that covers the partitions of a listing.
+pub(super) struct IndexReader {
+    id: IndexId,
+    bucket: BucketName,
 }
 
 impl KeyIndex {
@@ -214,24 +229,22 @@ impl KeyIndexes {
         }
         Ok(())
     }
-}
 
-impl Replica {
     /// Resumes the indexes that the previous run maintained for the same partitions. Drops all others, for
     /// example because an older release ran in between.
-    pub fn load_key_indexes(
+    pub(crate) fn load(
         &mut self,
-        shard: u8,
-        shards: u8,
+        slot: ShardSlot,
         boot: BootNumber,
+        lifecycles: &Lifecycles,
         store: &dyn ReadStore,
+        commits: &mut CommitQueue,
         out: &mut Effects,
     ) {
-        let (key_indexes, mut batch) = (&mut self.key_indexes, Batch::new());
-        (key_indexes.shard, key_indexes.scope) =
-            (shard, IndexScope { boot, shards, ..key_indexes.scope });
-        let previous =
-            IndexScope { boot: BootNumber(boot.0.saturating_sub(1)), ..key_indexes.scope };
+        let mut batch = Batch::new();
+        let ShardSlot { index: shard, count: shards } = slot;
+        (self.shard, self.scope) = (shard, IndexScope { boot, shards, ..self.scope });
+        let previous = IndexScope { boot: BootNumber(boot.0.saturating_sub(1)), ..self.scope };
         // Unreadable heads are not saved again, so the next start drops them.
         for row in store.scan(Keyspace::Meta, &rows::head_range(), usize::MAX).unwrap_or_default() {
             let Some(id) =
@@ -242,141 +255,149 @@ impl Replica {
             match row.value.ok().and_then(|row| IndexHead::decode(row).ok()) {
                 Some((head, scope))
                     if scope == previous
-                        && head.generation == self.lifecycles.generation(&head.bucket) =>
+                        && head.generation == lifecycles.generation(&head.bucket) =>
                 {
                     let mut index = KeyIndex::new(id, head);
-                    index.save(key_indexes.scope, &mut batch);
-                    key_indexes.indexes.entry(index.head.bucket.clone()).or_default().push(index);
+                    index.save(self.scope, &mut batch);
+                    self.indexes.entry(index.head.bucket.clone()).or_default().push(index);
                 }
-                _ => key_indexes.drop_index(id, &mut batch),
+                _ => self.drop_index(id, &mut batch),
             }
         }
         if !batch.is_empty() {
-            self.commits.write(batch, out);
+            commits.write(batch, out);
         }
     }
 
     /// Saves changed heads, drops unused indexes, and deletes a batch of their rows. Indexes with stale rows
     /// are dropped once all partitions `have_settled`. Returns whether there is more to delete.
-    pub fn maintain_key_indexes(
+    pub(crate) fn maintain(
         &mut self,
         have_settled: bool,
+        now: WallTime,
         store: &dyn ReadStore,
+        commits: &mut CommitQueue,
         out: &mut Effects,
     ) -> bool {
-        let (key_indexes, mut batch, now) =
-            (&mut self.key_indexes, Batch::new(), self.changes.now.wall);
+        let mut batch = Batch::new();
         // On a read error, a later step retries the deletion.
-        let _ = key_indexes.purge_dropped(store, &mut batch);
-        let has_more = !batch.is_empty() && !key_indexes.dropped.is_empty();
+        let _ = self.purge_dropped(store, &mut batch);
+        let has_more = !batch.is_empty() && !self.dropped.is_empty();
         let should_drop = |index: &KeyIndex| {
             index.is_invalid
                 || index.head.used_at.after(IDLE_TIMEOUT) < now
                 || have_settled && !index.stale.is_empty()
         };
-        key_indexes.drop_where(should_drop, &mut batch);
-        for index in key_indexes.indexes.values_mut().flatten().filter(|index| !index.is_saved) {
-            index.save(key_indexes.scope, &mut batch);
+        self.drop_where(should_drop, &mut batch);
+        for index in self.indexes.values_mut().flatten().filter(|index| !index.is_saved) {
+            index.save(self.scope, &mut batch);
         }
         if !batch.is_empty() {
-            self.commits.write(batch, out);
+            commits.write(batch, out);
         }
         has_more
     }
 
-    /// Returns the bucket's index if it durably covers these partitions. Otherwise advances the build by one
-    /// step.
-    fn ensure_key_index(
+    pub(super) const fn on_synced(&mut self, ticket: Ticket) {
+        self.synced = ticket;
+    }
+
+    /// Starts a step of an index's build, and creates the index if the bucket has none in this order.
+    pub(super) fn start_build<'a>(
         &mut self,
-        bucket: &BucketName,
+        bucket: &'a BucketName,
+        generation: Generation,
         order: Order,
-        partitions: &BTreeSet<Partition>,
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> Result<Option<IndexId>, Unreadable> {
-        let (now, mut batch) = (self.changes.now.wall, Batch::new());
-        if self.key_indexes.get_mut(bucket, order).is_none() {
+        partitions: &'a BTreeSet<Partition>,
+        now: WallTime,
+    ) -> BuildStep<'a> {
+        let mut batch = Batch::new();
+        if self.get_mut(bucket, order).is_none() {
             let head = IndexHead {
                 bucket: bucket.detached(),
-                generation: self.lifecycles.generation(bucket),
+                generation,
                 order,
                 used_at: now,
                 covered: BTreeSet::new(),
             };
-            self.key_indexes.create(head, &mut batch);
+            self.create(head, &mut batch);
         }
-        let build_result = self.build_key_index(bucket, order, partitions, &mut batch, store, out);
-        let ticket = (!batch.is_empty()).then(|| self.commits.write(batch, out));
-        let synced = self.key_indexes.synced;
-        let Some(index) = self.key_indexes.get_mut(bucket, order) else { return Ok(None) };
-        index.build_ticket = ticket.unwrap_or(index.build_ticket);
+        BuildStep { bucket, order, partitions, batch }
+    }
+
+    fn building(&mut self, step: &BuildStep<'_>) -> &mut KeyIndex {
+        self.get_mut(step.bucket, step.order).expect("no index is dropped during a build step")
+    }
+
+    /// The partitions that the build has yet to cover, each with its last indexed row.
+    pub(super) fn uncovered(&mut self, step: &BuildStep<'_>) -> Vec<(Partition, Option<StoreKey>)> {
+        let index = self.building(step);
+        let missing = step.partitions.difference(&index.head.covered);
+        missing
+            .map(|&partition| (partition, index.build_cursors.get(&partition).cloned()))
+            .collect()
+    }
+
+    /// Indexes a partition's next objects. Without `resume_after`, they are its last ones.
+    pub(super) fn extend(
+        &mut self,
+        step: &mut BuildStep<'_>,
+        partition: Partition,
+        objects: Vec<(ObjectKey, EncodedState)>,
+        resume_after: Option<StoreKey>,
+    ) {
+        let index = self.building(step);
+        for (key, encoded) in objects {
+            if let Ok(state) = encoded.decode() {
+                index.put(&key, &encoded, &state, &mut step.batch);
+            }
+        }
+        if let Some(last) = resume_after {
+            index.build_cursors.insert(partition, last);
+        } else {
+            index.build_cursors.remove(&partition);
+            index.head.covered.insert(partition);
+            index.is_saved = false;
+        }
+    }
+
+    /// Writes the step's rows. Returns a reader if the index durably covers the step's partitions.
+    pub(super) fn finish_build(
+        &mut self,
+        step: BuildStep<'_>,
+        now: WallTime,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) -> Option<IndexReader> {
+        let synced = self.synced;
+        let index = self.building(&step);
+        if !step.batch.is_empty() {
+            index.build_ticket = commits.write(step.batch, out);
+        }
         if index.head.used_at.after(SAVE_INTERVAL) < now {
             (index.head.used_at, index.is_saved) = (now, false);
         }
-        build_result?;
-        Ok((index.build_ticket <= synced && partitions.is_subset(&index.head.covered))
-            .then_some(index.id))
+        let is_ready =
+            index.build_ticket <= synced && step.partitions.is_subset(&index.head.covered);
+        is_ready.then(|| IndexReader { id: index.id, bucket: step.bucket.clone() })
     }
 
-    fn build_key_index(
-        &mut self,
-        bucket: &BucketName,
-        order: Order,
-        partitions: &BTreeSet<Partition>,
-        batch: &mut Batch,
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> Result<(), Unreadable> {
-        let Some((count, index)) =
-            self.trees.partitions.zip(self.key_indexes.get_mut(bucket, order))
-        else {
-            return Ok(());
-        };
-        let missing = partitions.difference(&index.head.covered);
-        let missing: Vec<_> = missing
-            .map(|&partition| (partition, index.build_cursors.get(&partition).cloned()))
-            .collect();
-        let (mut rows_left, mut bytes_left) = (self.limits.index_rows, PAGE_BYTES);
-        for (partition, after) in missing {
-            let (mut objects, mut resume_after) = (Vec::new(), None);
-            if !self.is_bucket_empty(partition, bucket) {
-                if rows_left == 0 || bytes_left == 0 {
-                    break;
-                }
-                let range =
-                    StoreKey::range_after(count, partition, after.as_ref().map(StoreKey::as_bytes));
-                let page = self.read_page_bounded(&range, rows_left, bytes_left, store)?;
-                rows_left = rows_left.saturating_sub(page.rows.len().max(1));
-                bytes_left = bytes_left
-                    .saturating_sub(page.rows.iter().map(Row::bytes).sum::<u64>() as usize);
-                resume_after = page.resume_after;
-                for row in page.rows {
-                    match row.object {
-                        // The object is indexed when it is healed.
-                        Err(damaged) => {
-                            self.quarantine_unnamed(&row.store_key, partition, &damaged, out)
-                        }
-                        Ok(object) if self.is_key_of(&object.0, bucket) => objects.push(object),
-                        Ok(_) => {}
-                    }
-                }
-            }
-            let Some(index) = self.key_indexes.get_mut(bucket, order) else { break };
-            for (key, encoded) in objects {
-                if let Ok(state) = encoded.decode() {
-                    index.put(&key, &encoded, &state, batch);
-                }
-            }
-            if let Some(last) = resume_after {
-                index.build_cursors.insert(partition, last);
-            } else {
-                index.build_cursors.remove(&partition);
-                index.head.covered.insert(partition);
-                index.is_saved = false;
+    pub(super) fn check_invariants(&self) {
+        for indexes in self.indexes.values() {
+            assert!(!indexes.is_empty(), "writes to a bucket without an index skip indexing");
+            for index in indexes {
+                assert!(
+                    self.dropped.iter().all(|(id, _)| *id != index.id),
+                    "the rows of a live index are not being deleted"
+                );
             }
         }
-        Ok(())
     }
+}
+
+/// Whether a row is the head of one of a bucket's objects.
+pub(super) fn is_key_of(key: &ObjectKey, bucket: &BucketName, lifecycles: &Lifecycles) -> bool {
+    key.bucket() == bucket && !key.is_member() && !lifecycles.is_dropped(key)
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 //! affect results. The simulator uses small random limits, since its runs have too little data to reach the
 //! defaults.
 
-use super::Replica;
 use crate::protocol::collect::MAX_CANDIDATES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,16 +45,5 @@ impl ReplicaLimits {
 impl Default for ReplicaLimits {
     fn default() -> Self {
         Self::DEFAULT
-    }
-}
-
-impl Replica {
-    pub const fn limits(&self) -> ReplicaLimits {
-        self.limits
-    }
-
-    pub const fn set_limits(&mut self, limits: ReplicaLimits) {
-        self.limits = limits;
-        self.trees.buckets.max = limits.counted_buckets;
     }
 }

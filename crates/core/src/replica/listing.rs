@@ -1,20 +1,40 @@
-//! Lists the keys of a bucket on this replica, a page at a time.
+//! Serves the paged reads of a replica: a bucket's keys in token or key order, an object's members, queries of
+//! a member index, and a bucket's changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::lost::may_be_key_of;
-use super::rows::{Row, RowPage};
+use bytes::Bytes;
+
+use super::changes::fingerprint;
+use super::key_index::{BuildStep, IndexEntry, IndexReader, Order, is_key_of};
+use super::lost::{may_be_key_of, member_range};
+use super::rows::{Row, RowPage, Rows};
 use super::{Replica, StoreKey, Unreadable};
-use crate::object::{BucketName, Generation};
+use crate::encoded::EncodedState;
+use crate::object::{BucketName, Generation, Key, ObjectKey};
+use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Fingerprint};
 use crate::protocol::effect::Effects;
+use crate::protocol::keys::{KeysPage, KeysRequest};
+use crate::protocol::members::{IndexQuery, IndexResponse};
 use crate::protocol::request::{
     Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing,
 };
-use crate::protocol::store::{KeyRange, ReadStore};
+use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadStore};
 use crate::token::{Partition, PartitionCount, Token};
+use crate::types::Head;
+
+/// Extra keys that a shard returns beyond its share, since keys are not spread perfectly evenly.
+const EXTRA_KEYS: u64 = 8;
+
+/// A token-order listing uses an index if the partition is this many times larger than the bucket's share of
+/// it.
+const SPARSE_RATIO: u64 = 8;
+
+/// Maximum total size of the objects read per page of a change log.
+const MAX_CHANGES_BYTES: usize = 4 << 20;
 
 impl Replica {
-    /// Lists a bucket's keys in one partition, or an object's members, starting after the requested position.
+    /// Serves a listing in one partition, starting after the requested position.
     pub fn list(
         &mut self,
         partitions: PartitionCount,
@@ -22,82 +42,57 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<ListPage, Unreadable> {
-        self.check_listing(request)?;
+        self.quarantine.check_listing(request)?;
         let after = request.after.as_ref().map(|ListPosition(after)| after);
-        let mut range = StoreKey::range_after(partitions, request.partition, after);
+        let range = StoreKey::range_after(partitions, request.partition, after);
         let generation = self.lifecycles.generation(&request.bucket);
-        let limit = (request.limit.max(1)) as usize;
-        let (mut page, mut max_rows) =
-            (ListPage { generation, ..ListPage::default() }, self.limits.page_rows);
-        let collection_key = request.members.as_ref().map(|members| &members.key);
-        if let Some(key) = collection_key {
-            let (first, last) =
-                Token::for_key(request.bucket.as_bytes(), key.as_bytes()).member_range();
-            let members = StoreKey::range(first, last);
-            (range.from, range.to) = (range.from.max(members.from), members.to);
-            (page.round, max_rows) = (self.rounds.get(request.partition), max_rows.min(limit + 1));
-        }
-        if let Some(MemberListing { key, query: Some(query), .. }) = &request.members {
-            if self.quarantine.contains_any_in(&range) {
-                return Err(Unreadable("a member is damaged".to_owned()));
-            }
-            let head = self.object_key(&request.bucket, key.clone());
-            return Ok(ListPage {
-                index_responses: vec![self.query_members(&head, query, store)?],
-                ..page
-            });
-        }
-        page.evidence =
-            collection_key.is_none().then(|| Box::new(self.evidence(&[request.partition])));
-        let sparse = match collection_key {
-            Some(_) => None,
-            None if self.is_bucket_empty(request.partition, &request.bucket) => return Ok(page),
-            None => self.sparse_rows(
-                &request.bucket,
-                ((partitions, request.partition), &range),
-                (limit, max_rows),
-                store,
-                out,
-            )?,
+        let Some(MemberListing { key, query, .. }) = &request.members else {
+            let page = self.list_objects(partitions, request, &range, store, out)?;
+            return Ok(ListPage { generation, ..page });
         };
-        let scan = sparse.map_or_else(|| self.read_page(&range, max_rows, store), Ok)?;
-        self.check_undamaged(request, &range, &scan, out)?;
-        page.next = scan.resume_after.map(|store_key| ListPosition(store_key.as_bytes().clone()));
-        let (mut last, mut member_bytes) = (None, BTreeMap::<_, u64>::new());
-        let is_dropped =
-            |row: &Row| row.object.as_ref().is_ok_and(|(key, _)| self.lifecycles.is_dropped(key));
-        for row in scan.rows.into_iter().filter(|row| !is_dropped(row)) {
-            let position = ListPosition(row.store_key.as_bytes().clone());
-            if let Ok((key, encoded)) = &row.object
-                && key.is_member()
-                && collection_key.is_none()
-            {
+        let members = member_range(Token::for_key(request.bucket.as_bytes(), key.as_bytes()));
+        let range = KeyRange { from: range.from.max(members.from), to: members.to };
+        let page = match query {
+            Some(query) => {
+                let head = self.object_key(&request.bucket, key.clone());
+                self.query_members(&head, query, &range, store)?
+            }
+            None => self.list_members(request, key, &range, store, out)?,
+        };
+        Ok(ListPage { generation, round: self.rounds.get(request.partition), ..page })
+    }
+
+    /// Lists the outlines of a bucket's objects, in token order.
+    fn list_objects(
+        &mut self,
+        partitions: PartitionCount,
+        request: &ListRequest,
+        range: &KeyRange,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<ListPage, Unreadable> {
+        let mut evidence = Box::new(self.evidence(&[request.partition]));
+        if self.is_bucket_empty(request.partition, &request.bucket) {
+            return Ok(ListPage { evidence: Some(evidence), ..ListPage::default() });
+        }
+        let scan = match self.sparse_rows(partitions, request, range, store, out)? {
+            Some(scan) => scan,
+            None => self.rows(store).read_page(range, self.limits.page_rows)?,
+        };
+        self.check_undamaged(request, range, &scan, out)?;
+        let mut member_bytes = BTreeMap::<_, u64>::new();
+        let is_listed = |key: &ObjectKey, encoded: &EncodedState| {
+            if key.is_member() {
                 let bytes = key.counted_bytes() + encoded.as_bytes().len() as u64;
                 *member_bytes.entry(key.token().member_range()).or_default() += bytes;
             }
-            if let Ok((key, encoded)) = row.object
-                && key.bucket() == &request.bucket
-                && key.is_member().then(|| key.key()) == collection_key
-            {
-                if page.entries.len() == limit {
-                    page.next = last;
-                    break;
-                }
-                let state = encoded.decode().map_err(Unreadable::from_error)?;
-                let is_emptied = page
-                    .evidence
-                    .as_mut()
-                    .is_some_and(|evidence| self.examine_members(&key, &state, evidence, store));
-                page.entries.push(ListEntry {
-                    position: position.clone(),
-                    key: key.in_generation(Generation::FIRST),
-                    outline: if collection_key.is_some() { state } else { state.outline() },
-                    bytes: encoded.as_bytes().len() as u64,
-                    is_emptied,
-                });
-            }
-            last = Some(position);
-        }
+            !key.is_member()
+        };
+        let members = self.members(store);
+        let mut page = self.paginate(request, scan, is_listed, |mut entry| {
+            entry.is_emptied = members.examine_members(&entry.key, &entry.outline, &mut evidence);
+            ListEntry { outline: entry.outline.outline(), ..entry }
+        })?;
         for entry in &mut page.entries {
             if let Some(bytes) = member_bytes.get(&entry.key.token().member_range())
                 && !request.after.iter().chain(&page.next).any(|end| end.splits(&entry.key))
@@ -105,17 +100,125 @@ impl Replica {
                 entry.bytes += bytes;
             }
         }
+        Ok(ListPage { evidence: Some(evidence), ..page })
+    }
+
+    /// Lists the whole states of a collection's members.
+    fn list_members(
+        &mut self,
+        request: &ListRequest,
+        collection: &Key,
+        range: &KeyRange,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<ListPage, Unreadable> {
+        let max_rows = self.limits.page_rows.min(max_entries(request) + 1);
+        let scan = self.rows(store).read_page(range, max_rows)?;
+        self.check_undamaged(request, range, &scan, out)?;
+        self.paginate(
+            request,
+            scan,
+            |key, _| key.is_member() && key.key() == collection,
+            |entry| entry,
+        )
+    }
+
+    /// Queries a collection's member index.
+    fn query_members(
+        &mut self,
+        head: &ObjectKey,
+        query: &IndexQuery,
+        range: &KeyRange,
+        store: &dyn ReadStore,
+    ) -> Result<ListPage, Unreadable> {
+        if self.quarantine.contains_any_in(range) {
+            return Err(Unreadable("a member is damaged".to_owned()));
+        }
+        let response = if self.trees.locate(head).is_some() {
+            self.member_indexes.query(head, query, &Rows::new(&self.buffer, store), &self.limits)?
+        } else {
+            IndexResponse::Unavailable
+        };
+        Ok(ListPage { index_responses: vec![response], ..ListPage::default() })
+    }
+
+    /// Fills a page with the bucket's rows that match `is_listed`, which also sees the rows of other buckets.
+    /// `finish` receives each entry with its whole state.
+    fn paginate(
+        &self,
+        request: &ListRequest,
+        scan: RowPage,
+        mut is_listed: impl FnMut(&ObjectKey, &EncodedState) -> bool,
+        mut finish: impl FnMut(ListEntry) -> ListEntry,
+    ) -> Result<ListPage, Unreadable> {
+        let next = scan.resume_after.map(|store_key| ListPosition(store_key.as_bytes().clone()));
+        let (mut page, mut last) = (ListPage { next, ..ListPage::default() }, None);
+        let is_dropped =
+            |row: &Row| row.object.as_ref().is_ok_and(|(key, _)| self.lifecycles.is_dropped(key));
+        for row in scan.rows.into_iter().filter(|row| !is_dropped(row)) {
+            let position = ListPosition(row.store_key.as_bytes().clone());
+            if let Ok((key, encoded)) = row.object
+                && is_listed(&key, &encoded)
+                && key.bucket() == &request.bucket
+            {
+                if page.entries.len() == max_entries(request) {
+                    page.next = last;
+                    break;
+                }
+                let entry = finish(ListEntry {
+                    position: position.clone(),
+                    key,
+                    outline: encoded.decode().map_err(Unreadable::from_error)?,
+                    bytes: encoded.as_bytes().len() as u64,
+                    is_emptied: false,
+                });
+                page.entries
+                    .push(ListEntry { key: entry.key.in_generation(Generation::FIRST), ..entry });
+            }
+            last = Some(position);
+        }
         Ok(page)
     }
 
-    /// The initial evidence for a page, before any keys are added.
-    pub(super) fn evidence(&self, partitions: &[Partition]) -> Evidence {
-        let rounds = partitions.iter().map(|&partition| (partition, self.rounds.get(partition)));
-        Evidence { rounds: rounds.collect(), ..Evidence::default() }
+    /// Reads a bucket's next rows, including member rows, in a range of one partition. Returns `None` if the
+    /// caller should scan all buckets instead, because there is little other data or the index is not built
+    /// yet.
+    fn sparse_rows(
+        &mut self,
+        partitions: PartitionCount,
+        request: &ListRequest,
+        range: &KeyRange,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Option<RowPage>, Unreadable> {
+        let (bucket, partition) = (&request.bucket, request.partition);
+        let bucket_bytes =
+            self.trees.bucket_usage(partition, bucket).map_or(0, |usage| usage.bytes);
+        if self.trees.bytes(partition)
+            <= bucket_bytes.saturating_mul(SPARSE_RATIO).saturating_add(self.limits.sparse_bytes)
+        {
+            return Ok(None);
+        }
+        let Some(index) =
+            self.ensure_key_index(bucket, Order::Token, &[partition].into(), store, out)?
+        else {
+            return Ok(None);
+        };
+        let (tokens, rows) = (partitions.range_of(partition), self.rows(store));
+        index.read_rows(
+            tokens,
+            range,
+            max_entries(request),
+            self.limits.page_rows,
+            &rows,
+            &self.lifecycles,
+        )
     }
 
-    pub(super) fn has_damaged_key(&self, partition: Partition, bucket: &BucketName) -> bool {
-        self.quarantined_in(partition).any(|store_key| may_be_key_of(store_key, bucket))
+    /// The initial evidence for a page, before any keys are added.
+    fn evidence(&self, partitions: &[Partition]) -> Evidence {
+        let rounds = partitions.iter().map(|&partition| (partition, self.rounds.get(partition)));
+        Evidence { rounds: rounds.collect(), ..Evidence::default() }
     }
 
     /// Fails if a listed row may be damaged. As in a get, such a replica must not count (rule 19), because
@@ -146,4 +249,194 @@ impl Replica {
             });
         if is_damaged { Err(Unreadable("a row is damaged".to_owned())) } else { Ok(()) }
     }
+
+    /// The next keys of a bucket in these partitions, in key order.
+    pub fn list_keys(
+        &mut self,
+        request: &KeysRequest,
+        mut partitions: BTreeSet<Partition>,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<KeysPage, Unreadable> {
+        let (bucket, Some(count)) = (&request.bucket, self.trees.partitions()) else {
+            return Ok(KeysPage::default());
+        };
+        partitions.retain(|partition| self.trees.owned().contains(partition));
+        let mut index = None;
+        if !partitions.iter().all(|&partition| self.is_bucket_empty(partition, bucket)) {
+            index = self.ensure_key_index(bucket, Order::Key, &partitions, store, out)?;
+            if index.is_none() {
+                return Ok(KeysPage { is_building: true, ..KeysPage::default() });
+            }
+        }
+        // Check this after the build, which may have detected damage.
+        partitions.retain(|&partition| !self.quarantine.has_damaged_key(partition, bucket));
+        let mut page =
+            KeysPage { partitions: partitions.iter().copied().collect(), ..KeysPage::default() };
+        let evidence = page.evidence.insert(self.evidence(&page.partitions));
+        let Some(index) = index else { return Ok(page) };
+        let share = u64::from(request.limit) * partitions.len() as u64 / u64::from(count.get());
+        let limit = ((share + share / 8 + EXTRA_KEYS) as usize).min(self.limits.page_keys);
+        let Some((keys, end_key)) =
+            index.read_keys(request, limit, &self.rows(store), &self.lifecycles)?
+        else {
+            self.key_indexes.invalidate(bucket);
+            return Ok(KeysPage { is_building: true, ..KeysPage::default() });
+        };
+        page.end_key = end_key.and_then(|key| Key::new(key).ok());
+        for (key, IndexEntry { outline, bytes }) in keys {
+            let Ok(key) = Key::new(key).map(|key| self.object_key(bucket, key)) else {
+                continue;
+            };
+            if partitions.contains(&count.partition_of(key.token())) {
+                let is_emptied = self.members(store).examine_members(&key, &outline, evidence);
+                let key = key.in_generation(Generation::FIRST);
+                page.entries.push(ListEntry {
+                    position: ListPosition(Bytes::new()),
+                    key,
+                    outline,
+                    bytes,
+                    is_emptied,
+                });
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns the bucket's index if it durably covers these partitions. Otherwise advances the build by one
+    /// step.
+    fn ensure_key_index(
+        &mut self,
+        bucket: &BucketName,
+        order: Order,
+        partitions: &BTreeSet<Partition>,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Option<IndexReader>, Unreadable> {
+        let (generation, now) = (self.lifecycles.generation(bucket), self.now.wall);
+        let mut step = self.key_indexes.start_build(bucket, generation, order, partitions, now);
+        let result = self.build_key_index(bucket, &mut step, store, out);
+        let reader = self.key_indexes.finish_build(step, now, &mut self.commits, out);
+        result.map(|()| reader)
+    }
+
+    fn build_key_index(
+        &mut self,
+        bucket: &BucketName,
+        step: &mut BuildStep<'_>,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<(), Unreadable> {
+        let count =
+            self.trees.partitions().expect("only a replica with partitions has rows to index");
+        let (mut rows_left, mut bytes_left) = (self.limits.index_rows, PAGE_BYTES);
+        for (partition, after) in self.key_indexes.uncovered(step) {
+            let (mut objects, mut resume_after) = (Vec::new(), None);
+            if !self.is_bucket_empty(partition, bucket) {
+                if rows_left == 0 || bytes_left == 0 {
+                    break;
+                }
+                let range =
+                    StoreKey::range_after(count, partition, after.as_ref().map(StoreKey::as_bytes));
+                let page = self.rows(store).read_page_bounded(&range, rows_left, bytes_left)?;
+                rows_left = rows_left.saturating_sub(page.rows.len().max(1));
+                bytes_left = bytes_left
+                    .saturating_sub(page.rows.iter().map(Row::bytes).sum::<u64>() as usize);
+                resume_after = page.resume_after;
+                for row in page.rows {
+                    match row.object {
+                        // The object is indexed when it is healed.
+                        Err(damaged) => {
+                            self.quarantine_unnamed(&row.store_key, partition, &damaged, out)
+                        }
+                        Ok(object) if is_key_of(&object.0, bucket, &self.lifecycles) => {
+                            objects.push(object)
+                        }
+                        Ok(_) => {}
+                    }
+                }
+            }
+            self.key_indexes.extend(step, partition, objects, resume_after);
+        }
+        Ok(())
+    }
+
+    /// Returns the next page of a bucket's log, or `None` if the log is missing or unreadable. `is_primary`
+    /// identifies the partitions for which this node serves gets.
+    pub fn changes_page(
+        &mut self,
+        request: &ChangesRequest,
+        is_primary: impl Fn(Partition) -> bool,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Option<ChangesPage> {
+        let mut page = self.changes.read_page(self.now, request, store, &mut self.commits, out)?;
+        self.check_entries(&mut page, request, is_primary, store, out);
+        Some(page)
+    }
+
+    /// Compares a page's entries with their objects, and removes those superseded by a later durable entry.
+    fn check_entries(
+        &mut self,
+        page: &mut ChangesPage,
+        request: &ChangesRequest,
+
+        is_primary: impl Fn(Partition) -> bool,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) {
+        let mut bytes = 0;
+        for mut entry in std::mem::take(&mut page.entries) {
+            if bytes >= MAX_CHANGES_BYTES {
+                (page.end_offset, page.has_more) = (entry.offset.previous(), true);
+                return;
+            }
+            let key = self.object_key(&request.bucket, entry.key.clone());
+            let location = self
+                .trees
+                .locate(&key)
+                .filter(|(partition, _)| self.changes.covers(&request.bucket, *partition));
+            if let Some((partition, _)) = location
+                && entry.fingerprint != Fingerprint::MEMBER
+                && let Some((newest, size, is_collection)) = self.fingerprint_of(&key, store, out)
+            {
+                bytes += size;
+                let is_on_disk = || self.rows(store).is_synced(&key);
+                if newest != entry.fingerprint && is_on_disk() {
+                    // The later entry may only list members, so still report the whole collection.
+                    if is_collection && entry.members.is_none() {
+                        page.entries
+                            .push(ChangeEntry { fingerprint: Fingerprint::MEMBER, ..entry });
+                    }
+                    continue;
+                }
+                // One owner's state of a strong key may never be chosen by Paxos.
+                entry.is_current = is_primary(partition) && !request.bucket.is_strong();
+            }
+            page.entries.push(entry);
+        }
+    }
+
+    /// The fingerprint and the size of an object, and whether it is a collection; none if it can't be read.
+    fn fingerprint_of(
+        &mut self,
+        key: &ObjectKey,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Option<(Fingerprint, usize, bool)> {
+        Some(match self.read(key, store, out).ok()? {
+            Some(encoded) => {
+                let state = encoded.decode().ok()?;
+                let is_collection = Head::from_state(&state)
+                    .value
+                    .is_some_and(|value| value.kind().container().is_some());
+                (fingerprint(&encoded, &state), encoded.as_bytes().len(), is_collection)
+            }
+            None => (Fingerprint::ABSENT, 0, false),
+        })
+    }
+}
+
+fn max_entries(request: &ListRequest) -> usize {
+    request.limit.max(1) as usize
 }

@@ -4,15 +4,15 @@
 //! that aren't ready yet. Keys are marked by Merkle leaf to bound memory. Members are marked individually,
 //! since a whole collection lies in one leaf.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::rows::Row;
-use super::{Replica, StoreKey};
+use super::StoreKey;
+use super::limits::ReplicaLimits;
+use super::rows::{Row, RowPage, Rows};
 use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
-use crate::protocol::store::{KeyRange, NextPage, PAGE_BYTES, ReadStore};
+use crate::protocol::store::{KeyRange, NextPage, PAGE_BYTES};
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount, Token};
 
@@ -25,15 +25,6 @@ const RANGES_PER_STEP: usize = 512;
 /// The first and the last token of a range.
 type Span = (Token, Token);
 
-/// The kind of work that a mark schedules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GcTask {
-    /// Free the bytes of expired values and deleted members. Runs on every replica.
-    Expire,
-    /// Find candidates for a collection round. Runs on the first owner.
-    Collect,
-}
-
 /// The rows that a mark covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Extent {
@@ -43,9 +34,9 @@ pub(super) enum Extent {
     Members,
 }
 
-/// The marks of one partition for one task.
+/// The marks of one partition.
 #[derive(Clone, Debug, Default)]
-pub(super) struct GcMarks {
+struct PartitionMarks {
     leaves: BTreeMap<LeafIndex, WallTime>,
     spans: BTreeMap<Span, WallTime>,
     earliest: Option<WallTime>,
@@ -53,7 +44,7 @@ pub(super) struct GcMarks {
     pass: VecDeque<KeyRange>,
 }
 
-impl GcMarks {
+impl PartitionMarks {
     fn add_leaf(&mut self, leaf: LeafIndex, due: WallTime) {
         self.leaves
             .entry(leaf)
@@ -68,7 +59,7 @@ impl GcMarks {
     }
 
     /// The earliest due time. A pass in progress is due immediately.
-    pub(super) fn first_due(&self) -> Option<WallTime> {
+    fn first_due(&self) -> Option<WallTime> {
         if self.pass.is_empty() { self.earliest } else { Some(WallTime::default()) }
     }
 
@@ -93,114 +84,193 @@ impl GcMarks {
     }
 }
 
-impl Replica {
-    pub(super) fn add_mark(
-        &mut self,
-        task: GcTask,
-        key: &ObjectKey,
-        extent: Extent,
-        due: WallTime,
-    ) {
-        self.mark_token(task, key.token(), extent, due);
+/// The marks of a shard's partitions, for either expiry or collection.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Marks {
+    /// `None` until the node has a ring.
+    partitions: Option<PartitionCount>,
+    /// Has an entry for each partition that this node is a replica of.
+    by_partition: BTreeMap<Partition, PartitionMarks>,
+}
+
+impl Marks {
+    pub(super) fn set_owned(&mut self, partitions: PartitionCount, owned: &BTreeSet<Partition>) {
+        self.partitions = Some(partitions);
+        self.by_partition.retain(|partition, _| owned.contains(partition));
+        for &partition in owned {
+            self.by_partition.entry(partition).or_default();
+        }
     }
 
-    pub(super) fn mark_token(&mut self, task: GcTask, token: Token, extent: Extent, due: WallTime) {
-        let Some((partition, leaf)) = self.trees.locate_token(token) else { return };
-        let marks = self.marks.entry((task, partition)).or_default();
+    /// Marks the rows at a token, if this node is a replica of them.
+    pub(super) fn add(&mut self, token: Token, extent: Extent, due: WallTime) {
+        let Some(partitions) = self.partitions else { return };
+        let Some(marks) = self.by_partition.get_mut(&partitions.partition_of(token)) else {
+            return;
+        };
         let span = if extent == Extent::Members { token.member_range() } else { (token, token) };
         if extent == Extent::Leaf || marks.spans.len() >= MAX_SPANS {
-            marks.add_leaf(leaf, due);
+            marks.add_leaf(LeafIndex::for_token(partitions, token), due);
         } else {
             marks.add_span(span, due);
         }
     }
 
     /// Replaces a partition's marks with a single one that covers the whole partition.
-    pub(super) fn mark_partition(&mut self, task: GcTask, partition: Partition, due: WallTime) {
-        let Some(partitions) = self.trees.partitions else { return };
-        let mut marks = GcMarks::default();
-        marks.add_span(partitions.range_of(partition), due);
-        self.marks.insert((task, partition), marks);
-    }
-
-    /// Collapses marks that another node is responsible for, to save memory. If this node takes over, it
-    /// reads the whole partition.
-    pub fn collapse_marks(&mut self, task: GcTask, partition: Partition) {
-        if let Some(due) = self.first_due(task, partition) {
-            self.mark_partition(task, partition, due);
+    pub(super) fn cover(&mut self, partition: Partition, due: WallTime) {
+        if let Some((partitions, marks)) =
+            self.partitions.zip(self.by_partition.get_mut(&partition))
+        {
+            *marks = PartitionMarks::default();
+            marks.add_span(partitions.range_of(partition), due);
         }
     }
 
-    pub fn first_due(&self, task: GcTask, partition: Partition) -> Option<WallTime> {
-        self.marks.get(&(task, partition))?.first_due()
+    pub(super) fn first_due(&self, partition: Partition) -> Option<WallTime> {
+        self.by_partition.get(&partition)?.first_due()
     }
 
-    /// Begins a pass over the marks of a partition that are due by `cutoff`, unless one is in progress.
-    pub fn start_pass(&mut self, task: GcTask, partition: Partition, cutoff: WallTime) {
+    /// Whether a partition has a pass in progress, or a mark that is due by `cutoff`.
+    pub(crate) fn is_due(&self, partition: Partition, cutoff: WallTime) -> bool {
+        self.first_due(partition).is_some_and(|due| due <= cutoff)
+    }
+
+    pub(super) fn start_pass(&mut self, partition: Partition, cutoff: WallTime) {
         if let Some((partitions, marks)) =
-            self.trees.partitions.zip(self.marks.get_mut(&(task, partition)))
+            self.partitions.zip(self.by_partition.get_mut(&partition))
         {
             marks.start_pass(partitions, partition, cutoff);
         }
     }
 
     /// The partitions with a pass in progress.
-    pub fn active_passes(&self, task: GcTask) -> impl Iterator<Item = Partition> {
-        let entries =
-            self.marks.range((task, Partition::new(0))..=(task, Partition::new(u32::MAX)));
-        entries.filter(|(_, marks)| !marks.pass.is_empty()).map(|((_, partition), _)| *partition)
+    pub(crate) fn active_passes(&self) -> impl Iterator<Item = Partition> {
+        let active = self.by_partition.iter().filter(|(_, marks)| !marks.pass.is_empty());
+        active.map(|(&partition, _)| partition)
     }
 
     /// The page that the next step of these passes will read; `None` if they are finished.
-    pub fn next_marked_page(&self, task: GcTask, partitions: &[Partition]) -> Option<NextPage> {
-        let marks = partitions.iter().filter_map(|&partition| self.marks.get(&(task, partition)));
+    pub(crate) fn next_page(
+        &self,
+        partitions: &[Partition],
+        limits: &ReplicaLimits,
+    ) -> Option<NextPage> {
+        let marks = partitions.iter().filter_map(|partition| self.by_partition.get(partition));
         let mut ranges = marks.flat_map(|marks| &marks.pass).take(RANGES_PER_STEP).cloned();
         Some(NextPage {
             range: ranges.next()?,
             extra_ranges: ranges.collect(),
-            limit: self.limits.marked_rows,
+            limit: limits.marked_rows,
         })
     }
 
-    /// Runs one step of these passes, stopping early if `visit` breaks. Returns the number of bytes read.
-    pub(super) fn visit_marked(
+    fn pass_mut(&mut self, partition: Partition) -> Option<&mut VecDeque<KeyRange>> {
+        Some(&mut self.by_partition.get_mut(&partition)?.pass)
+    }
+
+    pub(super) fn check_invariants(&self) {
+        for marks in self.by_partition.values() {
+            let earliest = marks.leaves.values().chain(marks.spans.values()).min().copied();
+            assert_eq!(
+                marks.earliest, earliest,
+                "the cached due time is that of the earliest mark"
+            );
+        }
+    }
+}
+
+/// A cursor over the rows that one step of some passes visits. It borrows neither the marks nor the rows, so
+/// the caller may change both between two rows.
+pub(super) struct PassStep<'a> {
+    /// The remaining partitions, starting with the current one.
+    partitions: &'a [Partition],
+    ranges_left: usize,
+    rows_left: usize,
+    bytes: usize,
+    page: Option<MarkedPage>,
+}
+
+/// The unvisited rows of a page of a marked range.
+struct MarkedPage {
+    range: KeyRange,
+    rows: std::vec::IntoIter<Row>,
+    resume_after: Option<StoreKey>,
+    last_visited: Option<StoreKey>,
+}
+
+impl<'a> PassStep<'a> {
+    pub(super) const fn new(partitions: &'a [Partition], limits: &ReplicaLimits) -> Self {
+        Self {
+            partitions,
+            ranges_left: RANGES_PER_STEP,
+            rows_left: limits.marked_rows,
+            bytes: 0,
+            page: None,
+        }
+    }
+
+    /// The next readable row; `None` at the end of the passes or of this step's limits.
+    pub(super) fn next_row(
         &mut self,
-        task: GcTask,
-        partitions: &[Partition],
-        store: &dyn ReadStore,
-        mut visit: impl FnMut(&mut Self, ObjectKey, EncodedState) -> ControlFlow<()>,
-    ) -> u64 {
-        let (mut ranges, mut rows, mut bytes) = (0, 0, 0);
-        for &partition in partitions {
-            while ranges < RANGES_PER_STEP
-                && rows < self.limits.marked_rows
-                && bytes < PAGE_BYTES
-                && let Some(range) =
-                    self.marks.get_mut(&(task, partition)).and_then(|marks| marks.pass.pop_front())
-            {
-                ranges += 1;
-                // If the range can't be read, the next scrub marks it again.
-                let (limit, max_bytes) = (self.limits.marked_rows - rows, PAGE_BYTES - bytes);
-                let Ok(page) = self.read_page_bounded(&range, limit, max_bytes, store) else {
-                    continue;
-                };
-                rows += page.rows.len();
-                bytes += page.rows.iter().map(Row::bytes).sum::<u64>() as usize;
-                let mut readable =
-                    page.rows.into_iter().filter_map(|row| Some((row.store_key, row.object.ok()?)));
-                let stopped_at = readable.find_map(|(store_key, (key, state))| {
-                    (self.lifecycles.check(&key).is_ok() && visit(self, key, state).is_break())
-                        .then_some(store_key)
-                });
-                if let Some(last) = stopped_at.as_ref().or(page.resume_after.as_ref()) {
-                    let marks = self.marks.entry((task, partition)).or_default();
-                    marks.pass.push_front(range.after(last.as_bytes()));
-                }
-                if stopped_at.is_some() {
-                    return bytes as u64;
+        marks: &mut Marks,
+        rows: &Rows<'_>,
+    ) -> Option<(ObjectKey, EncodedState)> {
+        loop {
+            if let Some(page) = &mut self.page {
+                for row in &mut page.rows {
+                    if let Ok(object) = row.object {
+                        page.last_visited = Some(row.store_key);
+                        return Some(object);
+                    }
                 }
             }
+            if let Some(MarkedPage { range, resume_after: Some(last), .. }) = self.page.take() {
+                self.put_back(range.after(last.as_bytes()), marks);
+            }
+            self.page = Some(self.read_page(marks, rows)?);
         }
-        bytes as u64
+    }
+
+    /// Leaves the unvisited rows to the next step. Returns the number of bytes read.
+    pub(super) fn finish(mut self, marks: &mut Marks) -> u64 {
+        if let Some(page) = self.page.take() {
+            let last = page.last_visited.expect("a page is kept only after yielding a row");
+            self.put_back(page.range.after(last.as_bytes()), marks);
+        }
+        self.bytes as u64
+    }
+
+    fn read_page(&mut self, marks: &mut Marks, rows: &Rows<'_>) -> Option<MarkedPage> {
+        while self.ranges_left > 0 && self.rows_left > 0 && self.bytes < PAGE_BYTES {
+            let (&partition, rest) = self.partitions.split_first()?;
+            let Some(range) = marks.pass_mut(partition).and_then(VecDeque::pop_front) else {
+                self.partitions = rest;
+                continue;
+            };
+            self.ranges_left -= 1;
+            // If the range can't be read, the next scrub marks it again.
+            let Ok(RowPage { rows, resume_after }) =
+                rows.read_page_bounded(&range, self.rows_left, PAGE_BYTES - self.bytes)
+            else {
+                continue;
+            };
+            // Buffered rows come on top of the limit.
+            self.rows_left = self.rows_left.saturating_sub(rows.len());
+            self.bytes += rows.iter().map(Row::bytes).sum::<u64>() as usize;
+            return Some(MarkedPage {
+                range,
+                rows: rows.into_iter(),
+                resume_after,
+                last_visited: None,
+            });
+        }
+        None
+    }
+
+    fn put_back(&self, range: KeyRange, marks: &mut Marks) {
+        marks
+            .pass_mut(self.partitions[0])
+            .expect("the range came from this pass")
+            .push_front(range);
     }
 }

@@ -10,12 +10,14 @@ use std::ops::Bound;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::trees::OldState;
-use super::{Replica, StoreKey, Unreadable};
+use super::limits::ReplicaLimits;
+use super::read::OldState;
+use super::rows::Rows;
+use super::{StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::object::{Container, ObjectKey};
 use crate::protocol::members::{Filter, IndexPage, IndexQuery, IndexResponse, Item};
-use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadStore};
+use crate::protocol::store::{KeyRange, PAGE_BYTES};
 use crate::time::Stamp;
 use crate::token::Token;
 use crate::types::{Rank, Score, ScoreRange, member_value};
@@ -188,24 +190,20 @@ impl MemberIndexes {
         }
         self.insert(index);
     }
-}
 
-impl Replica {
     /// Runs an index query on a collection, which must have no quarantined members.
-    pub(super) fn query_members(
+    pub(super) fn query(
         &mut self,
         head: &ObjectKey,
         query: &IndexQuery,
-        store: &dyn ReadStore,
+        rows: &Rows<'_>,
+        limits: &ReplicaLimits,
     ) -> Result<IndexResponse, Unreadable> {
-        if self.trees.locate(head).is_none() {
-            return Ok(IndexResponse::Unavailable);
-        }
-        let existing = self.member_indexes.take(head).filter(|index| index.head == *head);
+        let existing = self.take(head).filter(|index| index.head == *head);
         let existing = match existing {
             // The reader has missed a delete.
             Some(index) if query.floor < index.floor => {
-                self.member_indexes.insert(index);
+                self.insert(index);
                 return Ok(IndexResponse::Unavailable);
             }
             existing => existing
@@ -214,8 +212,7 @@ impl Replica {
         let mut is_large = existing.is_some();
         let mut index = existing.unwrap_or_else(|| MemberIndex::new(head, query));
         if let Some(unindexed) = index.unindexed.take() {
-            let page =
-                self.read_page_bounded(&unindexed, self.limits.index_rows, PAGE_BYTES, store)?;
+            let page = rows.read_page_bounded(&unindexed, limits.index_rows, PAGE_BYTES)?;
             is_large |= page.rows.len() >= MIN_ROWS || page.resume_after.is_some();
             index.unindexed = page.resume_after.map(|last| unindexed.after(last.as_bytes()));
             for row in page.rows {
@@ -225,11 +222,25 @@ impl Replica {
         }
         let response = index.query(query);
         if is_large {
-            self.member_indexes.clock += 1;
-            index.last_used = self.member_indexes.clock;
-            self.member_indexes.insert(index);
+            self.clock += 1;
+            index.last_used = self.clock;
+            self.insert(index);
         }
         Ok(response)
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let bytes: usize = self.indexes.values().map(MemberIndex::bytes).sum();
+        assert_eq!(self.bytes, bytes, "the size of the indexes is tracked exactly");
+        assert!(bytes <= self.max_bytes, "the indexes stay within their budget");
+        for index in self.indexes.values() {
+            let sizes = index.ranks.iter().flatten().map(|(_, name)| RANK_BYTES + name.len());
+            assert_eq!(
+                index.rank_bytes,
+                sizes.sum::<usize>(),
+                "the size of the ranks is tracked exactly"
+            );
+        }
     }
 }
 

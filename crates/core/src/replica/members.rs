@@ -3,14 +3,16 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::StoreKey;
 use super::collecting::is_dead;
-use super::{Replica, StoreKey};
-use crate::object::{ObjectKey, ObjectState};
+use super::limits::ReplicaLimits;
+use super::quarantine::Quarantine;
+use super::rows::Rows;
+use crate::object::{ConflictRule, ObjectKey, ObjectState};
 use crate::protocol::collect::PRUNE_THRESHOLD;
 use crate::protocol::request::Evidence;
-use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
-use crate::types::{Head, is_past_retention, member_value};
+use crate::types::{Document, Head, counter_base, is_past_retention, member_value};
 
 /// Size of the first scan, which usually suffices to find a member.
 const INITIAL_SCAN_ROWS: usize = 4;
@@ -26,23 +28,32 @@ pub(super) enum MemberStatus {
     Unknown,
 }
 
-impl Replica {
-    pub(super) fn member_status(
-        &self,
-        key: &ObjectKey,
-        head: &Head,
-        store: &dyn ReadStore,
-    ) -> MemberStatus {
-        self.first_member(key, head, store).err().unwrap_or(MemberStatus::Some)
+/// A read-only view that relates the rows of a typed object to each other.
+pub(super) struct Members<'a> {
+    rows: Rows<'a>,
+    quarantine: &'a Quarantine,
+    max_rows: usize,
+}
+
+impl<'a> Members<'a> {
+    pub(super) const fn new(
+        rows: Rows<'a>,
+        quarantine: &'a Quarantine,
+        limits: &ReplicaLimits,
+    ) -> Self {
+        Self { rows, quarantine, max_rows: limits.member_rows }
+    }
+
+    pub(super) const fn rows(&self) -> &Rows<'a> {
+        &self.rows
+    }
+
+    pub(super) fn member_status(&self, key: &ObjectKey, head: &Head) -> MemberStatus {
+        self.first_member(key, head).err().unwrap_or(MemberStatus::Some)
     }
 
     /// Returns a hash of the first member's row, or the reason there is none.
-    fn first_member(
-        &self,
-        key: &ObjectKey,
-        head: &Head,
-        store: &dyn ReadStore,
-    ) -> Result<u64, MemberStatus> {
+    fn first_member(&self, key: &ObjectKey, head: &Head) -> Result<u64, MemberStatus> {
         let container = head.value.as_ref().and_then(|value| value.kind().container());
         let (first, last) = key.token().member_range();
         let range = StoreKey::range(first, last);
@@ -50,9 +61,9 @@ impl Replica {
             return Err(MemberStatus::Unknown);
         }
         // Add one for the head row, which lies within the member range.
-        let max_rows = self.limits.member_rows + 1;
+        let max_rows = self.max_rows + 1;
         for limit in [INITIAL_SCAN_ROWS.min(max_rows), max_rows] {
-            let Ok(page) = self.read_page(&range, limit, store) else { break };
+            let Ok(page) = self.rows.read_page(&range, limit) else { break };
             let mut status = MemberStatus::None;
             for row in page.rows {
                 let Ok((name, encoded)) = row.object else { return Err(MemberStatus::Unknown) };
@@ -83,11 +94,9 @@ impl Replica {
         key: &ObjectKey,
         state: &ObjectState,
         evidence: &mut Evidence,
-        store: &dyn ReadStore,
     ) -> bool {
         let head = Head::from_state(state);
-        let members =
-            head.container(WallTime::default()).map(|_| self.first_member(key, &head, store));
+        let members = head.container(WallTime::default()).map(|_| self.first_member(key, &head));
         if let Some(Ok(first)) = members {
             evidence.first_members.insert(key.key().clone(), first);
         }
@@ -95,29 +104,22 @@ impl Replica {
     }
 
     /// The local floor that applies to a member row; `None` for a head.
-    pub(super) fn floor_of(&self, key: &ObjectKey, store: &dyn ReadStore) -> Option<Stamp> {
+    pub(super) fn floor_of(&self, key: &ObjectKey) -> Option<Stamp> {
         if !key.is_member() {
             return None;
         }
         // A head that is missing or unreadable here may exist on another replica.
-        let head_state = self
-            .sole_object_at(key.head().token(), store)
-            .and_then(|(_, state)| state.decode().ok());
+        let head_state =
+            self.rows.sole_object_at(key.head().token()).and_then(|(_, state)| state.decode().ok());
         Some(head_state.as_ref().map(Head::from_state).unwrap_or_default().floor)
     }
 
     /// Whether a row has no visible data, and no metadata that a late update needs.
-    pub(super) fn is_garbage(
-        &self,
-        key: &ObjectKey,
-        state: &ObjectState,
-        wall: WallTime,
-        store: &dyn ReadStore,
-    ) -> bool {
+    pub(super) fn is_garbage(&self, key: &ObjectKey, state: &ObjectState, wall: WallTime) -> bool {
         if state.entries().is_empty() {
             return is_dead(state, wall);
         }
-        is_past_retention(state, wall) && self.is_invisible(key, state, wall, store)
+        is_past_retention(state, wall) && self.is_invisible(key, state, wall)
     }
 
     pub(super) fn is_invisible(
@@ -125,16 +127,14 @@ impl Replica {
         key: &ObjectKey,
         state: &ObjectState,
         wall: WallTime,
-        store: &dyn ReadStore,
     ) -> bool {
-        if let Some(floor) = self.floor_of(key, store) {
+        if let Some(floor) = self.floor_of(key) {
             return member_value(state, floor).is_none();
         }
         let head = Head::from_state(state);
         let has_plain = state.siblings().iter().any(|sibling| sibling.live(wall).is_some());
         let is_empty = || {
-            head.container(wall).is_some()
-                && self.member_status(key, &head, store) == MemberStatus::None
+            head.container(wall).is_some() && self.member_status(key, &head) == MemberStatus::None
         };
         !has_plain && (head.live(wall).is_none() || is_empty())
     }
@@ -147,22 +147,41 @@ impl Replica {
         key: &ObjectKey,
         state: &ObjectState,
         wall: WallTime,
-        store: &dyn ReadStore,
     ) -> bool {
         // An owner whose clock is ahead would drop the row alone, and get it back with the next exchange.
-        if !is_past_retention(state, wall) && self.is_invisible(key, state, wall, store) {
+        if !is_past_retention(state, wall) && self.is_invisible(key, state, wall) {
             return false;
         }
         if key.is_member() {
             let is_compactable = state.entries().len().max(state.vector().len()) > PRUNE_THRESHOLD;
-            return is_compactable || self.is_garbage(key, state, wall, store);
+            return is_compactable || self.is_garbage(key, state, wall);
         }
         let head = Head::from_state(state);
-        match self.member_status(key, &head, store) {
+        match self.member_status(key, &head) {
             MemberStatus::None => true,
             MemberStatus::Some => !head.has_expired(wall),
             MemberStatus::Deleted | MemberStatus::Unknown => false,
         }
+    }
+
+    /// Whether readers see a typed value in addition to the plain ones.
+    pub(super) fn has_typed_sibling(
+        &self,
+        key: &ObjectKey,
+        state: &ObjectState,
+        wall: WallTime,
+    ) -> bool {
+        if state.entries().is_empty() || state.rule() != ConflictRule::Siblings {
+            return false;
+        }
+        let head = Head::from_state(state);
+        // A counter absorbs the plain number that is its base.
+        let is_separate = |value: &Document| {
+            !matches!(value, Document::Counter(_)) || counter_base(state).is_none()
+        };
+        head.live(wall).is_some_and(is_separate)
+            && (head.container(wall).is_none()
+                || self.member_status(key, &head) == MemberStatus::Some)
     }
 }
 

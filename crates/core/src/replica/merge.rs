@@ -1,7 +1,6 @@
 //! Merges a state that another replica has sent (rule 5, merging).
 
-use super::read::decode_or_default;
-use super::trees::OldState;
+use super::read::{OldState, decode_or_default};
 use super::{NewState, Replica, Unreadable, Waiter, WriteCause};
 use crate::encoded::EncodedState;
 use crate::lifecycle::InactiveReason;
@@ -108,9 +107,7 @@ impl Replica {
         };
         Ok(Some(self.write_state(key, &before, Some(NewState::new(&encoded, &state)), cause, out)))
     }
-}
 
-impl Replica {
     /// Adopts a strong key's state if its ballot is higher than the local one. Only a replica that has lost
     /// its data may do so ([`crate::strong`]).
     fn replace_older(

@@ -6,33 +6,33 @@
 //! healed, because acknowledged writes may be missing (rule 19, lost data; the trap "damaged objects"). The
 //! quarantine is persisted, so it survives restarts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::commits::CommitQueue;
 use super::rows::Damaged;
 use super::salvage::Ownership;
-use super::trees::OldState;
-use super::{
-    Durability, MergeError, Replica, StoreKey, Unreadable, Waiter, WriteCause, decode_record,
-    delete_snapshot,
-};
+use super::{StoreKey, Unreadable, decode_record, delete_snapshot};
 use crate::encoded::EncodedState;
-use crate::merkle::LeafIndex;
 use crate::object::fields::{Reader, put_bytes, put_name};
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::observe::Observation;
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
 use crate::time::{Deadline, Instant};
-use crate::token::{Partition, Token};
+use crate::token::{Partition, PartitionCount, Token};
 
 const PREFIX: &[u8] = b"quarantine/";
 
 /// The quarantined objects. If a record doesn't contain the object's name, the name is learned from the next
 /// read or write.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Quarantine {
+pub(crate) struct Quarantine {
+    /// `None` until the node has a ring.
+    partitions: Option<PartitionCount>,
+    /// The partitions that have no other owner to heal from.
+    sole_owned: BTreeSet<Partition>,
     objects: BTreeMap<StoreKey, QuarantineEntry>,
     damaged_count: u64,
     healed_count: u64,
@@ -86,6 +86,185 @@ impl Quarantine {
     pub(super) fn remove_partition(&mut self, partition: Partition) -> Vec<StoreKey> {
         let removed = self.objects.extract_if(.., |_, entry| entry.partition == partition);
         removed.map(|(store_key, _)| store_key).collect()
+    }
+
+    pub(super) const fn set_partitions(&mut self, partitions: PartitionCount) {
+        self.partitions = Some(partitions);
+    }
+
+    /// Loads the quarantine from the store.
+    pub(crate) fn load(&mut self, store: &dyn ReadStore) -> Result<(), Unreadable> {
+        let rows = store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX);
+        let Some(partitions) = self.partitions else { return Ok(()) };
+        for row in rows.map_err(Unreadable::from_error)? {
+            let value = row.value.map_err(Unreadable::from_error)?;
+            let Some((store_key, name)) = decode_row(&value) else { continue };
+            let Some(token) = store_key.token() else { continue };
+            let partition = partitions.partition_of(token);
+            let mut entry = QuarantineEntry::new(partition, name);
+            if let Some(encoded) = rewritten_state(&store_key, store) {
+                entry.is_written = true;
+                entry.is_replaced = encoded.decode().is_ok_and(|state| state.entries().is_empty());
+            }
+            self.objects.insert(store_key, entry);
+        }
+        Ok(())
+    }
+
+    /// The objects of a partition that may be healed now and whose names are known.
+    ///
+    /// Each object first waits for the maximum request timeout (rule 19, lost data). This replica may have
+    /// acknowledged the lost data to a coordinator that is still waiting for other replicas, in which case no
+    /// other owner may have it yet.
+    pub(crate) fn healable(
+        &mut self,
+        partition: Partition,
+        now: Instant,
+    ) -> impl Iterator<Item = &ObjectKey> {
+        let is_sole = self.sole_owned.contains(&partition);
+        let first = self.range_of(partition).map(|range| range.from).unwrap_or_default();
+        let tail = self.objects.range_mut(StoreKey::from_bytes(first)..);
+        let entries =
+            tail.map(|(_, entry)| entry).take_while(move |entry| entry.partition == partition);
+        entries.filter_map(move |object| {
+            let from = object.healable_from.get_or_insert(now.after(Deadline::MAX_TIMEOUT));
+            object.name.as_ref().filter(|_| *from <= now && (object.is_replaced || !is_sole))
+        })
+    }
+
+    /// Whether a quarantined object has since been replaced by a complete value.
+    pub(crate) fn was_replaced(&self, key: &ObjectKey) -> bool {
+        let entry = self.objects.get(&StoreKey::for_object(key));
+        entry.is_some_and(|entry| entry.is_replaced)
+    }
+
+    /// Number of quarantined objects in a partition.
+    pub(crate) fn count(&self, partition: Partition) -> usize {
+        self.keys_of(partition).count()
+    }
+
+    /// Whether any object with this token is quarantined.
+    pub(crate) fn contains_token(&self, token: Token) -> bool {
+        self.objects.keys().any(|store_key| store_key.token() == Some(token))
+    }
+
+    /// How many damaged objects were found since the node started, and how many of them were healed.
+    pub(crate) fn damage_counts(&self) -> (u64, u64) {
+        (self.damaged_count, self.healed_count)
+    }
+
+    /// Sets the partitions that have no other owner.
+    pub(crate) fn set_sole_owned(&mut self, partitions: BTreeSet<Partition>) {
+        self.sole_owned = partitions;
+    }
+
+    /// The quarantined objects of a partition.
+    pub(super) fn keys_of(&self, partition: Partition) -> impl Iterator<Item = &StoreKey> {
+        let range = self.range_of(partition);
+        range.into_iter().flat_map(|range| self.keys_in(&range))
+    }
+
+    /// The key range of a partition; `None` if the quarantine is empty, to avoid the allocation.
+    fn range_of(&self, partition: Partition) -> Option<KeyRange> {
+        let partitions = self.partitions.filter(|_| !self.is_empty())?;
+        Some(StoreKey::range_after(partitions, partition, None))
+    }
+
+    /// Records the name of a quarantined object when it is read or written. An object without a name can't be
+    /// healed.
+    pub(super) fn learn_name(
+        &mut self,
+        store_key: &StoreKey,
+        key: &ObjectKey,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        if !self.contains(store_key) {
+            return;
+        }
+        let entry = self.objects.get_mut(store_key).expect("the object is quarantined");
+        if entry.name.is_some() {
+            return;
+        }
+        entry.name = Some(key.clone());
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Meta, quarantine_row(store_key), row_value(store_key, Some(key)));
+        commits.write(batch, out);
+    }
+
+    /// Releases an object from quarantine. Returns the ticket of that write.
+    pub(super) fn release(
+        &mut self,
+        store_key: &StoreKey,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) -> Ticket {
+        self.objects.remove(store_key);
+        self.healed_count += 1;
+        let mut batch = Batch::new();
+        batch.delete(Keyspace::Meta, quarantine_row(store_key));
+        commits.write(batch, out)
+    }
+
+    /// Ends the quarantine of an object that is no longer needed, and deletes its damaged bytes.
+    pub(super) fn discard(
+        &mut self,
+        store_key: &StoreKey,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        if self.objects.get(store_key).is_some_and(|entry| !entry.is_written) {
+            let mut batch = Batch::new();
+            batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
+            commits.write(batch, out);
+        }
+        self.release(store_key, commits, out);
+    }
+
+    /// Adds a damaged object, or records that a quarantined one is damaged again.
+    pub(super) fn insert(
+        &mut self,
+        store_key: &StoreKey,
+        name: Option<&ObjectKey>,
+        partition: Partition,
+        damaged: &Damaged,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        let existing = self.objects.get_mut(store_key);
+        let is_new = existing.is_none();
+        if let Some(existing) = existing {
+            if std::mem::take(&mut existing.is_written) {
+                (existing.healable_from, existing.is_replaced) = (None, false);
+            }
+            if existing.name.is_some() || name.is_none() {
+                return;
+            }
+            existing.name = name.cloned();
+        } else {
+            let entry = QuarantineEntry::new(partition, name.cloned());
+            self.objects.insert(store_key.clone(), entry);
+        }
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Meta, quarantine_row(store_key), row_value(store_key, name));
+        commits.write(batch, out);
+        if !is_new {
+            return;
+        }
+        self.damaged_count += 1;
+        let description = format!("{}: {}", describe(store_key, name), damaged.0);
+        out.push(Effect::Observe(Observation::Damaged { description }));
+    }
+
+    /// Whether an object's wait for healing has yet to start, as it does again after new damage.
+    pub(super) fn is_newly_damaged(&self, store_key: &StoreKey) -> bool {
+        self.objects.get(store_key).is_some_and(|entry| entry.healable_from.is_none())
+    }
+
+    /// Whether a partition may have quarantined objects that no other owner can heal.
+    #[inline]
+    pub(super) fn may_have_lost(&self, partition: Partition) -> bool {
+        !self.is_empty() && self.sole_owned.contains(&partition)
     }
 }
 
@@ -153,244 +332,6 @@ fn describe(store_key: &StoreKey, name: Option<&ObjectKey>) -> String {
 fn rewritten_state(store_key: &StoreKey, store: &dyn ReadStore) -> Option<EncodedState> {
     let record = store.get(Keyspace::Objects, store_key.as_bytes()).ok()??;
     decode_record(store_key, &record).ok().map(|(_, state)| state)
-}
-
-impl Replica {
-    /// Loads the quarantine from the store.
-    pub fn load_quarantine(&mut self, store: &dyn ReadStore) -> Result<(), Unreadable> {
-        let rows = store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX);
-        let Some(partitions) = self.trees.partitions else { return Ok(()) };
-        for row in rows.map_err(Unreadable::from_error)? {
-            let value = row.value.map_err(Unreadable::from_error)?;
-            let Some((store_key, name)) = decode_row(&value) else { continue };
-            let Some(token) = store_key.token() else { continue };
-            let partition = partitions.partition_of(token);
-            let mut entry = QuarantineEntry::new(partition, name);
-            if let Some(encoded) = rewritten_state(&store_key, store) {
-                entry.is_written = true;
-                entry.is_replaced = encoded.decode().is_ok_and(|state| state.entries().is_empty());
-            }
-            self.quarantine.objects.insert(store_key, entry);
-        }
-        Ok(())
-    }
-
-    /// The objects of a partition that may be healed now and whose names are known.
-    ///
-    /// Each object first waits for the maximum request timeout (rule 19, lost data). This replica may have
-    /// acknowledged the lost data to a coordinator that is still waiting for other replicas, in which case no
-    /// other owner may have it yet.
-    pub fn healable(
-        &mut self,
-        partition: Partition,
-        now: Instant,
-    ) -> impl Iterator<Item = &ObjectKey> {
-        let is_sole = self.sole_owned.contains(&partition);
-        let first = self.range_of(partition).map(|range| range.from).unwrap_or_default();
-        let tail = self.quarantine.objects.range_mut(StoreKey::from_bytes(first)..);
-        let entries =
-            tail.map(|(_, entry)| entry).take_while(move |entry| entry.partition == partition);
-        entries.filter_map(move |object| {
-            let from = object.healable_from.get_or_insert(now.after(Deadline::MAX_TIMEOUT));
-            object.name.as_ref().filter(|_| *from <= now && (object.is_replaced || !is_sole))
-        })
-    }
-
-    /// Whether a quarantined object has since been replaced by a complete value.
-    pub fn was_replaced(&self, key: &ObjectKey) -> bool {
-        let entry = self.quarantine.objects.get(&StoreKey::for_object(key));
-        entry.is_some_and(|entry| entry.is_replaced)
-    }
-
-    /// The quarantined objects of a partition.
-    pub(super) fn quarantined_in(&self, partition: Partition) -> impl Iterator<Item = &StoreKey> {
-        let range = self.range_of(partition);
-        range.into_iter().flat_map(|range| self.quarantine.keys_in(&range))
-    }
-
-    /// The key range of a partition; `None` if the quarantine is empty, to avoid the allocation.
-    fn range_of(&self, partition: Partition) -> Option<KeyRange> {
-        let partitions = self.trees.partitions.filter(|_| !self.quarantine.is_empty())?;
-        Some(StoreKey::range_after(partitions, partition, None))
-    }
-
-    /// Number of quarantined objects in a partition.
-    pub fn quarantined_count(&self, partition: Partition) -> usize {
-        self.quarantined_in(partition).count()
-    }
-
-    /// Whether any object with this token is quarantined.
-    pub fn is_token_quarantined(&self, token: Token) -> bool {
-        self.quarantine.objects.keys().any(|store_key| store_key.token() == Some(token))
-    }
-
-    /// How many damaged objects were found since the node started, and how many of them were healed.
-    pub fn damage_counts(&self) -> (u64, u64) {
-        (self.quarantine.damaged_count, self.quarantine.healed_count)
-    }
-
-    /// Records the name of a quarantined object when it is read or written. An object without a name can't be
-    /// healed.
-    pub(super) fn learn_name(&mut self, store_key: &StoreKey, key: &ObjectKey, out: &mut Effects) {
-        if !self.quarantine.contains(store_key) {
-            return;
-        }
-        let Some(entry) = self.quarantine.objects.get_mut(store_key) else { return };
-        if entry.name.is_some() {
-            return;
-        }
-        entry.name = Some(key.clone());
-        let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, quarantine_row(store_key), row_value(store_key, Some(key)));
-        self.commits.write(batch, out);
-    }
-
-    /// Quarantines a damaged object.
-    pub(super) fn quarantine_object(
-        &mut self,
-        store_key: &StoreKey,
-        key: &ObjectKey,
-        damaged: &Damaged,
-        out: &mut Effects,
-    ) {
-        let Some((partition, leaf)) = self.trees.locate(key) else { return };
-        self.add_to_quarantine(store_key, Some(key), partition, leaf, damaged, out);
-    }
-
-    /// Quarantines an intact object, for tests.
-    #[cfg(test)]
-    pub(crate) fn inject_damage(&mut self, key: &ObjectKey, out: &mut Effects) {
-        let damaged = Damaged("a test says so".to_owned());
-        self.quarantine_object(&StoreKey::for_object(key), key, &damaged, out);
-    }
-
-    /// Like [`Self::quarantine_object`], for an object whose name may not be known.
-    pub(super) fn quarantine_unnamed(
-        &mut self,
-        store_key: &StoreKey,
-        partition: Partition,
-        damaged: &Damaged,
-        out: &mut Effects,
-    ) {
-        let (Some(partitions), Some(token)) = (self.trees.partitions, store_key.token()) else {
-            return;
-        };
-        let leaf = LeafIndex::for_token(partitions, token);
-        let name = store_key.object_key().ok().flatten();
-        self.add_to_quarantine(store_key, name.as_ref(), partition, leaf, damaged, out);
-    }
-
-    fn add_to_quarantine(
-        &mut self,
-        store_key: &StoreKey,
-        name: Option<&ObjectKey>,
-        partition: Partition,
-        leaf: LeafIndex,
-        damaged: &Damaged,
-        out: &mut Effects,
-    ) {
-        self.cache.remove(store_key);
-        // The damaged bytes may include a write minted under this id (rule 1), even if the object was already
-        // quarantined.
-        self.actors.retire(&partition);
-        // The leaf's sum is now wrong, even if the object was already quarantined.
-        let tree = self.trees.by_partition.get_mut(&partition);
-        for tree in tree.into_iter().chain(self.scrub.tree_covering(partition, store_key)) {
-            tree.dirty.insert(leaf);
-        }
-        let mut snapshot_batch = Batch::new();
-        self.invalidate_snapshot(partition, &mut snapshot_batch);
-        if !snapshot_batch.is_empty() {
-            self.commits.write(snapshot_batch, out);
-        }
-        let existing = self.quarantine.objects.get_mut(store_key);
-        let is_new = existing.is_none();
-        if let Some(existing) = existing {
-            if std::mem::take(&mut existing.is_written) {
-                (existing.healable_from, existing.is_replaced) = (None, false);
-            }
-            if existing.name.is_some() || name.is_none() {
-                return;
-            }
-            existing.name = name.cloned();
-        } else {
-            let entry = QuarantineEntry::new(partition, name.cloned());
-            self.quarantine.objects.insert(store_key.clone(), entry);
-        }
-        let mut batch = Batch::new();
-        batch.put(Keyspace::Meta, quarantine_row(store_key), row_value(store_key, name));
-        self.commits.write(batch, out);
-        if !is_new {
-            return;
-        }
-        self.quarantine.damaged_count += 1;
-        let description = format!("{}: {}", describe(store_key, name), damaged.0);
-        out.push(Effect::Observe(Observation::Damaged { description }));
-    }
-
-    /// Heals a damaged object by merging the other owners' states with any local writes since it was
-    /// quarantined. `waiter` is notified when the result is on disk, unless it is there already.
-    pub fn heal(
-        &mut self,
-        key: &ObjectKey,
-        theirs: Option<&EncodedState>,
-        waiter: Waiter,
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> Result<Durability, MergeError> {
-        let store_key = StoreKey::for_object(key);
-        if !self.quarantine.contains(&store_key) {
-            return Ok(Durability::OnDisk);
-        }
-        match theirs {
-            Some(state) => drop(self.merge_state(key, state, store, out)?),
-            None => self.drop_damaged(&store_key, key, store, out)?,
-        }
-        let entry = self.quarantine.objects.get(&store_key);
-        if entry.is_some_and(|entry| entry.healable_from.is_none()) {
-            let message = "the data written since it was quarantined is damaged too";
-            return Err(MergeError::Unreadable(Unreadable(message.to_owned())));
-        }
-        let ticket = self.release(&store_key, out);
-        self.commits.wait(ticket, waiter);
-        out.push(Effect::Observe(Observation::DamageHealed { key: key.clone() }));
-        Ok(Durability::Pending)
-    }
-
-    /// Releases an object from quarantine. Returns the ticket of that write.
-    pub(super) fn release(&mut self, store_key: &StoreKey, out: &mut Effects) -> Ticket {
-        self.quarantine.objects.remove(store_key);
-        self.quarantine.healed_count += 1;
-        let mut batch = Batch::new();
-        batch.delete(Keyspace::Meta, quarantine_row(store_key));
-        self.commits.write(batch, out)
-    }
-
-    /// Ends the quarantine of an object that is no longer needed, and deletes its damaged bytes.
-    pub(super) fn discard(&mut self, store_key: &StoreKey, out: &mut Effects) {
-        if self.quarantine.objects.get(store_key).is_some_and(|entry| !entry.is_written) {
-            let mut batch = Batch::new();
-            batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
-            self.commits.write(batch, out);
-        }
-        self.release(store_key, out);
-    }
-
-    /// Deletes a damaged object that no other owner has ever seen, unless it was written here since.
-    fn drop_damaged(
-        &mut self,
-        store_key: &StoreKey,
-        key: &ObjectKey,
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> Result<(), MergeError> {
-        let before =
-            self.load_full_for_write(store_key, key, store, out).map_err(MergeError::Unreadable)?;
-        if matches!(before, OldState::Unknown) {
-            self.write_state(key, &before, None, WriteCause::Changed, out);
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -4,14 +4,45 @@
 //! A quarantined object is not served (rule 19, lost data). A write sees only the data written since the
 //! quarantine, or an absent object if there is none.
 
-use super::cache::ObjectCache;
+use super::cache::{CachedVersions, ObjectCache, Summary};
 use super::rows::Damaged;
-use super::trees::OldState;
 use super::{Replica, StoreKey, Unreadable, Write, decode_record};
 use crate::encoded::EncodedState;
 use crate::object::{DecodeError, ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::effect::Effects;
 use crate::protocol::store::{Keyspace, ReadStore, StoreError};
+
+/// The state of an object before a write.
+#[derive(Clone, Debug)]
+pub(super) enum OldState {
+    Absent,
+    State(EncodedState),
+    /// The state was not read, but its versions and digest are cached.
+    Cached(CachedVersions),
+    /// Like [`Self::Cached`], but without the versions, for a write that replaces the state unconditionally.
+    Replaced(Summary),
+    /// The stored bytes could not be read.
+    Unknown,
+}
+
+impl OldState {
+    /// The state's digest, if it is known without hashing.
+    pub(super) fn known_digest(&self) -> Option<ObjectDigest> {
+        match self {
+            Self::Cached(CachedVersions { summary, .. }) | Self::Replaced(summary) => {
+                Some(summary.digest)
+            }
+            Self::State(state) => state.manifest().map(|manifest| manifest.digest),
+            Self::Absent | Self::Unknown => None,
+        }
+    }
+}
+
+impl From<Option<EncodedState>> for OldState {
+    fn from(state: Option<EncodedState>) -> Self {
+        state.map_or(Self::Absent, Self::State)
+    }
+}
 
 impl Replica {
     /// Reads an object's full state; `None` if this replica has never seen it. An object found to be damaged
@@ -45,7 +76,7 @@ impl Replica {
     ) -> Result<Option<(EncodedState, Option<ObjectDigest>)>, Unreadable> {
         let store_key = key.store_key();
         if self.quarantine.contains(store_key) {
-            self.learn_name(store_key, key, out);
+            self.quarantine.learn_name(store_key, key, &mut self.commits, out);
             return Err(Unreadable(
                 "it is damaged and quarantined until the other replicas replace it".to_owned(),
             ));
@@ -70,7 +101,7 @@ impl Replica {
     }
 
     /// Caches a state that was read from the store, and returns its digest. Partitions that this node no longer owns are left out,
-    /// since their objects may be about to be deleted ([`Self::forget`]).
+    /// since their objects may be about to be deleted ([`Self::purge`]).
     fn cache_state(
         &mut self,
         store_key: &StoreKey,
@@ -154,7 +185,7 @@ impl Replica {
         if self.buffer.get(store_key.as_bytes()).is_none()
             && let Some(before) = lookup(&mut self.cache)
         {
-            self.learn_name(store_key, key, out);
+            self.quarantine.learn_name(store_key, key, &mut self.commits, out);
             return Ok(before);
         }
         self.load_full_for_write(store_key, key, store, out)
@@ -168,7 +199,7 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<OldState, Unreadable> {
-        self.learn_name(store_key, key, out);
+        self.quarantine.learn_name(store_key, key, &mut self.commits, out);
         if let Some((_, pending)) = self.buffer.get(store_key.as_bytes()) {
             return Ok(OldState::from(pending.clone()));
         }

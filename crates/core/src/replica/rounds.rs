@@ -7,12 +7,12 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::commits::CommitQueue;
 use crate::collections::Table;
 use crate::identity::BootNumber;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
-use crate::replica::Replica;
 use crate::time::WallTime;
 use crate::token::Partition;
 
@@ -134,94 +134,119 @@ impl Rounds {
     fn entry(&self, partition: Partition) -> RoundRecord {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
-}
 
-impl Replica {
     /// Advances to the round of another node, which refuses states of earlier ones.
     #[inline]
-    pub fn advance_round(&mut self, partition: Partition, round: CollectRound, out: &mut Effects) {
+    pub fn advance(
+        &mut self,
+        partition: Partition,
+        round: CollectRound,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
         if round == CollectRound::default() {
             return;
         }
-        let entry = self.rounds.entry(partition);
+        let entry = self.entry(partition);
         if round > entry.round {
-            self.set_round(partition, RoundRecord { round, ..entry }, out);
+            self.set(partition, RoundRecord { round, ..entry }, commits, out);
         }
     }
 
     /// Raises the rounds of these partitions to at least `to`. Returns the ticket of the last write, or
     /// `None` if nothing changed.
-    pub fn raise_rounds(
+    pub fn raise(
         &mut self,
         partitions: impl IntoIterator<Item = Partition>,
         to: CollectRound,
+        commits: &mut CommitQueue,
         out: &mut Effects,
     ) -> Option<Ticket> {
-        let is_behind = |partition: &Partition| self.rounds.get(*partition) < to;
+        let is_behind = |partition: &Partition| self.get(*partition) < to;
         let behind: Vec<Partition> = partitions.into_iter().filter(is_behind).collect();
         let mut last = None;
         for partition in behind {
-            let entry = self.rounds.entry(partition);
-            last = Some(self.set_round(partition, RoundRecord { round: to, ..entry }, out));
+            let entry = self.entry(partition);
+            last = Some(self.set(partition, RoundRecord { round: to, ..entry }, commits, out));
         }
         last
     }
 
     /// Adopts the round reported by an owner, unless the local one is later, and marks the round as known.
-    pub fn learn_round(&mut self, partition: Partition, round: CollectRound, out: &mut Effects) {
-        let entry = self.rounds.entry(partition);
+    pub fn learn(
+        &mut self,
+        partition: Partition,
+        round: CollectRound,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        let entry = self.entry(partition);
         let updated = RoundRecord { is_known: true, round: entry.round.max(round), ..entry };
         if updated != entry {
-            self.set_round(partition, updated, out);
+            self.set(partition, updated, commits, out);
         }
     }
 
     /// Resets a round that no live owner knows. If this node `has_lost` the partition, strong key versions
     /// continue from the current time, as after a restore.
-    pub fn restart_rounds(&mut self, partition: Partition, has_lost: bool, out: &mut Effects) {
-        let round =
-            if has_lost { round_at(self.changes.now.wall) } else { CollectRound::default() };
-        self.learn_round(partition, round, out);
+    pub fn restart(
+        &mut self,
+        partition: Partition,
+        has_lost: bool,
+        now: WallTime,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        let round = if has_lost { round_at(now) } else { CollectRound::default() };
+        self.learn(partition, round, commits, out);
     }
 
     /// Records that the store was lost, and with it the rounds of these partitions.
-    pub fn mark_rounds_lost(
+    pub fn mark_lost(
         &mut self,
         partitions: impl IntoIterator<Item = Partition>,
+        commits: &mut CommitQueue,
         out: &mut Effects,
     ) {
         let mut batch = Batch::new();
         for partition in partitions {
-            self.rounds.partitions.insert(partition, RoundRecord::UNKNOWN);
+            self.partitions.insert(partition, RoundRecord::UNKNOWN);
             Rounds::mark_unknown(&mut batch, [partition]);
         }
         if !batch.is_empty() {
-            self.commits.write(batch, out);
+            commits.write(batch, out);
         }
     }
 
     /// Agrees to a round above the partition's current one, and returns the ticket of that write. The
     /// agreement must not be reported before it is on disk.
-    pub(super) fn agree_to_round(
+    pub(super) fn agree(
         &mut self,
         partition: Partition,
         round: CollectRound,
+        commits: &mut CommitQueue,
         out: &mut Effects,
     ) -> Ticket {
-        let entry = self.rounds.entry(partition);
-        debug_assert!(round > entry.round, "a node agrees only to rounds above its own");
-        self.set_round(partition, RoundRecord { round, agreed: round, ..entry }, out)
+        let entry = self.entry(partition);
+        assert!(round > entry.round, "a node agrees only to rounds above its own");
+        self.set(partition, RoundRecord { round, agreed: round, ..entry }, commits, out)
     }
 
-    fn set_round(&mut self, partition: Partition, entry: RoundRecord, out: &mut Effects) -> Ticket {
-        self.rounds.partitions.insert(partition, entry);
+    fn set(
+        &mut self,
+        partition: Partition,
+        entry: RoundRecord,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) -> Ticket {
+        self.partitions.insert(partition, entry);
         let mut batch = Batch::new();
         if entry == RoundRecord::default() {
             batch.delete(Keyspace::Meta, entry_key(partition));
         } else {
             batch.put(Keyspace::Meta, entry_key(partition), encode(entry));
         }
-        self.commits.write(batch, out)
+        commits.write(batch, out)
     }
 }
 

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Replica, StoreKey, Unreadable, decode_record};
+use super::buffer::Buffer;
+use super::{StoreKey, Unreadable, decode_record};
 use crate::encoded::EncodedState;
+use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::ObjectKey;
+use crate::protocol::message::LeafItem;
 use crate::protocol::store::{
     KeyRange, Keyspace, PAGE_BYTES, ReadStore, ScanItem, StoreError, scan_bounded,
 };
+use crate::token::{Partition, PartitionCount, Token};
 
 /// One object, or the key of a damaged one.
 #[derive(Clone, Debug)]
@@ -35,27 +39,57 @@ pub(super) struct RowPage {
     pub(super) resume_after: Option<StoreKey>,
 }
 
-impl Replica {
-    /// The objects in a range, at most `limit` of them from the store. Buffered states replace stored ones.
-    pub(super) fn scan_rows(
+/// The objects of a leaf.
+#[derive(Debug, Default)]
+pub(super) struct LeafSums {
+    /// The sums of the readable objects, by token.
+    pub(super) sums: BTreeMap<Token, TreeSum>,
+    pub(super) damaged: Vec<StoreKey>,
+}
+
+/// The newest state of every object that has an unsynced batch; `None` if the object was deleted.
+pub(super) type ObjectBuffer = Buffer<(ObjectKey, Option<EncodedState>)>;
+
+/// A read-only view of a shard's objects: the store, overlaid with the object buffer.
+pub(crate) struct Rows<'a> {
+    buffer: &'a ObjectBuffer,
+    store: &'a dyn ReadStore,
+}
+
+impl<'a> Rows<'a> {
+    pub(super) const fn new(buffer: &'a ObjectBuffer, store: &'a dyn ReadStore) -> Self {
+        Self { buffer, store }
+    }
+
+    /// The underlying store, which has only synced writes.
+    pub(super) const fn store(&self) -> &'a dyn ReadStore {
+        self.store
+    }
+
+    /// Whether the object's newest state is on disk.
+    pub(super) fn is_synced(&self, key: &ObjectKey) -> bool {
+        self.buffer.get(key.store_key().as_bytes()).is_none()
+    }
+
+    /// The unsynced writes in a range. Deletions have no state.
+    pub(super) fn unsynced(
         &self,
         range: &KeyRange,
-        limit: usize,
-        store: &dyn ReadStore,
-    ) -> Result<RowPage, Unreadable> {
-        let stored = store.scan(Keyspace::Objects, range, limit).map_err(Unreadable::from_error)?;
+    ) -> impl Iterator<Item = &'a (ObjectKey, Option<EncodedState>)> + use<'a> {
+        self.buffer.range(range).map(|(_, write)| write)
+    }
+
+    /// The objects in a range, at most `limit` of them from the store. Buffered states replace stored ones.
+    pub(super) fn scan_rows(&self, range: &KeyRange, limit: usize) -> Result<RowPage, Unreadable> {
+        let stored =
+            self.store.scan(Keyspace::Objects, range, limit).map_err(Unreadable::from_error)?;
         let has_more = stored.len() == limit;
         self.overlay_buffer(range, stored, has_more)
     }
 
     /// Like [`Self::scan_rows`], but returns fewer objects if they are large.
-    pub(super) fn read_page(
-        &self,
-        range: &KeyRange,
-        limit: usize,
-        store: &dyn ReadStore,
-    ) -> Result<RowPage, Unreadable> {
-        self.read_page_bounded(range, limit, PAGE_BYTES, store)
+    pub(super) fn read_page(&self, range: &KeyRange, limit: usize) -> Result<RowPage, Unreadable> {
+        self.read_page_bounded(range, limit, PAGE_BYTES)
     }
 
     /// Like [`Self::read_page`], but with an explicit, approximate byte limit.
@@ -64,9 +98,8 @@ impl Replica {
         range: &KeyRange,
         limit: usize,
         max_bytes: usize,
-        store: &dyn ReadStore,
     ) -> Result<RowPage, Unreadable> {
-        let result = scan_bounded(store, Keyspace::Objects, range, limit, max_bytes);
+        let result = scan_bounded(self.store, Keyspace::Objects, range, limit, max_bytes);
         let (stored, has_more) = result.map_err(Unreadable::from_error)?;
         self.overlay_buffer(range, stored, has_more)
     }
@@ -104,6 +137,52 @@ impl Replica {
         }
         let rows = rows.into_iter().map(|(store_key, object)| Row { store_key, object }).collect();
         Ok(RowPage { rows, resume_after })
+    }
+
+    pub(super) fn sole_object_at(&self, token: Token) -> Option<(ObjectKey, EncodedState)> {
+        let mut rows = self.scan_rows(&StoreKey::range(token, token), 2).ok()?.rows.into_iter();
+        let object = rows.next()?.object.ok()?;
+        rows.next().is_none().then_some(object)
+    }
+
+    /// All objects with this token, without damaged ones.
+    pub(crate) fn states_at(&self, token: Token) -> Vec<(ObjectKey, EncodedState)> {
+        // Ignore read errors: the peer will request the objects again.
+        let result = self.scan_rows(&StoreKey::range(token, token), usize::MAX);
+        result.map_or_else(
+            |_| Vec::new(),
+            |page| page.rows.into_iter().filter_map(|row| row.object.ok()).collect(),
+        )
+    }
+
+    /// The contents of a leaf, in token order, without damaged objects.
+    pub(crate) fn leaf_items(
+        &self,
+        partitions: PartitionCount,
+        partition: Partition,
+        leaf: LeafIndex,
+    ) -> Result<Vec<LeafItem>, Unreadable> {
+        let LeafSums { sums, .. } = self.leaf_sums(partitions, partition, leaf)?;
+        Ok(sums.into_iter().map(|(token, sum)| LeafItem { token, sum: sum.low_bits() }).collect())
+    }
+
+    pub(super) fn leaf_sums(
+        &self,
+        partitions: PartitionCount,
+        partition: Partition,
+        leaf: LeafIndex,
+    ) -> Result<LeafSums, Unreadable> {
+        let (first, last) = leaf.range(partitions, partitions.range_of(partition).0);
+        let mut contents = LeafSums::default();
+        for row in self.scan_rows(&StoreKey::range(first, last), usize::MAX)?.rows {
+            let Ok((key, state)) = row.object else {
+                contents.damaged.push(row.store_key);
+                continue;
+            };
+            let sum = contents.sums.entry(key.token()).or_default();
+            *sum = sum.plus(TreeSum::for_object(&key, state.digest()));
+        }
+        Ok(contents)
     }
 }
 

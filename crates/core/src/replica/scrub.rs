@@ -11,18 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::collecting::is_dead;
-use super::marks::{Extent, GcTask};
+use super::StoreKey;
 use super::rows::Row;
-use super::trees::{ObjectCounts, PartitionTree};
-use super::{Replica, StoreKey, Unreadable};
-use crate::encoded::EncodedState;
-use crate::merkle::LeafIndex;
-use crate::object::{BucketName, ObjectKey, ObjectState};
+use super::trees::{PartitionTree, Trees};
+use crate::object::{BucketName, ObjectKey};
 use crate::protocol::effect::{Effect, Effects};
-use crate::protocol::store::{NextPage, ReadStore};
-use crate::protocol::stored::StorageUsage;
-use crate::time::{Instant, Now, WallTime};
+use crate::protocol::store::NextPage;
+use crate::time::Instant;
 use crate::token::Partition;
 
 /// Maximum number of objects read per step.
@@ -33,7 +28,7 @@ const ASSUMED_OBJECT_BYTES: u64 = 64 << 10;
 
 /// The scrub in progress, and each partition's last completion time.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Scrub {
+pub(crate) struct Scrub {
     active: Option<ActiveScrub>,
     /// The mean object size in the last non-empty page.
     mean_object_bytes: Option<u64>,
@@ -46,7 +41,7 @@ pub(super) struct Scrub {
 struct ActiveScrub {
     partition: Partition,
     /// The last key that was read.
-    cursor: Option<StoreKey>,
+    cursor: StoreKey,
     tree: PartitionTree,
 }
 
@@ -81,193 +76,81 @@ impl Scrub {
         store_key: &StoreKey,
     ) -> Option<&mut PartitionTree> {
         let scrub = self.active.as_mut().filter(|scrub| scrub.partition == partition)?;
-        scrub.cursor.as_ref().is_some_and(|cursor| store_key <= cursor).then_some(&mut scrub.tree)
-    }
-}
-
-impl ActiveScrub {
-    fn add(
-        &mut self,
-        bucket: Option<usize>,
-        leaf: LeafIndex,
-        key: &ObjectKey,
-        encoded: &EncodedState,
-        state: Option<&ObjectState>,
-        wall: WallTime,
-    ) {
-        let values = state.map_or(0, ObjectState::count_distinct_values);
-        let usage = StorageUsage::object(values, encoded.as_bytes().len() as u64);
-        let counts = ObjectCounts::new(key, encoded.digest(), usage);
-        self.tree.update(bucket, leaf, Some(ObjectCounts::default()), counts);
-        let Some(state) = state else { return };
-        let stats = &mut self.tree.stats;
-        let vector_len = state.vector().len() as u32;
-        stats.longest_vector = stats.longest_vector.max(vector_len);
-        if !is_dead(state, wall) {
-            return;
-        }
-        stats.tombstones += 1;
-        let written_at = state.siblings().iter().map(|sibling| sibling.stamp.wall()).max();
-        stats.oldest_tombstone = match (stats.oldest_tombstone, written_at) {
-            (Some(oldest), Some(written_at)) => Some(oldest.min(written_at)),
-            (oldest, written_at) => oldest.or(written_at),
-        };
-    }
-}
-
-impl Replica {
-    /// Whether any partition still has no tree.
-    pub fn is_missing_trees(&self) -> bool {
-        self.trees.owned.iter().any(|partition| !self.trees.by_partition.contains_key(partition))
-    }
-
-    /// Whether any partition is missing its tree or a bucket's counts, or has rows of a dropped bucket.
-    pub fn needs_recount(&self) -> bool {
-        self.trees.owned.iter().any(|partition| self.partition_needs_recount(*partition))
-    }
-
-    fn partition_needs_recount(&self, partition: Partition) -> bool {
-        let is_counted = |tree: &PartitionTree| self.trees.buckets.is_complete(&tree.buckets);
-        !self.trees.by_partition.get(&partition).is_some_and(is_counted)
-            || self.trees.unswept.contains(&partition)
+        (*store_key <= scrub.cursor).then_some(&mut scrub.tree)
     }
 
     /// When the last scrub of a partition was finished; none if there was none since the start.
-    pub fn scrubbed_at(&self, partition: Partition) -> Option<Instant> {
-        self.scrub.finished_at.get(&partition).copied()
+    pub(crate) fn finished_at(&self, partition: Partition) -> Option<Instant> {
+        self.finished_at.get(&partition).copied()
     }
 
     /// Whether a scrub is in progress.
-    pub const fn is_scrubbing(&self) -> bool {
-        self.scrub.active.is_some()
+    pub(crate) const fn is_active(&self) -> bool {
+        self.active.is_some()
     }
 
     /// Returns the next page to scrub: about `max_bytes`, but at least one object. Continues the active
     /// scrub, or else picks a partition without a tree, then one with missing counts, then one not scrubbed
     /// for `interval`.
-    pub fn next_scrub_page(
+    pub(crate) fn next_page(
         &self,
+        trees: &Trees,
         now: Instant,
         interval: Duration,
         max_bytes: u64,
     ) -> Option<(Partition, NextPage)> {
-        let (partition, cursor) = match &self.scrub.active {
-            Some(scrub) => (scrub.partition, scrub.cursor.as_ref().map(StoreKey::as_bytes)),
-            None => (self.next_scrub_partition(now, interval)?, None),
+        let (partition, cursor) = match &self.active {
+            Some(scrub) => (scrub.partition, Some(scrub.cursor.as_bytes())),
+            None => (self.next_partition(trees, now, interval)?, None),
         };
-        let range = StoreKey::range_after(self.trees.partitions?, partition, cursor);
-        let mean_bytes = self.scrub.mean_object_bytes.unwrap_or(ASSUMED_OBJECT_BYTES).max(1);
+        let range = StoreKey::range_after(trees.partitions()?, partition, cursor);
+        let mean_bytes = self.mean_object_bytes.unwrap_or(ASSUMED_OBJECT_BYTES).max(1);
         let limit = (max_bytes / mean_bytes).clamp(1, MAX_ROWS_PER_STEP as u64) as usize;
         Some((partition, NextPage { range, extra_ranges: Vec::new(), limit }))
     }
 
-    /// Scrubs the page just returned by [`Self::next_scrub_page`]. Returns the progress and the number of
-    /// bytes read.
-    pub fn scrub_page(
-        &mut self,
-        now: Now,
-        partition: Partition,
-        page: &NextPage,
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> Result<(ScrubProgress, u64), Unreadable> {
-        let mut scrub = self.scrub.active.take().unwrap_or_else(|| ActiveScrub {
-            partition,
-            cursor: None,
-            tree: PartitionTree {
-                buckets: self.trees.buckets.new_counts(),
-                ..PartitionTree::default()
-            },
-        });
-        let page = self.read_page(&page.range, page.limit, store)?;
-        let bytes = page.rows.iter().map(Row::bytes).sum::<u64>();
-        if let Some(mean) = bytes.checked_div(page.rows.len() as u64) {
-            self.scrub.mean_object_bytes = Some(mean);
-        }
-        for row in page.rows {
-            self.scrub_row(row, &mut scrub, now.wall, out);
-        }
-        if page.resume_after.is_some() {
-            scrub.cursor = page.resume_after;
-            self.scrub.active = Some(scrub);
-            return Ok((ScrubProgress::InProgress, bytes));
-        }
-        Ok((self.finish_scrub(now.instant, scrub), bytes))
-    }
-
-    /// Takes the scrub's next step; none if no scrub is due.
-    #[cfg(test)]
-    pub(super) fn scrub(
-        &mut self,
-        now: Now,
-        interval: Duration,
-        max_bytes: u64,
-        store: &dyn ReadStore,
-        out: &mut Effects,
-    ) -> Option<ScrubProgress> {
-        let (partition, page) = self.next_scrub_page(now.instant, interval, max_bytes)?;
-        Some(self.scrub_page(now, partition, &page, store, out).expect("readable").0)
-    }
-
-    fn next_scrub_partition(&self, now: Instant, interval: Duration) -> Option<Partition> {
-        let has_no_tree = |partition: &&Partition| !self.trees.by_partition.contains_key(partition);
+    fn next_partition(&self, trees: &Trees, now: Instant, interval: Duration) -> Option<Partition> {
+        let has_no_tree = |partition: &&Partition| !trees.contains(**partition);
         // A tree saved by a clean stop is trusted for one interval.
-        let last_scrubbed = |partition: &Partition| {
-            self.scrub.finished_at.get(partition).copied().unwrap_or_default()
-        };
+        let last_scrubbed =
+            |partition: &Partition| self.finished_at.get(partition).copied().unwrap_or_default();
         let is_due = |partition: &&Partition| now >= last_scrubbed(partition).after(interval);
-        let owned = || self.trees.owned.iter();
+        let owned = || trees.owned().iter();
         // Pick the least recently scrubbed partition, so that none starves if a full cycle takes longer than
         // the interval.
         let oldest = || owned().filter(is_due).min_by_key(|partition| last_scrubbed(partition));
-        let uncounted = || owned().find(|partition| self.partition_needs_recount(**partition));
+        let uncounted = || owned().find(|partition| trees.partition_needs_recount(**partition));
         owned().find(has_no_tree).or_else(uncounted).or_else(oldest).copied()
     }
 
-    fn scrub_row(&mut self, row: Row, scrub: &mut ActiveScrub, wall: WallTime, out: &mut Effects) {
-        match row.object {
-            Err(damaged) => {
-                self.quarantine_unnamed(&row.store_key, scrub.partition, &damaged, out);
-                if row
-                    .store_key
-                    .object_key()
-                    .is_ok_and(|name| name.is_some_and(|name| self.lifecycles.is_dropped(&name)))
-                {
-                    self.discard(&row.store_key, out);
-                }
-            }
-            Ok((key, state)) if self.lifecycles.is_dropped(&key) => {
-                self.delete_dropped(&key, state, scrub.partition, out);
-            }
-            Ok((key, encoded)) => {
-                if !self.scrub.announced.contains(key.bucket()) {
-                    self.scrub.announced.insert(key.bucket().clone());
-                    out.push(Effect::BucketCreated(key.bucket().clone(), key.generation()));
-                }
-                let Some((_, leaf)) = self.trees.locate(&key) else { return };
-                let bucket = self.trees.buckets.get_or_assign(key.bucket());
-                let state = encoded.decode().ok();
-                scrub.add(bucket, leaf, &key, &encoded, state.as_ref(), wall);
-                let Some(state) = state else { return };
-                self.mark_row(&key, &encoded, &state, wall);
-                if !state.entries().is_empty() {
-                    // Whether a typed row is garbage may depend on the object's other rows.
-                    self.add_mark(GcTask::Collect, &key, Extent::Leaf, wall);
-                }
-            }
-        }
+    /// Takes the tree being built, to add a page to it. Until it is returned, writes don't update it.
+    pub(super) fn resume(&mut self, partition: Partition) -> Option<PartitionTree> {
+        let scrub = self.active.take()?;
+        assert_eq!(scrub.partition, partition, "one partition is scrubbed at a time");
+        Some(scrub.tree)
     }
 
-    fn finish_scrub(&mut self, now: Instant, scrub: ActiveScrub) -> ScrubProgress {
-        let partition = scrub.partition;
-        self.scrub.finished_at.insert(partition, now);
-        self.trees.unswept.remove(&partition);
-        let old = self.trees.by_partition.insert(partition, scrub.tree);
-        // Trees with dirty leaves can't be checked for drift.
-        let drifted = old
-            .filter(|old| old.dirty.is_empty())
-            .zip(self.trees.by_partition.get(&partition).filter(|new| new.dirty.is_empty()))
-            .is_some_and(|(old, new)| old.merkle.root() != new.merkle.root());
-        if drifted { ScrubProgress::Drifted(partition) } else { ScrubProgress::Finished(partition) }
+    /// Keeps a tree that has all objects up to `cursor`, for the next step.
+    pub(super) fn suspend(&mut self, partition: Partition, cursor: StoreKey, tree: PartitionTree) {
+        self.active = Some(ActiveScrub { partition, cursor, tree });
+    }
+
+    pub(super) fn finish(&mut self, partition: Partition, now: Instant) {
+        self.finished_at.insert(partition, now);
+    }
+
+    /// Adapts the size of the next page to these rows, and returns their size in bytes.
+    pub(super) fn record_page(&mut self, rows: &[Row]) -> u64 {
+        let bytes = rows.iter().map(Row::bytes).sum::<u64>();
+        self.mean_object_bytes = bytes.checked_div(rows.len() as u64).or(self.mean_object_bytes);
+        bytes
+    }
+
+    /// Announces an object's bucket, once per run.
+    pub(super) fn announce_bucket(&mut self, key: &ObjectKey, out: &mut Effects) {
+        if !self.announced.contains(key.bucket()) {
+            self.announced.insert(key.bucket().clone());
+            out.push(Effect::BucketCreated(key.bucket().clone(), key.generation()));
+        }
     }
 }

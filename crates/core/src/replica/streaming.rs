@@ -1,24 +1,23 @@
 //! Streams token ranges page by page to a replica that has no data in them.
 
-use super::rows::Row;
-use super::{Replica, StoreKey, Unreadable};
+use super::rows::{Row, Rows};
+use super::{StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::object::ObjectKey;
 use crate::protocol::message::{ExchangeResponse, TokenRange};
-use crate::protocol::store::{KeyRange, ReadStore};
+use crate::protocol::store::KeyRange;
 use crate::token::Token;
 
 /// Maximum number of objects per page, regardless of their size.
 pub const MAX_STREAM_OBJECTS: usize = 256;
 
-impl Replica {
+impl Rows<'_> {
     /// Reads the first page of these ranges, skipping damaged objects. A page covers at least one token, and
     /// never splits a token's objects.
-    pub fn stream(
+    pub(crate) fn stream(
         &self,
         ranges: &[TokenRange],
         page_bytes: usize,
-        store: &dyn ReadStore,
     ) -> Result<ExchangeResponse, Unreadable> {
         let mut page = Page { states: Vec::new(), bytes: 0, max_bytes: page_bytes };
         for &(first, last) in ranges {
@@ -28,12 +27,12 @@ impl Replica {
             let (limit, max_bytes) =
                 (MAX_STREAM_OBJECTS - page.states.len(), page_bytes.saturating_sub(page.bytes));
             let mut chunk =
-                self.read_page_bounded(&StoreKey::range(first, last), limit, max_bytes, store)?;
+                self.read_page_bounded(&StoreKey::range(first, last), limit, max_bytes)?;
             let last_token = chunk.resume_after.as_ref().and_then(StoreKey::token);
             if let (Some(after), Some(token)) = (&chunk.resume_after, last_token) {
                 let from = [after.as_bytes(), &[0][..]].concat().into();
                 let rest = KeyRange { from, to: StoreKey::range(token, token).to };
-                chunk.rows.extend(self.scan_rows(&rest, usize::MAX, store)?.rows);
+                chunk.rows.extend(self.scan_rows(&rest, usize::MAX)?.rows);
             }
             if let Some(next) = page.fill(chunk.rows) {
                 return Ok(page.into_response(Some(next)));

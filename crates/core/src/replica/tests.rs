@@ -173,7 +173,7 @@ fn listing_skips_other_buckets_in_bounded_pages() {
 /// Returns the objects that are healable after the maximum timeout, and asserts that none is healable before.
 fn healable(replica: &mut Replica, since: Instant) -> Vec<ObjectKey> {
     let mut healable_at =
-        |now| replica.healable(Partition::new(0), now).cloned().collect::<Vec<_>>();
+        |now| replica.quarantine.healable(Partition::new(0), now).cloned().collect::<Vec<_>>();
     assert_eq!(healable_at(since), [], "coordinators may wait for other acknowledgements");
     healable_at(since.after(Deadline::MAX_TIMEOUT))
 }
@@ -204,18 +204,18 @@ fn damaged_object_is_writable_but_unreadable_until_healed() {
     assert!(replica.read(&key, &disk, &mut out).is_err(), "the apple is missing");
 
     let mut restarted = self::replica(2);
-    restarted.load_quarantine(&disk).expect("readable");
+    restarted.quarantine.load(&disk).expect("readable");
     assert!(restarted.read(&key, &disk, &mut out).is_err());
-    assert_eq!(restarted.quarantined_count(Partition::new(0)), 1);
+    assert_eq!(restarted.quarantine.count(Partition::new(0)), 1);
     assert_eq!(healable(&mut restarted, Instant::default()), std::slice::from_ref(&key));
     restarted.heal(&key, Some(&before), WAITER, &disk, &mut out).expect("healed");
     let healed = restarted.read(&key, &disk, &mut out).expect("readable").expect("exists");
     assert_eq!(healed.decode().expect("a state").siblings().len(), 2);
-    assert_eq!(restarted.damage_counts().1, 1);
+    assert_eq!(restarted.quarantine.damage_counts().1, 1);
     disk.apply(&mut out);
     let mut reloaded = self::replica(3);
-    reloaded.load_quarantine(&disk).expect("readable");
-    assert_eq!(reloaded.quarantined_count(Partition::new(0)), 0);
+    reloaded.quarantine.load(&disk).expect("readable");
+    assert_eq!(reloaded.quarantine.count(Partition::new(0)), 0);
 }
 
 /// Such an object would be too large to replicate.

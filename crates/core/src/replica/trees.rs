@@ -5,57 +5,29 @@
 //! that a clean stop saved has been loaded. From then on, each write changes one leaf. If the state before
 //! a write can't be read, the leaf is computed again from its objects.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(super) mod snapshot;
 
+use std::collections::BTreeSet;
+
+use super::StoreKey;
 use super::buckets::{BucketCounts, CountedBuckets};
 use super::cache::{CachedVersions, Summary};
-use super::{Replica, StoreKey, Unreadable};
+use super::collecting::is_dead;
+use super::read::OldState;
+use super::rows::Rows;
 use crate::collections::Table;
 use crate::encoded::EncodedState;
 use crate::merkle::{LeafIndex, Tree, TreeSum};
-use crate::object::{ObjectDigest, ObjectKey, ObjectState};
-use crate::protocol::message::LeafItem;
+use crate::object::{BucketName, ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::status::ScrubStats;
-use crate::protocol::store::ReadStore;
-use crate::protocol::stored::StorageUsage;
-use crate::token::{Partition, PartitionCount, Token};
-
-/// The state of an object before a write.
-#[derive(Clone, Debug)]
-pub(super) enum OldState {
-    Absent,
-    State(EncodedState),
-    /// The state was not read, but its versions and digest are cached.
-    Cached(CachedVersions),
-    /// Like [`Self::Cached`], but without the versions, for a write that replaces the state unconditionally.
-    Replaced(Summary),
-    /// The stored bytes could not be read.
-    Unknown,
-}
-
-impl OldState {
-    /// The state's digest, if it is known without hashing.
-    pub(super) fn known_digest(&self) -> Option<ObjectDigest> {
-        match self {
-            Self::Cached(CachedVersions { summary, .. }) | Self::Replaced(summary) => {
-                Some(summary.digest)
-            }
-            Self::State(state) => state.manifest().map(|manifest| manifest.digest),
-            Self::Absent | Self::Unknown => None,
-        }
-    }
-}
-
-impl From<Option<EncodedState>> for OldState {
-    fn from(state: Option<EncodedState>) -> Self {
-        state.map_or(Self::Absent, Self::State)
-    }
-}
+use crate::protocol::stored::{PartialUsage, StorageUsage};
+use crate::time::WallTime;
+use crate::token::{Partition, PartitionCount};
 
 /// An object's contribution to its partition's tree and size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ObjectCounts {
-    pub(super) sum: TreeSum,
+    sum: TreeSum,
     state_bytes: u64,
     /// Whether the object has no value and is awaiting collection.
     is_garbage: bool,
@@ -87,8 +59,8 @@ impl ObjectCounts {
     }
 
     /// The contribution before a write; none if it is not known.
-    pub(super) fn from_old_state(key: &ObjectKey, from_old_state: &OldState) -> Option<Self> {
-        match from_old_state {
+    pub(super) fn from_old_state(key: &ObjectKey, before: &OldState) -> Option<Self> {
+        match before {
             OldState::Absent => Some(Self::default()),
             OldState::State(state) if let Some(manifest) = state.manifest() => {
                 Some(Self::from_summary(key, &Summary::new(state, *manifest)))
@@ -110,16 +82,16 @@ impl ObjectCounts {
 /// A partition's Merkle tree and statistics.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PartitionTree {
-    pub(super) merkle: Tree,
+    merkle: Tree,
     /// Leaves whose sum is not known.
-    pub(super) dirty: BTreeSet<LeafIndex>,
-    pub(super) stats: ScrubStats,
+    dirty: BTreeSet<LeafIndex>,
+    stats: ScrubStats,
     /// The size of the partition's states.
-    pub(super) bytes: u64,
+    bytes: u64,
     /// Usage per bucket.
-    pub(super) buckets: BucketCounts,
+    buckets: BucketCounts,
     /// Number of valueless rows awaiting collection.
-    pub(super) garbage: u64,
+    garbage: u64,
 }
 
 impl PartitionTree {
@@ -139,6 +111,7 @@ impl PartitionTree {
         }
         match before {
             Some(before) => {
+                // These saturate, because a saved tree may have come without an exact count.
                 self.bytes = self.bytes.saturating_sub(before.state_bytes);
                 self.garbage = self.garbage.saturating_sub(before.is_garbage.into());
                 self.merkle.replace(leaf, before.sum, after.sum);
@@ -146,144 +119,236 @@ impl PartitionTree {
             None => drop(self.dirty.insert(leaf)),
         }
     }
-}
 
-/// The objects of a leaf.
-#[derive(Debug, Default)]
-struct LeafSums {
-    /// The sums of the readable objects, by token.
-    sums: BTreeMap<Token, TreeSum>,
-    damaged: Vec<StoreKey>,
+    /// Adds an object that a scrub has read. `state` is `None` if it can't be decoded.
+    pub(super) fn add(
+        &mut self,
+        bucket: Option<usize>,
+        leaf: LeafIndex,
+        key: &ObjectKey,
+        encoded: &EncodedState,
+        state: Option<&ObjectState>,
+        wall: WallTime,
+    ) {
+        let values = state.map_or(0, ObjectState::count_distinct_values);
+        let usage = StorageUsage::object(values, encoded.as_bytes().len() as u64);
+        let counts = ObjectCounts::new(key, encoded.digest(), usage);
+        self.update(bucket, leaf, Some(ObjectCounts::default()), counts);
+        let Some(state) = state else { return };
+        let stats = &mut self.stats;
+        let vector_len = state.vector().len() as u32;
+        stats.longest_vector = stats.longest_vector.max(vector_len);
+        if !is_dead(state, wall) {
+            return;
+        }
+        stats.tombstones += 1;
+        let written_at = state.siblings().iter().map(|sibling| sibling.stamp.wall()).max();
+        stats.oldest_tombstone = match (stats.oldest_tombstone, written_at) {
+            (Some(oldest), Some(written_at)) => Some(oldest.min(written_at)),
+            (oldest, written_at) => oldest.or(written_at),
+        };
+    }
+
+    /// Records that a leaf's sum is no longer known.
+    pub(super) fn mark_dirty(&mut self, leaf: LeafIndex) {
+        self.dirty.insert(leaf);
+    }
+
+    pub(super) fn on_tombstones_dropped(&mut self, count: u32) {
+        // The statistics omit tombstones written since the last scrub.
+        self.stats.tombstones = self.stats.tombstones.saturating_sub(count.into());
+        if self.stats.tombstones == 0 {
+            self.stats.oldest_tombstone = None;
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn forget_bucket_counts(&mut self) {
+        self.buckets = BucketCounts::default();
+    }
 }
 
 /// The partitions of one shard, and their trees.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Trees {
-    pub(super) partitions: Option<PartitionCount>,
-    pub(super) owned: BTreeSet<Partition>,
-    pub(super) by_partition: Table<Partition, PartitionTree>,
+pub(crate) struct Trees {
+    partitions: Option<PartitionCount>,
+    owned: BTreeSet<Partition>,
+    by_partition: Table<Partition, PartitionTree>,
     /// Trees that were saved for the next start and have not changed since.
-    pub(super) saved: BTreeSet<Partition>,
-    pub(super) buckets: CountedBuckets,
+    saved: BTreeSet<Partition>,
+    buckets: CountedBuckets,
     /// Partitions that may have rows of dropped buckets.
-    pub(super) unswept: BTreeSet<Partition>,
+    unswept: BTreeSet<Partition>,
 }
 
 impl Trees {
     /// The partition and the leaf of an object; none if this node is not a replica of the partition.
     pub(super) fn locate(&self, key: &ObjectKey) -> Option<(Partition, LeafIndex)> {
-        self.locate_token(key.token())
-    }
-
-    pub(super) fn locate_token(&self, token: Token) -> Option<(Partition, LeafIndex)> {
-        let partitions = self.partitions?;
+        let (partitions, token) = (self.partitions?, key.token());
         let partition = partitions.partition_of(token);
         // Check the tree table first: it only has owned partitions, and is faster.
         let is_owned =
             self.by_partition.contains_key(&partition) || self.owned.contains(&partition);
         is_owned.then(|| (partition, LeafIndex::for_token(partitions, token)))
     }
-}
 
-impl Replica {
-    /// Sets the partitions that this node is a replica of.
-    pub fn set_owned(&mut self, partitions: PartitionCount, owned: BTreeSet<Partition>) {
-        self.trees.by_partition.retain(|partition| owned.contains(partition));
-        self.scrub.set_owned(&owned);
-        self.marks.retain(|(_, partition), _| owned.contains(partition));
-        self.member_indexes.retain(|head| owned.contains(&partitions.partition_of(head.token())));
-        self.key_indexes.set_owned(&self.trees.owned, &owned);
-        self.trees.partitions = Some(partitions);
-        self.trees.owned = owned;
+    pub(super) fn set_owned(&mut self, partitions: PartitionCount, owned: BTreeSet<Partition>) {
+        self.by_partition.retain(|partition| owned.contains(partition));
+        (self.partitions, self.owned) = (Some(partitions), owned);
+    }
+
+    /// The ring's partition count; `None` until the node has a ring.
+    pub(super) const fn partitions(&self) -> Option<PartitionCount> {
+        self.partitions
+    }
+
+    pub(super) const fn owned(&self) -> &BTreeSet<Partition> {
+        &self.owned
+    }
+
+    /// Whether a partition has a tree, possibly with dirty leaves.
+    pub(super) fn contains(&self, partition: Partition) -> bool {
+        self.by_partition.contains_key(&partition)
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, partition: Partition) -> Option<&mut PartitionTree> {
+        self.by_partition.get_mut(&partition)
     }
 
     /// The tree of a partition; none while it is incomplete.
-    pub fn tree(&self, partition: Partition) -> Option<&Tree> {
-        let tree = self.trees.by_partition.get(&partition)?;
+    pub(crate) fn merkle(&self, partition: Partition) -> Option<&Tree> {
+        let tree = self.by_partition.get(&partition)?;
         tree.dirty.is_empty().then_some(&tree.merkle)
     }
 
     /// Statistics from the partition's last scrub.
-    pub fn scrub_stats(&self, partition: Partition) -> ScrubStats {
-        self.trees.by_partition.get(&partition).map_or_else(ScrubStats::default, |tree| tree.stats)
+    pub(crate) fn scrub_stats(&self, partition: Partition) -> ScrubStats {
+        self.by_partition.get(&partition).map_or_else(ScrubStats::default, |tree| tree.stats)
     }
 
     /// Total size of the partition's states, as tracked by its tree.
-    pub fn bytes(&self, partition: Partition) -> u64 {
-        self.trees.by_partition.get(&partition).map_or(0, |tree| tree.bytes)
+    pub(crate) fn bytes(&self, partition: Partition) -> u64 {
+        self.by_partition.get(&partition).map_or(0, |tree| tree.bytes)
     }
 
     /// Number of rows in a partition that await collection.
-    pub fn garbage_count(&self, partition: Partition) -> u64 {
-        self.trees.by_partition.get(&partition).map_or(0, |tree| tree.garbage)
+    pub(crate) fn garbage_count(&self, partition: Partition) -> u64 {
+        self.by_partition.get(&partition).map_or(0, |tree| tree.garbage)
     }
 
-    /// The contents of a leaf, in token order, without damaged objects.
-    pub fn leaf_items(
-        &self,
-        partitions: PartitionCount,
-        partition: Partition,
-        leaf: LeafIndex,
-        store: &dyn ReadStore,
-    ) -> Result<Vec<LeafItem>, Unreadable> {
-        let LeafSums { sums, .. } = self.leaf_sums(partitions, partition, leaf, store)?;
-        Ok(sums.into_iter().map(|(token, sum)| LeafItem { token, sum: sum.low_bits() }).collect())
+    /// Sets the buckets that have a size limit. Partitions are scrubbed to count any that were untracked.
+    pub(crate) fn set_limited_buckets(&mut self, limited: BTreeSet<BucketName>) {
+        self.buckets.set_limited(limited);
     }
 
-    fn leaf_sums(
+    /// A bucket's usage in a partition; `None` until it has been counted.
+    pub(crate) fn bucket_usage(
         &self,
-        partitions: PartitionCount,
         partition: Partition,
-        leaf: LeafIndex,
-        store: &dyn ReadStore,
-    ) -> Result<LeafSums, Unreadable> {
-        let (first, last) = leaf.range(partitions, partitions.range_of(partition).0);
-        let mut contents = LeafSums::default();
-        for row in self.scan_rows(&StoreKey::range(first, last), usize::MAX, store)?.rows {
-            let Ok((key, state)) = row.object else {
-                contents.damaged.push(row.store_key);
-                continue;
-            };
-            let sum = contents.sums.entry(key.token()).or_default();
-            *sum = sum.plus(TreeSum::for_object(&key, state.digest()));
+        bucket: &BucketName,
+    ) -> Option<StorageUsage> {
+        self.buckets.usage(bucket, &self.by_partition.get(&partition)?.buckets)
+    }
+
+    /// Whether any partition still has no tree.
+    pub(crate) fn is_any_missing(&self) -> bool {
+        self.owned.iter().any(|partition| !self.by_partition.contains_key(partition))
+    }
+
+    /// Whether any partition is missing its tree or a bucket's counts, or has rows of a dropped bucket.
+    pub(crate) fn needs_recount(&self) -> bool {
+        self.owned.iter().any(|partition| self.partition_needs_recount(*partition))
+    }
+
+    /// Whether the node has received a ring since startup.
+    pub(crate) const fn has_partitions(&self) -> bool {
+        self.partitions.is_some()
+    }
+
+    pub(super) fn partition_needs_recount(&self, partition: Partition) -> bool {
+        let is_counted = |tree: &PartitionTree| self.buckets.is_complete(&tree.buckets);
+        !self.by_partition.get(&partition).is_some_and(is_counted)
+            || self.unswept.contains(&partition)
+    }
+
+    /// This shard's usage of all buckets. `replicas` gives a bucket's replication factor, which is usually
+    /// `default_replicas`. `partitions` gives the partitions to count for a replication factor.
+    pub(crate) fn usage(
+        &self,
+        default_replicas: u8,
+        replicas: impl Fn(&BucketName) -> u8,
+        partitions: impl Fn(u8) -> Vec<Partition>,
+    ) -> PartialUsage {
+        let counts = |partition| Some(&self.by_partition.get(&partition)?.buckets);
+        self.buckets.total(default_replicas, replicas, |replicas| {
+            partitions(replicas).into_iter().filter_map(counts).collect()
+        })
+    }
+
+    pub(super) const fn set_max_buckets(&mut self, max: usize) {
+        self.buckets.set_max(max);
+    }
+
+    /// The index under which a bucket is counted; `None` if there are too many buckets.
+    #[inline]
+    pub(super) fn track_bucket(&mut self, bucket: &BucketName) -> Option<usize> {
+        self.buckets.get_or_assign(bucket)
+    }
+
+    /// Resets a dropped bucket's usage in a partition.
+    pub(super) fn clear_bucket(&mut self, partition: Partition, bucket: &BucketName) {
+        if let Some(tree) = self.by_partition.get_mut(&partition) {
+            self.buckets.clear(bucket, &mut tree.buckets);
         }
-        Ok(contents)
     }
 
-    /// All objects with this token, without damaged ones.
-    pub fn states_at(&self, token: Token, store: &dyn ReadStore) -> Vec<(ObjectKey, EncodedState)> {
-        // Ignore read errors: the peer will request the objects again.
-        let result = self.scan_rows(&StoreKey::range(token, token), usize::MAX, store);
-        result.map_or_else(
-            |_| Vec::new(),
-            |page| page.rows.into_iter().filter_map(|row| row.object.ok()).collect(),
-        )
+    /// Requests a scrub of a partition that may have rows of a dropped bucket.
+    pub(super) fn mark_unswept(&mut self, partition: Partition) {
+        self.unswept.insert(partition);
     }
 
-    /// Recomputes the dirty leaves. Returns whether there were any.
-    pub fn recompute_dirty_leaves(&mut self, store: &dyn ReadStore) -> bool {
-        let Some(partitions) = self.trees.partitions else { return false };
-        let dirty: Vec<(Partition, LeafIndex)> = self
-            .trees
-            .by_partition
-            .sorted(|tree| !tree.dirty.is_empty())
-            .into_iter()
-            .flat_map(|(partition, tree)| tree.dirty.iter().map(move |leaf| (partition, *leaf)))
-            .collect();
-        for &(partition, leaf) in &dirty {
-            // A leaf that can't be read now is tried again later.
-            let Ok(contents) = self.leaf_sums(partitions, partition, leaf, store) else { continue };
-            // The tree no longer includes the damaged objects. So a write to one of them must not find its
-            // former state in the cache.
-            for store_key in &contents.damaged {
-                self.cache.remove(store_key);
-            }
-            let sum = contents.sums.into_values().fold(TreeSum::default(), TreeSum::plus);
-            let Some(tree) = self.trees.by_partition.get_mut(&partition) else { continue };
-            tree.merkle.replace(leaf, tree.merkle.leaf(leaf), sum);
-            tree.dirty.remove(&leaf);
+    /// An empty tree, for a scrub to fill.
+    pub(super) fn new_tree(&self) -> PartitionTree {
+        PartitionTree { buckets: self.buckets.new_counts(), ..PartitionTree::default() }
+    }
+
+    /// Installs the tree that a scrub has built. Returns whether the previous one had drifted.
+    pub(super) fn replace(&mut self, partition: Partition, tree: PartitionTree) -> bool {
+        assert!(self.owned.contains(&partition), "a scrub ends when its partition moves away");
+        // Trees with dirty leaves can't be checked for drift.
+        let has_drifted = tree.dirty.is_empty()
+            && self.merkle(partition).is_some_and(|old| old.root() != tree.merkle.root());
+        self.unswept.remove(&partition);
+        self.by_partition.insert(partition, tree);
+        has_drifted
+    }
+
+    /// Recomputes the dirty leaves, and reports each damaged object in them. Returns whether any were dirty.
+    pub(super) fn recompute_dirty_leaves(
+        &mut self,
+        rows: &Rows<'_>,
+        mut on_damaged: impl FnMut(&StoreKey),
+    ) -> bool {
+        let Some(partitions) = self.partitions else { return false };
+        let dirty = self.by_partition.keys(|tree| !tree.dirty.is_empty());
+        for &partition in &dirty {
+            let tree = self.by_partition.get_mut(&partition).expect("the key is from this table");
+            tree.dirty.retain(|&leaf| {
+                // A leaf that can't be read now is tried again later.
+                let Ok(contents) = rows.leaf_sums(partitions, partition, leaf) else { return true };
+                contents.damaged.iter().for_each(&mut on_damaged);
+                let sum = contents.sums.into_values().fold(TreeSum::default(), TreeSum::plus);
+                tree.merkle.replace(leaf, tree.merkle.leaf(leaf), sum);
+                false
+            });
         }
         !dirty.is_empty()
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let owned = self.owned.iter().filter(|&&partition| self.contains(partition));
+        assert_eq!(owned.count(), self.by_partition.len(), "only owned partitions have trees");
     }
 }
 

@@ -1,7 +1,6 @@
 //! Validates, applies and mints a client's write on a replica (rules 2, 4 and 7). Hints are minted with the
 //! same logic.
 
-use super::members::MemberStatus;
 use super::{NewState, Replica, Unreadable, Waiter, WriteCause};
 use crate::encoded::{EncodedState, Manifest};
 use crate::object::context::Context;
@@ -15,7 +14,7 @@ use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
-use crate::types::{Change, Document, Head, Minter, TypeError, counter_base};
+use crate::types::{Change, Document, Head, Minter, TypeError};
 use crate::version::Dot;
 
 /// The size of an object above which no sibling is added. Nodes send each other whole objects of at most 64 MiB, and a
@@ -247,7 +246,7 @@ impl Replica {
         if !is_plain {
             self.check_not_lost(key).map_err(MintError::Unreadable)?;
         }
-        let may_replace_lost = !self.quarantine.is_empty() && self.sole_owned.contains(&partition);
+        let may_replace_lost = self.quarantine.may_have_lost(partition);
         let floor =
             (may_replace_lost && !key.is_member()).then(|| Head::from_state(&current).floor);
         let previous_stamp = current.entries().is_empty().then(|| current.newest_stamp());
@@ -271,35 +270,15 @@ impl Replica {
         );
         self.commits.wait(ticket, waiter);
         if self.is_lost(key) {
-            self.release(store_key, out);
+            self.quarantine.release(store_key, &mut self.commits, out);
         }
         if floor.is_some_and(|floor| Head::from_state(&state).floor > floor) {
-            self.drop_lost_members(key, out);
+            self.quarantine.drop_lost_members(key, &mut self.commits, out);
         }
         let mut versions = state.count_visible(wall);
-        versions.values += u32::from(is_plain && self.has_typed_sibling(key, &state, wall, store));
+        versions.values +=
+            u32::from(is_plain && self.members(store).has_typed_sibling(key, &state, wall));
         Ok(MintedWrite { dot, encoded, context, versions: versions.if_multiple() })
-    }
-
-    /// Whether readers see a typed value in addition to the plain ones.
-    fn has_typed_sibling(
-        &self,
-        key: &ObjectKey,
-        state: &ObjectState,
-        wall: WallTime,
-        store: &dyn ReadStore,
-    ) -> bool {
-        if state.entries().is_empty() || state.rule() != ConflictRule::Siblings {
-            return false;
-        }
-        let head = Head::from_state(state);
-        // A counter absorbs the plain number that is its base.
-        let is_separate = |value: &Document| {
-            !matches!(value, Document::Counter(_)) || counter_base(state).is_none()
-        };
-        head.live(wall).is_some_and(is_separate)
-            && (head.container(wall).is_none()
-                || self.member_status(key, &head, store) == MemberStatus::Some)
     }
 }
 

@@ -42,7 +42,7 @@ impl Shard {
             self.phase = Phase::Running;
         }
         self.witness.load(env.store);
-        self.replica.changes.load(true, env.store, &mut self.replica.commits, env.out);
+        self.replica.changes.load(env.now, true, env.store, &mut self.replica.commits, env.out);
         if self.view.ring.is_some() {
             self.start_ticks(env);
         }
@@ -58,7 +58,9 @@ impl Shard {
             (None, Some(_)) | (Some(_), None) => false,
         };
         if !Arc::ptr_eq(&self.view.access, &view.access) {
-            self.replica.set_limited_buckets(view.access.size_limited_buckets().cloned().collect());
+            self.replica
+                .trees
+                .set_limited_buckets(view.access.size_limited_buckets().cloned().collect());
         }
         let releases_changed = self.view.feature_levels != view.feature_levels;
         let old_view = std::mem::replace(&mut self.view, view);
@@ -111,7 +113,7 @@ impl Shard {
     /// Loads the quarantine and the trees saved by the previous run. The scrub rediscovers anything that
     /// can't be read now.
     pub(super) fn load_trees(&mut self, store: &dyn ReadStore) {
-        let _ = self.replica.load_quarantine(store);
+        let _ = self.replica.quarantine.load(store);
         if self.config.store == StoreCondition::Intact {
             self.replica.load_trees(self.config.boot, store);
         }
@@ -132,13 +134,13 @@ impl Shard {
         let (spent, mut has_more) = (self.budget.spent(), self.scrub_page(env));
         // Scrub small partitions back to back, or a thousand of them would take seconds.
         for _ in 1..MAX_SCRUBBED_PARTITIONS {
-            let is_small =
-                !self.replica.is_scrubbing() && self.budget.spent() - spent < SMALL_PARTITION_BYTES;
+            let is_small = !self.replica.scrub.is_active()
+                && self.budget.spent() - spent < SMALL_PARTITION_BYTES;
             if !has_more || !is_small || self.read_ahead.is_pending(Scan::Scrub) {
                 break;
             }
             // Without budget this does nothing, and the next slice continues.
-            has_more = self.scrub_page(env) || self.replica.needs_recount();
+            has_more = self.scrub_page(env) || self.replica.trees.needs_recount();
         }
         has_more
     }
@@ -150,12 +152,12 @@ impl Shard {
         }
         let max_bytes = self.budget.available(env.now.instant).min(self.config.max_scrub_bytes);
         let Some((partition, page)) =
-            self.replica.next_scrub_page(env.now.instant, interval, max_bytes)
+            self.replica.scrub.next_page(&self.replica.trees, env.now.instant, interval, max_bytes)
         else {
             return false;
         };
         let Some(page) = self.read_ahead.take(Scan::Scrub, page, env.out) else {
-            return self.replica.is_scrubbing() || self.replica.needs_recount();
+            return self.replica.scrub.is_active() || self.replica.trees.needs_recount();
         };
         let result = self.replica.scrub_page(env.now, partition, &page, env.store, env.out);
         match result.map(|(progress, bytes)| {
@@ -164,11 +166,11 @@ impl Shard {
         }) {
             Err(_) => false,
             Ok(ScrubProgress::InProgress) => true,
-            Ok(ScrubProgress::Finished(_)) => self.replica.needs_recount(),
+            Ok(ScrubProgress::Finished(_)) => self.replica.trees.needs_recount(),
             Ok(ScrubProgress::Drifted(partition)) => {
                 self.counts.tree_drifts += 1;
                 env.out.push(Effect::Observe(Observation::TreeDrifted(partition)));
-                self.replica.needs_recount()
+                self.replica.trees.needs_recount()
             }
         }
     }
@@ -198,11 +200,12 @@ impl Shard {
         // A crash may have lost the round increase that followed a bucket drop.
         self.raise_rounds_after_drop(&Lifecycles::default(), env.out);
         self.load_trees(env.store);
-        self.replica.load_key_indexes(
-            self.config.shard,
-            self.config.shards,
+        self.replica.key_indexes.load(
+            self.config.slot(),
             self.config.boot,
+            &self.view.lifecycles,
             env.store,
+            &mut self.replica.commits,
             env.out,
         );
         self.update_log_coverage(env);
@@ -221,15 +224,21 @@ impl Shard {
         self.save_marks_if_due(env);
         self.schedule_probes(env);
         self.report_hints_in_place(env.out);
-        self.request_rounds(|_| true, env.out);
+        self.request_rounds(|_| true, env);
         let sending = self.deliver_hints(env);
         self.start_expiry(env);
         let scrubbing = self.scrub(env);
         let dropping = !self.is_moving && self.drop_handed_over(env);
         self.update_log_coverage(env);
-        let trimming = self.replica.changes.trim(env.store, &mut self.replica.commits, env.out);
         let trimming =
-            self.replica.maintain_key_indexes(!self.is_moving, env.store, env.out) || trimming;
+            self.replica.changes.trim(env.now, env.store, &mut self.replica.commits, env.out);
+        let trimming = self.replica.key_indexes.maintain(
+            !self.is_moving,
+            env.now.wall,
+            env.store,
+            &mut self.replica.commits,
+            env.out,
+        ) || trimming;
         self.notify_tasks(&Event::CapacityAvailable, env);
         self.start_tasks(env);
         if self.view.transition.as_ref().is_some_and(|transition| !transition.is_marked_settled()) {

@@ -21,6 +21,7 @@ impl Shard {
         if !self.replica.changes.is_watched(&request.bucket) {
             let (_, complete) = self.partitions_to_cover();
             self.replica.changes.start(
+                env.now,
                 &request.bucket,
                 |bucket| self.view.buckets.contains_key(bucket),
                 complete,
@@ -40,6 +41,7 @@ impl Shard {
         if !self.replica.changes.is_idle() {
             let (owned, complete) = self.partitions_to_cover();
             self.replica.changes.update_coverage(
+                env.now,
                 &owned,
                 &complete,
                 &mut self.replica.commits,

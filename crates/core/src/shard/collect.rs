@@ -11,7 +11,7 @@ use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::repair::collect::{Collection, CollectionOutcome};
 use crate::replica::readable::{is_sole_owner, live_co_owners};
-use crate::replica::{Agreement, Candidates, GcTask, MAX_BALLOT_LEAD};
+use crate::replica::{Agreement, Candidates, MAX_BALLOT_LEAD};
 use crate::shard::tasks::Task;
 use crate::step::Env;
 use crate::time::{Instant, Now, WallTime};
@@ -50,15 +50,16 @@ impl Shard {
         if !self.budget.allows(now.instant) {
             return;
         }
-        self.replica.start_pass(GcTask::Collect, partition, cutoff);
-        let page = self.replica.next_marked_page(GcTask::Collect, &[partition]);
+        self.replica.collector.start_pass(partition, cutoff);
+        let page = self.replica.collector.marks().next_page(&[partition], self.replica.limits());
         if page.and_then(|page| self.read_ahead.take(Scan::Search, page, env.out)).is_none() {
             return;
         }
         let Candidates { items, bytes, max_version } =
             self.replica.find_candidates(self.view.safe_time(partition, now), partition, env.store);
         self.budget.spend(now.instant, bytes);
-        let has_more = self.replica.active_passes(GcTask::Collect).any(|other| other == partition);
+        let has_more =
+            self.replica.collector.marks().active_passes().any(|other| other == partition);
         self.collections
             .due
             .insert(partition, if has_more { now.instant } else { now.instant.after(interval) });
@@ -107,18 +108,17 @@ impl Shard {
     /// when rounds take longer than the interval.
     fn next_to_collect(&mut self, cutoff: WallTime, env: &mut Env<'_>) -> Option<Partition> {
         let ring = self.view.ring.clone()?;
-        let has_garbage = |partition: &Partition| {
-            self.replica.first_due(GcTask::Collect, *partition).is_some_and(|due| due <= cutoff)
-        };
+        let has_garbage =
+            |partition: &Partition| self.replica.collector.marks().is_due(*partition, cutoff);
         let marked: Vec<Partition> = self.partitions_with_data().filter(has_garbage).collect();
         let mut waiting = Vec::new();
         for partition in marked {
             let due = self.collections.due.get(&partition).copied().unwrap_or_default();
             if ring.table[partition.index()].first() != Some(&self.config.me) {
-                self.replica.collapse_marks(GcTask::Collect, partition);
+                self.replica.collector.collapse_marks(partition);
             } else if due <= env.now.instant
                 && !self.view.is_moving(partition)
-                && self.replica.tree(partition).is_some()
+                && self.replica.trees.merkle(partition).is_some()
             {
                 waiting.push((due, partition));
             }
@@ -133,7 +133,7 @@ impl Shard {
 
     pub(super) fn on_collection_finished(&mut self, now: Now, outcome: &CollectionOutcome) {
         let partition = outcome.partition;
-        self.replica.retry_candidates(&outcome.disputed, now.wall);
+        self.replica.collector.retry_candidates(&outcome.disputed, now.wall);
         // The next round begins with the next slice of the budget.
         self.budget.request_wake();
         if outcome.is_decided {
@@ -150,11 +150,11 @@ impl Shard {
 
     /// Requests the collection rounds that were lost with the store, from the connected owners that match
     /// `filter`.
-    pub(super) fn request_rounds(&mut self, filter: impl Fn(NodeId) -> bool, out: &mut Effects) {
+    pub(super) fn request_rounds(&mut self, filter: impl Fn(NodeId) -> bool, env: &mut Env<'_>) {
         let unknown: Vec<Partition> =
             self.replica.rounds.unknown().take(MAX_ROUND_REQUESTS).collect();
         for partition in unknown {
-            self.request_round(partition, &filter, out);
+            self.request_round(partition, &filter, env);
         }
     }
 
@@ -163,13 +163,19 @@ impl Shard {
         &mut self,
         partition: Partition,
         filter: impl Fn(NodeId) -> bool,
-        out: &mut Effects,
+        env: &mut Env<'_>,
     ) {
         let Some(ring) = self.view.ring.clone() else { return };
         let read_ring = self.view.placement(&ring, partition, None).read_ring;
         let Some(owners) = read_ring.table.get(partition.index()) else { return };
         if is_sole_owner(&self.view, partition) {
-            self.replica.restart_rounds(partition, self.readable.is_lost(partition), out);
+            self.replica.rounds.restart(
+                partition,
+                self.readable.is_lost(partition),
+                env.now.wall,
+                &mut self.replica.commits,
+                env.out,
+            );
         }
         let is_target = |owner: &&NodeId| filter(**owner) && self.peers.is_connected(**owner);
         for &owner in owners.iter().filter(is_target) {
@@ -180,7 +186,7 @@ impl Shard {
                 round: CollectRound::default(),
                 body: CollectRequest::Round,
             };
-            out.push(Effect::Send { to: owner, message });
+            env.out.push(Effect::Send { to: owner, message });
         }
     }
 
@@ -189,16 +195,16 @@ impl Shard {
         &mut self,
         partition: Partition,
         round: CollectRound,
-        out: &mut Effects,
+        env: &mut Env<'_>,
     ) {
         let was_unknown = !self.replica.rounds.is_known(partition);
         let is_lost = was_unknown && self.readable.is_lost(partition);
         let round = if is_lost { CollectRound(round.0 + MAX_BALLOT_LEAD) } else { round };
-        self.replica.learn_round(partition, round, out);
+        self.replica.rounds.learn(partition, round, &mut self.replica.commits, env.out);
         let next =
             self.replica.rounds.unknown().nth(MAX_ROUND_REQUESTS - 1).filter(|_| was_unknown);
         if let Some(next) = next {
-            self.request_round(next, |_| true, out);
+            self.request_round(next, |_| true, env);
         }
     }
 
@@ -209,12 +215,12 @@ impl Shard {
         from: NodeId,
         partition: Partition,
         round: CollectRound,
-        out: &mut Effects,
+        env: &mut Env<'_>,
     ) {
         if self.replica.rounds.is_known(partition) {
             return;
         }
-        self.replica.advance_round(partition, round, out);
+        self.replica.advance_round(partition, round, env.out);
         let owners_without_round =
             self.collections.owners_without_round.entry(partition).or_default();
         owners_without_round.insert(from);
@@ -222,7 +228,13 @@ impl Shard {
         let read_ring = self.view.placement(ring, partition, None).read_ring;
         let Some(owners) = read_ring.table.get(partition.index()) else { return };
         if live_co_owners(&self.view, owners).all(|owner| owners_without_round.contains(owner)) {
-            self.replica.restart_rounds(partition, self.readable.is_lost(partition), out);
+            self.replica.rounds.restart(
+                partition,
+                self.readable.is_lost(partition),
+                env.now.wall,
+                &mut self.replica.commits,
+                env.out,
+            );
         }
     }
 

@@ -25,7 +25,7 @@ impl Shard {
         let is_complete = self.witness.is_open()
             && self.readable.contains(partition)
             && self.replica.rounds.is_known(partition)
-            && self.replica.quarantined_count(partition) == 0;
+            && self.replica.quarantine.count(partition) == 0;
         let response = match &request.ask {
             _ if !is_complete => CopyAnswer::Unready,
             CopyAsk::Leaves => self.leaves_to_copy(&ring, partition),
@@ -33,13 +33,12 @@ impl Shard {
                 CopyAnswer::Busy
             }
             CopyAsk::Objects { leaves, from } => {
-                match self.replica.copy(
+                match self.replica.rows(env.store).copy(
                     ring.partitions,
                     partition,
                     leaves,
                     from.as_ref(),
                     request.page_bytes,
-                    env.store,
                 ) {
                     Ok(page) => {
                         self.budget.spend_on_backup(env.now.instant, page.bytes as u64);
@@ -54,7 +53,7 @@ impl Shard {
     }
 
     fn leaves_to_copy(&self, ring: &Ring, partition: Partition) -> CopyAnswer {
-        let Some(tree) = self.replica.tree(partition) else { return CopyAnswer::Unready };
+        let Some(tree) = self.replica.trees.merkle(partition) else { return CopyAnswer::Unready };
         let placement = self.view.placement(ring, partition, None);
         CopyAnswer::Leaves(CopiedLeaves {
             owners: placement.read_ring.table[partition.index()].clone(),

@@ -5,22 +5,18 @@ use super::{Shard, partition_of};
 use crate::feature::Feature;
 use crate::object::ObjectKey;
 use crate::protocol::effect::Scan;
-use crate::replica::{ExpiryOutcome, GcTask};
+use crate::replica::ExpiryOutcome;
 use crate::step::Env;
 use crate::token::Partition;
 
 impl Shard {
     /// Starts a pass over all expired data, unless one is in progress.
     pub(super) fn start_expiry(&mut self, env: &mut Env<'_>) {
-        if self.replica.active_passes(GcTask::Expire).next().is_none() {
+        if self.replica.expiry.marks().active_passes().next().is_none() {
             for partition in self.shard_partitions().collect::<Vec<_>>() {
-                if self
-                    .replica
-                    .first_due(GcTask::Expire, partition)
-                    .is_some_and(|due| due <= env.now.wall)
-                {
+                if self.replica.expiry.marks().is_due(partition, env.now.wall) {
                     let safe_time = self.view.safe_time(partition, env.now);
-                    self.replica.start_pass(GcTask::Expire, partition, safe_time);
+                    self.replica.expiry.start_pass(partition, safe_time);
                 }
             }
         }
@@ -31,8 +27,9 @@ impl Shard {
 
     /// Runs one step of the pass. Returns whether there is more to do.
     pub(super) fn expire(&mut self, env: &mut Env<'_>) -> bool {
-        let partitions: Vec<Partition> = self.replica.active_passes(GcTask::Expire).collect();
-        let Some(page) = self.replica.next_marked_page(GcTask::Expire, &partitions) else {
+        let partitions: Vec<Partition> = self.replica.expiry.marks().active_passes().collect();
+        let Some(page) = self.replica.expiry.marks().next_page(&partitions, self.replica.limits())
+        else {
             return false;
         };
         // Deleting strong keys uses request slots, so leave capacity for clients.
@@ -56,7 +53,7 @@ impl Shard {
                 self.undecided.push((key, unused_id));
             }
         }
-        self.replica.active_passes(GcTask::Expire).next().is_some()
+        self.replica.expiry.marks().active_passes().next().is_some()
     }
 
     fn is_first_healthy_primary(&self, key: &ObjectKey, env: &Env<'_>) -> bool {

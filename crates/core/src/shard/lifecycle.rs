@@ -52,7 +52,7 @@ impl Shard {
     pub(super) fn on_lifecycles_changed(&mut self, previous: &Lifecycles, env: &mut Env<'_>) {
         self.replica.set_lifecycles(&self.view.lifecycles);
         // If the shard hasn't started yet, startup does both.
-        if self.phase == Phase::Running && self.replica.has_partitions() {
+        if self.phase == Phase::Running && self.replica.trees.has_partitions() {
             self.raise_rounds_after_drop(previous, env.out);
             self.inspect(env);
         }
@@ -65,7 +65,12 @@ impl Shard {
             && let Some(strong) = &self.strong
         {
             let partitions: Vec<Partition> = self.shard_partitions().collect();
-            self.replica.raise_rounds(partitions, CollectRound(strong.ceiling()), out);
+            self.replica.rounds.raise(
+                partitions,
+                CollectRound(strong.ceiling()),
+                &mut self.replica.commits,
+                out,
+            );
         }
     }
 
@@ -115,13 +120,13 @@ impl Shard {
             let can_inspect = !self.hints.may_hold(ring.partitions, partition)
                 && !self.view.is_moving(partition)
                 && (self.readable.contains(partition) || !self.view.has_data(&ring, partition))
-                && self.replica.quarantined_count(partition) == 0;
+                && self.replica.quarantine.count(partition) == 0;
             if !can_inspect || inspection.cost - initial_cost >= step_cost {
                 return true;
             }
             // Trust only a count that this process computed from the rows, not a saved one.
             let may_skip = inspection.cost >= EXHAUSTIVE_STEPS * step_cost
-                && self.replica.scrubbed_at(partition).is_some()
+                && self.replica.scrub.finished_at(partition).is_some()
                 && self.replica.is_bucket_empty(partition, &inspection.bucket);
             if may_skip || !self.view.has_data(&ring, partition) {
                 inspection.remaining.pop();

@@ -136,7 +136,7 @@ impl Shard {
                 response: CollectResponse::Round,
                 ..
             } => {
-                self.on_round_reported(partition, round, env.out);
+                self.on_round_reported(partition, round, env);
             }
             ShardMessage::CollectResponse {
                 partition,
@@ -144,7 +144,7 @@ impl Shard {
                 response: CollectResponse::Declined,
                 ..
             } if !self.replica.rounds.is_known(partition) => {
-                self.on_round_unknown(from, partition, round, env.out);
+                self.on_round_unknown(from, partition, round, env);
             }
             ShardMessage::ExchangeResponse { request, .. }
             | ShardMessage::CollectResponse { request, .. } => {

@@ -24,7 +24,9 @@ impl Shard {
             Query::RaiseRounds(to) => {
                 let partitions: Vec<Partition> = self.shard_partitions().collect();
                 let response = QueryResponse::RaiseRounds;
-                if let Some(ticket) = self.replica.raise_rounds(partitions, to, env.out) {
+                if let Some(ticket) =
+                    self.replica.rounds.raise(partitions, to, &mut self.replica.commits, env.out)
+                {
                     return self.unsynced_queries.push(UnsyncedQuery { ticket, id, response });
                 }
                 response

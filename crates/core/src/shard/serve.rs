@@ -89,7 +89,7 @@ impl Shard {
         }
         if !self.replica.rounds.is_known(incoming.partition) {
             // The sender retries shortly.
-            self.request_round(incoming.partition, |owner| owner == incoming.from, env.out);
+            self.request_round(incoming.partition, |owner| owner == incoming.from, env);
             return Some(Err(ReplicateRefusal::EarlierRound));
         }
         if incoming.round < self.replica.rounds.get(incoming.partition) {

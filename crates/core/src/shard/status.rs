@@ -72,16 +72,16 @@ impl Shard {
     /// The response to [`Query::Status`](crate::protocol::query::Query::Status).
     pub fn status(&self) -> ShardStatus {
         let partitions = self.stored_partitions().map(|partition| {
-            let scrub_stats = self.replica.scrub_stats(partition);
+            let scrub_stats = self.replica.trees.scrub_stats(partition);
             let status = PartitionStatus {
-                root: self.replica.tree(partition).map(crate::merkle::Tree::root),
+                root: self.replica.trees.merkle(partition).map(crate::merkle::Tree::root),
                 is_readable: self.readable.contains(partition),
                 actor: self.replica.actor(partition),
-                bytes: self.replica.bytes(partition),
-                quarantined: self.replica.quarantined_count(partition) as u32,
+                bytes: self.replica.trees.bytes(partition),
+                quarantined: self.replica.quarantine.count(partition) as u32,
                 round: self.replica.rounds.get(partition),
                 scrub_stats,
-                scrubbed_at: self.replica.scrubbed_at(partition),
+                scrubbed_at: self.replica.scrub.finished_at(partition),
                 last_comparison: self.last_comparison(partition),
             };
             (partition, status)
@@ -90,7 +90,7 @@ impl Shard {
             let owners = self.lagging_owners(partition);
             (!owners.is_empty()).then_some((partition, owners))
         });
-        let (damaged, refilled_objects) = self.replica.damage_counts();
+        let (damaged, refilled_objects) = self.replica.quarantine.damage_counts();
         ShardStatus {
             partitions: partitions.collect(),
             lagging_owners: lagging.collect(),
@@ -106,7 +106,7 @@ impl Shard {
             },
             garbage: self
                 .stored_partitions()
-                .map(|partition| self.replica.garbage_count(partition))
+                .map(|partition| self.replica.trees.garbage_count(partition))
                 .sum(),
             budget: self.budget.allowance().get(),
             disk_reserved: self.disk != DiskLevel::Enough,
@@ -123,8 +123,8 @@ impl Shard {
             let n = self.view.bucket(bucket).fixed.n;
             let is_primary = |p: &Partition| ring.primaries(*p, n).contains(&self.config.me);
             let partitions = self.stored_partitions().filter(is_primary);
-            let usages =
-                partitions.filter_map(|partition| self.replica.bucket_usage(partition, bucket));
+            let usages = partitions
+                .filter_map(|partition| self.replica.trees.bucket_usage(partition, bucket));
             usages.fold(BucketPart::default(), |part, usage| {
                 part.plus(BucketPart { usage, partitions: 1 })
             })
@@ -149,7 +149,7 @@ impl Shard {
             };
             self.stored_partitions().filter(is_counted_here).collect()
         };
-        self.replica.usage(ring.replicas, replicas, partitions)
+        self.replica.trees.usage(ring.replicas, replicas, partitions)
     }
 }
 

@@ -123,14 +123,14 @@ impl Shard {
             && self.strong.as_mut().is_some_and(|strong| strong.load(env.store).is_ok());
         if self.config.store == StoreCondition::Lost || !is_loaded {
             let partitions: Vec<Partition> = self.shard_partitions().collect();
-            self.replica.mark_rounds_lost(partitions, env.out);
+            self.replica.rounds.mark_lost(partitions, &mut self.replica.commits, env.out);
             let owned: Vec<Partition> = self.partitions_with_data().collect();
             let commits = &mut self.replica.commits;
             self.readable.on_store_lost(env.now.instant, self.config.boot, owned, commits, env.out);
             // Send no requests yet; this only resets the rounds of solely owned partitions.
             let unknown: Vec<Partition> = self.replica.rounds.unknown().collect();
             for partition in unknown {
-                self.request_round(partition, |_| false, env.out);
+                self.request_round(partition, |_| false, env);
             }
         }
         let salvaged = self.readable.new_losses();
@@ -154,7 +154,7 @@ impl Shard {
             .shard_partitions()
             .filter(|&partition| is_sole_owner(&self.view, partition))
             .collect();
-        self.replica.set_sole_owned(sole);
+        self.replica.quarantine.set_sole_owned(sole);
     }
 
     /// Marks partitions as readable once their lost data is recovered.
@@ -284,7 +284,7 @@ impl Shard {
     fn start_healing(&mut self, env: &mut Env<'_>) {
         let owned: Vec<Partition> = self.partitions_with_data().collect();
         for partition in owned {
-            let healable = self.replica.healable(partition, env.now.instant);
+            let healable = self.replica.quarantine.healable(partition, env.now.instant);
             let objects: Vec<ObjectKey> = healable.take(HEAL_BATCH_SIZE).cloned().collect();
             if objects.is_empty() || self.tasks.values().any(|task| task.is_healing(partition)) {
                 continue;

@@ -44,7 +44,7 @@ pub struct Heal {
 /// Heals the objects that were overwritten since their quarantine. No other node has their earlier data.
 fn heal_locally(id: RequestId, objects: &[ObjectKey], cx: &mut StepContext<'_>) {
     for key in objects {
-        if cx.replica.was_replaced(key) {
+        if cx.replica.quarantine.was_replaced(key) {
             let waiter = Waiter::Coordinator(id);
             let result = cx.replica.heal(key, None, waiter, cx.store, cx.out);
             cx.counts.refilled_objects += u64::from(result.is_ok());

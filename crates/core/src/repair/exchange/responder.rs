@@ -26,7 +26,7 @@ pub fn respond(
     replica: &Replica,
     store: &dyn ReadStore,
 ) -> ExchangeResponse {
-    let Some(tree) = replica.tree(partition) else { return ExchangeResponse::NotReady };
+    let Some(tree) = replica.trees.merkle(partition) else { return ExchangeResponse::NotReady };
     match request {
         ExchangeRequest::Root(theirs) => compare_roots(tree, *theirs),
         ExchangeRequest::Leaves(branches) => {
@@ -46,7 +46,7 @@ pub fn respond(
                 && bounds().is_sorted()
                 && bounds().all(|token| ring.partition_of(token) == partition);
             let max_bytes = budget_bytes.min(u64::from(*page_bytes)).min(MAX_PAGE_BYTES) as usize;
-            let page = is_valid.then(|| replica.stream(ranges, max_bytes, store).ok());
+            let page = is_valid.then(|| replica.rows(store).stream(ranges, max_bytes).ok());
             page.flatten().unwrap_or(ExchangeResponse::NotReady)
         }
     }
@@ -60,12 +60,12 @@ pub fn completeness(
 ) -> Completeness {
     let has_quarantined = match request {
         ExchangeRequest::States(tokens) => {
-            tokens.iter().any(|&token| replica.is_token_quarantined(token))
+            tokens.iter().any(|&token| replica.quarantine.contains_token(token))
         }
         ExchangeRequest::Root(_)
         | ExchangeRequest::Leaves(_)
         | ExchangeRequest::Items(_)
-        | ExchangeRequest::Ranges { .. } => replica.quarantined_count(partition) > 0,
+        | ExchangeRequest::Ranges { .. } => replica.quarantine.count(partition) > 0,
     };
     if has_quarantined { Completeness::Damaged } else { Completeness::Complete }
 }
@@ -93,7 +93,7 @@ fn items(
         if items.len() > MAX_ITEMS {
             return None;
         }
-        items.extend(replica.leaf_items(partitions, partition, leaf, store).ok()?);
+        items.extend(replica.rows(store).leaf_items(partitions, partition, leaf).ok()?);
     }
     Some(ExchangeResponse::Items(items))
 }
@@ -116,7 +116,7 @@ fn states(
         if token_count > 0 && bytes >= max_bytes {
             break;
         }
-        let token_states = replica.states_at(token, store);
+        let token_states = replica.rows(store).states_at(token);
         let size: usize = token_states.iter().map(|(_, state)| state.as_bytes().len()).sum();
         // Always include the first token, regardless of its size, so that the exchange makes progress.
         if token_count > 0 && bytes + size > max_bytes {

@@ -223,7 +223,7 @@ impl StateTransfer {
     fn next_to_push(&mut self, cx: &StepContext<'_>) -> Option<Vec<(ObjectKey, EncodedState)>> {
         let deferred = self.deferred.pop_front();
         let token = deferred.as_ref().map(ObjectKey::token).or_else(|| self.to_push.pop_front())?;
-        let mut states = cx.replica.states_at(token, cx.store);
+        let mut states = cx.replica.rows(cx.store).states_at(token);
         states.retain(|(key, _)| deferred.as_ref().is_none_or(|deferred| deferred == key));
         Some(states)
     }
@@ -324,7 +324,7 @@ fn local_states(
     cx: &mut StepContext<'_>,
 ) -> Vec<(ObjectKey, EncodedState)> {
     if pull.exists_locally {
-        return cx.replica.states_at(token, cx.store);
+        return cx.replica.rows(cx.store).states_at(token);
     }
     let keys = received.iter().map(|(key, _)| key).filter(|key| key.token() == token);
     let states = keys.filter_map(|key| {

@@ -12,6 +12,7 @@ use crate::protocol::store::Keyspace;
 use crate::quorum::QuorumOptions;
 use crate::random::Random;
 use crate::time::{Now, WallTime};
+use crate::token::Partition;
 
 const MAX_BUCKETS: usize = ReplicaLimits::DEFAULT.counted_buckets;
 const PARTITION: Partition = Partition::new(0);
@@ -77,12 +78,12 @@ impl Fixture {
     }
 
     fn counts(&self, bucket: &BucketName) -> Option<(u64, u64, u64)> {
-        let usage = self.replica.bucket_usage(PARTITION, bucket)?;
+        let usage = self.replica.trees.bucket_usage(PARTITION, bucket)?;
         Some((usage.objects, usage.conflicts, usage.deletions))
     }
 
     fn usage(&self) -> PartialUsage {
-        self.replica.usage(3, |_| 3, |_| vec![PARTITION])
+        self.replica.trees.usage(3, |_| 3, |_| vec![PARTITION])
     }
 }
 
@@ -121,7 +122,7 @@ fn bucket_size_includes_keys_and_member_names() {
     fixture.put(&head, "");
     fixture.put(&head.member_key(Container::Set, &[b'm'; 5000]), "");
     fixture.delete(&object("b0", &vec![b'd'; 60_000]), Context::default());
-    let bytes = fixture.replica.bytes(PARTITION) + 700 + (700 + 5000) + 60_000;
+    let bytes = fixture.replica.trees.bytes(PARTITION) + 700 + (700 + 5000) + 60_000;
     let expected = StorageUsage { objects: 1, conflicts: 0, deletions: 1, bytes };
     assert_eq!(fixture.usage().get(&bucket(0)).usage, expected);
 
@@ -136,7 +137,7 @@ fn listed_size_includes_members_unless_page_splits_them() {
     fixture.scrub();
     let head = object("b0", b"k");
     fixture.put(&head, "");
-    let head_bytes = fixture.replica.bytes(PARTITION);
+    let head_bytes = fixture.replica.trees.bytes(PARTITION);
     (0..9).for_each(|name| drop(fixture.put(&head.member_key(Container::Set, &[name; 100]), "")));
     let total_bytes = fixture.usage().get(&bucket(0)).usage.bytes;
     let mut listed_bytes = |after| {
@@ -184,7 +185,7 @@ fn counts_survive_clean_restart() {
     assert_eq!(before.get(&bucket(0)).usage.objects, 9);
     fixture.restart(1);
     assert_eq!(fixture.usage(), before);
-    assert!(!fixture.replica.needs_recount());
+    assert!(!fixture.replica.trees.needs_recount());
 }
 
 /// Simulates an upgrade from a release that saved trees without counts.
@@ -193,10 +194,11 @@ fn missing_counts_trigger_recount() {
     let mut fixture = Fixture::new();
     fixture.put(&object("b0", b"k"), "x");
     fixture.scrub();
-    fixture.replica.trees.by_partition.get_mut(&PARTITION).expect("a tree").buckets =
-        BucketCounts::default();
+    fixture.replica.trees.get_mut(PARTITION).expect("a tree").forget_bucket_counts();
     fixture.restart(1);
-    assert!(fixture.replica.tree(PARTITION).is_some() && fixture.replica.needs_recount());
+    assert!(
+        fixture.replica.trees.merkle(PARTITION).is_some() && fixture.replica.trees.needs_recount()
+    );
     assert_eq!((fixture.counts(&bucket(0)), fixture.usage()), (None, PartialUsage::default()));
     assert!(fixture.scrub(), "the scrub should run ahead of schedule");
     assert_eq!(fixture.counts(&bucket(0)), Some((1, 0, 0)));
@@ -215,7 +217,10 @@ fn overflow_counts_only_earliest_and_limited_buckets() {
     assert_eq!((fixture.counts(&first), fixture.counts(&last)), (Some((1, 0, 0)), None));
     assert!(!fixture.scrub(), "no required count is missing");
 
-    fixture.replica.set_limited_buckets(BTreeSet::from([last.clone(), bucket(MAX_BUCKETS + 9)]));
+    fixture
+        .replica
+        .trees
+        .set_limited_buckets(BTreeSet::from([last.clone(), bucket(MAX_BUCKETS + 9)]));
     assert_eq!(fixture.counts(&last), None, "its object was never counted");
     assert!(fixture.scrub());
     assert_eq!(fixture.counts(&last), Some((1, 0, 0)));
@@ -233,9 +238,9 @@ fn partial_count_is_not_saved() {
     fixture.replica.set_limits(ReplicaLimits { counted_buckets: 0, ..ReplicaLimits::DEFAULT });
     fixture.scrub();
     fixture.put(&object("b0", b"uncounted"), "x");
-    fixture.replica.set_limited_buckets([bucket(0)].into());
+    fixture.replica.trees.set_limited_buckets([bucket(0)].into());
     fixture.put(&object("b0", b"counted"), "x");
-    fixture.replica.set_limited_buckets(BTreeSet::new());
+    fixture.replica.trees.set_limited_buckets(BTreeSet::new());
     fixture.restart(1);
     assert_eq!(fixture.counts(&bucket(0)), None);
 }

@@ -165,7 +165,8 @@ impl CircularLog {
             return;
         }
         let hash = hash_at(&self.bytes, row);
-        let Ok(mut entry) = self.index.find_entry(hash, |pos| pos.offset() == row) else { return };
+        let mut entry =
+            self.index.find_entry(hash, |pos| pos.offset() == row).expect("live rows are indexed");
         if flags & REFERENCED == 0 || *chances == 0 {
             entry.remove();
             return;
@@ -178,8 +179,8 @@ impl CircularLog {
     }
 
     fn header(&self, row: usize) -> Header {
-        let digest = self.bytes[row + DIGEST_OFFSET..].first_chunk().copied().unwrap_or_default();
-        let sum = self.bytes[row + SUM_OFFSET..].first_chunk().copied().unwrap_or_default();
+        let digest = field(&self.bytes, row + DIGEST_OFFSET);
+        let sum = field(&self.bytes, row + SUM_OFFSET);
         let sum = TreeSum::from_bits(u128::from_ne_bytes(sum));
         let (len, values) =
             (self.read_u32(row + STATE_LEN_OFFSET) as u32, self.bytes[row + VALUES_OFFSET]);
@@ -202,13 +203,36 @@ impl CircularLog {
     }
 
     fn read_u32(&self, offset: usize) -> usize {
-        let bytes = self.bytes[offset..].first_chunk();
-        bytes.map_or(0, |bytes| u32::from_ne_bytes(*bytes) as usize)
+        u32::from_ne_bytes(field(&self.bytes, offset)) as usize
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(self.bytes.len() <= self.capacity, "the log stays within its capacity");
+        assert!(self.head <= self.oldest, "new rows never overwrite unevicted ones");
+        let mut live = 0;
+        for (mut row, end) in [(0, self.head), (self.oldest, self.end)] {
+            while row < end {
+                if self.bytes[row + FLAGS_OFFSET] & LIVE != 0 {
+                    let indexed = self.find(hash_at(&self.bytes, row), key_at(&self.bytes, row));
+                    assert_eq!(indexed, Some(row), "live rows are indexed");
+                    live += 1;
+                }
+                let size = self.read_u32(row);
+                assert!((HEADER_LEN..=end - row).contains(&size), "rows are contiguous");
+                row += size;
+            }
+        }
+        assert_eq!(live, self.index.len(), "only live rows are indexed");
     }
 }
 
+#[inline]
+fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    *bytes[offset..].first_chunk().expect("every row has a whole header")
+}
+
 fn key_at(bytes: &[u8], row: usize) -> &[u8] {
-    let len = bytes[row + KEY_LEN_OFFSET..].first_chunk().map_or(0, |len| u16::from_ne_bytes(*len));
+    let len = u16::from_ne_bytes(field(bytes, row + KEY_LEN_OFFSET));
     &bytes[row + HEADER_LEN..][..usize::from(len)]
 }
 

@@ -155,9 +155,9 @@ proptest! {
                 prop_assert_eq!(cached.state(key), uncached.state(key));
             }
         }
-        let root = |node: &TestNode| node.replica.tree(PARTITION).expect("the tree is built").root();
+        let root = |node: &TestNode| node.replica.trees.merkle(PARTITION).expect("the tree is built").root();
         prop_assert_eq!(root(&cached), root(&uncached));
-        prop_assert_eq!(cached.replica.bytes(PARTITION), uncached.replica.bytes(PARTITION));
+        prop_assert_eq!(cached.replica.trees.bytes(PARTITION), uncached.replica.trees.bytes(PARTITION));
     }
 }
 
@@ -188,10 +188,11 @@ fn leaf_recomputation_invalidates_damaged_entries() {
     node.sync();
     let items = node
         .replica
-        .leaf_items(ONE_PARTITION, PARTITION, leaf(&first), &node.disk)
+        .rows(&node.disk)
+        .leaf_items(ONE_PARTITION, PARTITION, leaf(&first))
         .expect("readable");
     let sum = items.iter().fold(0_u64, |sum, item| sum.wrapping_add(item.sum));
-    let tree = node.replica.tree(PARTITION).expect("no leaf is dirty");
+    let tree = node.replica.trees.merkle(PARTITION).expect("no leaf is dirty");
     assert_eq!((items.len(), tree.leaf(leaf(&first)).low_bits()), (1, sum));
 }
 

@@ -36,13 +36,19 @@ impl Rig {
 
     /// Starts the node, one second after it stopped.
     fn start(&mut self, boot: u64, shards: u8) {
-        let wall = self.replica.changes.now.wall.after(Duration::from_secs(1));
+        let wall = self.replica.now.wall.after(Duration::from_secs(1));
         self.replica = replica((wall.as_millis() / 1000 % 256) as u8);
         let settings =
             LogSettings { shard: 0, shards, boot: BootNumber(boot), retention: RETENTION };
         self.replica.changes = ChangeLogs::new(settings);
-        self.replica.changes.now.wall = wall;
-        self.replica.changes.load(true, &self.disk, &mut self.replica.commits, &mut self.out);
+        self.replica.now.wall = wall;
+        self.replica.changes.load(
+            self.replica.now,
+            true,
+            &self.disk,
+            &mut self.replica.commits,
+            &mut self.out,
+        );
         self.sync();
     }
 
@@ -62,7 +68,14 @@ impl Rig {
             let complete = BTreeSet::from([PARTITION]);
             self.replica
                 .changes
-                .start(&bucket, |_| true, complete, &mut self.replica.commits, &mut self.out)
+                .start(
+                    self.replica.now,
+                    &bucket,
+                    |_| true,
+                    complete,
+                    &mut self.replica.commits,
+                    &mut self.out,
+                )
                 .expect("below the log limit");
         }
         let (node, prefix, after) = (NodeId::new(1), Bytes::new(), self.offset);
@@ -87,16 +100,16 @@ impl Rig {
     fn watch(&mut self, name: &str) -> Result<(), Denied> {
         let bucket = BucketName::new(name.to_owned().into()).expect("a name");
         let exists = |bucket: &BucketName| !bucket.as_bytes().starts_with(b"?");
-        let Replica { changes, commits, .. } = &mut self.replica;
-        let result = changes.start(&bucket, exists, BTreeSet::new(), commits, &mut self.out);
+        let Replica { changes, now, commits, .. } = &mut self.replica;
+        let result = changes.start(*now, &bucket, exists, BTreeSet::new(), commits, &mut self.out);
         assert_eq!(changes.is_watched(&bucket), result.is_ok());
         result
     }
 
     fn advance_time(&mut self, duration: Duration) {
-        let Replica { changes, commits, .. } = &mut self.replica;
-        changes.now.wall = changes.now.wall.after(duration);
-        changes.trim(&self.disk, commits, &mut self.out);
+        let Replica { changes, now, commits, .. } = &mut self.replica;
+        now.wall = now.wall.after(duration);
+        changes.trim(*now, &self.disk, commits, &mut self.out);
         self.sync();
     }
 
@@ -163,11 +176,23 @@ fn trims_old_entries_then_ends_unread_log() {
 fn filled_partition_gets_single_entry() {
     let mut rig = Rig::new();
     let (none, all) = (BTreeSet::new(), BTreeSet::from([PARTITION]));
-    rig.replica.changes.update_coverage(&none, &none, &mut rig.replica.commits, &mut rig.out);
+    rig.replica.changes.update_coverage(
+        rig.replica.now,
+        &none,
+        &none,
+        &mut rig.replica.commits,
+        &mut rig.out,
+    );
     let key = object("carts", b"copied");
     let copy = mint(&mut replica(9), &mut Disk::default(), &key, "x").encoded;
     rig.replica.merge(&key, &copy, WAITER, &rig.disk, &mut rig.out).expect("merged");
-    rig.replica.changes.update_coverage(&all, &all, &mut rig.replica.commits, &mut rig.out);
+    rig.replica.changes.update_coverage(
+        rig.replica.now,
+        &all,
+        &all,
+        &mut rig.replica.commits,
+        &mut rig.out,
+    );
     rig.sync();
     rig.put("carts", "later");
     assert_eq!([rig.read(), rig.read()], [["scan"], ["later"]]);
@@ -178,7 +203,7 @@ fn idle_log_is_evicted_at_limit() {
     let mut rig = Rig::new();
     let start = |rig: &mut Rig, number: usize| rig.watch(&number.to_string()).is_ok();
     assert!((1..MAX_LOGS).all(|number| start(&mut rig, number)) && !start(&mut rig, 0));
-    rig.replica.changes.now.wall = WallTime::default().after(3 * LEASE);
+    rig.replica.now.wall = WallTime::default().after(3 * LEASE);
     assert!(start(&mut rig, 0));
     assert!(rig.read().is_empty(), "the log that lasts longest is kept");
 }
@@ -219,7 +244,7 @@ fn snapshot_restore_is_rollback_only_if_entry_is_lost() {
         if is_written {
             rig.put("carts", "gone");
         }
-        rig.replica.changes.now.instant = Instant::from_micros(1000);
+        rig.replica.now.instant = Instant::from_micros(1000);
         rig.read();
         rig.disk = snapshot;
         rig.start(65_537, 1);
@@ -233,13 +258,13 @@ fn trimming_does_not_affect_rollback_detection() {
         let mut rig = Rig::new();
         let copy = rig.disk.clone();
         rig.start(2, 1);
-        rig.replica.changes.now.instant = Instant::from_micros(1000);
+        rig.replica.now.instant = Instant::from_micros(1000);
         rig.read();
         if is_restored {
             rig.disk = copy;
             rig.start(2, 1);
             rig.put("carts", "new");
-            rig.replica.changes.now.instant = Instant::from_micros(2000);
+            rig.replica.now.instant = Instant::from_micros(2000);
         }
         rig.advance_time(RETENTION / 2);
         rig.page();

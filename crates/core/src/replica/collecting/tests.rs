@@ -7,7 +7,10 @@ use super::super::tests::{Disk, WAITER, mint, object, replica_with_cache};
 use super::*;
 use crate::object::context::Context;
 use crate::object::{Ballot, ConflictRule, Content, Metadata, Sibling, Value};
-use crate::protocol::collect::MAX_CANDIDATES;
+use crate::protocol::collect::{CollectRound, DropCounts, MAX_CANDIDATES};
+use crate::protocol::effect::Effects;
+use crate::replica::Replica;
+use crate::replica::garbage::{Agreement, Decision};
 use crate::time::{Instant, Now, Stamp};
 use crate::version::Dot;
 
@@ -77,7 +80,7 @@ impl Fixture {
     }
 
     fn search(&mut self) -> Candidates {
-        self.replica.start_pass(GcTask::Collect, PARTITION, self.wall);
+        self.replica.collector.start_pass(PARTITION, self.wall);
         self.replica.find_candidates(self.wall, PARTITION, &self.disk)
     }
 
@@ -88,7 +91,12 @@ impl Fixture {
     fn drop_collected(&mut self, candidates: &[Candidate]) -> DropCounts {
         let live = BTreeSet::new();
         let (wall, disk) = (self.wall, &self.disk);
-        self.replica.drop_collected(wall, PARTITION, true, candidates, &live, disk, &mut self.out)
+        self.replica.drop_collected(
+            wall,
+            Decision { partition: PARTITION, is_leader: true, candidates, live: &live },
+            disk,
+            &mut self.out,
+        )
     }
 }
 
@@ -122,7 +130,7 @@ fn value_is_collected_only_after_expiry() {
     assert_eq!(fixture.search().items, [], "nothing has expired");
     fixture.wall = WallTime::from_millis(1000);
     fixture.scrub();
-    assert_eq!(fixture.replica.scrub_stats(PARTITION).tombstones, 1);
+    assert_eq!(fixture.replica.trees.scrub_stats(PARTITION).tombstones, 1);
     let candidates = [candidate("early", &early)];
     assert_eq!(fixture.search().items, candidates, "a live sibling keeps the object");
 
@@ -162,7 +170,7 @@ fn dead_and_prunable_objects_are_candidates() {
     let mut expected = [candidate("dead", &dead), candidate("prunable", &prunable)];
     expected.sort_by_key(|candidate| candidate.token);
     assert_eq!(candidates.items, expected);
-    assert_eq!(fixture.replica.active_passes(GcTask::Collect).count(), 0);
+    assert_eq!(fixture.replica.collector.marks().active_passes().count(), 0);
 }
 
 /// The local actor's entry must stay in the vector, or its next dot would not be fresh.
@@ -199,14 +207,14 @@ fn search_reads_only_marked_rows_once() {
     assert!(fixture.search().bytes > 0);
 
     fixture.store("dead", &tombstone(1));
-    assert_eq!(fixture.replica.garbage_count(PARTITION), 1);
+    assert_eq!(fixture.replica.trees.garbage_count(PARTITION), 1);
     let candidates = fixture.search().items;
     assert_eq!(candidates, [candidate("dead", &tombstone(1))], "without a scrub");
     assert_eq!(fixture.search().items, []);
-    fixture.replica.retry_candidates(&[candidates[0].token], fixture.wall);
+    fixture.replica.collector.retry_candidates(&[candidates[0].token], fixture.wall);
     assert_eq!(fixture.search().items, candidates, "after a round that has failed");
     fixture.drop_collected(&candidates);
-    assert_eq!(fixture.replica.garbage_count(PARTITION), 0);
+    assert_eq!(fixture.replica.trees.garbage_count(PARTITION), 0);
 }
 
 #[test]
@@ -216,12 +224,12 @@ fn search_resumes_after_candidate_limit() {
     for number in 0..=MAX_CANDIDATES {
         fixture.buffer(&number.to_string(), &dead);
     }
-    fixture.replica.mark_partition(GcTask::Collect, PARTITION, fixture.wall);
+    fixture.replica.collector.mark_partition(PARTITION, fixture.wall);
     let first = fixture.search();
     assert_eq!(first.items.len(), MAX_CANDIDATES);
     let second = fixture.search();
     assert_eq!(
-        (second.items.len(), fixture.replica.active_passes(GcTask::Collect).count()),
+        (second.items.len(), fixture.replica.collector.marks().active_passes().count()),
         (1, 0)
     );
     assert!(!first.items.contains(&second.items[0]));
@@ -276,10 +284,10 @@ fn dropping_retires_actor_id_but_pruning_does_not() {
     let tombstones = ["dead", "dead too"].map(|name| candidate(name, &dead));
     assert_eq!(fixture.drop_collected(&tombstones), DropCounts { tombstones: 2, pruned: 0 });
     assert_eq!(fixture.replica.actor(PARTITION), None);
-    let stats = fixture.replica.scrub_stats(PARTITION);
+    let stats = fixture.replica.trees.scrub_stats(PARTITION);
     assert_eq!((stats.tombstones, stats.oldest_tombstone), (1, Some(Stamp::default().wall())));
     fixture.drop_collected(&[candidate("stays", &dead)]);
-    let stats = fixture.replica.scrub_stats(PARTITION);
+    let stats = fixture.replica.trees.scrub_stats(PARTITION);
     assert_eq!((stats.tombstones, stats.oldest_tombstone), (0, None));
 }
 

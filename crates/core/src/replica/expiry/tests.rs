@@ -5,7 +5,10 @@ use super::super::tests::{Disk, WAITER, object, replica_with_cache, write};
 use super::*;
 use crate::object::context::Context;
 use crate::object::{Amount, Cell, ConflictRule, Container, Metadata, Sibling, Value};
+use crate::protocol::effect::Effects;
 use crate::protocol::request::NewValue;
+use crate::replica::Replica;
+use crate::replica::garbage::Decision;
 use crate::time::EXPIRY_GRACE;
 use crate::types::{Change, Document, Edit, Seen, Update};
 
@@ -55,7 +58,8 @@ impl Node {
 
     fn state(&self, key: &ObjectKey) -> ObjectState {
         self.replica
-            .sole_object_at(key.token(), &self.disk)
+            .rows(&self.disk)
+            .sole_object_at(key.token())
             .expect("stored")
             .1
             .decode()
@@ -65,7 +69,7 @@ impl Node {
     /// Runs an expiry pass at [`EXPIRY`] plus `after`.
     fn expire(&mut self, after: Duration, may_strip: bool) -> ExpiryOutcome {
         let (now, mut out) = (EXPIRY.after(after).before(EXPIRY_GRACE), Effects::new());
-        self.replica.start_pass(GcTask::Expire, PARTITION, now);
+        self.replica.expiry.start_pass(PARTITION, now);
         let outcome =
             self.replica.expire(|_: &ObjectKey| now, may_strip, &[PARTITION], &self.disk, &mut out);
         self.sync(&mut out);
@@ -166,8 +170,8 @@ fn expired_map_keeps_members_until_round_sets_floor() {
     let (mut node, head) = (Node::new(1), object("b", b"map"));
     let field = node.put_map(&head, Some(EXPIRY));
     let (hour, mut out) = (Duration::from_hours(1), Effects::new());
-    node.replica.mark_partition(GcTask::Collect, PARTITION, EXPIRY);
-    node.replica.start_pass(GcTask::Collect, PARTITION, EXPIRY);
+    node.replica.collector.mark_partition(PARTITION, EXPIRY);
+    node.replica.collector.start_pass(PARTITION, EXPIRY);
     let candidates = node.replica.find_candidates(EXPIRY.after(hour), PARTITION, &node.disk).items;
     assert_eq!(
         candidates.iter().map(|candidate| candidate.token).collect::<Vec<_>>(),
@@ -179,10 +183,7 @@ fn expired_map_keeps_members_until_round_sets_floor() {
     {
         node.replica.drop_collected(
             safe_time,
-            PARTITION,
-            is_leader,
-            &candidates,
-            &[].into(),
+            Decision { partition: PARTITION, is_leader, candidates: &candidates, live: &[].into() },
             &node.disk,
             &mut out,
         );

@@ -110,10 +110,10 @@ pub(super) fn row_token(row: &ScanItem) -> Option<Token> {
 
 /// The per-object data that a listing returns.
 #[derive(Clone, Debug)]
-pub(super) struct IndexEntry {
-    pub(super) outline: ObjectState,
+pub(in crate::replica) struct IndexEntry {
+    pub(in crate::replica) outline: ObjectState,
     /// The size of the whole state.
-    pub(super) bytes: u64,
+    pub(in crate::replica) bytes: u64,
 }
 
 impl IndexEntry {

@@ -10,6 +10,7 @@ use crate::object::context::Context;
 use crate::protocol::keys::KeysRequest;
 use crate::protocol::request::ListRequest;
 use crate::quorum::QuorumOptions;
+use crate::replica::Replica;
 use crate::ring::RingVersion;
 use crate::time::{Now, WallTime};
 
@@ -24,7 +25,9 @@ struct Node {
 impl Node {
     fn start(disk: Disk, boot: u64) -> Self {
         let mut node = Self { replica: replica(boot as u8), disk, out: Effects::new() };
-        node.replica.load_key_indexes(0, 1, BootNumber(boot), &node.disk, &mut node.out);
+        let Replica { key_indexes, lifecycles, commits, .. } = &mut node.replica;
+        let slot = ShardSlot { index: 0, count: 1 };
+        key_indexes.load(slot, BootNumber(boot), lifecycles, &node.disk, commits, &mut node.out);
         node
     }
 
@@ -99,7 +102,8 @@ impl Node {
 
     fn maintain(&mut self) {
         for _ in 0..4 {
-            self.replica.maintain_key_indexes(true, &self.disk, &mut self.out);
+            let Replica { key_indexes, now, commits, .. } = &mut self.replica;
+            key_indexes.maintain(true, now.wall, &self.disk, commits, &mut self.out);
             self.sync();
         }
     }
@@ -152,7 +156,7 @@ fn index_is_created_on_demand_and_dropped_when_idle() {
     node.put("other", b"two");
     node.maintain();
     assert_eq!(node.index_rows(), 2, "a head and one key");
-    node.replica.changes.now.wall = WallTime::default().after(2 * IDLE_TIMEOUT);
+    node.replica.now.wall = WallTime::default().after(2 * IDLE_TIMEOUT);
     node.maintain();
     assert_eq!(node.index_rows(), 0);
 }

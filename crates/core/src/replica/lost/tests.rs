@@ -4,6 +4,7 @@ use super::*;
 use crate::object::context::Context;
 use crate::protocol::request::NewValue;
 use crate::quorum::QuorumOptions;
+use crate::replica::Replica;
 use crate::time::{Deadline, Instant, WallTime};
 
 const PARTITION: Partition = Partition::new(0);
@@ -11,7 +12,7 @@ const PARTITION: Partition = Partition::new(0);
 /// Creates a sole owner on which this object is damaged.
 fn replica_with_lost(key: &ObjectKey) -> (Replica, Disk) {
     let (mut replica, mut disk, mut out) = (replica(1), Disk::default(), Effects::new());
-    replica.set_sole_owned([PARTITION].into());
+    replica.quarantine.set_sole_owned([PARTITION].into());
     replica.inject_damage(key, &mut out);
     disk.apply(&mut out);
     (replica, disk)
@@ -24,7 +25,7 @@ fn lost_object_is_readable_once_replaced() {
     assert!(replica.check_not_lost(&key).is_err());
     let minted = mint(&mut replica, &mut disk, &key, "pear");
     assert_eq!(replica.read(&key, &disk, &mut Effects::new()), Ok(Some(minted.encoded)));
-    replica.load_quarantine(&disk).expect("readable");
+    replica.quarantine.load(&disk).expect("readable");
     assert!(!replica.is_lost(&key), "also after a restart");
 }
 
@@ -61,6 +62,6 @@ fn lost_object_fails_only_its_bucket_listing() {
 fn lost_object_is_not_healable() {
     let (mut replica, _) = replica_with_lost(&object("carts", b"alice"));
     for now in [Instant::default(), Instant::default().after(Deadline::MAX_TIMEOUT)] {
-        assert_eq!(replica.healable(PARTITION, now).count(), 0);
+        assert_eq!(replica.quarantine.healable(PARTITION, now).count(), 0);
     }
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::object::context::Context;
 use crate::protocol::effect::Effects;
 use crate::protocol::request::NewValue;
-use crate::replica::ReplicaLimits;
+use crate::replica::{Replica, ReplicaLimits};
 use crate::time::WallTime;
 use crate::types::{Change, Document, Edit, Update};
 
@@ -58,7 +58,11 @@ impl Leaderboard {
             width: 16,
             range: Some((range.clone(), 10)),
         };
-        self.replica.query_members(&self.head, &query, &self.disk).expect("readable")
+        self.replica.check_invariants();
+        let Replica { member_indexes, buffer, limits, .. } = &mut self.replica;
+        member_indexes
+            .query(&self.head, &query, &Rows::new(buffer, &self.disk), limits)
+            .expect("readable")
     }
 
     fn query_until_ready(&mut self, range: &ScoreRange) -> IndexPage {

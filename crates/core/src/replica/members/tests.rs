@@ -8,6 +8,7 @@ use crate::protocol::effect::Effects;
 use crate::protocol::request::{ListRequest, MemberListing, NewValue};
 use crate::protocol::store::{Batch, Keyspace};
 use crate::quorum::QuorumOptions;
+use crate::replica::Replica;
 use crate::token::Partition;
 use crate::types::{Change, DEDUP_RETENTION, Edit, Seen};
 
@@ -53,7 +54,7 @@ impl SetFixture {
 
     fn state(&self, key: &ObjectKey) -> ObjectState {
         let (_, state) =
-            self.replica.sole_object_at(key.token(), &self.disk).expect("the row is there");
+            self.replica.rows(&self.disk).sole_object_at(key.token()).expect("the row is there");
         state.decode().expect("a state")
     }
 
@@ -94,7 +95,7 @@ fn deleted_head_outlives_its_members() {
     set.mint(&head, Change::delete(Seen::default()), false).expect("a delete");
     let later = WallTime::default().after(2 * DEDUP_RETENTION);
     let is_collectable =
-        |key| set.replica.allows_collecting(key, &set.state(key), later, &set.disk);
+        |key| set.replica.members(&set.disk).allows_collecting(key, &set.state(key), later);
     assert_eq!((is_collectable(&member), is_collectable(&head)), (true, false));
 }
 
@@ -125,7 +126,7 @@ fn state_seen_at_earlier_round_is_rejected() {
 #[test]
 fn deleting_set_drops_lost_member() {
     let (mut set, mut out) = (SetFixture::new(), Effects::new());
-    set.replica.set_sole_owned([Partition::new(0)].into());
+    set.replica.quarantine.set_sole_owned([Partition::new(0)].into());
     set.replica.inject_damage(&set.member, &mut out);
     let seen = Context::from_state(&set.state(&set.head));
     for (context, is_lost) in [(Context::default(), true), (seen, false)] {

@@ -14,7 +14,7 @@ fn buffer_overlays_last_object_of_page() {
     let newer = write(&key, "pear", Context::default(), 100);
     let newer = replica.mint(WallTime::default(), newer, WAITER, &disk, &mut out).expect("minted");
     let (first, last) = ONE_PARTITION.range_of(Partition::new(0));
-    let page = replica.scan_rows(&StoreKey::range(first, last), 1, &disk).expect("readable");
+    let page = replica.rows(&disk).scan_rows(&StoreKey::range(first, last), 1).expect("readable");
     assert_eq!(page.resume_after, Some(StoreKey::for_object(&key)));
     assert_eq!(page.rows[0].object, Ok((key, newer.encoded)));
 }

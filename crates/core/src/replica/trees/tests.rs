@@ -124,7 +124,7 @@ impl Fixture {
         self.out = Effects::new();
         self.boot += 1;
         self.replica = new_replica(self.boot, self.partitions);
-        self.replica.load_quarantine(&self.disk).expect("readable");
+        self.replica.quarantine.load(&self.disk).expect("readable");
         self.replica.load_trees(BootNumber(u64::from(self.boot)), &self.disk);
     }
 
@@ -165,7 +165,8 @@ impl Fixture {
     /// The correct usage, computed from the objects.
     fn expected_usage(&self) -> StorageUsage {
         let (first, last) = self.partitions.range_of(PARTITION);
-        let rows = self.replica.scan_rows(&StoreKey::range(first, last), usize::MAX, &self.disk);
+        let rows =
+            self.replica.rows(&self.disk).scan_rows(&StoreKey::range(first, last), usize::MAX);
         let objects = rows.expect("readable").rows.into_iter().filter_map(|row| row.object.ok());
         objects.fold(StorageUsage::default(), |total, (key, encoded)| {
             let values = encoded.decode().expect("a state").count_distinct_values();
@@ -179,7 +180,9 @@ impl Fixture {
         let (first, last) = self.partitions.range_of(partition);
         let mut tree = Tree::empty();
         let range = StoreKey::range(first, last);
-        for row in self.replica.scan_rows(&range, usize::MAX, &self.disk).expect("readable").rows {
+        for row in
+            self.replica.rows(&self.disk).scan_rows(&range, usize::MAX).expect("readable").rows
+        {
             if let Ok((key, state)) = row.object {
                 let leaf = LeafIndex::for_token(self.partitions, key.token());
                 tree.replace(leaf, TreeSum::default(), TreeSum::for_object(&key, state.digest()));
@@ -200,18 +203,18 @@ proptest! {
             fixture.apply(op);
             // Damage goes undetected until the next scrub.
             unseen_damage |= matches!(op, Op::Damage(_));
-            if let Some(tree) = fixture.replica.tree(PARTITION).filter(|_| !unseen_damage) {
+            if let Some(tree) = fixture.replica.trees.merkle(PARTITION).filter(|_| !unseen_damage) {
                 prop_assert_eq!(tree.root(), fixture.expected_tree(PARTITION).root());
-                let usage = fixture.replica.bucket_usage(PARTITION, key(0).bucket());
+                let usage = fixture.replica.trees.bucket_usage(PARTITION, key(0).bucket());
                 prop_assert_eq!(usage, Some(fixture.expected_usage()));
             }
         }
         fixture.now = fixture.now.after(HOUR);
         while fixture.scrub() == Some(ScrubProgress::InProgress) {}
         fixture.scrub();
-        let tree = fixture.replica.tree(PARTITION).map(Tree::root);
+        let tree = fixture.replica.trees.merkle(PARTITION).map(Tree::root);
         prop_assert_eq!(tree, Some(fixture.expected_tree(PARTITION).root()));
-        prop_assert_eq!(fixture.replica.bucket_usage(PARTITION, key(0).bucket()), Some(fixture.expected_usage()));
+        prop_assert_eq!(fixture.replica.trees.bucket_usage(PARTITION, key(0).bucket()), Some(fixture.expected_usage()));
     }
 }
 
@@ -225,16 +228,19 @@ fn incremental_scrub_tracks_concurrent_writes() {
         fixture.replica.mint(wall, write, WAITER, &fixture.disk, &mut fixture.out).expect("minted");
     }
     fixture.sync();
-    assert!(fixture.replica.tree(PARTITION).is_none());
+    assert!(fixture.replica.trees.merkle(PARTITION).is_none());
     let mut steps = 0;
     while fixture.scrub() == Some(ScrubProgress::InProgress) {
         steps += 1;
-        assert!(fixture.replica.tree(PARTITION).is_none(), "a partial tree must not be exposed");
+        assert!(
+            fixture.replica.trees.merkle(PARTITION).is_none(),
+            "a partial tree must not be exposed"
+        );
         fixture.put(steps);
         fixture.merge(steps.wrapping_mul(7));
     }
     assert!(steps >= 7, "{steps} steps");
-    assert_eq!(fixture.replica.tree(PARTITION), Some(&fixture.expected_tree(PARTITION)));
+    assert_eq!(fixture.replica.trees.merkle(PARTITION), Some(&fixture.expected_tree(PARTITION)));
 }
 
 #[test]
@@ -245,14 +251,18 @@ fn snapshot_is_loaded_only_after_clean_stop() {
     while fixture.scrub() == Some(ScrubProgress::InProgress) {}
     fixture.stop();
     assert_eq!(
-        fixture.replica.tree(PARTITION),
+        fixture.replica.trees.merkle(PARTITION),
         Some(&fixture.expected_tree(PARTITION)),
         "no scrub was needed"
     );
     fixture.put(2);
     fixture.sync();
     fixture.restart();
-    assert_eq!(fixture.replica.tree(PARTITION), None, "the snapshot is from an earlier boot");
+    assert_eq!(
+        fixture.replica.trees.merkle(PARTITION),
+        None,
+        "the snapshot is from an earlier boot"
+    );
 }
 
 /// A write during shutdown, after the trees were saved, invalidates only its own partition's snapshot.
@@ -265,13 +275,19 @@ fn snapshots_are_invalidated_per_partition() {
     while fixture.scrub().is_some() {}
     fixture.stop();
     for partition in partitions.all() {
-        assert_eq!(fixture.replica.tree(partition), Some(&fixture.expected_tree(partition)));
+        assert_eq!(
+            fixture.replica.trees.merkle(partition),
+            Some(&fixture.expected_tree(partition))
+        );
     }
     fixture.apply(&Op::StopWithMerge(3));
     let changed = partitions.partition_of(key(3).token());
     for partition in partitions.all() {
         let expected = fixture.expected_tree(partition);
-        assert_eq!(fixture.replica.tree(partition), (partition != changed).then_some(&expected));
+        assert_eq!(
+            fixture.replica.trees.merkle(partition),
+            (partition != changed).then_some(&expected)
+        );
     }
 }
 
@@ -286,7 +302,7 @@ fn scrub_repairs_and_reports_tree_drift() {
     tree.merkle.replace(leaf, TreeSum::default(), TreeSum::from_bits(1));
     fixture.now = fixture.now.after(HOUR);
     assert_eq!(fixture.scrub(), Some(ScrubProgress::Drifted(PARTITION)));
-    assert_eq!(fixture.replica.tree(PARTITION), Some(&fixture.expected_tree(PARTITION)));
+    assert_eq!(fixture.replica.trees.merkle(PARTITION), Some(&fixture.expected_tree(PARTITION)));
 }
 
 /// Otherwise, damage in the last partitions would never be found.
@@ -314,7 +330,7 @@ fn scrub_detects_damage_and_excludes_it_from_tree() {
     (0..10).for_each(|number| fixture.put(number));
     fixture.sync();
     assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)));
-    let intact_root = fixture.replica.tree(PARTITION).expect("a tree").root();
+    let intact_root = fixture.replica.trees.merkle(PARTITION).expect("a tree").root();
     fixture.apply(&Op::Damage(3));
     for _ in 0..2 {
         fixture.now = fixture.now.after(HOUR);
@@ -329,9 +345,9 @@ fn scrub_detects_damage_and_excludes_it_from_tree() {
     fixture.now = fixture.now.after(HOUR);
     assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)));
     assert!(fixture.out.drain().next().is_none(), "known damage causes no further effects");
-    assert_eq!(fixture.replica.damage_counts(), (1, 0));
-    assert_eq!(fixture.replica.quarantined_count(PARTITION), 1);
-    assert_ne!(fixture.replica.tree(PARTITION).expect("a tree").root(), intact_root);
+    assert_eq!(fixture.replica.quarantine.damage_counts(), (1, 0));
+    assert_eq!(fixture.replica.quarantine.count(PARTITION), 1);
+    assert_ne!(fixture.replica.trees.merkle(PARTITION).expect("a tree").root(), intact_root);
 }
 
 /// Otherwise, the new tree would include the object until the next scrub.
@@ -344,16 +360,16 @@ fn damage_behind_scrub_cursor_is_excluded_from_tree() {
     fixture.apply(&Op::Damage(7));
     assert!(fixture.replica.read(&key(7), &fixture.disk, &mut fixture.out).is_err());
     assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)));
-    assert_eq!(fixture.replica.tree(PARTITION), None, "one leaf is dirty");
+    assert_eq!(fixture.replica.trees.merkle(PARTITION), None, "one leaf is dirty");
     fixture.replica.recompute_dirty_leaves(&fixture.disk);
-    assert_eq!(fixture.replica.tree(PARTITION), Some(&fixture.expected_tree(PARTITION)));
+    assert_eq!(fixture.replica.trees.merkle(PARTITION), Some(&fixture.expected_tree(PARTITION)));
 }
 
 /// Scrub statistics are reported while the shard owns the partition, and discarded afterwards.
 #[test]
 fn scrub_stats_last_while_partition_is_owned() {
     let mut fixture = Fixture::new();
-    assert!(fixture.replica.is_missing_trees());
+    assert!(fixture.replica.trees.is_any_missing());
     for (name, millis) in [(b"a", 3_000), (b"b", 5_000)] {
         let key = object("carts", name);
         let seen = Dot { actor: ActorId::new(9), counter: 1 };
@@ -368,21 +384,21 @@ fn scrub_stats_last_while_partition_is_owned() {
     }
     fixture.sync();
     assert_eq!(fixture.scrub(), Some(ScrubProgress::Finished(PARTITION)));
-    assert!(!fixture.replica.is_missing_trees());
+    assert!(!fixture.replica.trees.is_any_missing());
     let oldest_tombstone = Some(WallTime::from_millis(3_000));
     let stats = ScrubStats { tombstones: 2, oldest_tombstone, longest_vector: 2 };
-    assert_eq!(fixture.replica.scrub_stats(PARTITION), stats);
+    assert_eq!(fixture.replica.trees.scrub_stats(PARTITION), stats);
     fixture.stop();
     let saved = ScrubStats { oldest_tombstone: None, ..stats };
     assert_eq!(
-        fixture.replica.scrub_stats(PARTITION),
+        fixture.replica.trees.scrub_stats(PARTITION),
         saved,
         "a clean stop saves all but the time"
     );
     fixture.replica.set_owned(ONE_PARTITION, BTreeSet::new());
-    assert_eq!(fixture.replica.scrub_stats(PARTITION), ScrubStats::default());
+    assert_eq!(fixture.replica.trees.scrub_stats(PARTITION), ScrubStats::default());
     fixture.replica.set_owned(ONE_PARTITION, BTreeSet::from([PARTITION]));
-    assert!(fixture.replica.is_missing_trees());
+    assert!(fixture.replica.trees.is_any_missing());
 }
 
 /// The node that accepted a bucket's first write may be lost before it announces the bucket.

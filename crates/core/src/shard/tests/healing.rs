@@ -58,11 +58,11 @@ impl Fixture {
     }
 
     fn quarantined_count(&self) -> usize {
-        self.shard.replica.quarantined_count(PARTITION)
+        self.shard.replica.quarantine.count(PARTITION)
     }
 
     fn healable(&mut self) -> Vec<ObjectKey> {
-        self.shard.replica.healable(PARTITION, self.now.instant).cloned().collect()
+        self.shard.replica.quarantine.healable(PARTITION, self.now.instant).cloned().collect()
     }
 
     /// The target and id of the last request.

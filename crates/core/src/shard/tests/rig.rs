@@ -195,7 +195,11 @@ impl Rig {
             ["forget-round", target] => {
                 let mut out = Effects::new();
                 let node = self.nodes.get_mut(&node(target)).expect("a node of the script");
-                node.shard.replica.mark_rounds_lost([Partition::new(0)], &mut out);
+                node.shard.replica.rounds.mark_lost(
+                    [Partition::new(0)],
+                    &mut node.shard.replica.commits,
+                    &mut out,
+                );
             }
             ["restart", target] => self.restart(node(target)),
             ["patrol", target] => self.step(node(target), Input::Timer(Timer::Tick)),

@@ -110,13 +110,13 @@ impl Shard {
             {
                 let commits = &mut self.replica.commits;
                 self.readable.mark_incoming(partition, commits, env.out);
-                self.replica.mark_rounds_lost([partition], env.out);
+                self.replica.rounds.mark_lost([partition], &mut self.replica.commits, env.out);
             }
         }
         for pair in self.inbound_pairs() {
             self.schedule.schedule_for_move(env.now.instant, pair);
         }
-        self.request_rounds(|_| true, env.out);
+        self.request_rounds(|_| true, env);
         self.confirm_pulled(env.out);
         self.report_progress(env.out);
     }

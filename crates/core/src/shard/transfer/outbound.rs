@@ -200,7 +200,7 @@ impl Shard {
             return;
         }
         // A replica can't be compared without a tree.
-        let scrubbing = self.replica.is_missing_trees() && self.scrub(env);
+        let scrubbing = self.replica.trees.is_any_missing() && self.scrub(env);
         let dropping = self.drop_handed_over(env);
         self.report_hints_in_place(env.out);
         self.start_exchanges(env);

@@ -12,7 +12,7 @@
 //!
 //! key   = "trees/garbage/1/" partition (4 bytes)
 //! value = boot number (8 bytes) known bucket drops (8) rows awaiting collection (8),
-//!         then for each task: when its first mark is due + 1, or 0 (8)
+//!         then for expiry and collection: when its first mark is due + 1, or 0 (8)
 //! ```
 //!
 //! A tree is saved when shutdown begins, and the snapshot is deleted if a write changes the tree before
@@ -24,15 +24,14 @@ use std::collections::BTreeSet;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::trees::PartitionTree;
-use super::{GcTask, Replica};
+use super::{PartitionTree, Trees};
 use crate::identity::BootNumber;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::BucketName;
-use crate::protocol::effect::Effects;
 use crate::protocol::status::ScrubStats;
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore};
 use crate::protocol::stored::StorageUsage;
+use crate::replica::expiry::DueTimes;
 use crate::time::WallTime;
 use crate::token::Partition;
 
@@ -45,8 +44,6 @@ const BUCKETS_PREFIX: &[u8] = b"buckets/4/";
 
 const GARBAGE_PREFIX: &[u8] = b"garbage/1/";
 
-const GC_TASKS: [GcTask; 2] = [GcTask::Expire, GcTask::Collect];
-
 /// The key range of all tree snapshots. They are safe to lose, because trees can be rebuilt from the objects.
 pub fn snapshot_rows() -> KeyRange {
     KeyRange::for_prefix(PREFIX)
@@ -58,7 +55,7 @@ pub fn delete_snapshot(batch: &mut Batch, partition: Partition) {
 }
 
 /// A hash of a shard's partitions; never 0.
-pub(super) fn ownership_hash(owned: &BTreeSet<Partition>) -> u64 {
+pub(in crate::replica) fn ownership_hash(owned: &BTreeSet<Partition>) -> u64 {
     owned
         .iter()
         .fold(1, |hash, partition| xxh3_64_with_seed(&partition.get().to_be_bytes(), hash))
@@ -174,57 +171,65 @@ fn decode_garbage(
         .then_some((number()?, [due(number()?), due(number()?)]))
 }
 
-impl Replica {
-    /// Saves every complete tree.
-    pub fn save_trees(&mut self, boot: BootNumber, out: &mut Effects) {
+impl Trees {
+    /// Returns a batch that saves every complete tree. `drops` is the number of known bucket drops.
+    pub(in crate::replica) fn save(
+        &mut self,
+        boot: BootNumber,
+        drops: u64,
+        first_due: impl Fn(Partition) -> DueTimes,
+    ) -> Batch {
         let mut batch = Batch::new();
-        let required_ownership =
-            self.trees.buckets.has_overflowed().then(|| ownership_hash(&self.trees.owned));
-        for (partition, tree) in self.trees.by_partition.sorted(|tree| tree.dirty.is_empty()) {
-            if self.trees.unswept.contains(&partition) {
+        let required_ownership = self.buckets.has_overflowed().then(|| ownership_hash(&self.owned));
+        for (partition, tree) in self.by_partition.sorted(|tree| tree.dirty.is_empty()) {
+            if self.unswept.contains(&partition) {
                 continue;
             }
             batch.put(Keyspace::Meta, row_key(partition), encode(boot, tree));
-            let due = GC_TASKS.map(|task| {
-                self.first_due(task, partition).map_or(0, |due| due.as_millis().saturating_add(1))
-            });
-            let row = [boot.0, self.lifecycles.drop_count(), tree.garbage]
-                .into_iter()
-                .chain(due)
-                .flat_map(u64::to_be_bytes);
+            let DueTimes { expire, collect } = first_due(partition);
+            let due =
+                [expire, collect].map(|due| due.map_or(0, |due| due.as_millis().saturating_add(1)));
+            let row =
+                [boot.0, drops, tree.garbage].into_iter().chain(due).flat_map(u64::to_be_bytes);
             batch.put(Keyspace::Meta, garbage_key(partition), row.collect());
-            let tracked = &self.trees.buckets;
+            let tracked = &self.buckets;
             if let Some(buckets) = tracked.by_name(&tree.buckets) {
                 // The counts are only valid with a tree from the same boot, so writes need not delete them.
                 let row = encode_buckets(boot, required_ownership, buckets);
                 batch.put(Keyspace::Meta, buckets_key(partition), row);
             }
-            self.trees.saved.insert(partition);
+            self.saved.insert(partition);
         }
-        if !batch.is_empty() {
-            self.commits.write(batch, out);
-        }
+        batch
     }
 
     /// Deletes the saved tree of a partition in the same batch that changes the partition's objects.
-    pub(super) fn invalidate_snapshot(&mut self, partition: Partition, batch: &mut Batch) {
-        if !self.trees.saved.is_empty() && self.trees.saved.remove(&partition) {
+    pub(in crate::replica) fn invalidate_snapshot(
+        &mut self,
+        partition: Partition,
+        batch: &mut Batch,
+    ) {
+        if !self.saved.is_empty() && self.saved.remove(&partition) {
             delete_snapshot(batch, partition);
         }
     }
 
     /// Loads the trees saved by the previous run. Unreadable ones are rebuilt.
-    pub fn load_trees(&mut self, boot: BootNumber, store: &dyn ReadStore) {
+    /// Calls `on_loaded` with the times at which each loaded partition's garbage is due.
+    pub(in crate::replica) fn load(
+        &mut self,
+        boot: BootNumber,
+        drops: u64,
+        store: &dyn ReadStore,
+        mut on_loaded: impl FnMut(Partition, DueTimes),
+    ) {
         let Some(previous_boot) = boot.0.checked_sub(1).map(BootNumber) else { return };
-        let (mut has_overflowed, ownership) = (false, ownership_hash(&self.trees.owned));
-        for partition in self.trees.owned.clone() {
+        let (mut has_overflowed, ownership) = (false, ownership_hash(&self.owned));
+        for partition in self.owned.clone() {
             let row = store.get(Keyspace::Meta, &row_key(partition)).ok().flatten();
             if let Some(mut tree) = row.and_then(|row| decode(previous_boot, row)) {
-                let (row, drops) = (
-                    store.get(Keyspace::Meta, &garbage_key(partition)).ok().flatten(),
-                    self.lifecycles.drop_count(),
-                );
-                let (garbage, due) = match row
+                let row = store.get(Keyspace::Meta, &garbage_key(partition)).ok().flatten();
+                let (garbage, [expire, collect]) = match row
                     .and_then(|row| decode_garbage(previous_boot, drops, row))
                 {
                     Some(saved) => saved,
@@ -236,20 +241,16 @@ impl Replica {
                 if let Some(saved) = row.and_then(|row| decode_buckets(previous_boot, row))
                     && saved.required_ownership.is_none_or(|saved| saved == ownership)
                 {
-                    tree.buckets = self.trees.buckets.restore(&saved.buckets);
+                    tree.buckets = self.buckets.restore(&saved.buckets);
                     has_overflowed |= saved.required_ownership.is_some();
                 }
                 tree.garbage = garbage;
-                self.trees.by_partition.insert(partition, tree);
-                for (task, due) in GC_TASKS.into_iter().zip(due) {
-                    if let Some(due) = due {
-                        self.mark_partition(task, partition, due);
-                    }
-                }
+                self.by_partition.insert(partition, tree);
+                on_loaded(partition, DueTimes { expire, collect });
             }
         }
         if has_overflowed {
-            self.trees.buckets.mark_overflowed();
+            self.buckets.mark_overflowed();
         }
     }
 }

@@ -1,0 +1,174 @@
+//! Handles damaged objects (rule 19, lost data). Quarantining one also invalidates everything derived from it:
+//! its cache entry, its Merkle leaf and the partition's actor id. Healing merges the other owners' states.
+
+use super::changes::WriteCause;
+use super::commits::Waiter;
+use super::merge::{Durability, MergeError};
+use super::read::OldState;
+use super::rows::Damaged;
+use super::{NewState, Replica, Unreadable};
+use crate::encoded::EncodedState;
+use crate::merkle::LeafIndex;
+use crate::object::{Content, ObjectKey, StrongState};
+use crate::protocol::effect::{Effect, Effects};
+use crate::protocol::observe::Observation;
+use crate::protocol::store::{Batch, ReadStore};
+use crate::replica::StoreKey;
+use crate::strong::{Change, Condition, Work, Write};
+use crate::token::Partition;
+
+impl Replica {
+    /// Quarantines a damaged object.
+    pub(super) fn quarantine_object(
+        &mut self,
+        store_key: &StoreKey,
+        key: &ObjectKey,
+        damaged: &Damaged,
+        out: &mut Effects,
+    ) {
+        let Some((partition, leaf)) = self.trees.locate(key) else { return };
+        self.add_to_quarantine(store_key, Some(key), partition, leaf, damaged, out);
+    }
+
+    /// Quarantines an intact object, for tests.
+    #[cfg(test)]
+    pub(crate) fn inject_damage(&mut self, key: &ObjectKey, out: &mut Effects) {
+        let damaged = Damaged("a test says so".to_owned());
+        self.quarantine_object(&StoreKey::for_object(key), key, &damaged, out);
+    }
+
+    /// Like [`Self::quarantine_object`], for an object whose name may not be known.
+    pub(super) fn quarantine_unnamed(
+        &mut self,
+        store_key: &StoreKey,
+        partition: Partition,
+        damaged: &Damaged,
+        out: &mut Effects,
+    ) {
+        let (Some(partitions), Some(token)) = (self.trees.partitions(), store_key.token()) else {
+            return;
+        };
+        let leaf = LeafIndex::for_token(partitions, token);
+        let name = store_key.object_key().ok().flatten();
+        self.add_to_quarantine(store_key, name.as_ref(), partition, leaf, damaged, out);
+    }
+
+    fn add_to_quarantine(
+        &mut self,
+        store_key: &StoreKey,
+        name: Option<&ObjectKey>,
+        partition: Partition,
+        leaf: LeafIndex,
+        damaged: &Damaged,
+        out: &mut Effects,
+    ) {
+        self.cache.remove(store_key);
+        // The damaged bytes may include a write minted under this id (rule 1), even if the object was already
+        // quarantined.
+        self.actors.retire(&partition);
+        // The leaf's sum is now wrong, even if the object was already quarantined.
+        let tree = self.trees.get_mut(partition);
+        for tree in tree.into_iter().chain(self.scrub.tree_covering(partition, store_key)) {
+            tree.mark_dirty(leaf);
+        }
+        let mut snapshot_batch = Batch::new();
+        self.trees.invalidate_snapshot(partition, &mut snapshot_batch);
+        if !snapshot_batch.is_empty() {
+            self.commits.write(snapshot_batch, out);
+        }
+        self.quarantine.insert(store_key, name, partition, damaged, &mut self.commits, out);
+    }
+
+    /// Heals a damaged object by merging the other owners' states with any local writes since it was
+    /// quarantined. `waiter` is notified when the result is on disk, unless it is there already.
+    pub fn heal(
+        &mut self,
+        key: &ObjectKey,
+        theirs: Option<&EncodedState>,
+        waiter: Waiter,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Durability, MergeError> {
+        let store_key = StoreKey::for_object(key);
+        if !self.quarantine.contains(&store_key) {
+            return Ok(Durability::OnDisk);
+        }
+        match theirs {
+            Some(state) => drop(self.merge_state(key, state, store, out)?),
+            None => self.drop_damaged(&store_key, key, store, out)?,
+        }
+        if self.quarantine.is_newly_damaged(&store_key) {
+            let message = "the data written since it was quarantined is damaged too";
+            return Err(MergeError::Unreadable(Unreadable(message.to_owned())));
+        }
+        let ticket = self.quarantine.release(&store_key, &mut self.commits, out);
+        self.commits.wait(ticket, waiter);
+        out.push(Effect::Observe(Observation::DamageHealed { key: key.clone() }));
+        Ok(Durability::Pending)
+    }
+
+    /// Deletes a damaged object that no other owner has ever seen, unless it was written here since.
+    fn drop_damaged(
+        &mut self,
+        store_key: &StoreKey,
+        key: &ObjectKey,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<(), MergeError> {
+        let before =
+            self.load_full_for_write(store_key, key, store, out).map_err(MergeError::Unreadable)?;
+        if matches!(before, OldState::Unknown) {
+            self.write_state(key, &before, None, WriteCause::Changed, out);
+        }
+        Ok(())
+    }
+
+    /// Whether an object is quarantined, and has no other owner to heal it.
+    pub fn is_lost(&self, key: &ObjectKey) -> bool {
+        self.quarantine.contains(key.store_key())
+            && self
+                .trees
+                .locate(key)
+                .is_some_and(|(partition, _)| self.quarantine.may_have_lost(partition))
+    }
+
+    /// Fails if an object is lost.
+    pub fn check_not_lost(&self, key: &ObjectKey) -> Result<(), Unreadable> {
+        if self.is_lost(key) { Err(Unreadable::lost(key)) } else { Ok(()) }
+    }
+
+    /// Admits a request for a strong key. If the key is lost, only an unconditional put or delete may
+    /// proceed. Its value becomes the key's initial state, so that the key never appears absent before the
+    /// write is chosen. Versions don't repeat, since the acceptor stores its promises separately from the
+    /// key.
+    pub fn admit_strong(
+        &mut self,
+        key: &ObjectKey,
+        work: &Work,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<(), Unreadable> {
+        let Err(error) = self.check_not_lost(key) else { return Ok(()) };
+        let Work::Write(Write { condition: Condition::None, fence: None, change, .. }) = work
+        else {
+            return Err(error);
+        };
+        let initial = match change {
+            Change::Put(value) => {
+                let state = StrongState {
+                    content: Content::Value(value.clone()),
+                    ..StrongState::default()
+                };
+                Some((EncodedState::from_bytes(state.encode()), state.as_object()))
+            }
+            Change::Delete => None,
+            Change::Add { .. } | Change::Append(_) | Change::Expire(_) => return Err(error),
+        };
+        let store_key = StoreKey::for_object(key);
+        let before = self.load_for_write(&store_key, key, store, out)?;
+        let after = initial.as_ref().map(|(encoded, state)| NewState::new(encoded, state));
+        self.write_state(key, &before, after, WriteCause::Changed, out);
+        self.quarantine.release(&store_key, &mut self.commits, out);
+        Ok(())
+    }
+}
