@@ -22,7 +22,7 @@ use crate::replica::Replica;
 use crate::replica::readable::ReadablePartitions;
 use crate::ring::view::View;
 use crate::time::{Deadline, Instant, Now};
-use crate::token::Partition;
+use crate::token::{Partition, ShardSlot};
 
 /// A node that handles a deadline this late is assumed to have been suspended or starved of CPU.
 pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(250);
@@ -34,6 +34,16 @@ pub(crate) struct Env<'a> {
     pub(crate) store: &'a dyn ReadStore,
     /// The effects of this step.
     pub(crate) out: &'a mut Effects,
+}
+
+/// The stage of a shard's life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The store can't be read yet.
+    Starting,
+    Running,
+    /// The shard is shutting down and starts no new work.
+    Stopping,
 }
 
 /// Everything that a state machine may use during one step, borrowed from its shard. One iteration of the
@@ -55,7 +65,7 @@ pub struct StepContext<'a> {
     /// Limits background work.
     pub budget: &'a mut BackgroundBudget,
     /// Which partitions are readable here.
-    pub readable: &'a ReadablePartitions,
+    pub readable: &'a mut ReadablePartitions,
     /// Counters of background work.
     pub counts: &'a mut BackgroundCounts,
     /// Divergent strong keys, and the tasks waiting for a Paxos round on each.
@@ -63,6 +73,8 @@ pub struct StepContext<'a> {
     /// Generates ids for new requests of this shard.
     pub ids: &'a mut RequestIds,
     pub disk: DiskLevel,
+    pub slot: ShardSlot,
+    pub phase: Phase,
     pub sealer: &'a Sealer,
     /// The store, read-only.
     pub store: &'a dyn ReadStore,

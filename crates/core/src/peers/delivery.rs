@@ -92,10 +92,9 @@ impl Deliveries {
     pub fn end(&mut self, id: RequestId, peer: NodeId) -> Option<Delivery> {
         self.in_flight.get(&id).filter(|delivery| delivery.to == peer)?;
         let delivery = self.in_flight.remove(&id)?;
-        if let Some(load) = self.load.get_mut(&peer) {
-            load.states -= 1;
-            load.bytes -= delivery.bytes;
-        }
+        let load = self.load.get_mut(&peer).expect("each delivery counts towards its peer's load");
+        load.states -= 1;
+        load.bytes -= delivery.bytes;
         Some(delivery)
     }
 
@@ -115,6 +114,21 @@ impl Deliveries {
 
     pub fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        for (&peer, load) in &self.load {
+            let sizes = self
+                .in_flight
+                .values()
+                .filter(|delivery| delivery.to == peer)
+                .map(|delivery| delivery.bytes);
+            assert_eq!(
+                (load.states, load.bytes),
+                (sizes.clone().count(), sizes.sum()),
+                "a peer's load is the sum of its deliveries"
+            );
+        }
     }
 
     fn end_all(&mut self, predicate: impl Fn(&Delivery) -> bool) -> Vec<Delivery> {

@@ -13,27 +13,27 @@ impl Shard {
         let partition = request.partition;
         let has_partition = |ring: &Ring| {
             partition.get() < ring.partitions.get()
-                && self.config.owns(partition)
-                && self.view.has_data(ring, partition)
+                && self.shared.slot.owns(partition)
+                && self.shared.view.has_data(ring, partition)
         };
-        let Some(ring) = self.view.ring.clone().filter(|ring| has_partition(ring)) else {
-            let version = self.view.ring_version();
+        let Some(ring) = self.shared.view.ring.clone().filter(|ring| has_partition(ring)) else {
+            let version = self.shared.view.ring_version();
             let (epoch, round) = (Epoch::settled(version), CollectRound::default());
             return Copied { epoch, round, answer: CopyAnswer::Unready };
         };
-        self.replica.advance_round(partition, request.round, env.out);
+        self.shared.replica.advance_round(partition, request.round, env.out);
         let is_complete = self.witness.is_open()
-            && self.readable.contains(partition)
-            && self.replica.rounds.is_known(partition)
-            && self.replica.quarantine.count(partition) == 0;
+            && self.shared.readable.contains(partition)
+            && self.shared.replica.rounds.is_known(partition)
+            && self.shared.replica.quarantine.count(partition) == 0;
         let response = match &request.ask {
             _ if !is_complete => CopyAnswer::Unready,
             CopyAsk::Leaves => self.leaves_to_copy(&ring, partition),
-            CopyAsk::Objects { .. } if !self.budget.allows_backup(env.now.instant) => {
+            CopyAsk::Objects { .. } if !self.shared.budget.allows_backup(env.now.instant) => {
                 CopyAnswer::Busy
             }
             CopyAsk::Objects { leaves, from } => {
-                match self.replica.rows(env.store).copy(
+                match self.shared.replica.rows(env.store).copy(
                     ring.partitions,
                     partition,
                     leaves,
@@ -41,20 +41,23 @@ impl Shard {
                     request.page_bytes,
                 ) {
                     Ok(page) => {
-                        self.budget.spend_on_backup(env.now.instant, page.bytes as u64);
+                        self.shared.budget.spend_on_backup(env.now.instant, page.bytes as u64);
                         CopyAnswer::Objects { objects: page.objects, next: page.next }
                     }
                     Err(_) => CopyAnswer::Unready,
                 }
             }
         };
-        let (epoch, round) = (self.view.epoch(partition), self.replica.rounds.get(partition));
+        let (epoch, round) =
+            (self.shared.view.epoch(partition), self.shared.replica.rounds.get(partition));
         Copied { epoch, round, answer: response }
     }
 
     fn leaves_to_copy(&self, ring: &Ring, partition: Partition) -> CopyAnswer {
-        let Some(tree) = self.replica.trees.merkle(partition) else { return CopyAnswer::Unready };
-        let placement = self.view.placement(ring, partition, None);
+        let Some(tree) = self.shared.replica.trees.merkle(partition) else {
+            return CopyAnswer::Unready;
+        };
+        let placement = self.shared.view.placement(ring, partition, None);
         CopyAnswer::Leaves(CopiedLeaves {
             owners: placement.read_ring.table[partition.index()].clone(),
             fallbacks: placement.rings().flat_map(|ring| ring.hint_holders(partition)).collect(),

@@ -4,7 +4,9 @@
 //! The hints of all owners are stored together, ordered by key. A scan for one owner's hints may therefore
 //! pass many for another owner that is still down, so each step scans a limited number.
 
-use super::{Shard, partition_of};
+use std::collections::BTreeMap;
+
+use super::partition_of;
 use crate::hints::{Hint, HintKey, HintWriter};
 use crate::identity::NodeId;
 use crate::peers::delivery::{Delivery, DeliveryReason};
@@ -12,7 +14,7 @@ use crate::protocol::effect::Effect;
 use crate::protocol::observe::Observation;
 use crate::replica::Waiter;
 use crate::ring::Ring;
-use crate::step::{Env, StepContext};
+use crate::step::StepContext;
 use crate::token::Partition;
 
 /// Number of hints read per page.
@@ -24,7 +26,7 @@ pub(super) const MAX_COUNTED_PER_STEP: usize = 512;
 
 /// The position of the scan for one owner's hints.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Cursor {
+struct Cursor {
     partition: Option<Partition>,
     after: Option<HintKey>,
 }
@@ -38,104 +40,124 @@ enum ScanOutcome {
     StepLimit,
 }
 
-impl Shard {
-    /// Counts a batch of the hints stored before startup. Returns whether there are more.
-    pub(super) fn count_hints(&mut self, env: &mut Env<'_>) -> bool {
-        let Some(ring) = self.view.ring.clone() else { return true };
-        let (shard, shards) = (u32::from(self.config.shard), u32::from(self.config.shards));
+/// The progress of counting and delivering a shard's hints.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Handoff {
+    /// The scans that are waiting for capacity, by owner.
+    cursors: BTreeMap<NodeId, Cursor>,
+    /// The owner whose hints were sent first in the last slice of the budget.
+    first_owner: Option<NodeId>,
+    is_counted: bool,
+}
+
+impl Handoff {
+    /// Whether the hints from before startup have been counted.
+    pub(super) const fn is_counted(&self) -> bool {
+        self.is_counted
+    }
+
+    /// Counts a batch of the hints stored before startup.
+    pub(super) fn count(&mut self, cx: &mut StepContext<'_>) {
+        if self.is_counted {
+            return;
+        }
+        let Some(ring) = &cx.view.ring else { return };
         let mut remaining = MAX_COUNTED_PER_STEP;
-        for partition in ring.partitions.all().filter(|p| p.get() % shards == shard) {
-            while !self.hints.index.is_counted(partition) {
+        for partition in cx.slot.partitions(cx.view) {
+            while !cx.hints.index.is_counted(partition) {
                 if remaining == 0 {
-                    return true;
+                    return;
                 }
                 // If the hints can't be read now, the next tick tries again.
-                let Ok(page) = self.hints.count(ring.partitions, partition, remaining, env.store)
+                let Ok(page) = cx.hints.count(ring.partitions, partition, remaining, cx.store)
                 else {
-                    return true;
+                    return;
                 };
                 // An empty partition also costs a read.
                 remaining = remaining.saturating_sub(page.hints.len().max(1));
                 for hint_key in page.damaged {
                     let description = format!("the hint at {hint_key:?}");
-                    env.out.push(Effect::Observe(Observation::Damaged { description }));
+                    cx.out.push(Effect::Observe(Observation::Damaged { description }));
                 }
             }
         }
-        false
+        self.is_counted = true;
     }
 
     /// Sends hints to all owners, as capacity allows. Returns whether any hints remain unscanned.
-    pub(super) fn deliver_hints(&mut self, env: &mut Env<'_>) -> bool {
+    pub(super) fn deliver(&mut self, cx: &mut StepContext<'_>) -> bool {
         let mut has_more = false;
-        for owner in self.hints.index.by_owner().into_keys() {
-            has_more |= self.deliver_hints_to(owner, env);
+        for owner in cx.hints.index.by_owner().into_keys() {
+            has_more |= self.deliver_to(owner, cx);
         }
         has_more
     }
 
     /// Continues sending one owner's hints. Returns whether another step could make progress immediately.
-    pub(super) fn deliver_hints_to(&mut self, owner: NodeId, env: &mut Env<'_>) -> bool {
-        let Some(ring) = self.view.ring.clone() else { return false };
-        if self.view.dead.contains(&self.config.me) {
+    pub(super) fn deliver_to(&mut self, owner: NodeId, cx: &mut StepContext<'_>) -> bool {
+        let Some(ring) = &cx.view.ring else { return false };
+        if cx.view.dead.contains(&cx.view.me) {
             // Peers reject all writes from a node that was declared dead.
             return false;
         }
-        if !self.budget.allows(env.now.instant) {
+        if !cx.budget.allows(cx.now.instant) {
             // Don't read hints that can't be sent.
-            self.hint_cursors.entry(owner).or_default();
+            self.cursors.entry(owner).or_default();
             return false;
         }
-        let mut cursor = self.hint_cursors.remove(&owner).unwrap_or_default();
+        let mut cursor = self.cursors.remove(&owner).unwrap_or_default();
         let mut remaining = MAX_HINTS_PER_STEP;
-        for partition in self.hints.index.partitions_for(owner) {
+        for partition in cx.hints.index.partitions_for(owner) {
             if cursor.partition.is_some_and(|current| partition < current) {
                 continue;
             }
             if cursor.partition != Some(partition) {
                 cursor = Cursor { partition: Some(partition), after: None };
             }
-            let mut cx = self.step_context(env);
-            let outcome =
-                send_partition(owner, partition, &ring, &mut cursor, &mut remaining, &mut cx);
+            let outcome = send_partition(owner, partition, ring, &mut cursor, &mut remaining, cx);
             if outcome != ScanOutcome::Done {
-                self.hint_cursors.insert(owner, cursor);
+                self.cursors.insert(owner, cursor);
                 return outcome == ScanOutcome::StepLimit;
             }
         }
         false
     }
 
-    /// Handles a hint delivery that is durable on the owner, or has failed.
-    pub(super) fn on_hint_delivered(
+    /// Deletes a hint for `owner` that is now on the receiver's disk, and sends more.
+    pub(super) fn on_delivered(
         &mut self,
+        owner: NodeId,
         delivery: &Delivery,
-        result: Result<(), ()>,
-        env: &mut Env<'_>,
+        cx: &mut StepContext<'_>,
     ) {
-        let DeliveryReason::Hint { owner } = delivery.reason else { return };
-        if result.is_err() {
-            return;
-        }
-        let partition = partition_of(&self.view, &delivery.key);
-        let commits = &mut self.replica.commits;
-        let mut writer = HintWriter { wall: env.now.wall, commits, store: env.store, out: env.out };
-        if self.hints.remove_delivered(
-            owner,
-            &delivery.key,
-            partition,
-            delivery.digest,
-            &mut writer,
-        ) {
-            self.counts.hints_delivered += 1;
+        let partition = partition_of(cx.view, &delivery.key);
+        let commits = &mut cx.replica.commits;
+        let mut writer = HintWriter { wall: cx.now.wall, commits, store: cx.store, out: cx.out };
+        if cx.hints.remove_delivered(owner, &delivery.key, partition, delivery.digest, &mut writer)
+        {
+            cx.counts.hints_delivered += 1;
         }
         // After a complete search, the remaining hints wait for the next tick. Otherwise each delivery
         // would start a new search.
-        if self.hint_cursors.contains_key(&owner)
-            && self.deliveries.has_capacity_for_batch(delivery.to, self.peers.scale(delivery.to))
+        if self.cursors.contains_key(&owner)
+            && cx.deliveries.has_capacity_for_batch(delivery.to, cx.peers.scale(delivery.to))
         {
-            self.deliver_hints_to(owner, env);
+            self.deliver_to(owner, cx);
         }
+    }
+
+    /// Resumes hint deliveries that were waiting for capacity.
+    pub(super) fn resume(&mut self, cx: &mut StepContext<'_>) -> bool {
+        let mut owners: Vec<NodeId> = self.cursors.keys().copied().collect();
+        let last = self.first_owner;
+        let start = owners.partition_point(|&owner| last.is_some_and(|last| owner <= last));
+        owners.rotate_left(start);
+        self.first_owner = owners.first().copied();
+        let mut has_more = false;
+        for owner in owners {
+            has_more |= self.deliver_to(owner, cx);
+        }
+        has_more
     }
 }
 

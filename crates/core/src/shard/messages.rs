@@ -2,19 +2,23 @@
 
 use std::time::Duration;
 
+use super::requests::ForwardedPut;
+use super::rounds::on_round_reported;
+use super::witness::ReportCheck;
 use crate::coordinator::forwarded::Admission;
 use crate::identity::NodeId;
+use crate::peers::RequestKind;
 use crate::protocol::collect::{CollectResponse, CollectRound};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{AckStage, RequestId, ShardMessage};
-use crate::protocol::probe::ProcessTime;
+use crate::protocol::probe::{ProbeResponse, ProcessTime};
 use crate::ring::RingVersion;
 use crate::shard::serve::IncomingWrite;
-use crate::shard::strong::{Host, IncomingPaxos, Origin, Requester};
+use crate::shard::strong::{IncomingPaxos, Origin, Requester};
 use crate::shard::{Shard, partition_of, witness};
 use crate::step::{Env, Event};
 use crate::strong::Work;
-use crate::time::Deadline;
+use crate::time::{Deadline, Instant};
 
 impl Shard {
     /// Acknowledges to a coordinator that its state is on disk here, as a hint for `hint_owner` or as this
@@ -52,18 +56,24 @@ impl Shard {
         }
         match message {
             ShardMessage::Probe { request, mark, .. } => {
-                self.serve_probe(from, request, mark, env);
+                self.prober.serve(
+                    from,
+                    request,
+                    mark,
+                    &mut self.witness,
+                    &mut self.shared.context(env),
+                );
             }
             ShardMessage::ProbeResponse { response, .. } => {
                 self.on_probe_response(from, response, env)
             }
             ShardMessage::Replicate { request, epoch, round, purpose, key, state, acks } => {
-                let partition = partition_of(&self.view, &key);
+                let partition = partition_of(&self.shared.view, &key);
                 let incoming =
                     IncomingWrite { from, request, epoch, round, purpose, acks, partition };
                 let stage = self.serve_write(&incoming, &key, &state, env);
                 if let Some(stage) = stage {
-                    let round = self.replica.rounds.get(partition);
+                    let round = self.shared.replica.rounds.get(partition);
                     let hint_owner = stage.ok().and_then(|_| self.hint_owner(purpose, partition));
                     // The response is sent in the step in which the write arrived, so no time has passed.
                     let service_time = stage.is_ok().then_some(Duration::ZERO);
@@ -104,13 +114,14 @@ impl Shard {
             }
             ShardMessage::ForwardPut { request, ring, body, remaining, expires } => {
                 let deadline = Deadline::after(env.now.instant, remaining);
-                let deadlines = (deadline, self.sender_deadline(deadline, expires));
-                self.on_forwarded((from, request, ring), *body, deadlines, env);
+                let expires = self.sender_deadline(deadline, expires);
+                let put = ForwardedPut { from, request, ring, put: *body, deadline, expires };
+                self.on_forwarded(put, env);
             }
             ShardMessage::Paxos { request, number, epoch, round, key, body } => {
                 let requester = Requester { node: from, request, number };
                 let incoming = IncomingPaxos { requester, epoch, round, key, body: *body };
-                Host::run(self, env, |strong, host| strong.on_paxos_request(incoming, host));
+                self.step_strong(env, |strong, host| strong.on_paxos_request(incoming, host));
             }
             ShardMessage::ForwardStrong {
                 request, body, remaining, expires, keeps_value, ..
@@ -123,12 +134,26 @@ impl Shard {
             }
             ShardMessage::Exchange { request, ring, partition, round, body } => {
                 // The sender rejects states read at an earlier round than its own.
-                self.replica.advance_round(partition, round, env.out);
+                self.shared.replica.advance_round(partition, round, env.out);
 
-                self.serve_exchange(from, request, ring, partition, &body, env);
+                self.tasks.serve_exchange(
+                    from,
+                    request,
+                    ring,
+                    partition,
+                    &body,
+                    &mut self.shared.context(env),
+                );
             }
             ShardMessage::Collect { request, partition, round, body, .. } => {
-                self.serve_collect(from, request, partition, round, body, env);
+                self.tasks.collections.serve(
+                    from,
+                    request,
+                    partition,
+                    round,
+                    body,
+                    &mut self.shared.context(env),
+                );
             }
             ShardMessage::CollectResponse {
                 partition,
@@ -136,24 +161,39 @@ impl Shard {
                 response: CollectResponse::Round,
                 ..
             } => {
-                self.on_round_reported(partition, round, env);
+                on_round_reported(partition, round, &mut self.shared.context(env));
             }
             ShardMessage::CollectResponse {
                 partition,
                 round,
                 response: CollectResponse::Declined,
                 ..
-            } if !self.replica.rounds.is_known(partition) => {
-                self.on_round_unknown(from, partition, round, env);
+            } if !self.shared.replica.rounds.is_known(partition) => {
+                self.lost_rounds.on_round_unknown(
+                    from,
+                    partition,
+                    round,
+                    &mut self.shared.context(env),
+                );
             }
             ShardMessage::ExchangeResponse { request, .. }
             | ShardMessage::CollectResponse { request, .. } => {
-                if let Some(task) = self.task_awaiting(request) {
-                    self.step_task(task, Event::Response(from, message), env);
+                if let Some(task) = self.tasks.awaiting(request) {
+                    self.tasks.step(
+                        task,
+                        Event::Response(from, message),
+                        &mut self.shared.context(env),
+                    );
                 }
             }
             ShardMessage::Replicated { request, hint_owner: None, service_time, stage, .. } => {
-                self.sampler.on_response(env.now.instant, from, request, stage, service_time);
+                self.shared.sampler.on_response(
+                    env.now.instant,
+                    from,
+                    request,
+                    stage,
+                    service_time,
+                );
                 self.dispatch(request, Event::Response(from, message), env);
             }
             ShardMessage::Replicated { request, .. }
@@ -190,9 +230,34 @@ impl Shard {
 
     /// Asks a peer for its ring if that is newer (rule 16).
     fn check_peer_ring(&self, from: NodeId, theirs: RingVersion, out: &mut Effects) {
-        let ours = self.view.ring_version();
+        let ours = self.shared.view.ring_version();
         if theirs > ours {
             out.push(Effect::NewerRing { peer: from, version: theirs });
+        }
+    }
+
+    /// Records a peer's response. A get samples the latencies of the responses that it waits for. Later ones
+    /// are sampled here, or a consistently slow peer would never be detected.
+    pub(super) fn record_response(&mut self, now: Instant, from: NodeId, response: &ShardMessage) {
+        if let Some(elapsed) = self.shared.peers.probes.on_response(now, from, response)
+            && let ShardMessage::ReadResponse { request, .. } = response
+            && !self.requests.contains_key(request)
+        {
+            self.shared.peers.record_latency(now, from, RequestKind::Read, elapsed);
+        }
+    }
+
+    fn on_probe_response(&mut self, from: NodeId, response: ProbeResponse, env: &mut Env<'_>) {
+        self.shared.peers.probes.on_probe_response(env.now.instant, from, response.time);
+        match self.witness.check_report(self.config.boot, from, response) {
+            ReportCheck::Ignored => {}
+            ReportCheck::RolledBack => env.out.push(Effect::RolledBack { witness: from }),
+            ReportCheck::Passed { has_new_shards } => {
+                if has_new_shards {
+                    self.prober.probe(from, &mut self.witness, &mut self.shared.context(env));
+                }
+                self.try_open_gate(env);
+            }
         }
     }
 }

@@ -1,10 +1,9 @@
 //! Postpones requests that hit a transient error. They are retried after a delay, or when connections or the
 //! view change.
 
-use super::Shard;
+use super::{Shard, other_members};
 use crate::coordinator::RequestInfo;
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
-use crate::identity::NodeId;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::RequestId;
 use crate::protocol::request::{ClientRequest, RequestError};
@@ -14,17 +13,8 @@ use crate::step::{Env, Event};
 impl Shard {
     /// Whether a connection is being made to any node that requests may need.
     fn is_connecting(&self) -> bool {
-        self.other_members().any(|node| self.peers.is_connecting(&self.view, node))
-    }
-
-    /// The other members, including those of the previous ring while partitions move. May contain duplicates.
-    pub(super) fn other_members(&self) -> impl Iterator<Item = NodeId> {
-        let transition =
-            self.view.transition.iter().filter(|transition| !transition.is_marked_settled());
-        let members = self.view.ring.iter().flat_map(|ring| ring.members.keys());
-        let members =
-            members.chain(transition.flat_map(|transition| transition.from().members.keys()));
-        members.copied().filter(|&node| node != self.config.me)
+        other_members(&self.shared.view)
+            .any(|node| self.shared.peers.is_connecting(&self.shared.view, node))
     }
 
     /// Retries all postponed requests immediately, each in its own step. Called when connections or the view
@@ -47,7 +37,7 @@ impl Shard {
 
     /// Whether this node has yet to learn of a ring.
     pub(super) fn is_behind(&self, ring: RingVersion) -> bool {
-        self.view.ring_version() < ring
+        self.shared.view.ring_version() < ring
     }
 
     /// Schedules a request to be retried after a delay, or earlier if conditions change.
@@ -66,7 +56,7 @@ impl Shard {
             Event::Retry => self.retry_postponed(id, env),
             Event::Deadline => {
                 if let Some(postponed) = self.postponed.remove(&id) {
-                    postponed.give_up(&mut self.step_context(env));
+                    postponed.give_up(&mut self.shared.context(env));
                 }
             }
             _ => {}
@@ -77,7 +67,7 @@ impl Shard {
     fn retry_postponed(&mut self, id: RequestId, env: &mut Env<'_>) {
         let Some(postponed) = self.postponed.remove(&id) else { return };
         let Postponed { info, request, ring, .. } = *postponed;
-        let info = RequestInfo { id: self.ids.next(), ..info };
+        let info = RequestInfo { id: self.shared.ids.next(), ..info };
         match request {
             PostponedRequest::Put(origin, put) => {
                 self.start_admitted_put(info, origin, ring, put, env);

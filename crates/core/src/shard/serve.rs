@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::rounds::request_round;
 use crate::encoded::EncodedState;
 use crate::hints::{HintError, HintWriter, NewHint};
 use crate::identity::NodeId;
@@ -18,8 +19,8 @@ use crate::protocol::request::{ListPage, ListRequest};
 use crate::replica::{Durability, MergeError, ReplicaLimits, Waiter};
 use crate::ring::RingVersion;
 use crate::ring::transfer::{Epoch, MoveLevel};
-use crate::shard::{Phase, Shard, partition_of};
-use crate::step::Env;
+use crate::shard::{Shard, partition_of};
+use crate::step::{Env, Phase};
 use crate::token::{Partition, Token};
 
 /// The metadata of an incoming replicated write.
@@ -39,7 +40,7 @@ impl Shard {
     /// Replaces the default limits, before the first step.
     #[must_use]
     pub const fn with_replica_limits(mut self, limits: ReplicaLimits) -> Self {
-        self.replica.set_limits(limits);
+        self.shared.replica.set_limits(limits);
         self
     }
 
@@ -51,10 +52,10 @@ impl Shard {
         state: &EncodedState,
         env: &mut Env<'_>,
     ) -> Option<AckResult> {
-        if let Some(epoch) = self.view.refuses_write(incoming.partition, incoming.epoch) {
+        if let Some(epoch) = self.shared.view.refuses_write(incoming.partition, incoming.epoch) {
             return Some(Err(ReplicateRefusal::Behind(epoch)));
         }
-        match self.view.lifecycles.check(key) {
+        match self.shared.view.lifecycles.check(key) {
             Ok(()) => {}
             // Acknowledge, so that the sender can delete the state like any delivered hint.
             Err(InactiveReason::Dropped) if incoming.purpose == Purpose::Repair => {
@@ -68,8 +69,9 @@ impl Shard {
             }
         }
         if self.is_misdirected(incoming, key) {
-            let epoch = self.view.epoch(incoming.partition);
-            let is_behind = self.view.is_moving(incoming.partition) && incoming.epoch < epoch;
+            let epoch = self.shared.view.epoch(incoming.partition);
+            let is_behind =
+                self.shared.view.is_moving(incoming.partition) && incoming.epoch < epoch;
             return Some(Err(if is_behind {
                 ReplicateRefusal::Behind(epoch)
             } else {
@@ -81,18 +83,22 @@ impl Shard {
         if key.bucket().is_strong() && (incoming.purpose != Purpose::Repair || state.is_strong()) {
             return Some(Err(ReplicateRefusal::Undecodable));
         }
-        if self.view.dead.contains(&incoming.from) {
+        if self.shared.view.dead.contains(&incoming.from) {
             return Some(Err(ReplicateRefusal::StaleRing));
         }
-        if self.phase == Phase::Stopping {
+        if self.shared.phase == Phase::Stopping {
             return Some(Err(ReplicateRefusal::Overloaded));
         }
-        if !self.replica.rounds.is_known(incoming.partition) {
+        if !self.shared.replica.rounds.is_known(incoming.partition) {
             // The sender retries shortly.
-            self.request_round(incoming.partition, |owner| owner == incoming.from, env);
+            request_round(
+                incoming.partition,
+                |owner| owner == incoming.from,
+                &mut self.shared.context(env),
+            );
             return Some(Err(ReplicateRefusal::EarlierRound));
         }
-        if incoming.round < self.replica.rounds.get(incoming.partition) {
+        if incoming.round < self.shared.replica.rounds.get(incoming.partition) {
             return Some(Err(ReplicateRefusal::EarlierRound));
         }
         if self.is_disk_full_for(incoming.purpose, state) {
@@ -108,9 +114,11 @@ impl Shard {
                 let hint = NewHint { owner, key, partition, state };
                 self.store_hint(&hint, waiter, env)
             }
-            None => {
-                self.replica.merge(key, state, waiter, env.store, env.out).map_err(merge_refusal)
-            }
+            None => self
+                .shared
+                .replica
+                .merge(key, state, waiter, env.store, env.out)
+                .map_err(merge_refusal),
         };
         match result {
             Ok(Durability::OnDisk) => Some(Ok(AckStage::Durable)),
@@ -124,7 +132,7 @@ impl Shard {
     /// as all states do at a replica.
     pub(super) fn hint_owner(&self, purpose: Purpose, partition: Partition) -> Option<NodeId> {
         match purpose {
-            Purpose::Hint { owner } if !self.view.is_replica(partition) => Some(owner),
+            Purpose::Hint { owner } if !self.shared.view.is_replica(partition) => Some(owner),
             Purpose::Hint { .. } | Purpose::Write | Purpose::Repair => None,
         }
     }
@@ -135,12 +143,12 @@ impl Shard {
         waiter: Waiter,
         env: &mut Env<'_>,
     ) -> Result<Durability, ReplicateRefusal> {
-        let commits = &mut self.replica.commits;
+        let commits = &mut self.shared.replica.commits;
         let mut writer = HintWriter { wall: env.now.wall, commits, store: env.store, out: env.out };
-        let result = self.hints.insert(hint, waiter, &mut writer);
+        let result = self.shared.hints.insert(hint, waiter, &mut writer);
         match &result {
-            Ok(_) => self.counts.hints_stored += 1,
-            Err(_) => self.counts.hints_refused += 1,
+            Ok(_) => self.shared.counts.hints_stored += 1,
+            Err(_) => self.shared.counts.hints_refused += 1,
         }
         result.map_err(|error| match error {
             HintError::Full => ReplicateRefusal::HintsFull,
@@ -151,21 +159,21 @@ impl Shard {
     /// Whether this node is neither a replica nor a fallback for the key in any ring that it knows. Accepting
     /// a state would resurrect dropped data, and a hint stored here would never be found.
     fn is_misdirected(&self, incoming: &IncomingWrite, key: &ObjectKey) -> bool {
-        let Some(ring) = &self.view.ring else { return false };
+        let Some(ring) = &self.shared.view.ring else { return false };
         let partition = incoming.partition;
-        if incoming.epoch.ring > ring.version || self.view.is_replica(partition) {
+        if incoming.epoch.ring > ring.version || self.shared.view.is_replica(partition) {
             return false;
         }
         let Purpose::Hint { .. } = incoming.purpose else { return true };
-        let n = self.view.bucket(key.bucket()).fixed.n;
-        let placement = self.view.placement(ring, partition, None);
+        let n = self.shared.view.bucket(key.bucket()).fixed.n;
+        let placement = self.shared.view.placement(ring, partition, None);
         !placement.rings().any(|ring| ring.fallbacks(partition, n).contains(&self.config.me))
     }
 
     /// Whether the state contains a value and the disk is down to its reserve. Deletes are always accepted,
     /// and repairs as long as the engine has space to compact.
     fn is_disk_full_for(&self, purpose: Purpose, state: &EncodedState) -> bool {
-        match self.disk {
+        match self.shared.disk {
             DiskLevel::Enough => return false,
             DiskLevel::Reserve if purpose == Purpose::Repair => return false,
             DiskLevel::Reserve | DiskLevel::Critical => {}
@@ -183,15 +191,17 @@ impl Shard {
         min_round: CollectRound,
         env: &mut Env<'_>,
     ) -> (ReadResponse, CollectRound) {
-        if let Some(required) = self.view.refuses_read(partition_of(&self.view, key), epoch) {
+        if let Some(required) =
+            self.shared.view.refuses_read(partition_of(&self.shared.view, key), epoch)
+        {
             return (ReadResponse::Behind(required), CollectRound::default());
         }
         if self.is_routed_by_stale_ring(epoch.ring, key.token())
-            || self.view.lifecycles.check(key).is_err()
+            || self.shared.view.lifecycles.check(key).is_err()
         {
             return (ReadResponse::Unknown, CollectRound::default());
         }
-        let mut cx = self.step_context(env);
+        let mut cx = self.shared.context(env);
         cx.advance_round(key, min_round);
         let result = match kind {
             ReadKind::State => {
@@ -206,8 +216,8 @@ impl Shard {
 
     /// Whether the sender's ring is stale, and this node is not a replica of the token in the current one.
     pub(super) fn is_routed_by_stale_ring(&self, sender_ring: RingVersion, token: Token) -> bool {
-        let Some(ring) = &self.view.ring else { return false };
-        sender_ring < ring.version && !self.view.is_replica(ring.partition_of(token))
+        let Some(ring) = &self.shared.view.ring else { return false };
+        sender_ring < ring.version && !self.shared.view.is_replica(ring.partition_of(token))
     }
 
     pub(super) fn serve_list(
@@ -216,8 +226,8 @@ impl Shard {
         request: &ListRequest,
         env: &mut Env<'_>,
     ) -> Option<ListPage> {
-        let ring = self.view.ring.clone()?;
-        self.step_context(env).list(&ring, sender_epoch, request)
+        let ring = self.shared.view.ring.clone()?;
+        self.shared.context(env).list(&ring, sender_epoch, request)
     }
 
     /// Lists keys in key order, from those requested partitions that are readable here.
@@ -226,27 +236,26 @@ impl Shard {
         request: &KeysRequest,
         env: &mut Env<'_>,
     ) -> Option<Box<KeysPage>> {
-        let ring = self
-            .view
-            .ring
-            .clone()
-            .filter(|ring| request.ring <= ring.version && self.phase == Phase::Running)?;
+        let ring =
+            self.shared.view.ring.clone().filter(|ring| {
+                request.ring <= ring.version && self.shared.phase == Phase::Running
+            })?;
         let unmoved: BTreeSet<Partition> = request.unmoved.iter().copied().collect();
         let mut partitions: BTreeSet<Partition> = request
             .partitions
             .iter()
             .copied()
-            .filter(|&partition| self.config.owns(partition))
+            .filter(|&partition| self.shared.slot.owns(partition))
             .collect();
-        let cx = self.step_context(env);
+        let cx = self.shared.context(env);
         partitions.retain(|partition| {
             let level = if unmoved.contains(partition) { MoveLevel::Both } else { MoveLevel::New };
             cx.may_list(&ring, *partition, Epoch { ring: request.ring, level })
         });
-        let page = self.replica.list_keys(request, partitions, env.store, env.out).ok()?;
+        let page = self.shared.replica.list_keys(request, partitions, env.store, env.out).ok()?;
         Some(Box::new(KeysPage {
             shards: self.config.shards,
-            generation: self.view.lifecycles.generation(&request.bucket),
+            generation: self.shared.view.lifecycles.generation(&request.bucket),
             ..page
         }))
     }

@@ -3,10 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::partition_of;
+use super::shared::Shared;
 use crate::bucket::{BucketProperties, FixedProperties, MutableProperties};
 use crate::identity::NodeId;
 use crate::object::{BucketName, ConflictRule, ObjectKey};
-use crate::protocol::effect::DiskLevel;
+use crate::protocol::effect::{DiskLevel, Effect};
+use crate::protocol::query::{Query, QueryId, QueryResponse};
 use crate::protocol::status::{
     BackgroundCounts, LastComparison, OwnCopy, PartitionStatus, ShardStatus,
 };
@@ -14,28 +17,53 @@ use crate::protocol::stored::{BucketPart, PartialUsage};
 use crate::quorum::QuorumOptions;
 use crate::repair::exchange::is_initiator;
 use crate::ring::Ring;
-use crate::shard::{Phase, Shard};
-use crate::step::Env;
+use crate::shard::Shard;
+use crate::step::{Env, Phase};
 use crate::token::Partition;
 
 impl Shard {
+    /// Serves one of this node's local queries ([`crate::protocol::query`]).
+    pub(super) fn on_query(&mut self, id: QueryId, query: Query, env: &mut Env<'_>) {
+        let response = match query {
+            Query::Status => QueryResponse::Status(Box::new(self.status())),
+            Query::OwnCopy(key) => QueryResponse::OwnCopy(self.own_copy(&key, env).map(Box::new)),
+            Query::Stored { excluded } => QueryResponse::Stored(self.usage(&excluded)),
+            Query::Copy(request) => QueryResponse::Copy(Box::new(self.serve_copy(&request, env))),
+            Query::RaiseRounds(to) => {
+                let partitions: Vec<Partition> =
+                    self.shared.slot.partitions(&self.shared.view).collect();
+                let response = QueryResponse::RaiseRounds;
+                if let Some(ticket) = self.shared.replica.rounds.raise(
+                    partitions,
+                    to,
+                    &mut self.shared.replica.commits,
+                    env.out,
+                ) {
+                    return self
+                        .query_responses
+                        .push(ticket, Effect::QueryResponse { id, response });
+                }
+                response
+            }
+        };
+        env.out.push(Effect::QueryResponse { id, response });
+    }
+
     /// The partitions stored on this shard, excluding those that it has handed over.
     pub(super) fn stored_partitions(&self) -> impl Iterator<Item = Partition> {
-        let ring = self.view.ring.as_ref().map(|ring| ring.version);
-        let is_released = move |p: &Partition| {
-            Some(self.outbound.handed_over.ring) == ring && self.outbound.is_released(*p)
-        };
-        self.partitions_with_data().filter(move |partition| !is_released(partition))
+        let Shared { slot, view, .. } = &self.shared;
+        slot.partitions_with_data(view)
+            .filter(|&partition| !self.tasks.transfers.is_released(partition, view))
     }
 
     /// When this replica was last found to be equal to those of the other owners.
     fn last_comparison(&self, partition: Partition) -> LastComparison {
         let me = self.config.me;
-        let owners = self.view.ring.iter().flat_map(|ring| &ring.table[partition.index()]);
+        let owners = self.shared.view.ring.iter().flat_map(|ring| &ring.table[partition.index()]);
         let pairs = owners.map(|&owner| (partition, owner)).filter(|pair| pair.1 != me);
         pairs.filter(|&pair| is_initiator(me, pair)).fold(
             LastComparison::ByPeers,
-            |oldest, pair| match (oldest, self.schedule.last_in_sync(pair)) {
+            |oldest, pair| match (oldest, self.tasks.schedule().last_in_sync(pair)) {
                 (LastComparison::Pending, _) | (_, None) => LastComparison::Pending,
                 (LastComparison::At(earlier), Some(at)) => LastComparison::At(earlier.min(at)),
                 (LastComparison::ByPeers, Some(at)) => LastComparison::At(at),
@@ -45,43 +73,45 @@ impl Shard {
 
     /// The other owners of a partition that may be missing writes.
     fn lagging_owners(&self, partition: Partition) -> BTreeSet<NodeId> {
-        let Some(ring) = &self.view.ring else { return BTreeSet::new() };
-        let owners = &self.view.placement(ring, partition, None).read_ring.table[partition.index()];
+        let Some(ring) = &self.shared.view.ring else { return BTreeSet::new() };
+        let owners =
+            &self.shared.view.placement(ring, partition, None).read_ring.table[partition.index()];
         let may_lag = |&peer: &NodeId| {
-            !self.peers.is_connected(peer) || self.schedule.is_out_of_sync((partition, peer))
+            !self.shared.peers.is_connected(peer)
+                || self.tasks.schedule().is_out_of_sync((partition, peer))
         };
         owners.iter().copied().filter(|&peer| peer != self.config.me).filter(may_lag).collect()
     }
 
     /// This node's copy of an object; `None` if it knows no ring.
-    pub(super) fn own_copy(&mut self, key: &ObjectKey, env: &mut Env<'_>) -> Option<OwnCopy> {
-        let ring = self.view.ring.clone()?;
-        let key = &key.in_generation(self.view.lifecycles.generation(key.bucket()));
+    fn own_copy(&mut self, key: &ObjectKey, env: &mut Env<'_>) -> Option<OwnCopy> {
+        let ring = self.shared.view.ring.clone()?;
+        let key = &key.in_generation(self.shared.view.lifecycles.generation(key.bucket()));
         let partition = ring.partition_of(key.token());
-        let state = self.replica.read(key, env.store, env.out);
+        let state = self.shared.replica.read(key, env.store, env.out);
         Some(OwnCopy {
             partition,
-            is_replica: self.view.has_data(&ring, partition),
-            is_readable: self.readable.contains(partition),
-            round: self.replica.rounds.get(partition),
+            is_replica: self.shared.view.has_data(&ring, partition),
+            is_readable: self.shared.readable.contains(partition),
+            round: self.shared.replica.rounds.get(partition),
             state: state.map_err(|unreadable| unreadable.0),
-            hints: self.hints.by_owner(key, env.store).map_err(|unreadable| unreadable.0),
+            hints: self.shared.hints.by_owner(key, env.store).map_err(|unreadable| unreadable.0),
         })
     }
 
     /// The response to [`Query::Status`](crate::protocol::query::Query::Status).
     pub fn status(&self) -> ShardStatus {
         let partitions = self.stored_partitions().map(|partition| {
-            let scrub_stats = self.replica.trees.scrub_stats(partition);
+            let scrub_stats = self.shared.replica.trees.scrub_stats(partition);
             let status = PartitionStatus {
-                root: self.replica.trees.merkle(partition).map(crate::merkle::Tree::root),
-                is_readable: self.readable.contains(partition),
-                actor: self.replica.actor(partition),
-                bytes: self.replica.trees.bytes(partition),
-                quarantined: self.replica.quarantine.count(partition) as u32,
-                round: self.replica.rounds.get(partition),
+                root: self.shared.replica.trees.merkle(partition).map(crate::merkle::Tree::root),
+                is_readable: self.shared.readable.contains(partition),
+                actor: self.shared.replica.actor(partition),
+                bytes: self.shared.replica.trees.bytes(partition),
+                quarantined: self.shared.replica.quarantine.count(partition) as u32,
+                round: self.shared.replica.rounds.get(partition),
                 scrub_stats,
-                scrubbed_at: self.replica.scrub.finished_at(partition),
+                scrubbed_at: self.shared.replica.scrub.finished_at(partition),
                 last_comparison: self.last_comparison(partition),
             };
             (partition, status)
@@ -90,46 +120,46 @@ impl Shard {
             let owners = self.lagging_owners(partition);
             (!owners.is_empty()).then_some((partition, owners))
         });
-        let (damaged, refilled_objects) = self.replica.quarantine.damage_counts();
+        let (damaged, refilled_objects) = self.shared.replica.quarantine.damage_counts();
         ShardStatus {
             partitions: partitions.collect(),
             lagging_owners: lagging.collect(),
-            hints: self.hints.index.by_owner(),
-            counting_hints: !self.hints_counted,
-            misplaced_hints: self.hints_placed_ring
-                != self.view.ring.as_ref().map(|ring| ring.version),
+            hints: self.shared.hints.index.by_owner(),
+            counting_hints: !self.handoff.is_counted(),
+            misplaced_hints: self.tasks.transfers.has_misplaced_hints(&self.shared.view),
             background: BackgroundCounts {
                 damaged,
                 refilled_objects,
-                budgeted_bytes: self.budget.spent(),
-                ..self.counts
+                budgeted_bytes: self.shared.budget.spent(),
+                ..self.shared.counts
             },
             garbage: self
                 .stored_partitions()
-                .map(|partition| self.replica.trees.garbage_count(partition))
+                .map(|partition| self.shared.replica.trees.garbage_count(partition))
                 .sum(),
-            budget: self.budget.allowance().get(),
-            disk_reserved: self.disk != DiskLevel::Enough,
-            writes: self.sampler.delays().clone(),
-            cache: self.replica.cache_counts(),
+            budget: self.shared.budget.allowance().get(),
+            disk_reserved: self.shared.disk != DiskLevel::Enough,
+            writes: self.shared.sampler.delays().clone(),
+            cache: self.shared.replica.cache_counts(),
             stored: self.limited_bucket_usage(),
         }
     }
 
     /// This shard's usage of each bucket that has a size limit.
     fn limited_bucket_usage(&self) -> BTreeMap<BucketName, BucketPart> {
-        let Some(ring) = &self.view.ring else { return BTreeMap::new() };
+        let Some(ring) = &self.shared.view.ring else { return BTreeMap::new() };
         let part = |bucket: &BucketName| {
-            let n = self.view.bucket(bucket).fixed.n;
+            let n = self.shared.view.bucket(bucket).fixed.n;
             let is_primary = |p: &Partition| ring.primaries(*p, n).contains(&self.config.me);
             let partitions = self.stored_partitions().filter(is_primary);
             let usages = partitions
-                .filter_map(|partition| self.replica.trees.bucket_usage(partition, bucket));
+                .filter_map(|partition| self.shared.replica.trees.bucket_usage(partition, bucket));
             usages.fold(BucketPart::default(), |part, usage| {
                 part.plus(BucketPart { usage, partitions: 1 })
             })
         };
-        self.view
+        self.shared
+            .view
             .access
             .size_limited_buckets()
             .map(|bucket| (bucket.clone(), part(bucket)))
@@ -138,32 +168,31 @@ impl Shard {
 
     /// This shard's share of the bucket usage. Each partition is counted by its first primary that is not
     /// `excluded`, so the remaining nodes together count each object once.
-    pub(super) fn usage(&self, excluded: &BTreeSet<NodeId>) -> PartialUsage {
-        let Some(ring) = &self.view.ring else { return PartialUsage::default() };
-        let replicas = |bucket: &BucketName| self.view.bucket(bucket).fixed.n.min(ring.replicas);
+    fn usage(&self, excluded: &BTreeSet<NodeId>) -> PartialUsage {
+        let Some(ring) = &self.shared.view.ring else { return PartialUsage::default() };
+        let replicas =
+            |bucket: &BucketName| self.shared.view.bucket(bucket).fixed.n.min(ring.replicas);
         let partitions = |replicas| {
             let is_counted_here = |&partition: &Partition| {
                 let mut primaries = ring.primaries(partition, replicas).iter();
-                self.readable.contains(partition)
+                self.shared.readable.contains(partition)
                     && primaries.find(|node| !excluded.contains(node)) == Some(&self.config.me)
             };
             self.stored_partitions().filter(is_counted_here).collect()
         };
-        self.replica.trees.usage(ring.replicas, replicas, partitions)
+        self.shared.replica.trees.usage(ring.replicas, replicas, partitions)
     }
-}
 
-impl Shard {
     /// Whether a put and a get of any key of this shard would succeed now with default settings: enough
     /// replicas can be reached, in both rings while a partition moves.
     pub fn is_ready(&self) -> bool {
-        let is_running = self.phase == Phase::Running && self.witness.is_open();
-        let Some(ring) = self.view.ring_as_member().filter(|_| is_running) else {
+        let is_running = self.shared.phase == Phase::Running && self.witness.is_open();
+        let Some(ring) = self.shared.view.ring_as_member().filter(|_| is_running) else {
             return false;
         };
-        self.shard_partitions().all(|partition| {
-            let placement = self.view.placement(ring, partition, None);
-            let counts_self = self.readable.contains(partition)
+        self.shared.slot.partitions(&self.shared.view).all(|partition| {
+            let placement = self.shared.view.placement(ring, partition, None);
+            let counts_self = self.shared.readable.contains(partition)
                 || !placement.read_ring.owns(self.config.me, partition);
             self.reaches_quorum(placement.read_ring, partition, counts_self)
                 && placement
@@ -187,10 +216,30 @@ impl Shard {
         };
         let is_available = |node: &&NodeId| {
             let is_self = **node == self.config.me;
-            is_self && counts_self || !is_self && self.peers.is_reachable(&self.view, **node)
+            is_self && counts_self
+                || !is_self && self.shared.peers.is_reachable(&self.shared.view, **node)
         };
         let available =
             primaries.iter().chain(ring.fallbacks(partition, n)).filter(is_available).count();
         available >= usize::from(read_quorum.r().max(write_quorum.w()))
+    }
+
+    /// For checkers: whether listings would skip this row, because its bucket's count is zero.
+    pub fn is_skipped_by_listings(&self, key: &ObjectKey) -> bool {
+        self.shared.replica.is_bucket_empty(partition_of(&self.shared.view, key), key.bucket())
+            && !self.shared.view.lifecycles.is_dropped(key)
+    }
+
+    /// For checkers: the version that writes to a strong key must exceed on this owner. `None` if the owner
+    /// doesn't serve the key.
+    pub fn version_floor(&self, key: &ObjectKey) -> Option<u64> {
+        let partition = partition_of(&self.shared.view, key);
+        let is_serving = self.shared.phase == Phase::Running
+            && self.witness.is_open()
+            && self.shared.view.is_replica(partition)
+            && self.shared.view.lifecycles.check(key).is_ok()
+            && self.shared.readable.contains(partition)
+            && self.shared.replica.rounds.is_known(partition);
+        is_serving.then(|| self.shared.replica.rounds.get(partition).0)
     }
 }

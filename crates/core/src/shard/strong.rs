@@ -126,6 +126,13 @@ impl StrongKeys {
         self.proposers.get(&id).is_some_and(|entry| entry.timer.is_none())
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(self.by_key.len(), self.proposers.len(), "each key has one proposer");
+        for (id, entry) in self.proposers.sorted(|_| true) {
+            assert_eq!(self.by_key.get(&entry.key), Some(&id), "proposers are indexed by key");
+        }
+    }
+
     /// Starts a request, either locally or at the key's preferred proposer.
     pub(super) fn start(
         &mut self,
@@ -252,9 +259,8 @@ impl StrongKeys {
             .into_iter()
             .take(MAX_IDLE_PROPOSERS)
         {
-            if let Some(evicted) = self.proposers.remove(&id) {
-                self.by_key.remove(&evicted.key);
-            }
+            let evicted = self.proposers.remove(&id).expect("the id is from this table");
+            self.by_key.remove(&evicted.key);
         }
     }
 

@@ -4,40 +4,43 @@
 //! The paper, 4.7 and 6.5; rules 12 and 19. A task never delays a request: it does a limited amount of work for each
 //! event and continues with the next one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::ShardConfig;
+use super::after_sync::AfterSync;
+use super::collect::Collections;
+use super::transfer::{Transfers, is_old_pair};
 use crate::coordinator::read_repair::ReadRepair;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
-use crate::peers::MAX_SCALE;
+use crate::peers::{MAX_SCALE, Peers};
 use crate::protocol::effect::{DiskLevel, Effect, Effects, Ticket};
 use crate::protocol::message::{
     Completeness, ExchangeRequest, ExchangeResponse, RequestId, ShardMessage,
 };
+use crate::random::Random;
 use crate::repair::collect::{Collection, CollectionOutcome};
 use crate::repair::exchange;
 use crate::repair::exchange::heal::{HEAL_BATCH_SIZE, Heal};
 use crate::repair::exchange::{
     EXCHANGE_INTERVAL, Exchange, ExchangeMode, ExchangeOutcome, MAX_EXCHANGES, Pair,
-    RETRY_INTERVAL, is_initiator, pairs,
+    RETRY_INTERVAL, Schedule, is_initiator, pairs,
 };
-use crate::replica::Replica;
 use crate::replica::readable::is_sole_owner;
-use crate::ring::view::Suspicion;
+use crate::ring::transfer::Transition;
+use crate::ring::view::{Suspicion, View};
 use crate::ring::{Ring, RingVersion};
-use crate::shard::{Shard, StoreCondition};
-use crate::step::{Env, Event, StepContext, TaskStep};
-use crate::time::{Instant, Now};
+use crate::step::{Event, StepContext, TaskStep};
 use crate::token::Partition;
 
 /// At this many tasks, read repair stops waiting for late responses.
-pub(super) const MAX_TASKS: usize = 1024;
+const MAX_TASKS: usize = 1024;
 
 /// A background task in progress.
 #[derive(Clone, Debug)]
-pub(super) enum Task {
+enum Task {
     /// Compares a partition with another owner.
     Exchange(Box<Exchange>),
     /// Restores damaged objects from the other owners.
@@ -48,7 +51,7 @@ pub(super) enum Task {
 }
 
 #[derive(Debug)]
-pub(super) enum TaskOutcome {
+enum TaskOutcome {
     Exchange(ExchangeOutcome),
     Collection(CollectionOutcome),
     /// The task has no result that the shard needs.
@@ -57,11 +60,7 @@ pub(super) enum TaskOutcome {
 
 impl Task {
     /// Handles an event, ignoring irrelevant ones.
-    pub(super) fn on_event(
-        &mut self,
-        event: Event,
-        cx: &mut StepContext<'_>,
-    ) -> TaskStep<TaskOutcome> {
+    fn on_event(&mut self, event: Event, cx: &mut StepContext<'_>) -> TaskStep<TaskOutcome> {
         match self {
             Self::Exchange(exchange) => exchange.on_event(event, cx).map(TaskOutcome::Exchange),
             Self::Heal(heal) => heal.on_event(event, cx).map(|_| TaskOutcome::NoResult),
@@ -73,7 +72,7 @@ impl Task {
     }
 
     /// Whether the task is waiting for the response to this sub-request.
-    pub(super) fn awaits(&self, request: RequestId) -> bool {
+    fn awaits(&self, request: RequestId) -> bool {
         match self {
             Self::Exchange(exchange) => exchange.is_awaiting(request),
             Self::Heal(heal) => heal.is_awaiting(request),
@@ -83,7 +82,7 @@ impl Task {
     }
 
     /// The task as an exchange, if it is one.
-    pub(super) fn as_exchange(&self) -> Option<&Exchange> {
+    fn as_exchange(&self) -> Option<&Exchange> {
         match self {
             Self::Exchange(exchange) => Some(exchange),
             Self::Heal(_) | Self::ReadRepair(_) | Self::Collection(_) => None,
@@ -91,7 +90,7 @@ impl Task {
     }
 
     /// Whether the task changes or compares this node's copy of a partition.
-    pub(super) fn touches(&self, partition: Partition) -> bool {
+    fn touches(&self, partition: Partition) -> bool {
         match self {
             Self::Exchange(exchange) => exchange.partition() == partition,
             Self::Heal(heal) => heal.partition() == partition,
@@ -100,11 +99,11 @@ impl Task {
         }
     }
 
-    pub(super) fn is_collection(&self) -> bool {
+    fn is_collection(&self) -> bool {
         matches!(self, Self::Collection(_))
     }
 
-    pub(super) fn is_healing(&self, partition: Partition) -> bool {
+    fn is_healing(&self, partition: Partition) -> bool {
         matches!(self, Self::Heal(heal) if heal.partition() == partition)
     }
 }
@@ -114,76 +113,65 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Like [`BUSY_RETRY_DELAY`], but while partitions are moving.
 const MOVING_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-impl Shard {
-    /// Reads from the store which partitions are readable here (rule 19, lost data).
-    pub(super) fn recover(&mut self, env: &mut Env<'_>) {
-        let is_local = |partition| self.config.owns(partition);
-        let is_loaded = self.readable.load(env.now.instant, is_local, env.store).is_ok()
-            && self.replica.rounds.load(is_local, env.store).is_ok()
-            && self.strong.as_mut().is_some_and(|strong| strong.load(env.store).is_ok());
-        if self.config.store == StoreCondition::Lost || !is_loaded {
-            let partitions: Vec<Partition> = self.shard_partitions().collect();
-            self.replica.rounds.mark_lost(partitions, &mut self.replica.commits, env.out);
-            let owned: Vec<Partition> = self.partitions_with_data().collect();
-            let commits = &mut self.replica.commits;
-            self.readable.on_store_lost(env.now.instant, self.config.boot, owned, commits, env.out);
-            // Send no requests yet; this only resets the rounds of solely owned partitions.
-            let unknown: Vec<Partition> = self.replica.rounds.unknown().collect();
-            for partition in unknown {
-                self.request_round(partition, |_| false, env);
-            }
+/// The tasks in progress, together with the parts that start them and act on their results.
+#[derive(Clone, Debug)]
+pub(super) struct Tasks {
+    running: BTreeMap<RequestId, Task>,
+    schedule: Schedule,
+    /// Responses to old owners that are handing over a partition.
+    exchange_responses: AfterSync,
+    pub(super) collections: Collections,
+    pub(super) transfers: Transfers,
+}
+
+impl Tasks {
+    pub(super) fn new(config: &ShardConfig, random: Random) -> Self {
+        Self {
+            running: BTreeMap::new(),
+            schedule: Schedule::new(random),
+            exchange_responses: AfterSync::default(),
+            collections: Collections::new(config),
+            transfers: Transfers::default(),
         }
-        let salvaged = self.readable.new_losses();
-        if !salvaged.is_empty() {
-            self.readable.on_store_lost(
-                env.now.instant,
-                self.config.boot,
-                salvaged,
-                &mut self.replica.commits,
-                env.out,
-            );
+    }
+
+    pub(super) const fn schedule(&self) -> &Schedule {
+        &self.schedule
+    }
+
+    pub(super) fn contains(&self, id: RequestId) -> bool {
+        self.running.contains_key(&id)
+    }
+
+    /// Continues a finished read as a task, unless there are too many.
+    pub(super) fn add_read_repair(&mut self, id: RequestId, repair: ReadRepair) {
+        if self.running.len() < MAX_TASKS {
+            self.running.insert(id, Task::ReadRepair(repair));
         }
-        self.make_readable(env.out);
-        self.update_sole_partitions();
-        self.start_move(env);
     }
 
-    /// Updates the replica's set of partitions that have no other owner to heal from.
-    fn update_sole_partitions(&mut self) {
-        let sole = self
-            .shard_partitions()
-            .filter(|&partition| is_sole_owner(&self.view, partition))
-            .collect();
-        self.replica.quarantine.set_sole_owned(sole);
+    pub(super) fn cancel_all(&mut self) {
+        self.running.clear();
     }
 
-    /// Marks partitions as readable once their lost data is recovered.
-    fn make_readable(&mut self, out: &mut Effects) {
-        let Replica { rounds, commits, .. } = &mut self.replica;
-        self.readable.make_readable(&self.view, rounds, commits, out);
+    /// Cancels the tasks that change or compare this node's copy of a partition.
+    pub(super) fn cancel(&mut self, partition: Partition) {
+        self.running.retain(|_, task| !task.touches(partition));
     }
 
-    /// This shard's partitions for which the node has data, including those awaiting handover.
-    pub(super) fn partitions_with_data(&self) -> impl Iterator<Item = Partition> {
-        let ring = self.view.ring.as_ref();
-        self.shard_partitions()
-            .filter(move |&p| ring.is_some_and(|ring| self.view.has_data(ring, p)))
-    }
-
-    /// All partitions of this shard, including those for which this node may only have hints.
-    pub(super) fn shard_partitions(&self) -> impl Iterator<Item = Partition> {
-        let all = self.view.ring.iter().flat_map(|ring| ring.partitions.all());
-        all.filter(|&partition| self.config.owns(partition))
+    /// Sends the responses and reports that were waiting for batches up to `ticket`.
+    pub(super) fn on_synced(&mut self, ticket: Ticket, view: &View, out: &mut Effects) {
+        self.collections.on_synced(ticket, out);
+        self.transfers.on_synced(ticket, view, out);
+        self.exchange_responses.release(ticket, out);
     }
 
     /// The (partition, peer) pairs that this shard must compare, including those of a move.
-    fn pairs(&self) -> Vec<Pair> {
-        let mut all: Vec<Pair> = (self.view.ring.iter())
-            .flat_map(|ring| pairs(ring, self.config.me, self.config.shard, self.config.shards))
+    fn pairs(&self, cx: &StepContext<'_>) -> Vec<Pair> {
+        let mut all: Vec<Pair> = (cx.view.ring.iter())
+            .flat_map(|ring| pairs(ring, cx.view.me, cx.slot.index, cx.slot.count))
             .collect();
-        all.extend(self.old_pairs());
-        all.extend(self.inbound_pairs());
-        all.extend(self.outbound_pairs());
+        all.extend(self.transfers.pairs(cx));
         all.sort_unstable();
         all.dedup();
         all
@@ -191,177 +179,189 @@ impl Shard {
 
     /// Schedules immediate exchanges with a peer that may have been disconnected, to find the writes that
     /// either side missed.
-    pub(super) fn schedule_catch_up(&mut self, now: Now, peer: NodeId) {
-        for pair in self.pairs().into_iter().filter(|(_, other)| *other == peer) {
-            self.schedule.on_peer_returned(now.instant, pair);
-            self.schedule.schedule_urgent(now.instant, pair);
+    pub(super) fn schedule_catch_up(&mut self, peer: NodeId, cx: &StepContext<'_>) {
+        for pair in self.pairs(cx).into_iter().filter(|(_, other)| *other == peer) {
+            self.schedule.on_peer_returned(cx.now.instant, pair);
+            self.schedule.schedule_urgent(cx.now.instant, pair);
         }
     }
 
     /// Peers that are considered down miss writes even if their connection is still up.
-    fn mark_silent_peers(&mut self, now: Now) {
-        let suspected = Arc::clone(&self.view.suspected);
+    fn mark_silent_peers(&mut self, cx: &StepContext<'_>) {
         let is_down = |(_, suspicion): &(&NodeId, &Suspicion)| **suspicion == Suspicion::Down;
-        for (&peer, _) in suspected.iter().filter(is_down) {
-            if self.peers.is_connected(peer) {
-                self.schedule_catch_up(now, peer);
+        for (&peer, _) in cx.view.suspected.iter().filter(is_down) {
+            if cx.peers.is_connected(peer) {
+                self.schedule_catch_up(peer, cx);
             }
         }
     }
 
     /// Reschedules exchanges after a ring change.
-    pub(super) fn on_owners_changed(&mut self, now: Now) {
-        let pairs: BTreeSet<Pair> = self.pairs().into_iter().collect();
+    pub(super) fn on_owners_changed(&mut self, cx: &StepContext<'_>) {
+        let pairs: BTreeSet<Pair> = self.pairs(cx).into_iter().collect();
         self.schedule.retain(|pair| pairs.contains(pair));
         let should_initiate =
-            |pair: &Pair| self.peers.is_connected(pair.1) && is_initiator(self.config.me, *pair);
+            |pair: &Pair| cx.peers.is_connected(pair.1) && is_initiator(cx.view.me, *pair);
         for pair in pairs.into_iter().filter(should_initiate) {
-            self.schedule.schedule_after(now.instant, EXCHANGE_INTERVAL, pair);
+            self.schedule.schedule_after(cx.now.instant, EXCHANGE_INTERVAL, pair);
         }
     }
 
     /// Starts the tasks that are due, as capacity allows.
-    pub(super) fn start_tasks(&mut self, env: &mut Env<'_>) {
-        self.mark_silent_peers(env.now);
-        self.make_readable(env.out);
+    pub(super) fn start_due(&mut self, cx: &mut StepContext<'_>) {
+        self.mark_silent_peers(cx);
+        make_readable(cx);
         // Once readable again, the local replica counts as a source for confirming its partition.
-        self.confirm_pulled(env.out);
-        self.start_exchanges(env);
-        self.update_sole_partitions();
-        self.start_healing(env);
-        self.start_collection(env);
+        self.transfers.confirm_pulled(cx);
+        self.start_exchanges(cx);
+        update_sole_partitions(cx);
+        self.start_healing(cx);
+        self.start_collection(cx);
     }
 
-    pub(super) fn start_exchanges(&mut self, env: &mut Env<'_>) {
-        let retry_delay = if self.is_moving { MOVING_RETRY_DELAY } else { BUSY_RETRY_DELAY };
+    /// Starts the next collection round, unless one is in progress.
+    pub(super) fn start_collection(&mut self, cx: &mut StepContext<'_>) {
+        if !self.running.values().any(Task::is_collection)
+            && let Some((id, round)) = self.collections.start_round(&mut self.schedule, cx)
+        {
+            self.running.insert(id, Task::Collection(round));
+        }
+    }
+
+    pub(super) fn start_transfers(&mut self, transition: &Transition, cx: &mut StepContext<'_>) {
+        self.transfers.start(transition, &mut self.schedule, cx);
+    }
+
+    pub(super) fn start_exchanges(&mut self, cx: &mut StepContext<'_>) {
+        let retry_delay =
+            if self.transfers.is_moving() { MOVING_RETRY_DELAY } else { BUSY_RETRY_DELAY };
         // Allow more exchanges during a move, since they are mostly small and I/O-bound.
-        let max_exchanges = match self.disk {
+        let max_exchanges = match cx.disk {
             // Pulling more data would fill the disk.
             DiskLevel::Critical => 0,
-            _ if self.is_moving => 2 * MAX_EXCHANGES,
+            _ if self.transfers.is_moving() => 2 * MAX_EXCHANGES,
             _ => MAX_EXCHANGES,
         };
         // An exchange with a distant peer mostly waits, so it counts for less.
-        let weight = |shard: &Self, peer| MAX_SCALE / shard.peers.scale(peer);
+        let weight = |peers: &Peers, peer| MAX_SCALE / peers.scale(peer);
         let mut running: usize =
-            self.exchanges().map(|exchange| weight(self, exchange.peer())).sum();
+            self.exchanges().map(|exchange| weight(cx.peers, exchange.peer())).sum();
         while running < max_exchanges * MAX_SCALE {
-            let Some(pair) = self.schedule.pop_due(env.now.instant) else { return };
+            let Some(pair) = self.schedule.pop_due(cx.now.instant) else { return };
             let (partition, peer) = pair;
-            if !self.peers.is_connected(peer) {
+            if !cx.peers.is_connected(peer) {
                 // When the peer is back, the exchange is scheduled again.
                 continue;
             }
-            if !self.peers.is_healthy(&self.view, env.now.instant, peer) {
-                self.schedule.schedule_after(env.now.instant, RETRY_INTERVAL, pair);
+            if !cx.peers.is_healthy(cx.view, cx.now.instant, peer) {
+                self.schedule.schedule_after(cx.now.instant, RETRY_INTERVAL, pair);
                 continue;
             }
             if self.exchanges().any(|exchange| exchange.partition() == partition) {
                 // Only one exchange per partition at a time, so that two peers don't send the same data.
-                self.schedule.schedule_after(env.now.instant, retry_delay, pair);
+                self.schedule.schedule_after(cx.now.instant, retry_delay, pair);
                 continue;
             }
-            let id = self.ids.next();
-            let goal = if self.outbound.needs_exchange(partition, peer) {
+            let id = cx.ids.next();
+            let goal = if self.transfers.must_push(partition, peer) {
                 ExchangeMode::HandOver
             } else {
                 ExchangeMode::Sync
             };
-            match Exchange::start(id, partition, peer, goal, &mut self.step_context(env)) {
+            match Exchange::start(id, partition, peer, goal, cx) {
                 Some(exchange) => {
-                    running += weight(self, peer);
-                    self.tasks.insert(id, Task::Exchange(Box::new(exchange)));
+                    running += weight(cx.peers, peer);
+                    self.running.insert(id, Task::Exchange(Box::new(exchange)));
                 }
-                None => self.schedule.schedule_after(env.now.instant, retry_delay, pair),
+                None => self.schedule.schedule_after(cx.now.instant, retry_delay, pair),
             }
         }
     }
 
     fn exchanges(&self) -> impl Iterator<Item = &Exchange> {
-        self.tasks.values().filter_map(Task::as_exchange)
+        self.running.values().filter_map(Task::as_exchange)
     }
 
-    fn start_healing(&mut self, env: &mut Env<'_>) {
-        let owned: Vec<Partition> = self.partitions_with_data().collect();
+    fn start_healing(&mut self, cx: &mut StepContext<'_>) {
+        let owned: Vec<Partition> = cx.slot.partitions_with_data(cx.view).collect();
         for partition in owned {
-            let healable = self.replica.quarantine.healable(partition, env.now.instant);
+            let healable = cx.replica.quarantine.healable(partition, cx.now.instant);
             let objects: Vec<ObjectKey> = healable.take(HEAL_BATCH_SIZE).cloned().collect();
-            if objects.is_empty() || self.tasks.values().any(|task| task.is_healing(partition)) {
+            if objects.is_empty() || self.running.values().any(|task| task.is_healing(partition)) {
                 continue;
             }
-            if !self.budget.allows(env.now.instant) {
+            if !cx.budget.allows(cx.now.instant) {
                 return;
             }
-            let id = self.ids.next();
-            let heal = Heal::start(id, partition, objects, &mut self.step_context(env));
+            let id = cx.ids.next();
+            let heal = Heal::start(id, partition, objects, cx);
             if let Some(heal) = heal {
-                self.tasks.insert(id, Task::Heal(heal));
+                self.running.insert(id, Task::Heal(heal));
             }
         }
     }
 
-    pub(super) fn on_task_finished(&mut self, outcome: TaskOutcome, env: &mut Env<'_>) {
+    fn on_finished(&mut self, outcome: TaskOutcome, cx: &mut StepContext<'_>) {
         match outcome {
             TaskOutcome::Exchange(outcome) => {
                 if let Completeness::Reset(lost_at) = outcome.completeness {
-                    self.readable.record_total_loss(outcome.partition, lost_at);
+                    cx.readable.record_total_loss(outcome.partition, lost_at);
                 }
-                if outcome.covers_all_before(self.readable.recovery_starts_at) {
-                    self.readable.record_synced(
-                        outcome.partition,
-                        outcome.peer,
-                        outcome.started_at,
-                    );
+                if outcome.covers_all_before(cx.readable.recovery_starts_at) {
+                    cx.readable.record_synced(outcome.partition, outcome.peer, outcome.started_at);
                 } else if outcome.pulled_all
                     && let Completeness::Lost(lost_at) = outcome.completeness
-                    && outcome.started_at >= self.readable.recovery_starts_at
+                    && outcome.started_at >= cx.readable.recovery_starts_at
                 {
-                    self.readable.record_peer_loss(
+                    cx.readable.record_peer_loss(
                         outcome.partition,
                         outcome.peer,
                         lost_at,
                         outcome.started_at,
-                        env.now.instant,
+                        cx.now.instant,
                     );
                 }
-                self.record_pull(&outcome, env.out);
-                self.record_push(&outcome);
+                self.transfers.on_exchange_finished(&outcome, cx);
                 if outcome.transferred.is_some() {
                     self.schedule
                         .mark_in_sync(outcome.started_at, (outcome.partition, outcome.peer));
                 }
-                self.schedule_next(env.now.instant, &outcome);
-                self.make_readable(env.out);
-                self.start_exchanges(env);
+                self.schedule_next(&outcome, cx);
+                make_readable(cx);
+                self.start_exchanges(cx);
             }
-            TaskOutcome::Collection(outcome) => self.on_collection_finished(env.now, &outcome),
+            TaskOutcome::Collection(outcome) => {
+                self.collections.on_finished(&outcome, &mut self.schedule, cx);
+            }
             // The next scrub rediscovers any objects that are still quarantined.
             TaskOutcome::NoResult => {}
         }
     }
 
-    fn schedule_next(&mut self, now: Instant, outcome: &ExchangeOutcome) {
-        let pair = (outcome.partition, outcome.peer);
-        if self.is_inbound_pair(pair) || self.outbound.needs_exchange(pair.0, pair.1) {
+    fn schedule_next(&mut self, outcome: &ExchangeOutcome, cx: &StepContext<'_>) {
+        let (pair, now) = ((outcome.partition, outcome.peer), cx.now.instant);
+        if self.transfers.awaits_exchange(pair.0, pair.1, cx) {
             return self.schedule.retry_for_move(now, pair);
         }
         let is_owner = |ring: &Ring| {
             ring.table.get(outcome.partition.index()).is_some_and(|owners| owners.contains(&pair.1))
         };
-        if !self.view.ring.as_ref().is_some_and(|ring| is_owner(ring)) && !self.is_old_pair(pair) {
+        if !cx.view.ring.as_ref().is_some_and(|ring| is_owner(ring))
+            && !is_old_pair(pair.0, pair.1, cx.view)
+        {
             return;
         }
         if outcome.transferred.is_none() {
             return self.schedule.schedule_after(now, RETRY_INTERVAL, pair);
         }
-        if self.readable.needs_exchange(pair.0, pair.1) {
-            let retry_at = self.readable.recovery_starts_at.max(now);
-            if now < self.readable.recovery_starts_at {
+        if cx.readable.needs_exchange(pair.0, pair.1) {
+            let retry_at = cx.readable.recovery_starts_at.max(now);
+            if now < cx.readable.recovery_starts_at {
                 return self.schedule.schedule_by(retry_at, pair);
             }
             return self.schedule.schedule_after(now, RETRY_INTERVAL, pair);
         }
-        if is_initiator(self.config.me, pair) {
+        if is_initiator(cx.view.me, pair) {
             self.schedule.schedule_after(now, EXCHANGE_INTERVAL, pair);
         }
     }
@@ -374,79 +374,125 @@ impl Shard {
         sender_ring: RingVersion,
         partition: Partition,
         body: &ExchangeRequest,
-        env: &mut Env<'_>,
+        cx: &mut StepContext<'_>,
     ) {
-        let (now, is_refill) = (env.now.instant, matches!(body, ExchangeRequest::Ranges { .. }));
+        let (now, is_refill) = (cx.now.instant, matches!(body, ExchangeRequest::Ranges { .. }));
         let max_bytes =
-            if is_refill { self.budget.refill_available(now) } else { self.budget.available(now) };
+            if is_refill { cx.budget.refill_available(now) } else { cx.budget.available(now) };
         // A node serves an exchange only if it knows the sender's ring, and from then on it refuses requests
         // based on an older one. New owners rely on this (rule 17, moving partitions).
-        let can_serve = |ring: &&std::sync::Arc<Ring>| {
+        let can_serve = |ring: &&Arc<Ring>| {
             partition.get() < ring.partitions.get()
                 && sender_ring <= ring.version
-                && self.config.owns(partition)
-                && self.view.has_data(ring, partition)
+                && cx.slot.owns(partition)
+                && cx.view.has_data(ring, partition)
         };
-        let response = match self.view.ring.as_ref().filter(can_serve) {
-            Some(ring) if !self.is_busy_with(partition, from, body) => {
-                exchange::respond(ring, partition, body, max_bytes, &self.replica, env.store)
+        let response = match cx.view.ring.as_ref().filter(can_serve) {
+            Some(ring) if !self.is_busy_with(partition, from, body, cx) => {
+                exchange::respond(ring, partition, body, max_bytes, cx.replica, cx.store)
             }
             _ => ExchangeResponse::NotReady,
         };
         if response == ExchangeResponse::Same {
-            self.schedule.mark_in_sync_by_peer(env.now.instant, (partition, from));
+            self.schedule.mark_in_sync_by_peer(cx.now.instant, (partition, from));
         }
         // The first object is sent regardless of its size. Bytes beyond the available budget are not charged,
         // so that pulling peers can't starve this node's own work.
         let bytes = exchange::total_bytes(response.states()).min(max_bytes);
         if is_refill {
-            self.budget.spend_on_refill(now, bytes);
+            cx.budget.spend_on_refill(now, bytes);
         } else {
-            self.budget.spend(now, bytes);
+            cx.budget.spend(now, bytes);
         }
-        let completeness = if self.readable.contains(partition) {
-            match exchange::completeness(&self.replica, partition, body) {
-                Completeness::Complete => self
+        let completeness = if cx.readable.contains(partition) {
+            match exchange::completeness(cx.replica, partition, body) {
+                Completeness::Complete => cx
                     .readable
                     .shared_loss(partition, from)
                     .map_or(Completeness::Complete, Completeness::Reset),
                 other => other,
             }
         } else {
-            Completeness::Lost(self.readable.lost_at(partition).unwrap_or_default())
+            Completeness::Lost(cx.readable.lost_at(partition).unwrap_or_default())
         };
-        let round = self.replica.rounds.get(partition);
+        let round = cx.replica.rounds.get(partition);
         let message = ShardMessage::ExchangeResponse { request, round, completeness, response };
         // Trees include unsynced writes, and a departing owner drops any data that it sees here, so wait for
         // the sync (rule 17).
-        let is_leaving = self
+        let is_leaving = cx
             .view
             .transition
             .as_ref()
             .is_some_and(|transition| transition.is_leaving(from, partition));
-        if is_leaving && !self.replica.is_synced(partition) {
-            self.unsynced_responses.push((self.replica.commits.last(), from, message));
+        if is_leaving && !cx.replica.is_synced(partition) {
+            self.exchange_responses
+                .push(cx.replica.commits.last(), Effect::Send { to: from, message });
         } else {
-            env.out.push(Effect::Send { to: from, message });
-        }
-    }
-
-    /// Sends the exchange responses that were waiting for batches up to this ticket.
-    pub(super) fn flush_exchange_responses(&mut self, synced: Ticket, out: &mut Effects) {
-        let due = self.unsynced_responses.extract_if(.., |(ticket, ..)| *ticket <= synced);
-        for (_, to, message) in due {
-            out.push(Effect::Send { to, message });
+            cx.out.push(Effect::Send { to: from, message });
         }
     }
 
     /// Whether a peer's new exchange must wait because this node is running one for the same partition. If
     /// two nodes start one with each other simultaneously, the lower node id wins.
-    fn is_busy_with(&self, partition: Partition, from: NodeId, body: &ExchangeRequest) -> bool {
+    fn is_busy_with(
+        &self,
+        partition: Partition,
+        from: NodeId,
+        body: &ExchangeRequest,
+        cx: &StepContext<'_>,
+    ) -> bool {
         if !matches!(body, ExchangeRequest::Root(_)) {
             return false;
         }
         self.exchanges().filter(|exchange| exchange.partition() == partition).any(|exchange| {
-            exchange.peer() != from || !exchange.is_first_step() || self.config.me < from
+            exchange.peer() != from || !exchange.is_first_step() || cx.view.me < from
         })
     }
+
+    pub(super) fn step(&mut self, id: RequestId, event: Event, cx: &mut StepContext<'_>) {
+        let Some(mut task) = self.running.remove(&id) else { return };
+        match task.on_event(event, cx) {
+            TaskStep::Waiting => drop(self.running.insert(id, task)),
+            TaskStep::Finished(outcome) => self.on_finished(outcome, cx),
+        }
+    }
+
+    /// Finds the task that sent a sub-request with its own id. Kept out of [`Self::contains`], since every
+    /// late response would then scan all tasks.
+    pub(super) fn awaiting(&self, message: RequestId) -> Option<RequestId> {
+        self.running.iter().find(|(_, task)| task.awaits(message)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn notify_all(&mut self, event: &Event, cx: &mut StepContext<'_>) {
+        let in_flight: Vec<RequestId> = self.running.keys().copied().collect();
+        for id in in_flight {
+            self.step(id, event.clone(), cx);
+        }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let rounds = self.running.values().filter(|task| task.is_collection());
+        assert!(rounds.count() <= 1, "a shard leads one round at a time");
+        let partitions: BTreeSet<_> = self.exchanges().map(Exchange::partition).collect();
+        assert_eq!(
+            partitions.len(),
+            self.exchanges().count(),
+            "a partition has one exchange at a time"
+        );
+    }
+}
+
+/// Updates the replica's set of partitions that have no other owner to heal from.
+pub(super) fn update_sole_partitions(cx: &mut StepContext<'_>) {
+    let sole = cx
+        .slot
+        .partitions(cx.view)
+        .filter(|&partition| is_sole_owner(cx.view, partition))
+        .collect();
+    cx.replica.quarantine.set_sole_owned(sole);
+}
+
+/// Marks partitions as readable once their lost data is recovered.
+pub(super) fn make_readable(cx: &mut StepContext<'_>) {
+    cx.readable.make_readable(cx.view, &cx.replica.rounds, &mut cx.replica.commits, cx.out);
 }

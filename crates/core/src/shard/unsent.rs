@@ -25,8 +25,9 @@ impl UnsentResponses {
         self.bytes += payload_bytes(&response);
         self.responses.push_back((to, response));
         while self.responses.len() > MAX_RESPONSES || self.bytes > MAX_BYTES {
-            let oldest = self.responses.pop_front();
-            self.bytes -= oldest.map_or(0, |(_, response)| payload_bytes(&response));
+            let (_, oldest) =
+                self.responses.pop_front().expect("an empty buffer is within its limits");
+            self.bytes -= payload_bytes(&oldest);
         }
     }
 

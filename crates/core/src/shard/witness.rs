@@ -10,13 +10,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Shard;
+use super::other_members;
 use crate::collections::NodeMap;
 use crate::feature::Feature;
 use crate::identity::{BootNumber, NodeId};
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::effect::{Effect, Effects, Ticket};
+use crate::protocol::effect::{Effect, Ticket};
 use crate::protocol::mark::{self, Mark, RunHistory};
 use crate::protocol::message::{
     Completeness, ExchangeResponse, ReadResponse, ReplicateRefusal, ShardMessage,
@@ -25,7 +25,8 @@ use crate::protocol::observe::Observation;
 use crate::protocol::probe::ProbeResponse;
 use crate::protocol::request::RequestError;
 use crate::protocol::store::{Batch, ReadStore};
-use crate::step::Env;
+use crate::ring::view::View;
+use crate::step::StepContext;
 use crate::time::Instant;
 
 /// How long a starting shard waits for peers that neither respond nor refuse the connection.
@@ -54,6 +55,28 @@ enum Gate {
     },
     /// A rollback was detected, and the node is about to stop.
     Closed,
+}
+
+/// The result of an attempt to open the gate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum GateCheck {
+    Opened,
+    /// The run history has become readable. Earlier responses could not be checked, so all peers must be
+    /// probed again.
+    Restarted,
+    Unchanged,
+}
+
+/// The result of checking the mark that a peer's shard has witnessed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReportCheck {
+    /// There is nothing to compare the mark with, or a rollback is already known.
+    Ignored,
+    RolledBack,
+    Passed {
+        /// Whether the peer turned out to have further shards, which must be probed too.
+        has_new_shards: bool,
+    },
 }
 
 #[derive(Clone, Debug, Default)]
@@ -190,6 +213,85 @@ impl Witness {
         pending_shards.into_iter().flatten().copied().collect()
     }
 
+    /// Closes the gate for the startup checks, once the ring is known. The clock is checked too, before a
+    /// wrong one can expire a lock. Returns whether any check is needed.
+    pub(super) fn start_check(&mut self, now: Instant, view: &View) -> bool {
+        let is_needed = self.has_run_before() || !view.clock.is_checked;
+        if is_needed {
+            self.gate = Gate::Checking { deadline: now.after(GATE_TIMEOUT) };
+        }
+        is_needed
+    }
+
+    /// Opens the gate once there is nothing left to wait for.
+    pub(super) fn try_open(&mut self, cx: &mut StepContext<'_>) -> GateCheck {
+        let Gate::Checking { deadline } = self.gate else { return GateCheck::Unchanged };
+        if self.runs.is_none() {
+            self.load(cx.store);
+            if self.runs.is_none() {
+                return GateCheck::Unchanged;
+            }
+            self.gate = Gate::Checking { deadline: cx.now.instant.after(GATE_TIMEOUT) };
+            return GateCheck::Restarted;
+        }
+        let is_awaited = |peer: NodeId| {
+            !self.has_reported(peer)
+                && cx.view.supports(peer, Feature::Witnesses)
+                && cx.peers.may_still_respond(cx.view, peer)
+        };
+        let awaits_peer = self.has_run_before() && other_members(cx.view).any(is_awaited);
+        if (awaits_peer || !cx.view.clock.is_checked) && cx.now.instant < deadline {
+            return GateCheck::Unchanged;
+        }
+        self.gate = Gate::Open;
+        cx.out.push(Effect::Observe(Observation::StoreAccepted));
+        GateCheck::Opened
+    }
+
+    /// Checks the mark that a peer's shard has witnessed of this store. A rollback closes the gate for good.
+    pub(super) fn check_report(
+        &mut self,
+        boot: BootNumber,
+        from: NodeId,
+        response: ProbeResponse,
+    ) -> ReportCheck {
+        let Some(runs) = &self.runs else { return ReportCheck::Ignored };
+        if !self.has_run_before() || self.gate == Gate::Closed {
+            return ReportCheck::Ignored;
+        }
+        if runs.is_behind(boot, response.witnessed) {
+            self.gate = Gate::Closed;
+            return ReportCheck::RolledBack;
+        }
+        let pending_shards = &mut self.peers.get_or_default(from).pending_shards;
+        let is_first = pending_shards.is_none();
+        let pending_shards = pending_shards.get_or_insert_with(|| (0..response.shards).collect());
+        // The peer may have restarted with fewer shards.
+        pending_shards.retain(|&shard| shard != response.shard && shard < response.shards);
+        ReportCheck::Passed { has_new_shards: is_first && !pending_shards.is_empty() }
+    }
+
+    /// Saves changed peer marks, at most once per [`SAVE_INTERVAL`].
+    pub(super) fn save_if_due(&mut self, cx: &mut StepContext<'_>) {
+        if cx.now.instant.since(self.saved_at) >= SAVE_INTERVAL {
+            self.saved_at = cx.now.instant;
+            self.save(cx);
+        }
+    }
+
+    pub(super) fn save(&mut self, cx: &mut StepContext<'_>) {
+        let mut batch = Batch::new();
+        for (peer, marks) in self.peers.iter_mut() {
+            if marks.latest > marks.saved {
+                mark::save_witnessed(&mut batch, cx.slot.index, peer, marks.latest);
+                marks.saved = marks.latest;
+            }
+        }
+        if !batch.is_empty() {
+            cx.replica.commits.write(batch, cx.out);
+        }
+    }
+
     fn has_run_before(&self) -> bool {
         self.runs.as_ref().is_none_or(|runs| runs.has_run_before(self.mark.boot))
     }
@@ -207,98 +309,6 @@ impl PeerMarks {
 
     fn has_pending_shards(&self) -> bool {
         self.pending_shards.as_ref().is_some_and(|shards| !shards.is_empty())
-    }
-}
-
-impl Shard {
-    /// Closes the gate for the startup checks, once the ring is known. The clock is checked too, before a
-    /// wrong one can expire a lock.
-    pub(super) fn start_gate_check(&mut self, env: &mut Env<'_>) {
-        if self.witness.has_run_before() || !self.view.clock.is_checked {
-            self.witness.gate = Gate::Checking { deadline: env.now.instant.after(GATE_TIMEOUT) };
-            self.set_probe_timer(env);
-            self.try_open_gate(env);
-        }
-    }
-
-    /// Opens the gate once there is nothing left to wait for.
-    pub(super) fn try_open_gate(&mut self, env: &mut Env<'_>) {
-        let Gate::Checking { deadline } = self.witness.gate else { return };
-        if self.witness.runs.is_none() {
-            return self.reload_runs(env);
-        }
-        let is_awaited = |peer: NodeId| {
-            !self.witness.has_reported(peer)
-                && self.view.supports(peer, Feature::Witnesses)
-                && self.peers.may_still_respond(&self.view, peer)
-        };
-        let awaits_peer = self.witness.has_run_before() && self.other_members().any(is_awaited);
-        if (awaits_peer || !self.view.clock.is_checked) && env.now.instant < deadline {
-            return;
-        }
-        self.witness.gate = Gate::Open;
-        env.out.push(Effect::Observe(Observation::StoreAccepted));
-        self.wake_postponed(env);
-    }
-
-    /// Retries loading this store's marks, then probes the peers again, since their earlier responses could
-    /// not be checked.
-    fn reload_runs(&mut self, env: &mut Env<'_>) {
-        self.witness.load(env.store);
-        if self.witness.runs.is_some() {
-            self.witness.gate = Gate::Checking { deadline: env.now.instant.after(GATE_TIMEOUT) };
-            for peer in self.peers.all_connected().collect::<Vec<_>>() {
-                self.start_probing(peer, env);
-            }
-        }
-    }
-
-    /// Checks the mark that a peer's shard has witnessed of this store.
-    pub(super) fn check_witnessed_mark(
-        &mut self,
-        from: NodeId,
-        response: ProbeResponse,
-        env: &mut Env<'_>,
-    ) {
-        let witness = &mut self.witness;
-        let Some(runs) = &witness.runs else { return };
-        if !witness.has_run_before() || witness.gate == Gate::Closed {
-            return;
-        }
-        if runs.is_behind(self.config.boot, response.witnessed) {
-            witness.gate = Gate::Closed;
-            return env.out.push(Effect::RolledBack { witness: from });
-        }
-        let pending_shards = &mut witness.peers.get_or_default(from).pending_shards;
-        let is_first = pending_shards.is_none();
-        let pending_shards = pending_shards.get_or_insert_with(|| (0..response.shards).collect());
-        // The peer may have restarted with fewer shards.
-        pending_shards.retain(|&shard| shard != response.shard && shard < response.shards);
-        if is_first && !pending_shards.is_empty() {
-            self.probe(from, env);
-        }
-        self.try_open_gate(env);
-    }
-
-    /// Saves changed peer marks, at most once per [`SAVE_INTERVAL`].
-    pub(super) fn save_marks_if_due(&mut self, env: &mut Env<'_>) {
-        if env.now.instant.since(self.witness.saved_at) >= SAVE_INTERVAL {
-            self.witness.saved_at = env.now.instant;
-            self.save_marks(env.out);
-        }
-    }
-
-    pub(super) fn save_marks(&mut self, out: &mut Effects) {
-        let mut batch = Batch::new();
-        for (peer, marks) in self.witness.peers.iter_mut() {
-            if marks.latest > marks.saved {
-                mark::save_witnessed(&mut batch, self.config.shard, peer, marks.latest);
-                marks.saved = marks.latest;
-            }
-        }
-        if !batch.is_empty() {
-            self.replica.commits.write(batch, out);
-        }
     }
 }
 

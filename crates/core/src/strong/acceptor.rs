@@ -120,7 +120,7 @@ impl Acceptor {
         }
         if self.promises.len() >= MAX_PROMISES {
             let evicted = std::mem::take(&mut self.promises);
-            self.floor = self.floor.max(evicted.max_value().copied().unwrap_or_default());
+            self.floor = self.floor.max(*evicted.max_value().expect("the table was full"));
         }
         // Copy the key, since it may be a slice that keeps a whole message alive.
         self.promises.insert(Bytes::copy_from_slice(key), ballot);

@@ -24,6 +24,9 @@ use crate::payload::CallId;
 use crate::rng::Chance;
 use crate::tracer::Subject;
 
+/// A shard's invariants are checked once in this many events, since the check walks its caches.
+const INVARIANT_CHECK_INTERVAL: u64 = 101;
+
 impl World {
     pub(super) fn is_current(&self, process: Process) -> bool {
         self.nodes[process.node].is_up() && self.nodes[process.node].boot == process.boot
@@ -68,6 +71,9 @@ impl World {
         let node = &mut self.nodes[process.node];
         let now = node.now(self.now);
         node.shards[usize::from(shard)].step(now, input.clone(), &node.disk, &mut out);
+        if self.tracer.events().is_multiple_of(INVARIANT_CHECK_INTERVAL) {
+            node.shards[usize::from(shard)].check_invariants();
+        }
         let effects: Vec<Effect> = out.drain().collect();
         if self.intercept_restore(process.node, &effects) {
             return;

@@ -174,7 +174,7 @@ impl WriteSets {
         let missing = |counts: &ReplicaCounts| {
             (counts.existing.saturating_sub(counts.primaries), counts.existing)
         };
-        sets.max_by_key(missing).unwrap_or_default()
+        sets.max_by_key(missing).expect("there is always a serving set")
     }
 
     /// The error for a put with too few acknowledgements. The put was minted, so at least one node may have

@@ -176,7 +176,7 @@ impl StateTransfer {
 
     /// Handles the end of a Paxos round. `by_majority` is false if no majority was reachable.
     pub(super) fn on_decided(&mut self, by_majority: bool) {
-        self.undecided = self.undecided.saturating_sub(1);
+        self.undecided = self.undecided.checked_sub(1).expect("each round ends once");
         self.failed_pulls += u64::from(!by_majority);
         self.transferred += u64::from(by_majority);
     }
@@ -255,18 +255,18 @@ impl StateTransfer {
 
     /// Records that the oldest unsynced state is on disk.
     pub(super) fn on_synced(&mut self) {
-        self.unsynced_bytes -= self.unsynced.pop_front().unwrap_or(0);
+        self.unsynced_bytes -= self.unsynced.pop_front().expect("each merge is synced once");
     }
 
     /// Records that a pushed state is on the peer's disk.
     pub(super) fn on_delivered(&mut self, cx: &mut StepContext<'_>) {
-        self.in_flight = self.in_flight.saturating_sub(1);
+        self.in_flight = self.in_flight.checked_sub(1).expect("each delivery ends once");
         self.record_transfer(0, cx);
     }
 
     /// Records that a pushed state did not arrive.
     pub(super) fn on_delivery_failed(&mut self) {
-        self.in_flight = self.in_flight.saturating_sub(1);
+        self.in_flight = self.in_flight.checked_sub(1).expect("each delivery ends once");
         self.failed_pushes += 1;
     }
 

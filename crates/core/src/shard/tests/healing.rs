@@ -43,26 +43,32 @@ impl Fixture {
         let sealer = Sealer::new(ContextKey::derive(b"secret", ClusterId::new(1)), Vec::new());
         let config = ShardConfig::new(node(1), sealer);
         let mut shard = Shard::new(config, Random::from_seed([1; 32]), Arc::new(view));
-        shard.peers.link_up(node(2));
-        shard.peers.link_up(node(3));
+        shard.shared.peers.link_up(node(2));
+        shard.shared.peers.link_up(node(3));
         Self { now: Now::default(), shard, disk: Disk::default(), out: Effects::new() }
     }
 
     fn step<T>(&mut self, action: impl FnOnce(&mut StepContext<'_>) -> T) -> T {
         let env = &mut Env { now: self.now, store: &self.disk, out: &mut self.out };
-        action(&mut self.shard.step_context(env))
+        action(&mut self.shard.shared.context(env))
     }
 
     fn damage(&mut self) {
-        self.shard.replica.inject_damage(&object("damaged"), &mut self.out);
+        self.shard.shared.replica.inject_damage(&object("damaged"), &mut self.out);
     }
 
     fn quarantined_count(&self) -> usize {
-        self.shard.replica.quarantine.count(PARTITION)
+        self.shard.shared.replica.quarantine.count(PARTITION)
     }
 
     fn healable(&mut self) -> Vec<ObjectKey> {
-        self.shard.replica.quarantine.healable(PARTITION, self.now.instant).cloned().collect()
+        self.shard
+            .shared
+            .replica
+            .quarantine
+            .healable(PARTITION, self.now.instant)
+            .cloned()
+            .collect()
     }
 
     /// The target and id of the last request.
@@ -133,7 +139,7 @@ fn heal_merges_states_of_both_owners() {
         Some(EncodedState::from_state(&first.merge(second)))
     );
     assert_eq!(fixture.quarantined_count(), 0);
-    assert_eq!(fixture.shard.counts.refilled_objects, 1);
+    assert_eq!(fixture.shard.shared.counts.refilled_objects, 1);
 }
 
 /// An owner that has quarantined the same object doesn't count either.
@@ -155,7 +161,8 @@ fn quarantine_is_reported_as_damaged() {
     let mut fixture = Fixture::new();
     fixture.damage();
     let states = |name: &str| ExchangeRequest::States(vec![object(name).token()]);
-    let completeness_for = |request| completeness(&fixture.shard.replica, PARTITION, &request);
+    let completeness_for =
+        |request| completeness(&fixture.shard.shared.replica, PARTITION, &request);
     assert_eq!(completeness_for(ExchangeRequest::Root(TreeSum::default())), Completeness::Damaged);
     assert_eq!(completeness_for(states("damaged")), Completeness::Damaged);
     assert_eq!(completeness_for(states("other")), Completeness::Complete);
@@ -164,7 +171,7 @@ fn quarantine_is_reported_as_damaged() {
 #[test]
 fn heal_requires_enough_reachable_owners() {
     let mut fixture = Fixture::new();
-    fixture.shard.peers.link_down(node(3));
+    fixture.shard.shared.peers.link_down(node(3));
     let objects = vec![object("damaged")];
     assert!(fixture.step(|cx| Heal::start(ID, PARTITION, objects, cx)).is_none());
 }
@@ -205,7 +212,7 @@ fn timeout_tries_next_owner() {
 #[test]
 fn owner_with_damage_on_an_earlier_page_does_not_count() {
     let mut fixture = Fixture::new();
-    fixture.shard.replica.inject_damage(&object("second"), &mut fixture.out);
+    fixture.shard.shared.replica.inject_damage(&object("second"), &mut fixture.out);
     let mut heal = start_heal(&mut fixture);
     let mut completeness = Completeness::Damaged;
     let healed = loop {

@@ -32,7 +32,7 @@ fn scans_wait_for_read_ahead() {
         assert_eq!(step(&mut node, TICK), (false, vec![scan]));
         assert_eq!(step(&mut node, TICK), (false, vec![]));
         assert_eq!(step(&mut node, Input::ReadAhead(scan)), (true, vec![]));
-        assert!(!node.shard.replica.trees.is_any_missing());
+        assert!(!node.shard.shared.replica.trees.is_any_missing());
     }
 }
 

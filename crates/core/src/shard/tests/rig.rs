@@ -195,9 +195,9 @@ impl Rig {
             ["forget-round", target] => {
                 let mut out = Effects::new();
                 let node = self.nodes.get_mut(&node(target)).expect("a node of the script");
-                node.shard.replica.rounds.mark_lost(
+                node.shard.shared.replica.rounds.mark_lost(
                     [Partition::new(0)],
-                    &mut node.shard.replica.commits,
+                    &mut node.shard.shared.replica.commits,
                     &mut out,
                 );
             }

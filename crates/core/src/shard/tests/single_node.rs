@@ -45,8 +45,8 @@ impl SingleNode {
         let state = EncodedState::from_state(&state);
         let waiter = Waiter::Coordinator(RequestId::new(0, 1));
         for key in (0..tombstones).map(|number| object(&number.to_string())) {
-            shard.replica.merge(&key, &state, waiter, &disk, &mut out).expect("merged");
-            shard.replica.on_synced(disk.apply(&mut out).expect("one batch"));
+            shard.shared.replica.merge(&key, &state, waiter, &disk, &mut out).expect("merged");
+            shard.shared.replica.on_synced(disk.apply(&mut out).expect("one batch"));
         }
         let mut fixture = Self { now: Now::default(), shard, disk };
         fixture.now.instant = fixture.now.instant.after(Duration::from_secs(1));

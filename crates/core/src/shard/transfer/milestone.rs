@@ -13,11 +13,11 @@ use crate::token::Partition;
 #[derive(Clone, Debug, Default)]
 pub struct Milestone {
     prefix: &'static [u8],
-    pub ring: RingVersion,
+    ring: RingVersion,
     /// Rows that are not on disk yet.
     pending: Vec<(Ticket, Partition)>,
     /// The partitions whose rows are on disk.
-    pub durable: BTreeSet<Partition>,
+    durable: BTreeSet<Partition>,
 }
 
 impl Milestone {
@@ -37,6 +37,16 @@ impl Milestone {
             }
         }
         Ok(Self { prefix, ring, pending: Vec::new(), durable })
+    }
+
+    /// The ring that the change leads to.
+    pub const fn ring(&self) -> RingVersion {
+        self.ring
+    }
+
+    /// The partitions that have durably reached the milestone in the change to `ring`.
+    pub fn durable_in(&self, ring: RingVersion) -> BTreeSet<Partition> {
+        if self.ring == ring { self.durable.clone() } else { BTreeSet::new() }
     }
 
     /// Whether a partition has reached the milestone, even if that is not on disk yet.

@@ -1,0 +1,110 @@
+//! Recovers the collection rounds that this node doesn't know from the other owners, after it has lost its
+//! store or gained a partition (rule 13, collection).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::identity::NodeId;
+use crate::protocol::collect::{CollectRequest, CollectRound};
+use crate::protocol::effect::Effect;
+use crate::protocol::message::ShardMessage;
+use crate::replica::MAX_BALLOT_LEAD;
+use crate::replica::readable::{is_sole_owner, live_co_owners};
+use crate::step::StepContext;
+use crate::token::Partition;
+
+/// Maximum number of partitions whose round is requested concurrently.
+const MAX_ROUND_REQUESTS: usize = 64;
+
+/// Detects that no live owner knows a partition's round.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LostRounds {
+    /// For each partition, the owners that have also lost its round.
+    owners_without_round: BTreeMap<Partition, BTreeSet<NodeId>>,
+}
+
+impl LostRounds {
+    /// Handles an owner that doesn't know a partition's round. If no live owner knows it, no collected data
+    /// can have survived, so the round is reset.
+    pub(super) fn on_round_unknown(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        round: CollectRound,
+        cx: &mut StepContext<'_>,
+    ) {
+        if cx.replica.rounds.is_known(partition) {
+            return;
+        }
+        cx.replica.advance_round(partition, round, cx.out);
+        let owners_without_round = self.owners_without_round.entry(partition).or_default();
+        owners_without_round.insert(from);
+        let Some(ring) = &cx.view.ring else { return };
+        let read_ring = cx.view.placement(ring, partition, None).read_ring;
+        let Some(owners) = read_ring.table.get(partition.index()) else { return };
+        if live_co_owners(cx.view, owners).all(|owner| owners_without_round.contains(owner)) {
+            cx.replica.rounds.restart(
+                partition,
+                cx.readable.is_lost(partition),
+                cx.now.wall,
+                &mut cx.replica.commits,
+                cx.out,
+            );
+        }
+    }
+}
+
+/// Requests the collection rounds that were lost with the store, from the connected owners that match
+/// `filter`.
+pub(super) fn request_rounds(filter: impl Fn(NodeId) -> bool, cx: &mut StepContext<'_>) {
+    let unknown: Vec<Partition> = cx.replica.rounds.unknown().take(MAX_ROUND_REQUESTS).collect();
+    for partition in unknown {
+        request_round(partition, &filter, cx);
+    }
+}
+
+/// Requests one partition's round from the owners that match `filter`.
+pub(super) fn request_round(
+    partition: Partition,
+    filter: impl Fn(NodeId) -> bool,
+    cx: &mut StepContext<'_>,
+) {
+    let Some(ring) = &cx.view.ring else { return };
+    let read_ring = cx.view.placement(ring, partition, None).read_ring;
+    let Some(owners) = read_ring.table.get(partition.index()) else { return };
+    if is_sole_owner(cx.view, partition) {
+        cx.replica.rounds.restart(
+            partition,
+            cx.readable.is_lost(partition),
+            cx.now.wall,
+            &mut cx.replica.commits,
+            cx.out,
+        );
+    }
+    let is_target = |owner: &&NodeId| filter(**owner) && cx.peers.is_connected(**owner);
+    for &owner in owners.iter().filter(is_target) {
+        let message = ShardMessage::Collect {
+            request: cx.ids.next(),
+            ring: ring.version,
+            partition,
+            round: CollectRound::default(),
+            body: CollectRequest::Round,
+        };
+        cx.out.push(Effect::Send { to: owner, message });
+    }
+}
+
+/// Adopts the round reported by an owner, then requests the next unknown one.
+pub(super) fn on_round_reported(
+    partition: Partition,
+    round: CollectRound,
+    cx: &mut StepContext<'_>,
+) {
+    let was_unknown = !cx.replica.rounds.is_known(partition);
+    let is_lost = was_unknown && cx.readable.is_lost(partition);
+    let round = if is_lost { CollectRound(round.0 + MAX_BALLOT_LEAD) } else { round };
+    cx.replica.rounds.learn(partition, round, &mut cx.replica.commits, cx.out);
+    let next = cx.replica.rounds.unknown().nth(MAX_ROUND_REQUESTS - 1).filter(|_| was_unknown);
+    if let Some(next) = next {
+        request_round(next, |_| true, cx);
+    }
+}
