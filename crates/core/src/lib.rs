@@ -78,3 +78,10 @@ pub mod shard;
 
 // 4.8: gossip, failure detection and agreement on the ring.
 pub mod membership;
+
+// The unit tests share their driver with the cost tests, so it names this crate as they do.
+#[cfg(test)]
+extern crate self as stator_core;
+#[cfg(test)]
+#[path = "../tests/driver/mod.rs"]
+mod driver;

@@ -2,13 +2,13 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::driver::Disk;
 use crate::identity::ActorId;
 use crate::object::context::Context;
 use crate::object::{ConflictRule, Content, Metadata, Value};
 use crate::protocol::message::RequestId;
 use crate::protocol::request::Precedence;
 use crate::protocol::store::Keyspace;
-use crate::protocol::store::disk::Disk;
 use crate::replica::{MintError, MintedWrite, Stamps, Write};
 
 const ALICE: NodeId = NodeId::new(1);
@@ -330,9 +330,7 @@ fn damaged_hint_is_reported_as_error() {
     node.insert(ALICE, &key2, &state(103, "plum")).expect("stored");
     node.sync();
     let hint_key = HintKey::new(ALICE, &key1);
-    node.disk
-        .synced
-        .insert((Keyspace::Hints, hint_key.as_bytes().clone()), Bytes::from_static(b"rot"));
+    node.disk.insert(Keyspace::Hints, hint_key.as_bytes().clone(), Bytes::from_static(b"rot"));
     assert!(node.hints.read(&key1, &node.disk).is_err(), "the remaining hints are incomplete");
     assert!(matches!(node.mint(&key1, "x", Context::default()), Err(MintError::Unreadable(_))));
     assert!(node.hints.read(&key2, &node.disk).is_ok(), "others are served");

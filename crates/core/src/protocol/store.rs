@@ -359,12 +359,9 @@ impl<S: ReadStore + ?Sized> ReadStore for std::sync::Arc<S> {
 }
 
 #[cfg(test)]
-pub(crate) mod disk;
-
-#[cfg(test)]
 mod tests {
-    use super::disk::Disk;
     use super::*;
+    use crate::driver::Disk;
 
     #[test]
     fn scan_page_stops_at_entry_or_byte_limit() {

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+pub(super) use crate::driver::Disk;
 use crate::object::context::Context;
 use crate::object::{BucketName, ConflictRule, Content, Metadata, Value};
 use crate::protocol::effect::Effect;
 use crate::protocol::message::RequestId;
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{ListPage, ListRequest, Precedence};
-pub(super) use crate::protocol::store::disk::Disk;
 use crate::quorum::QuorumOptions;
 use crate::time::{Deadline, Instant, Stamp, WallTime};
 use crate::token::PartitionCount;

@@ -4,6 +4,7 @@
 mod collecting;
 mod handoff;
 mod healing;
+mod invariants;
 mod read_ahead;
 mod rig;
 mod script;

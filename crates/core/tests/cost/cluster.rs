@@ -1,36 +1,36 @@
 //! A test cluster of production shards, one per node, connected through the wire codec and backed by
 //! in-memory disks. The clock stops once the cluster has settled, so that only requests cause work.
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
+#[allow(dead_code, reason = "only the unit tests inject faults")]
+#[path = "../driver/mod.rs"]
+pub(crate) mod driver;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use stator_core::bucket::{BucketFact, BucketProperties, LastChanges};
 use stator_core::identity::{BootNumber, ClusterId, NodeId};
-use stator_core::object::context::{ContextKey, SealedContext, Sealer};
+use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Content, Key, Metadata, ObjectKey, Value};
-use stator_core::protocol::effect::{Effect, Effects, Input, Ticket, Timer};
+use stator_core::protocol::effect::{Effect, Effects, Input, Timer};
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::request::{
     ClientRequest, ClientRequestId, ClientResult, GetResponse, Operation, Precedence, PutRequest,
     PutResponse, Response,
 };
-use stator_core::protocol::store::{
-    Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, WriteOp,
-};
+use stator_core::protocol::store::Batch;
 use stator_core::quorum::QuorumOptions;
-use stator_core::random::Random;
 use stator_core::ring::view::View;
 use stator_core::ring::{Member, Ring, Weight};
-use stator_core::shard::{Shard, ShardConfig};
 use stator_core::time::{Deadline, Instant, Now, Stamp, WallTime};
 use stator_core::token::PartitionCount;
 use stator_wire::hello::PROTOCOL;
 use stator_wire::proto;
+
+use self::driver::{Driver, next_timer};
 
 /// A bucket that keeps siblings.
 pub(crate) const SIBLINGS_BUCKET: &[u8] = b"carts";
@@ -59,69 +59,19 @@ pub(crate) trait Observer {
     fn on_send(&mut self, _message: &ShardMessage, _bytes: usize) {}
     /// Called for each batch written to a disk.
     fn on_write(&mut self, _batch: &Batch) {}
-    /// Called with the number of disk lookups in a step.
-    fn on_lookups(&mut self, _count: u64) {}
+    /// Called after each step, before its effects are executed.
+    fn after_step(&mut self, _node: &Driver) {}
     fn on_timer(&mut self, _timer: Timer) {}
-}
-
-#[derive(Default)]
-struct Disk {
-    keyspaces: BTreeMap<Keyspace, BTreeMap<Bytes, Bytes>>,
-    lookups: Cell<u64>,
-}
-
-impl ReadStore for Disk {
-    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.lookups.set(self.lookups.get() + 1);
-        Ok(self.keyspaces.get(&keyspace).and_then(|space| space.get(key)).cloned())
-    }
-
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        range: &KeyRange,
-        limit: usize,
-    ) -> Result<Vec<ScanItem>, StoreError> {
-        let Some(space) = self.keyspaces.get(&keyspace) else { return Ok(Vec::new()) };
-        let bounds = (Bound::Included(range.from.clone()), Bound::Unbounded);
-        let entries = space.range(bounds).take_while(|(key, _)| range.contains(key)).take(limit);
-        let to_item = |(key, value): (&Bytes, &Bytes)| {
-            let value = Ok(value.clone());
-            ScanItem { key: key.clone(), value }
-        };
-        Ok(entries.map(to_item).collect())
-    }
-}
-
-impl Disk {
-    fn write(&mut self, batch: Batch) {
-        for op in batch.into_ops() {
-            match op {
-                WriteOp::Put { keyspace, key, value } => {
-                    self.keyspaces.entry(keyspace).or_default().insert(key, value);
-                }
-                WriteOp::Delete { keyspace, key } => {
-                    self.keyspaces.entry(keyspace).or_default().remove(&key);
-                }
-            }
-        }
-    }
-}
-
-struct Node {
-    shard: Shard,
-    disk: Disk,
-    unsynced: VecDeque<(Ticket, Batch)>,
 }
 
 /// The cluster and its observer.
 pub(crate) struct Cluster<W> {
     pub(crate) observer: W,
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, Driver>,
     ring: Arc<Ring>,
     in_flight: VecDeque<(NodeId, NodeId, Bytes)>,
-    /// `None` once the clock has stopped.
-    timers: Option<BTreeSet<(Instant, NodeId, Timer)>>,
+    /// Once it has stopped, timers are discarded.
+    is_clock_running: bool,
     now: Instant,
     effects: Effects,
     encode_buffer: BytesMut,
@@ -144,7 +94,7 @@ impl<W: Observer> Cluster<W> {
             nodes: ids.iter().map(|&id| (id, node(id, &ring, cache_bytes))).collect(),
             ring,
             in_flight: VecDeque::new(),
-            timers: Some(BTreeSet::new()),
+            is_clock_running: true,
             now: Instant::default(),
             effects: Effects::new(),
             encode_buffer: BytesMut::with_capacity(64 << 10),
@@ -158,7 +108,7 @@ impl<W: Observer> Cluster<W> {
             }
         }
         cluster.advance(SETTLE_TIME);
-        cluster.timers = None;
+        cluster.is_clock_running = false;
         cluster
     }
 
@@ -241,14 +191,8 @@ impl<W: Observer> Cluster<W> {
                 let message = message.expect("the frame has a message");
                 self.step(to, Input::Peer { from, message });
             }
-            let unsynced = self.nodes.iter().find(|(_, node)| !node.unsynced.is_empty());
-            let Some((&id, _)) = unsynced else { return };
-            let Some(node) = self.nodes.get_mut(&id) else { return };
-            let mut synced = Ticket::default();
-            while let Some((ticket, batch)) = node.unsynced.pop_front() {
-                node.disk.write(batch);
-                synced = ticket;
-            }
+            let first = self.nodes.iter_mut().find_map(|(&id, node)| Some((id, node.disk.sync()?)));
+            let Some((id, synced)) = first else { return };
             // Use a sync count typical of several hours of load, since it affects message sizes.
             self.step(id, Input::Synced(synced, Mark { boot: BootNumber(1), syncs: 1 << 24 }));
         }
@@ -257,10 +201,8 @@ impl<W: Observer> Cluster<W> {
     fn advance(&mut self, duration: Duration) {
         let until = self.now.after(duration);
         self.settle();
-        while let Some((at, id, timer)) = self.timers.as_mut().and_then(BTreeSet::pop_first) {
-            if at > until {
-                break;
-            }
+        while let Some((_, id)) = next_timer(&self.nodes).filter(|(at, _)| *at <= until) {
+            let (at, timer) = self.driver(id).pop_timer();
             self.now = self.now.max(at);
             self.step(id, Input::Timer(timer));
             self.settle();
@@ -268,13 +210,17 @@ impl<W: Observer> Cluster<W> {
         self.now = until;
     }
 
+    fn driver(&mut self, id: NodeId) -> &mut Driver {
+        self.nodes.get_mut(&id).expect("a node of the ring")
+    }
+
     fn step(&mut self, id: NodeId, input: Input) {
         let wall = WallTime::from_millis(1_790_000_000_000 + self.now.as_micros() / 1000);
         let now = Now { instant: self.now, wall };
         let mut effects = std::mem::take(&mut self.effects);
-        let Node { shard, disk, .. } = self.nodes.get_mut(&id).expect("a node of the ring");
-        self.observer.step(|| shard.step(now, input, &*disk, &mut effects));
-        self.observer.on_lookups(disk.lookups.take());
+        let node = self.nodes.get_mut(&id).expect("a node of the ring");
+        self.observer.step(|| node.bare_step(now, input, &mut effects));
+        self.observer.after_step(node);
         for effect in effects.drain() {
             self.execute(id, effect);
         }
@@ -291,15 +237,14 @@ impl<W: Observer> Cluster<W> {
                 self.encode_buffer.clear();
             }
             Effect::Reply { reply, .. } => self.result = Some(reply),
-            Effect::Write { batch, ticket } => {
-                self.observer.on_write(&batch);
-                let node = self.nodes.get_mut(&id).expect("a node of the ring");
-                node.unsynced.push_back((ticket, batch));
+            Effect::Write { ref batch, .. } => {
+                self.observer.on_write(batch);
+                self.driver(id).execute(effect);
             }
-            Effect::SetTimer { at, timer } => {
+            Effect::SetTimer { timer, .. } => {
                 self.observer.on_timer(timer);
-                if let Some(timers) = &mut self.timers {
-                    timers.insert((at, id, timer));
+                if self.is_clock_running {
+                    self.driver(id).execute(effect);
                 }
             }
             Effect::Observe(_) | Effect::Moved(_) => {}
@@ -330,7 +275,7 @@ fn ring(ids: &[NodeId]) -> Ring {
     ring
 }
 
-fn node(id: NodeId, ring: &Arc<Ring>, cache_bytes: u64) -> Node {
+fn node(id: NodeId, ring: &Arc<Ring>, cache_bytes: u64) -> Driver {
     let bucket_fact = |name: &[u8]| {
         let name = BucketName::new(Bytes::copy_from_slice(name)).expect("a name");
         let BucketProperties { fixed, mutable } = BucketProperties::defaults(&name, 3);
@@ -348,9 +293,5 @@ fn node(id: NodeId, ring: &Arc<Ring>, cache_bytes: u64) -> Node {
     };
     let buckets = Arc::new(BTreeMap::from([bucket_fact(SIBLINGS_BUCKET), bucket_fact(LWW_BUCKET)]));
     let view = View { ring: Some(Arc::clone(ring)), buckets, ..View::alone(id) };
-    let sealer = Sealer::new(ContextKey::derive(b"secret", ring.cluster), Vec::new());
-    let config = ShardConfig { cache_bytes, ..ShardConfig::new(id, sealer) };
-    let random = Random::from_seed([id.get() as u8; 32]);
-    let shard = Shard::new(config, random, Arc::new(view));
-    Node { shard, disk: Disk::default(), unsynced: VecDeque::new() }
+    Driver::new(view, |config| config.cache_bytes = cache_bytes)
 }

@@ -7,6 +7,7 @@ use stator_core::protocol::message::{Purpose, ReadKind, ReadResponse, ShardMessa
 use stator_core::protocol::store::{Batch, WriteOp};
 
 use crate::cluster::Observer;
+use crate::cluster::driver::Driver;
 
 /// The total work of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,8 +57,9 @@ impl Observer for Counts {
         self.written_bytes += batch.ops().iter().map(op_bytes).sum::<u64>();
     }
 
-    fn on_lookups(&mut self, count: u64) {
-        self.lookups += count;
+    fn after_step(&mut self, node: &Driver) {
+        self.lookups += node.disk.lookups.take();
+        node.check_invariants();
     }
 
     fn on_timer(&mut self, _: Timer) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use crate::driver::Disk;
 use crate::encoded::EncodedState;
 use crate::identity::{ActorId, NodeId};
 use crate::object::context::Context;
@@ -14,7 +15,6 @@ use crate::protocol::message::{
     AckStage, ExchangeRequest, ReplicateRefusal, RequestId, ShardMessage,
 };
 use crate::protocol::store::Batch;
-use crate::protocol::store::disk::Disk;
 use crate::repair::exchange::tests::world::{NetworkFaults, World, node, object, state_with_write};
 use crate::replica::Rounds;
 use crate::ring::RingVersion;

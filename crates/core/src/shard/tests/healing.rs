@@ -3,24 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::driver::Driver;
 use crate::encoded::EncodedState;
-use crate::identity::{BootNumber, ClusterId, NodeId};
+use crate::identity::{BootNumber, NodeId};
 use crate::merkle::TreeSum;
 use crate::object::ObjectKey;
-use crate::object::context::{ContextKey, Sealer};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{
     Completeness, ExchangeRequest, ExchangeResponse, RequestId, ShardMessage,
 };
-use crate::protocol::store::disk::Disk;
-use crate::random::Random;
 use crate::repair::exchange::completeness;
 use crate::repair::exchange::heal::Heal;
 use crate::repair::exchange::tests::world::{node, object, state_with_write};
 use crate::ring::tests::single_partition_ring;
 use crate::ring::view::View;
-use crate::shard::{Shard, ShardConfig};
 use crate::step::{Env, Event, StepContext, TaskStep};
 use crate::time::{Deadline, Now};
 use crate::token::Partition;
@@ -31,8 +28,7 @@ const PARTITION: Partition = Partition::new(0);
 /// One node of three, and its messages.
 struct Fixture {
     now: Now,
-    shard: Shard,
-    disk: Disk,
+    driver: Driver,
     out: Effects,
 }
 
@@ -40,29 +36,31 @@ impl Fixture {
     fn new() -> Self {
         let view =
             View { ring: Some(Arc::new(single_partition_ring(3, 3))), ..View::alone(node(1)) };
-        let sealer = Sealer::new(ContextKey::derive(b"secret", ClusterId::new(1)), Vec::new());
-        let config = ShardConfig::new(node(1), sealer);
-        let mut shard = Shard::new(config, Random::from_seed([1; 32]), Arc::new(view));
-        shard.shared.peers.link_up(node(2));
-        shard.shared.peers.link_up(node(3));
-        Self { now: Now::default(), shard, disk: Disk::default(), out: Effects::new() }
+        let (mut driver, now) = (Driver::new(view, |_| {}), Now::default());
+        for peer in [node(2), node(3)] {
+            driver.shard.shared.peers.link_up(peer);
+        }
+        Self { now, driver, out: Effects::new() }
     }
 
     fn step<T>(&mut self, action: impl FnOnce(&mut StepContext<'_>) -> T) -> T {
-        let env = &mut Env { now: self.now, store: &self.disk, out: &mut self.out };
-        action(&mut self.shard.shared.context(env))
+        let env = &mut Env { now: self.now, store: &self.driver.disk, out: &mut self.out };
+        let result = action(&mut self.driver.shard.shared.context(env));
+        self.driver.check_invariants();
+        result
     }
 
     fn damage(&mut self) {
-        self.shard.shared.replica.inject_damage(&object("damaged"), &mut self.out);
+        self.driver.shard.shared.replica.inject_damage(&object("damaged"), &mut self.out);
     }
 
     fn quarantined_count(&self) -> usize {
-        self.shard.shared.replica.quarantine.count(PARTITION)
+        self.driver.shard.shared.replica.quarantine.count(PARTITION)
     }
 
     fn healable(&mut self) -> Vec<ObjectKey> {
-        self.shard
+        self.driver
+            .shard
             .shared
             .replica
             .quarantine
@@ -139,7 +137,7 @@ fn heal_merges_states_of_both_owners() {
         Some(EncodedState::from_state(&first.merge(second)))
     );
     assert_eq!(fixture.quarantined_count(), 0);
-    assert_eq!(fixture.shard.shared.counts.refilled_objects, 1);
+    assert_eq!(fixture.driver.shard.shared.counts.refilled_objects, 1);
 }
 
 /// An owner that has quarantined the same object doesn't count either.
@@ -162,7 +160,7 @@ fn quarantine_is_reported_as_damaged() {
     fixture.damage();
     let states = |name: &str| ExchangeRequest::States(vec![object(name).token()]);
     let completeness_for =
-        |request| completeness(&fixture.shard.shared.replica, PARTITION, &request);
+        |request| completeness(&fixture.driver.shard.shared.replica, PARTITION, &request);
     assert_eq!(completeness_for(ExchangeRequest::Root(TreeSum::default())), Completeness::Damaged);
     assert_eq!(completeness_for(states("damaged")), Completeness::Damaged);
     assert_eq!(completeness_for(states("other")), Completeness::Complete);
@@ -171,7 +169,7 @@ fn quarantine_is_reported_as_damaged() {
 #[test]
 fn heal_requires_enough_reachable_owners() {
     let mut fixture = Fixture::new();
-    fixture.shard.shared.peers.link_down(node(3));
+    fixture.driver.shard.shared.peers.link_down(node(3));
     let objects = vec![object("damaged")];
     assert!(fixture.step(|cx| Heal::start(ID, PARTITION, objects, cx)).is_none());
 }
@@ -212,7 +210,7 @@ fn timeout_tries_next_owner() {
 #[test]
 fn owner_with_damage_on_an_earlier_page_does_not_count() {
     let mut fixture = Fixture::new();
-    fixture.shard.shared.replica.inject_damage(&object("second"), &mut fixture.out);
+    fixture.driver.shard.shared.replica.inject_damage(&object("second"), &mut fixture.out);
     let mut heal = start_heal(&mut fixture);
     let mut completeness = Completeness::Damaged;
     let healed = loop {

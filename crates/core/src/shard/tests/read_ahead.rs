@@ -14,13 +14,12 @@ fn start() -> SingleNode {
 /// Returns whether the step read any objects, and which scans requested a read-ahead.
 fn step(node: &mut SingleNode, input: Input) -> (bool, Vec<Scan>) {
     node.now.instant = node.now.instant.after(Duration::from_secs(1));
-    node.disk.objects_read.set(0);
-    let mut out = node.step(input);
-    let scans = out.drain().filter_map(|effect| match effect {
+    node.driver.disk.objects_read.set(0);
+    let scans = node.step(input).into_iter().filter_map(|effect| match effect {
         Effect::ReadAhead { scan, .. } => Some(scan),
         _ => None,
     });
-    (node.disk.objects_read.get() > 0, scans.collect())
+    (node.driver.disk.objects_read.get() > 0, scans.collect())
 }
 
 const TICK: Input = Input::Timer(Timer::Tick);
@@ -32,7 +31,7 @@ fn scans_wait_for_read_ahead() {
         assert_eq!(step(&mut node, TICK), (false, vec![scan]));
         assert_eq!(step(&mut node, TICK), (false, vec![]));
         assert_eq!(step(&mut node, Input::ReadAhead(scan)), (true, vec![]));
-        assert!(!node.shard.shared.replica.trees.is_any_missing());
+        assert!(!node.driver.shard.shared.replica.trees.is_any_missing());
     }
 }
 

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::driver::{Driver, next_timer};
 use crate::encoded::EncodedState;
-use crate::identity::{BootNumber, ClusterId, NodeId};
-use crate::object::context::{ContextKey, SealedContext, Sealer};
+use crate::hints::HintLimits;
+use crate::identity::{BootNumber, NodeId};
+use crate::object::context::SealedContext;
+use crate::object::{BucketName, Content, Metadata, ObjectKey, ObjectState, StrongState, Value};
 use crate::protocol::collect::{CollectResponse, CollectRound};
 use crate::protocol::effect::{DiskLevel, Effect, Effects, Input, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{
     Completeness, ExchangeRequest, ExchangeResponse, Purpose, ReadResponse, RequestId, ShardMessage,
 };
-
-use crate::hints::HintLimits;
-use crate::object::{BucketName, Content, Metadata, ObjectKey, ObjectState, StrongState, Value};
 use crate::protocol::observe::Observation;
 use crate::protocol::query::{self, Query, QueryId};
 use crate::protocol::request::{
@@ -25,37 +25,21 @@ use crate::protocol::request::{
     ReplicaCounts, Response, StrongOutcome,
 };
 use crate::protocol::status::OwnCopy;
-use crate::protocol::store::disk::Disk;
 use crate::quorum::{QuorumMode, QuorumOptions};
-use crate::random::Random;
 use crate::ring::Ring;
 use crate::ring::tests::single_partition_ring;
 use crate::ring::transfer::{MoveLevel, Transition};
 use crate::ring::view::View;
-use crate::shard::{Shard, ShardConfig, StoreCondition};
+use crate::shard::StoreCondition;
 use crate::strong::{PaxosRequest, PaxosResponse};
 use crate::time::{Deadline, Instant, Now, WallTime};
 use crate::token::Partition;
 
-struct Node {
-    shard: Shard,
-    disk: Disk,
-    boots: u8,
-    timers: Vec<(Instant, Timer)>,
-    /// The maximum number of hints read in a single step.
-    max_hints_read: usize,
-}
-
-impl Node {
-    /// A node with an empty disk.
-    fn new(shard: Shard, boots: u8) -> Self {
-        Self { shard, disk: Disk::default(), boots, timers: Vec::new(), max_hints_read: 0 }
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Rig {
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, Driver>,
+    /// The maximum number of hints that each node has read in a single step.
+    max_hints_read: BTreeMap<NodeId, usize>,
     ring: Option<Arc<Ring>>,
     links: BTreeMap<(NodeId, NodeId), VecDeque<ShardMessage>>,
     down: Vec<NodeId>,
@@ -69,7 +53,7 @@ pub(super) struct Rig {
     context_names: BTreeMap<ClientRequestId, String>,
     next_client: u64,
     /// The hint limit for nodes started from now on.
-    max_hints: Option<u64>,
+    hint_limits: HintLimits,
 }
 
 fn name(node: NodeId) -> String {
@@ -108,7 +92,7 @@ impl Rig {
 
     /// The maximum number of hints that a node has read in a single step.
     pub(super) fn max_hints_read(&self, target: &str) -> usize {
-        self.nodes[&node(target)].max_hints_read
+        self.max_hints_read[&node(target)]
     }
 
     /// How many hints a node's scans have read in total.
@@ -123,7 +107,7 @@ impl Rig {
                 count.parse().expect("how many nodes"),
                 replicas.parse().expect("how many replicas"),
             ),
-            ["hints", limit] => self.max_hints = Some(limit.parse().expect("how many hints")),
+            ["hints", limit] => self.hint_limits.objects = limit.parse().expect("how many hints"),
             ["put", target, key, value, options @ ..] => {
                 let bytes = Bytes::copy_from_slice(value.as_bytes());
                 let ttl = options.iter().find_map(|option| option.strip_prefix("ttl="));
@@ -288,27 +272,30 @@ impl Rig {
     fn create_cluster(&mut self, count: u64, replicas: u8) {
         self.ring = Some(Arc::new(single_partition_ring(count, replicas)));
         for id in (1..=count).map(NodeId::new) {
-            let shard = self.new_shard(id, 0, StoreCondition::Intact);
-            let new_node = Node::new(shard, 0);
-            self.nodes.insert(id, new_node);
+            let driver = Driver::new(self.view(id), |config| {
+                config.boot = BootNumber(0);
+                config.hint_limits = self.hint_limits;
+                config.max_requests = 100;
+            });
+            self.nodes.insert(id, driver);
         }
         self.connect_all();
     }
 
-    fn new_shard(&self, id: NodeId, boots: u8, store: StoreCondition) -> Shard {
-        let view = View { ring: self.ring.clone(), ..View::alone(id) };
-        let key = ContextKey::derive(b"secret", ClusterId::new(1));
-        let objects = self.max_hints.unwrap_or(HintLimits::default().objects);
-        let config = ShardConfig {
-            boot: BootNumber(u64::from(boots)),
-            store,
-            hint_limits: HintLimits { objects, ..HintLimits::default() },
-            max_requests: 100,
-            ..ShardConfig::new(id, Sealer::new(key, Vec::new()))
-        };
-        let mut seed = [boots; 32];
-        seed[0] = id.get() as u8;
-        Shard::new(config, Random::from_seed(seed), Arc::new(view))
+    fn view(&self, id: NodeId) -> View {
+        View { ring: self.ring.clone(), ..View::alone(id) }
+    }
+
+    fn driver(&mut self, id: NodeId) -> &mut Driver {
+        self.nodes.get_mut(&id).expect("a node of the script")
+    }
+
+    fn reboot(&mut self, id: NodeId, store: StoreCondition) {
+        let (view, hint_limits) = (self.view(id), self.hint_limits);
+        self.driver(id).restart(view, |config| {
+            config.store = store;
+            config.hint_limits = hint_limits;
+        });
     }
 
     fn connect_all(&mut self) {
@@ -352,13 +339,13 @@ impl Rig {
 
     fn step(&mut self, id: NodeId, input: Input) {
         let now = Now { instant: self.now, wall: self.wall() };
-        let mut out = Effects::new();
-        let node = self.nodes.get_mut(&id).expect("a node of the script");
+        let node = self.driver(id);
         let before = node.disk.hints_read.get();
-        node.shard.step(now, input, &node.disk, &mut out);
+        let effects = node.step(now, input);
         let read = node.disk.hints_read.get() - before;
-        node.max_hints_read = node.max_hints_read.max(read);
-        for effect in out.drain() {
+        let max_read = self.max_hints_read.entry(id).or_default();
+        *max_read = read.max(*max_read);
+        for effect in effects {
             self.execute(id, effect);
         }
     }
@@ -383,12 +370,8 @@ impl Rig {
                 }
             }
             Effect::Reply { request, reply } => self.on_reply(id, request, reply),
-            Effect::Write { batch, ticket } => {
-                let node = self.nodes.get_mut(&id).expect("a node of the script");
-                node.disk.unsynced.push_back((ticket, batch));
-            }
-            Effect::SetTimer { at, timer } => {
-                self.nodes.get_mut(&id).expect("a node of the script").timers.push((at, timer));
+            Effect::Write { .. } | Effect::SetTimer { .. } => {
+                unreachable!("the driver queues these")
             }
             Effect::ReadAhead { scan, .. } => self.step(id, Input::ReadAhead(scan)),
             Effect::QueryResponse { response: query::QueryResponse::OwnCopy(copy), .. } => {
@@ -538,14 +521,8 @@ impl Rig {
         if !self.down.contains(&id) {
             self.down(id);
         }
-        let boots = self.nodes[&id].boots + 1;
-        let shard = self.new_shard(id, boots, StoreCondition::Intact);
-        let node = self.nodes.get_mut(&id).expect("a node of the script");
-        node.shard = shard;
-        node.boots = boots;
-        node.timers.clear();
-        let lost = node.disk.unsynced.len();
-        node.disk.unsynced.clear();
+        let lost = self.nodes[&id].disk.unsynced.len();
+        self.reboot(id, StoreCondition::Intact);
         self.trace.push(format!("{} starts again; {lost} unsynced batches are lost", name(id)));
         self.up(id);
     }
@@ -553,10 +530,7 @@ impl Rig {
     /// Like a restart, but with an empty store.
     fn lose_store(&mut self, id: NodeId) {
         self.down(id);
-        let boots = self.nodes[&id].boots + 1;
-        let shard = self.new_shard(id, boots, StoreCondition::Lost);
-        let new_node = Node::new(shard, boots);
-        self.nodes.insert(id, new_node);
+        self.reboot(id, StoreCondition::Lost);
         self.trace.push(format!("{} starts again with an empty store", name(id)));
         self.step(id, Input::Started);
         self.up(id);
@@ -564,16 +538,8 @@ impl Rig {
 
     fn wait(&mut self, millis: u64) {
         let until = self.now.after(Duration::from_millis(millis));
-        loop {
-            let due = self
-                .nodes
-                .iter()
-                .flat_map(|(id, node)| node.timers.iter().map(|(at, timer)| (*at, *id, *timer)))
-                .filter(|(at, ..)| *at <= until)
-                .min();
-            let Some((at, id, timer)) = due else { break };
-            let node = self.nodes.get_mut(&id).expect("a node of the script");
-            node.timers.retain(|entry| *entry != (at, timer));
+        while let Some((_, id)) = next_timer(&self.nodes).filter(|(at, _)| *at <= until) {
+            let (at, timer) = self.driver(id).pop_timer();
             self.now = self.now.max(at);
             self.step(id, Input::Timer(timer));
         }

@@ -225,7 +225,7 @@ fn sole_owner_settles_immediately() {
 fn shard_serves_reads_only_after_loading_marks() {
     let mut world = three_with_data(9);
     let row = Bytes::from([&b"mark/"[..], &[0; 8]].concat());
-    world.disk(node(1)).synced.insert((Keyspace::Meta, row.clone()), Bytes::from_static(&[0; 8]));
+    world.disk(node(1)).insert(Keyspace::Meta, row.clone(), Bytes::from_static(&[0; 8]));
     world.disk(node(1)).damaged.push(row);
     world.restart(node(1), StoreCondition::Intact);
     world.run_for(seconds(10));

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::driver::{Disk, Driver, next_timer};
 use crate::encoded::EncodedState;
-use crate::identity::{ActorId, BootNumber, ClusterId, NodeId};
-use crate::object::context::{ContextKey, Sealer};
+use crate::identity::{ActorId, BootNumber, NodeId};
 use crate::object::{ConflictRule, Content, Metadata, ObjectKey, ObjectState, Sibling, Value};
 use crate::protocol::collect::CollectRound;
-use crate::protocol::effect::{Effect, Effects, Input, Timer};
+use crate::protocol::effect::{Effect, Input};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{
     AckMode, AckStage, ExchangeRequest, ExchangeResponse, Purpose, ReadKind, ReadResponse,
@@ -20,7 +20,6 @@ use crate::protocol::message::{
 };
 use crate::protocol::observe::Observation;
 use crate::protocol::status::ShardStatus;
-use crate::protocol::store::disk::Disk;
 use crate::protocol::store::{Batch, Keyspace};
 use crate::random::Random;
 use crate::replica::readable::mark_lost;
@@ -29,19 +28,10 @@ use crate::ring::tests::single_partition_ring;
 use crate::ring::transfer::{Epoch, MoveLevel, MoveReport, Transition};
 use crate::ring::view::View;
 use crate::ring::{Ring, RingVersion};
-use crate::shard::{Shard, ShardConfig, StoreCondition};
+use crate::shard::StoreCondition;
 use crate::time::{BytesPerSecond, Instant, Now, Stamp, WallTime};
 use crate::token::Partition;
 use crate::version::Dot;
-
-struct Node {
-    shard: Shard,
-    disk: Disk,
-    boots: u8,
-    timers: Vec<(Instant, Timer)>,
-    /// The node's last progress report for a ring change.
-    progress: MoveReport,
-}
 
 /// The percentages of messages that are lost and duplicated.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,7 +42,9 @@ pub(crate) struct NetworkFaults {
 
 /// The nodes, numbered from 1.
 pub(crate) struct World {
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, Driver>,
+    /// Each node's last progress report for a ring change.
+    progress: BTreeMap<NodeId, MoveReport>,
     ring: Arc<Ring>,
     /// The views of nodes that know of a change of the ring.
     moving_views: BTreeMap<NodeId, View>,
@@ -60,8 +52,6 @@ pub(crate) struct World {
     in_flight: Vec<(NodeId, NodeId, ShardMessage)>,
     random: Random,
     pub(crate) faults: NetworkFaults,
-    /// The limit on background work, for nodes that start from now on.
-    background: BytesPerSecond,
     /// All messages that were sent.
     pub(crate) sent: Vec<(NodeId, NodeId, ShardMessage)>,
     pub(crate) observations: Vec<(NodeId, Observation)>,
@@ -102,20 +92,16 @@ impl World {
             in_flight: Vec::new(),
             random: Random::from_seed(*blake3::hash(&seed.to_be_bytes()).as_bytes()),
             faults: NetworkFaults::default(),
-            background,
+            progress: BTreeMap::new(),
             sent: Vec::new(),
             observations: Vec::new(),
         };
         for id in ids {
-            let shard = world.shard(id, 0, StoreCondition::Intact);
-            let new_node = Node {
-                shard,
-                disk: Disk::default(),
-                boots: 0,
-                timers: Vec::new(),
-                progress: MoveReport::default(),
-            };
-            world.nodes.insert(id, new_node);
+            let driver = Driver::new(world.view(id), |config| {
+                config.boot = BootNumber(0);
+                config.max_background_rate = background;
+            });
+            world.nodes.insert(id, driver);
         }
         world
     }
@@ -137,22 +123,12 @@ impl World {
 
     /// Whether a node has confirmed the partition.
     pub(crate) fn has_confirmed(&self, id: NodeId) -> bool {
-        self.nodes[&id].progress.confirmed.contains(&Partition::new(0))
+        self.progress.get(&id).is_some_and(|report| report.confirmed.contains(&Partition::new(0)))
     }
 
-    fn shard(&self, me: NodeId, boots: u8, store: StoreCondition) -> Shard {
-        let key = ContextKey::derive(b"secret", ClusterId::new(1));
-        let config = ShardConfig {
-            boot: BootNumber(u64::from(boots)),
-            store,
-            max_background_rate: self.background,
-            ..ShardConfig::new(me, Sealer::new(key, Vec::new()))
-        };
+    fn view(&self, me: NodeId) -> View {
         let old_view = || View { ring: Some(Arc::clone(&self.ring)), ..View::alone(me) };
-        let view = self.moving_views.get(&me).cloned().unwrap_or_else(old_view);
-        let mut seed = [boots; 32];
-        seed[0] = me.get() as u8;
-        Shard::new(config, Random::from_seed(seed), Arc::new(view))
+        self.moving_views.get(&me).cloned().unwrap_or_else(old_view)
     }
 
     /// Puts a state on the disk of a node that has not started.
@@ -160,7 +136,7 @@ impl World {
         let store_key = StoreKey::for_object(key);
         let record = encode_record(&store_key, key, state);
         let disk = &mut self.nodes.get_mut(&id).expect("a node").disk;
-        disk.synced.insert((Keyspace::Objects, store_key.as_bytes().clone()), record);
+        disk.insert(Keyspace::Objects, store_key.as_bytes().clone(), record);
     }
 
     pub(crate) fn disk(&mut self, id: NodeId) -> &mut Disk {
@@ -201,16 +177,12 @@ impl World {
     }
 
     /// Kills a node and starts it again. It loses its unsynced data, or everything.
-    pub(crate) fn restart(&mut self, id: NodeId, standing: StoreCondition) {
+    pub(crate) fn restart(&mut self, id: NodeId, store: StoreCondition) {
         self.disconnect(id);
-        let boots = self.nodes[&id].boots + 1;
-        let shard = self.shard(id, boots, standing);
+        let view = self.view(id);
         let node = self.nodes.get_mut(&id).expect("a node");
-        (node.shard, node.boots) = (shard, boots);
-        node.timers.clear();
-        node.disk.unsynced.clear();
-        if standing == StoreCondition::Lost {
-            node.disk.synced.clear();
+        node.restart(view, |config| config.store = store);
+        if store == StoreCondition::Lost {
             let mut batch = Batch::new();
             mark_lost(&mut batch, &self.ring, None, id);
             node.disk.write_now(batch);
@@ -221,10 +193,8 @@ impl World {
 
     pub(crate) fn step(&mut self, id: NodeId, input: Input) {
         let wall = WallTime::from_millis(self.now.as_micros() / 1000);
-        let mut out = Effects::new();
         let node = self.nodes.get_mut(&id).expect("a node");
-        node.shard.step(Now { instant: self.now, wall }, input, &node.disk, &mut out);
-        for effect in out.drain() {
+        for effect in node.step(Now { instant: self.now, wall }, input) {
             match effect {
                 Effect::Send { to, message } => {
                     if !message.is_probe() {
@@ -234,9 +204,7 @@ impl World {
                         self.in_flight.push((id, to, message));
                     }
                 }
-                Effect::Write { batch, ticket } => node.disk.unsynced.push_back((ticket, batch)),
-                Effect::SetTimer { at, timer } => node.timers.push((at, timer)),
-                Effect::Moved(progress) => node.progress = progress,
+                Effect::Moved(report) => drop(self.progress.insert(id, report)),
                 Effect::Observe(observation) => self.observations.push((id, observation)),
                 _ => {}
             }
@@ -302,7 +270,7 @@ impl World {
             .collect();
         let choices = (self.in_flight.len() + dirty.len()) as u32;
         if choices == 0 {
-            return self.next_timer();
+            return self.fire_timer();
         }
         let choice = self.random.below(choices) as usize;
         match choice.checked_sub(self.in_flight.len()) {
@@ -331,15 +299,9 @@ impl World {
         self.step(to, Input::Peer { from, message });
     }
 
-    fn next_timer(&mut self) {
-        let due = self
-            .nodes
-            .iter()
-            .flat_map(|(id, node)| node.timers.iter().map(|(at, timer)| (*at, *id, *timer)))
-            .min();
-        let Some((at, id, timer)) = due else { return };
-        let node = self.nodes.get_mut(&id).expect("a node");
-        node.timers.retain(|entry| *entry != (at, timer));
+    fn fire_timer(&mut self) {
+        let Some((_, id)) = next_timer(&self.nodes) else { return };
+        let (at, timer) = self.nodes.get_mut(&id).expect("a node").pop_timer();
         self.now = self.now.max(at);
         self.step(id, Input::Timer(timer));
     }
@@ -366,13 +328,9 @@ impl World {
 
     /// Runs until exactly this moment.
     pub(crate) fn run_to(&mut self, at: Instant) {
-        let has_due_timer = |world: &Self| {
-            let timers = world.nodes.values().flat_map(|node| &node.timers);
-            timers.map(|(at, _)| *at).min().is_some_and(|first| first <= at)
-        };
         while !self.in_flight.is_empty()
             || self.nodes.values().any(|node| !node.disk.unsynced.is_empty())
-            || has_due_timer(self)
+            || next_timer(&self.nodes).is_some_and(|(first, _)| first <= at)
         {
             self.run_next();
         }

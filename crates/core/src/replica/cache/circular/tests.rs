@@ -123,3 +123,12 @@ fn row_is_updated_in_place_if_it_fits() {
     assert!(log.head > grown_head, "a much smaller row gets a new slot");
     assert_eq!(log.index.len(), 1);
 }
+
+#[test]
+#[should_panic(expected = "live rows are indexed")]
+fn unindexed_row_is_detected() {
+    let (mut log, key) = (CircularLog::with_capacity(1 << 12), [1; 16]);
+    log.insert(hash_of(&key), &key, header(1), &[7; 10]);
+    log.index.clear();
+    log.check_invariants();
+}

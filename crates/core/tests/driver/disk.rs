@@ -2,16 +2,16 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
 
 use bytes::Bytes;
-
-use super::{Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, WriteOp};
-use crate::protocol::effect::{Effect, Effects, Ticket};
+use stator_core::protocol::effect::{Effect, Effects, Ticket};
+use stator_core::protocol::store::{
+    Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, WriteOp,
+};
 
 #[derive(Clone, Default)]
 pub(crate) struct Disk {
-    pub(crate) synced: BTreeMap<(Keyspace, Bytes), Bytes>,
+    synced: BTreeMap<Keyspace, BTreeMap<Bytes, Bytes>>,
     pub(crate) unsynced: VecDeque<(Ticket, Batch)>,
     /// Entries that can't be read until they are written again.
     pub(crate) damaged: Vec<Bytes>,
@@ -19,6 +19,8 @@ pub(crate) struct Disk {
     pub(crate) hints_read: Cell<usize>,
     /// Number of objects read by scans.
     pub(crate) objects_read: Cell<usize>,
+    /// Number of point reads.
+    pub(crate) lookups: Cell<u64>,
 }
 
 impl Disk {
@@ -33,13 +35,17 @@ impl Disk {
     /// Syncs all batches, and returns the last one's ticket.
     pub(crate) fn sync(&mut self) -> Option<Ticket> {
         let last = self.unsynced.back().map(|(ticket, _)| *ticket);
-        for op in self.unsynced.drain(..).flat_map(|(_, batch)| batch.into_ops()) {
+        for op in
+            std::mem::take(&mut self.unsynced).into_iter().flat_map(|(_, batch)| batch.into_ops())
+        {
             match op {
                 WriteOp::Put { keyspace, key, value } => {
                     self.damaged.retain(|damaged| *damaged != key);
-                    self.synced.insert((keyspace, key), value);
+                    self.insert(keyspace, key, value);
                 }
-                WriteOp::Delete { keyspace, key } => drop(self.synced.remove(&(keyspace, key))),
+                WriteOp::Delete { keyspace, key } => {
+                    self.synced.entry(keyspace).or_default().remove(&key);
+                }
             }
         }
         last
@@ -57,14 +63,18 @@ impl Disk {
         self.sync();
     }
 
+    /// Stores a row directly.
+    pub(crate) fn insert(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
+        self.synced.entry(keyspace).or_default().insert(key, value);
+    }
+
     /// Whether there is an object under this key.
     pub(crate) fn contains(&self, key: &Bytes) -> bool {
-        self.synced.contains_key(&(Keyspace::Objects, key.clone()))
+        self.synced.get(&Keyspace::Objects).is_some_and(|rows| rows.contains_key(key))
     }
 
     pub(crate) fn rows(&self, keyspace: Keyspace) -> BTreeMap<Bytes, Bytes> {
-        let rows = self.synced.iter().filter(|((space, _), _)| *space == keyspace);
-        rows.map(|((_, key), value)| (key.clone(), value.clone())).collect()
+        self.synced.get(&keyspace).cloned().unwrap_or_default()
     }
 
     fn read(&self, keyspace: Keyspace, key: &Bytes, value: &Bytes) -> Result<Bytes, StoreError> {
@@ -77,9 +87,9 @@ impl Disk {
 
 impl ReadStore for Disk {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let key = Bytes::copy_from_slice(key);
-        let value = self.synced.get(&(keyspace, key.clone()));
-        value.map(|value| self.read(keyspace, &key, value)).transpose()
+        self.lookups.set(self.lookups.get() + 1);
+        let row = self.synced.get(&keyspace).and_then(|rows| rows.get_key_value(key));
+        row.map(|(key, value)| self.read(keyspace, key, value)).transpose()
     }
 
     fn scan(
@@ -88,10 +98,9 @@ impl ReadStore for Disk {
         range: &KeyRange,
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError> {
-        let from = Bound::Included((keyspace, range.from.clone()));
-        let rows = self.synced.range((from, Bound::Unbounded));
-        let rows = rows.take_while(|((space, key), _)| *space == keyspace && range.contains(key));
-        let item = |((_, key), value): (&(Keyspace, Bytes), &Bytes)| {
+        let Some(rows) = self.synced.get(&keyspace) else { return Ok(Vec::new()) };
+        let rows = rows.range(range.from.clone()..).take_while(|(key, _)| range.contains(key));
+        let item = |(key, value): (&Bytes, &Bytes)| {
             let value = self.read(keyspace, key, value);
             ScanItem { key: key.clone(), value }
         };
