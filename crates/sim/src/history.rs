@@ -298,7 +298,7 @@ impl KeyHistory {
 
 impl History {
     /// Records a get that needs `r` responses, `pr` of them from primaries.
-    pub fn start_get(&mut self, start: CallStart, (r, pr): (u8, u8), mode: QuorumMode) -> CallId {
+    pub fn start_get(&mut self, start: CallStart, r: u8, pr: u8, mode: QuorumMode) -> CallId {
         self.start_call(start, CallKind::Get { r, pr, mode })
     }
 

@@ -90,7 +90,8 @@ impl Layout {
         let partitions = PartitionCount::new(1).expect("1 is a power of two");
         let ring = Arc::new(build_ring(
             &ids,
-            (partitions, DEFAULT_REPLICAS),
+            partitions,
+            DEFAULT_REPLICAS,
             ClusterId::new(1),
             vec![ids.clone()],
         ));
@@ -168,12 +169,13 @@ fn random_ring(ids: &[NodeId], replicas: u8, rng: &mut Rng) -> Ring {
         table.push(order);
     }
     let cluster = ClusterId::new(u128::from(rng.bits()));
-    build_ring(ids, (partitions, replicas), cluster, table)
+    build_ring(ids, partitions, replicas, cluster, table)
 }
 
 fn build_ring(
     ids: &[NodeId],
-    (partitions, replicas): (PartitionCount, u8),
+    partitions: PartitionCount,
+    replicas: u8,
     cluster: ClusterId,
     table: Vec<Vec<NodeId>>,
 ) -> Ring {

@@ -65,8 +65,10 @@ impl Member {
     /// Starts the state machine with the content of the disk.
     pub fn start(
         &mut self,
-        (boot, now): (u64, Now),
-        (index, layout): (usize, &Layout),
+        boot: u64,
+        now: Now,
+        index: usize,
+        layout: &Layout,
         rng: Rng,
     ) -> Vec<MembershipEffect> {
         let config = MembershipConfig {

@@ -177,9 +177,8 @@ impl Node {
         self.disk.record_boot(BootNumber(self.boot));
         let now = self.now(at);
         let rng = self.rng.child(&format!("boot {} membership", self.boot));
-        let position = (self.index, layout);
         let member = self.member.as_mut();
-        let effects = member.map(|member| member.start((self.boot, now), position, rng));
+        let effects = member.map(|member| member.start(self.boot, now, self.index, layout, rng));
         let view = Arc::new(self.view(layout));
         let count = layout.shards[self.index];
         let shard = |shard| {

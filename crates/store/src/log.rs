@@ -114,7 +114,8 @@ impl Log {
     /// nothing to replay are freed unless they are `in_use`. A log with a gap is left unmodified.
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
-        (id, segment_bytes): (u64, u64),
+        id: u64,
+        segment_bytes: u64,
         from: Position,
         in_use: impl Fn(u64) -> bool,
         apply: Apply<'_>,

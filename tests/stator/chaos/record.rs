@@ -63,7 +63,7 @@ impl Recorder {
         start: CallStart,
         quorum: stator_core::quorum::ReadQuorum,
     ) -> CallId {
-        self.history.start_get(start, (quorum.r(), quorum.pr()), quorum.mode())
+        self.history.start_get(start, quorum.r(), quorum.pr(), quorum.mode())
     }
 
     /// Records the start of a write whose context covers `seen`.

@@ -15,7 +15,7 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use crate::bucket::BucketFact;
+use crate::bucket::{BucketFact, Moment};
 use crate::identity::{ClusterId, NodeId};
 use crate::membership::facts::{
     FactVersion, Facts, FactsDigest, NodeFact, StagedFact, finalize_u64,
@@ -169,10 +169,10 @@ impl FactBase {
     }
 
     /// Merges the properties of a bucket.
-    pub fn merge_bucket(&mut self, merge_bucket: &BucketName, fact: &BucketFact) -> bool {
-        let changed = match self.facts.buckets.get_mut(merge_bucket) {
+    pub fn merge_bucket(&mut self, bucket: &BucketName, fact: &BucketFact) -> bool {
+        let changed = match self.facts.buckets.get_mut(bucket) {
             Some(current) => current.merge(fact),
-            None => self.facts.buckets.insert(merge_bucket.detached(), *fact).is_none(),
+            None => self.facts.buckets.insert(bucket.detached(), *fact).is_none(),
         };
         if changed {
             self.buckets_hash.take();
@@ -339,7 +339,8 @@ impl FactBase {
     }
 }
 
-fn hash_stamp(hasher: &mut blake3::Hasher, (stamp, node): (Stamp, NodeId)) {
+fn hash_stamp(hasher: &mut blake3::Hasher, moment: Moment) {
+    let (stamp, node) = moment;
     hasher.update(&stamp.to_bits().to_be_bytes());
     hasher.update(&node.get().to_be_bytes());
 }

@@ -260,7 +260,7 @@ impl Membership {
                     self.compare_clocks();
                 }
                 self.record_version(from, feature_level);
-                self.on_heartbeat(from, (sequence, echo, wants_response));
+                self.on_heartbeat(from, sequence, echo, wants_response);
             }
             MembershipMessage::Probe { fingerprint } => self.on_probe(from, fingerprint),
             MembershipMessage::Digest(digest) => self.on_digest(from, &digest),

@@ -3,10 +3,10 @@
 //! The paper, 4.8.1: only an explicit act of the administrator adds or removes nodes. A change is staged,
 //! reviewed in a plan, and then committed. A change that the ring already contains needs no commit.
 
+use crate::bucket::Moment;
 use crate::identity::NodeId;
 use crate::membership::facts::{Facts, StagedFact};
 use crate::ring::{Change, MAX_REPLICAS, Ring, StagedChange, WHOLE_RING};
-use crate::time::Stamp;
 
 /// The changes that a commit would include, in the order of node and slot.
 pub fn pending(facts: &Facts) -> Vec<Change> {
@@ -25,7 +25,7 @@ pub fn joining(facts: &Facts) -> impl Iterator<Item = NodeId> {
 }
 
 /// Facts that discard everything staged.
-pub fn discard_all(facts: &Facts, at: (Stamp, NodeId)) -> Facts {
+pub fn discard_all(facts: &Facts, at: Moment) -> Facts {
     let withdraw = |key: &_| (*key, StagedFact { at, change: None });
     Facts { staged: facts.staged.keys().map(withdraw).collect(), ..Facts::default() }
 }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
     use crate::identity::ClusterId;
     use crate::ring::{Member, Weight};
-    use crate::time::WallTime;
+    use crate::time::{Stamp, WallTime};
     use crate::token::PartitionCount;
 
     const ME: NodeId = NodeId::new(1);

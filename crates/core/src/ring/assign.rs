@@ -140,7 +140,8 @@ impl AssignInput<'_> {
         self,
         network: &mut Network,
         layout: Layout,
-        (partition, site): (Partition, usize),
+        partition: Partition,
+        site: usize,
         cost: i32,
     ) {
         let from = layout.zone(partition.index(), self.sites[site].zone);
@@ -166,7 +167,7 @@ pub(super) fn assign(
     add_shards(&mut network, layout, input, priority);
     let mut source_edges = Vec::with_capacity(layout.partitions);
     for partition in 0..layout.partitions {
-        source_edges.push(add_partition(&mut network, layout, partition, (input, demand)));
+        source_edges.push(add_partition(&mut network, layout, partition, input, demand));
     }
     // Replicas that can stay are placed first, one of each partition at a time. This spreads the moves over
     // the partitions: one loses two of its replicas only if that can't be avoided.
@@ -178,7 +179,7 @@ pub(super) fn assign(
         placed += network.push_free();
     }
     for partition in 0..layout.partitions {
-        add_moves(&mut network, layout, partition, (input, priority));
+        add_moves(&mut network, layout, partition, input, priority);
     }
     placed += network.push_up_to(demand.total() - placed);
     debug_assert_eq!(placed, demand.total(), "ideals within their bounds can always be met");
@@ -224,7 +225,8 @@ fn add_partition(
     network: &mut Network,
     layout: Layout,
     partition: usize,
-    (input, demand): (AssignInput<'_>, Demand),
+    input: AssignInput<'_>,
+    demand: Demand,
 ) -> Edge {
     let start = layout.partition(partition);
     let source_edge = network.add(Layout::SOURCE, start, EdgeSpec::free(0));
@@ -244,7 +246,7 @@ fn add_partition(
     let mut holders = input.holders[partition].clone();
     holders.sort_by_key(|site| rendezvous::rank(id, input.sites[*site].node));
     for site in holders {
-        input.connect(network, layout, (id, site), 0);
+        input.connect(network, layout, id, site, 0);
     }
     source_edge
 }
@@ -255,7 +257,8 @@ fn add_moves(
     network: &mut Network,
     layout: Layout,
     partition: usize,
-    (input, priority): (AssignInput<'_>, Priority),
+    input: AssignInput<'_>,
+    priority: Priority,
 ) {
     let id = Partition::new(partition as u32);
     let holders = &input.holders[partition];
@@ -265,7 +268,7 @@ fn add_moves(
         .collect();
     others.sort_unstable();
     for (_, site) in others {
-        input.connect(network, layout, (id, site), priority.move_cost());
+        input.connect(network, layout, id, site, priority.move_cost());
     }
 }
 

@@ -84,12 +84,7 @@ pub(super) fn ideals(sites: &[Site], demand: Demand) -> Vec<Share> {
     let mut open_zones: Vec<usize> = (0..demand.zones).collect();
     let mut remaining = demand.total();
     loop {
-        fill(
-            sites,
-            &sites_in_zones(sites, &open_zones),
-            (remaining, demand.partitions),
-            &mut shares,
-        );
+        fill(sites, &sites_in_zones(sites, &open_zones), remaining, demand.partitions, &mut shares);
         let (clamped, unclamped): (Vec<usize>, Vec<usize>) =
             open_zones.iter().partition(|zone| out_of_bounds(sites, **zone, demand, &shares));
         if clamped.is_empty() {
@@ -98,8 +93,8 @@ pub(super) fn ideals(sites: &[Site], demand: Demand) -> Vec<Share> {
         // Clamping these zones moves the others away from the same bound, so a zone that has reached its
         // bound stays there.
         for zone in clamped {
-            let amount = (demand.partitions, demand.partitions);
-            fill(sites, &sites_in_zones(sites, &[zone]), amount, &mut shares);
+            let zone_sites = sites_in_zones(sites, &[zone]);
+            fill(sites, &zone_sites, demand.partitions, demand.partitions, &mut shares);
             remaining -= demand.partitions;
         }
         open_zones = unclamped;
@@ -140,7 +135,7 @@ pub(super) fn zone_total(sites: &[Site], zone: usize, shares: &[Share]) -> Share
 
 /// Distributes `total` over the selected sites by weight. A site gets at most `cap`, and the others share the
 /// excess.
-fn fill(sites: &[Site], selected: &[usize], (total, cap): (u64, u64), shares: &mut [Share]) {
+fn fill(sites: &[Site], selected: &[usize], total: u64, cap: u64, shares: &mut [Share]) {
     let mut open_sites = selected.to_vec();
     let mut remaining = total;
     loop {

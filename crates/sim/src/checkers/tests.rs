@@ -90,7 +90,7 @@ impl Script {
     fn read_versions(&mut self, versions: Vec<Version>, is_final: bool) {
         let start = self.call_start();
         let (r, mode) = (2, QuorumMode::Strict);
-        let call = self.history.start_get(start, (r, 0), mode);
+        let call = self.history.start_get(start, r, 0, mode);
         let vector_len = self.history.keys[0].dots.len().min(1);
         let read =
             ReadResult { call, started_at: start.at, r, mode, is_final, versions, vector_len };
@@ -162,7 +162,7 @@ fn acknowledged_detects_failed_final_read() {
     let mut script = Script::siblings();
     script.write(&[], CallOutcome::Done);
     let start = script.call_start();
-    let call = script.history.start_get(start, (3, 3), QuorumMode::Strict);
+    let call = script.history.start_get(start, 3, 3, QuorumMode::Strict);
     script.history.final_reads.push(call);
     script.history.finish_call(call, start.at, indeterminate());
     assert_eq!(script.failed_checkers(), ["acknowledged"]);

@@ -182,7 +182,7 @@ impl Cluster {
             Operation::Get { quorum, .. } => {
                 let read =
                     properties.read_quorum(replicas, quorum).expect("scripts use valid quorums");
-                self.history_mut().start_get(start, (read.r(), read.pr()), read.mode());
+                self.history_mut().start_get(start, read.r(), read.pr(), read.mode());
                 return;
             }
             Operation::Put(request)

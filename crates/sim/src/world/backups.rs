@@ -65,9 +65,9 @@ impl World {
     }
 
     /// Stores a node's response to the current copy request.
-    pub(super) fn on_copy_response(&mut self, on_copy_response: Copied) {
+    pub(super) fn on_copy_response(&mut self, response: Copied) {
         if let Some(backups) = &mut self.backups {
-            backups.response = Some(on_copy_response);
+            backups.response = Some(response);
         }
     }
 

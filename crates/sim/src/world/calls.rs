@@ -84,7 +84,7 @@ impl World {
         if let Action::Get = action {
             let read =
                 properties.read_quorum(replicas, &quorum).expect("clients use valid quorums");
-            let call = self.history.start_get(start, (read.r(), read.pr()), read.mode());
+            let call = self.history.start_get(start, read.r(), read.pr(), read.mode());
             if quorum.r.or(properties.mutable.quorum.r) == Some(Level::Quorum) {
                 self.majority_calls.insert(call);
             }
@@ -220,7 +220,7 @@ impl World {
         };
         let disks = owners.iter().filter(has_copy).count() as u8;
         self.history.keys[key].writes[index].durable_at_ack = Some(disks + destroyed);
-        self.check_forgotten_ack((key, index), disks);
+        self.check_forgotten_ack(key, index, disks);
     }
 
     pub(super) fn on_response(&mut self, call: CallId, reply: ClientResult) {

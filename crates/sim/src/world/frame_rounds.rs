@@ -64,9 +64,11 @@ impl World {
     /// Checks a state that is sent, with the round at which its sender claims to have read it.
     pub(super) fn check_sent(
         &mut self,
-        (process, request): (Process, RequestId),
+        process: Process,
+        request: RequestId,
         round: CollectRound,
-        (key, state): (&ObjectKey, &EncodedState),
+        key: &ObjectKey,
+        state: &EncodedState,
     ) {
         if let Some((dot, CollectRound(purged_in))) =
             self.find_purged(key.token(), || state.decode().ok(), round)
@@ -109,10 +111,10 @@ impl World {
     ) {
         match incoming {
             Incoming::States { partition, round, delivery } => {
-                self.check_accepted(process.node, (partition, round), delivery, effects);
+                self.check_accepted(process.node, partition, round, delivery, effects);
             }
             Incoming::ReadResponse(request, round) => {
-                self.check_repair((process, request), round, effects)
+                self.check_repair(process, request, round, effects)
             }
         }
     }
@@ -120,11 +122,12 @@ impl World {
     /// Checks that a read repair is sent with the earliest round among the read's responses.
     fn check_repair(
         &mut self,
-        read: (Process, RequestId),
+        process: Process,
+        request: RequestId,
         round: CollectRound,
         effects: &[Effect],
     ) {
-        let earliest = self.rounds.read_rounds.entry(read).or_insert(round);
+        let earliest = self.rounds.read_rounds.entry((process, request)).or_insert(round);
         *earliest = round.min(*earliest);
         let earliest = *earliest;
         let repair_rounds = effects.iter().filter_map(|effect| match effect {
@@ -139,7 +142,7 @@ impl World {
         {
             let violation =
                 format!("repaired as of round {sent_round} what was read at {}", earliest.0);
-            self.report_violation(read.0.node, &violation);
+            self.report_violation(process.node, &violation);
         }
     }
 
@@ -148,7 +151,8 @@ impl World {
     fn check_accepted(
         &mut self,
         node: usize,
-        (partition, round): (Partition, CollectRound),
+        partition: Partition,
+        round: CollectRound,
         delivery: Delivery,
         effects: &[Effect],
     ) {

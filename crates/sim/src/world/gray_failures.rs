@@ -29,7 +29,8 @@ impl World {
     /// a hung disk while another primary is healthy.
     pub(super) fn check_forward_target(
         &mut self,
-        (process, shard): (Process, u8),
+        process: Process,
+        shard: u8,
         peer: usize,
         key: &ObjectKey,
     ) {

@@ -24,7 +24,7 @@ impl World {
             ];
             let index = self.layout.index_of(peer.node);
             for (boot, defect) in copies.into_iter().flatten() {
-                if !self.stops_copy((index, boot), node, &greeting) {
+                if !self.stops_copy(index, boot, node, &greeting) {
                     self.report_violation(
                         index,
                         &format!("would run on a copy of its identity that {defect}"),
@@ -38,14 +38,15 @@ impl World {
     /// Whether a greeting stops a process that has this boot number and no saved votes.
     fn stops_copy(
         &self,
-        (index, boot): (usize, u64),
+        index: usize,
+        boot: u64,
         greeter: usize,
         greeting: &[MembershipEffect],
     ) -> bool {
         let (me, from) = (self.layout.nodes[index], self.layout.nodes[greeter]);
         let now = self.nodes[index].now(self.now);
         let mut copy = Member::copy(me, &self.layout);
-        let mut effects = copy.start((boot, now), (index, &self.layout), self.rng.child("copy"));
+        let mut effects = copy.start(boot, now, index, &self.layout, self.rng.child("copy"));
         for effect in greeting {
             if let MembershipEffect::Send { to, message } = effect
                 && *to == me

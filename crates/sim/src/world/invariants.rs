@@ -158,7 +158,8 @@ impl World {
         process: Process,
         key: usize,
         call: Option<CallId>,
-        (is_in_state, siblings): (bool, usize),
+        is_in_state: bool,
+        siblings: usize,
     ) {
         let Some((_, index)) = call.and_then(|call| self.history.write_of(call)) else { return };
         let write = &self.history.keys[key].writes[index];

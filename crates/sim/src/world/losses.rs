@@ -125,7 +125,7 @@ impl World {
 
     /// Checks a write that is acknowledged while `disks` owners have it. It must not count the
     /// acknowledgement of a node that has since lost the write and serves reads without it.
-    pub(super) fn check_forgotten_ack(&mut self, (key, index): (usize, usize), disks: u8) {
+    pub(super) fn check_forgotten_ack(&mut self, key: usize, index: usize, disks: u8) {
         let Some(&node) = self.forgotten_writes.get(&(key, index)) else { return };
         let history = &self.history.keys[key];
         let local_state = durable_object(&self.nodes[node].disk, &history.name).unwrap_or_default();

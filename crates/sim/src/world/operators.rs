@@ -203,8 +203,8 @@ impl World {
     }
 
     /// Executes an operator's action through a random running node.
-    pub(super) fn execute_action(&mut self, execute_action: OperatorAction) {
-        match execute_action {
+    pub(super) fn execute_action(&mut self, action: OperatorAction) {
+        match action {
             OperatorAction::StopDeparted(node) => return self.stop_departed(node),
             OperatorAction::CleanUp => return self.clean_up(),
             OperatorAction::ChangeUsers => return self.change_users(),
@@ -220,7 +220,7 @@ impl World {
             return;
         }
         let via = *self.rng.pick(&running);
-        match execute_action {
+        match action {
             OperatorAction::Stage { node, change } => {
                 self.send_admin_request(via, AdminRequest::Stage { node, change });
             }

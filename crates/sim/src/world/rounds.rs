@@ -119,9 +119,9 @@ impl World {
                 Effect::Send {
                     message: ShardMessage::Replicate { request, round, key, state, .. },
                     ..
-                } => self.check_sent((process, *request), *round, (key, state)),
+                } => self.check_sent(process, *request, *round, key, state),
                 Effect::Observe(Observation::Collected { partition, round, .. }) => {
-                    self.check_drop(process.node, (*partition, *round), effects);
+                    self.check_drop(process.node, *partition, *round, effects);
                 }
                 _ => {}
             }
@@ -132,7 +132,7 @@ impl World {
         match op {
             WriteOp::Put { keyspace: Keyspace::Meta, key, value } => {
                 if let Some((partition, entry)) = decode_entry(key, value.clone()) {
-                    self.check_entry(node, shard, (partition, entry));
+                    self.check_entry(node, shard, partition, entry);
                 }
             }
             WriteOp::Delete { keyspace: Keyspace::Meta, key } => {
@@ -186,7 +186,7 @@ impl World {
     }
 
     /// Checks a change of a node's round.
-    fn check_entry(&mut self, node: usize, shard: u8, (partition, new): (Partition, RoundRecord)) {
+    fn check_entry(&mut self, node: usize, shard: u8, partition: Partition, new: RoundRecord) {
         if new.is_known {
             self.rounds.unknown_rounds.remove(&(node, partition));
         }
@@ -228,7 +228,8 @@ impl World {
     fn check_drop(
         &mut self,
         node: usize,
-        (partition, round): (Partition, CollectRound),
+        partition: Partition,
+        round: CollectRound,
         effects: &[Effect],
     ) {
         let ring = self.layout.ring.clone();
@@ -251,7 +252,7 @@ impl World {
             let Some(before) = committed_object(&self.nodes[node].disk, &name) else { continue };
             let after =
                 after.and_then(|value| decode_record(&store_key, value).ok()?.1.decode().ok());
-            self.retire_actors((node, index), &before, after.as_ref());
+            self.retire_actors(node, index, &before, after.as_ref());
             for dot in self.rounds.purged[index].record_collection(&before, round) {
                 self.check_all_disks(&name, dot, round);
             }
@@ -262,7 +263,8 @@ impl World {
     /// nodes.
     fn retire_actors(
         &mut self,
-        (node, key): (usize, usize),
+        node: usize,
+        key: usize,
         before: &ObjectState,
         after: Option<&ObjectState>,
     ) {

@@ -237,7 +237,7 @@ impl World {
         if let (ShardMessage::ForwardPut { body, .. }, Some(call)) = (&message, call)
             && self.forwarded.insert(call)
         {
-            self.check_forward_target((process, shard), peer, &body.key);
+            self.check_forward_target(process, shard, peer, &body.key);
         }
         if let Some(call) = call
             && is_request
@@ -310,7 +310,7 @@ impl World {
             self.check_deadline(process.node, call);
             self.history.record_mint(index, call, minted.mint, &minted.siblings);
             self.record_minted(process.node, index, dot);
-            self.check_mint(process, index, call, (is_in_state, siblings));
+            self.check_mint(process, index, call, is_in_state, siblings);
             self.tracer.annotate(self.now, Subject::Key(index), || {
                 let write = call.map_or_else(|| "?".to_owned(), |call| call.0.to_string());
                 format!("n{} mints #{write} as {dot:?}: {siblings} siblings", process.node + 1)

@@ -165,13 +165,14 @@ impl World {
         };
         let timeouts = [200, 1_000, 3_000, 10_000];
         let timeout = Duration::from_millis(*self.strong.rng.pick(&timeouts));
-        self.start_strong_call(client, (key, op), timeout);
+        self.start_strong_call(client, key, op, timeout);
     }
 
     fn start_strong_call(
         &mut self,
         client: usize,
-        (key, op): (usize, StrongOp),
+        key: usize,
+        op: StrongOp,
         timeout: Duration,
     ) -> usize {
         let (call, now) = (self.history.strong.calls.len(), self.now);
@@ -317,7 +318,7 @@ impl World {
     /// Reads each key after everything has healed.
     pub(super) fn read_all_strong(&mut self) -> Vec<usize> {
         let keys = 0..self.strong.keys.len();
-        keys.map(|key| self.start_strong_call(0, (key, StrongOp::Read), Duration::from_secs(5)))
+        keys.map(|key| self.start_strong_call(0, key, StrongOp::Read, Duration::from_secs(5)))
             .collect()
     }
 

@@ -59,9 +59,8 @@ impl Engine {
         };
         let from = state.replay_position();
         let in_use = |segment| state.segments.contains_key(&segment);
-        let log_params = (state.log, sizes.segment);
         let OpenedLog { log, writer, torn_bytes } =
-            Log::open(&disk, log_params, from, in_use, &mut apply)?;
+            Log::open(&disk, state.log, sizes.segment, from, in_use, &mut apply)?;
         let existing_segments = log.segment_numbers();
         let missing_segment =
             state.segments.keys().find(|segment| !existing_segments.contains(segment));

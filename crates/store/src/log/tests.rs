@@ -30,17 +30,18 @@ fn open_with(
         Ok(op) => apply_op(&mut contents, &op),
         Err(value) => damaged.push(value.key),
     };
-    let writer = open_log(disk.clone(), (LOG_ID, segment_bytes), &mut apply)?.writer;
+    let writer = open_log(disk.clone(), LOG_ID, segment_bytes, &mut apply)?.writer;
     Ok((writer.map_err(|gap| io::Error::new(io::ErrorKind::InvalidData, gap))?, contents, damaged))
 }
 
 fn open_log(
     disk: impl Disk + 'static,
-    log_params: (u64, u64),
+    id: u64,
+    segment_bytes: u64,
     apply: Apply<'_>,
 ) -> io::Result<OpenedLog> {
     let disk: Arc<dyn Disk> = Arc::new(disk);
-    Log::open(&disk, log_params, Position::default(), |_| false, apply)
+    Log::open(&disk, id, segment_bytes, Position::default(), |_| false, apply)
 }
 
 fn apply_op(contents: &mut Contents, op: &WriteOp) {
@@ -131,7 +132,7 @@ fn records_are_readable_by_location() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = |apply: Apply<'_>| {
         let disk = RealDisk::open(dir.path().join("log"), 2).expect("a folder");
-        open_log(disk, (LOG_ID, SEGMENT_BYTES), apply).expect("opens")
+        open_log(disk, LOG_ID, SEGMENT_BYTES, apply).expect("opens")
     };
     let mut locations = Vec::new();
     {
@@ -249,7 +250,7 @@ fn replay_ignores_log_embedded_in_value() {
             // Build another node's log, with the same segment number but more frames.
             let other_disk = SimulatedDisk::new();
             let result =
-                open_log(other_disk.clone(), (LOG_ID + 1, 16 * SEGMENT_BYTES), &mut |_, _| ());
+                open_log(other_disk.clone(), LOG_ID + 1, 16 * SEGMENT_BYTES, &mut |_, _| ());
             let mut log = result.expect("opens").writer.expect("no gap");
             (0..9).for_each(|number| drop(log.commit(&[put(number, vec![9; 200])])));
             other_disk.reader("1.log").read_at(&mut other_log, 0).expect("read");
@@ -277,8 +278,7 @@ fn three_segments(disk: &SimulatedDisk) -> (LogWriter, Vec<Location>) {
 fn replay(disk: &SimulatedDisk) -> (Vec<u8>, Option<Gap>) {
     let mut contents = Contents::new();
     let mut apply = |_, record: Result<_, _>| apply_op(&mut contents, &record.expect("intact"));
-    let opened_log =
-        open_log(disk.clone(), (LOG_ID, 16 * SEGMENT_BYTES), &mut apply).expect("opens");
+    let opened_log = open_log(disk.clone(), LOG_ID, 16 * SEGMENT_BYTES, &mut apply).expect("opens");
     assert!(
         opened_log.writer.is_ok() || opened_log.torn_bytes.is_none(),
         "a gap is not a torn write"

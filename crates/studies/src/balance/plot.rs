@@ -78,7 +78,7 @@ pub fn svg(study: &Study, points: &[Point]) -> String {
             let line: Vec<&Point> = (points.iter().filter(has_exponent))
                 .filter(|point| point.strategy.number() == number)
                 .collect();
-            curve(&mut out, axis, left, (&line, colour));
+            curve(&mut out, axis, left, &line, colour);
         }
     }
     let title_y = MARGIN_TOP + PANEL_HEIGHT + 36.0;
@@ -93,7 +93,8 @@ pub fn svg(study: &Study, points: &[Point]) -> String {
         let (legend_y, line_end) = (title_y + 24.0, x + 18.0);
         line(
             &mut out,
-            ((x, legend_y), (line_end, legend_y)),
+            (x, legend_y),
+            (line_end, legend_y),
             &format!("stroke=\"{colour}\" stroke-width=\"2\""),
         );
         text(&mut out, (line_end + 6.0, legend_y + 4.0), "start", name);
@@ -106,7 +107,7 @@ fn grid(out: &mut String, axis: Axis, left: f64, has_labels: bool) {
     let grey = "stroke=\"#dddddd\"";
     for tenth in (0..=10).step_by(2) {
         let share = f64::from(tenth) / 10.0;
-        line(out, ((left, y(share)), (left + PANEL_WIDTH, y(share))), grey);
+        line(out, (left, y(share)), (left + PANEL_WIDTH, y(share)), grey);
         if has_labels {
             text(out, (left - 6.0, y(share) + 4.0), "end", &format!("{share:.1}"));
         }
@@ -114,7 +115,7 @@ fn grid(out: &mut String, axis: Axis, left: f64, has_labels: bool) {
     for power in axis.low..=axis.high {
         let bytes = 10_f64.powi(power);
         let x = axis.x(left, bytes);
-        line(out, ((x, y(0.0)), (x, y(1.0))), grey);
+        line(out, (x, y(0.0)), (x, y(1.0)), grey);
         let label = match power {
             ..3 => format!("{bytes}"),
             3..6 => format!("{} k", 10_u32.pow(power as u32 - 3)),
@@ -125,7 +126,7 @@ fn grid(out: &mut String, axis: Axis, left: f64, has_labels: bool) {
 }
 
 /// Draws the means as a line, over a band from the worst seed to the best.
-fn curve(out: &mut String, axis: Axis, left: f64, (points, colour): (&[&Point], &str)) {
+fn curve(out: &mut String, axis: Axis, left: f64, points: &[&Point], colour: &str) {
     let coordinates = |point: &Point, share: f64| {
         format!("{:.1},{:.1}", axis.x(left, point.bytes.max(1) as f64), y(share))
     };
@@ -145,7 +146,7 @@ fn curve(out: &mut String, axis: Axis, left: f64, (points, colour): (&[&Point], 
 
 type Position = (f64, f64);
 
-fn line(out: &mut String, (from, to): (Position, Position), style: &str) {
+fn line(out: &mut String, from: Position, to: Position, style: &str) {
     let ((x1, y1), (x2, y2)) = (from, to);
     let _ = writeln!(
         out,

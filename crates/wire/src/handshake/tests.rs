@@ -46,11 +46,13 @@ pub(crate) fn strip_header(bytes: &[u8]) -> Bytes {
 
 /// Runs a handshake and returns the dialler's and the accepter's results.
 fn run_handshake(
-    dialler: (&Keyring, Hello),
-    accepter: (&Keyring, Hello),
+    dialler_keys: &Keyring,
+    dialler: Hello,
+    accepter_keys: &Keyring,
+    accepter: Hello,
 ) -> (Established, Established) {
-    let (initiator, request) = dial(dialler.0, dialler.1);
-    let response = Responder::accept(accepter.0, &request).unwrap().reply(&accepter.1).unwrap();
+    let (initiator, request) = dial(dialler_keys, dialler);
+    let response = Responder::accept(accepter_keys, &request).unwrap().reply(&accepter).unwrap();
     (initiator.finish(&strip_header(&response.message)).unwrap(), response.outcome.unwrap())
 }
 
@@ -58,7 +60,7 @@ fn run_handshake(
 pub(crate) fn transport_pair(cipher: Cipher) -> (Transport, Transport) {
     let keys = keyring("s", &[]);
     let hello = |node| Hello { cipher, ..hello(node, Lane::Shard(1)) };
-    let (dialler, accepter) = run_handshake((&keys, hello(1)), (&keys, hello(2)));
+    let (dialler, accepter) = run_handshake(&keys, hello(1), &keys, hello(2));
     (dialler.transport, accepter.transport)
 }
 
@@ -67,7 +69,7 @@ fn handshake_exchanges_hellos() {
     for lane in [Lane::Shard(0), Lane::Shard(255), Lane::Membership, Lane::Bulk] {
         let keys = keyring("s", &[]);
         let joining = Hello { cluster: None, ring: RingVersion(0), ..hello(1, lane) };
-        let (dialler, accepter) = run_handshake((&keys, joining.clone()), (&keys, hello(2, lane)));
+        let (dialler, accepter) = run_handshake(&keys, joining.clone(), &keys, hello(2, lane));
         assert_eq!((accepter.hello, accepter.protocol), (joining, PROTOCOL));
         assert_eq!((dialler.hello, dialler.protocol), (hello(2, lane), PROTOCOL));
     }
@@ -85,7 +87,7 @@ fn nodes_with_different_ciphers_interoperate() {
         let keys = keyring("s", &[]);
         let hello = |node, cipher| Hello { cipher, ..hello(node, Lane::Bulk) };
         let (mut dialler, mut accepter) =
-            run_handshake((&keys, hello(1, dialler_cipher)), (&keys, hello(2, accepter_cipher)));
+            run_handshake(&keys, hello(1, dialler_cipher), &keys, hello(2, accepter_cipher));
         let (mut raw, mut plaintext) = (BytesMut::new(), BytesMut::new());
         dialler.transport.sealer.seal(b"there", &mut raw).unwrap();
         accepter.transport.opener.feed(&mut raw, &mut plaintext).unwrap();
@@ -124,7 +126,7 @@ fn secret_rotates_without_downtime() {
     for pair in stages.windows(2) {
         for (dialler, accepter) in [(&pair[0], &pair[1]), (&pair[1], &pair[0])] {
             let hello = |node| hello(node, Lane::Membership);
-            run_handshake((dialler, hello(1)), (accepter, hello(2)));
+            run_handshake(dialler, hello(1), accepter, hello(2));
         }
     }
 }
@@ -193,8 +195,10 @@ fn negotiates_newest_common_version() {
             let keys = keyring("s", &[]);
             let hello_with = |protocols, node| Hello { protocols, ..hello(node, Lane::Membership) };
             let (dialler, accepter) = run_handshake(
-                (&keys, hello_with(dialler_range, 1)),
-                (&keys, hello_with(accepter_range, 2)),
+                &keys,
+                hello_with(dialler_range, 1),
+                &keys,
+                hello_with(accepter_range, 2),
             );
             let negotiated = (dialler.protocol, accepter.protocol);
             assert_eq!(negotiated, (newest, newest), "{a} and {b}");

@@ -80,7 +80,7 @@ impl TryFrom<AskKind> for CallRequest {
     fn try_from(kind: AskKind) -> Result<Self, WireError> {
         let request = match kind {
             AskKind::Get(GetMessage { bucket, key, quorum, seen }) => Self::Get {
-                key: object_key("call.get.key", (bucket, key))?,
+                key: object_key("call.get.key", bucket, key)?,
                 quorum: required("call.get.quorum", quorum)?.try_into()?,
                 seen: seen.map(SealedContext::new),
             },
@@ -89,7 +89,7 @@ impl TryFrom<AskKind> for CallRequest {
                 ttl: ttl.map(|ttl| ttl.duration("call.put.ttl")).transpose()?,
             },
             AskKind::Delete(DeleteMessage { bucket, key, quorum }) => Self::Delete {
-                key: object_key("call.delete.key", (bucket, key))?,
+                key: object_key("call.delete.key", bucket, key)?,
                 quorum: required("call.delete.quorum", quorum)?.try_into()?,
             },
             AskKind::Bucket(name) => Self::Bucket(bucket("call.bucket", name)?),

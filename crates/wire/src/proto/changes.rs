@@ -74,13 +74,13 @@ impl TryFrom<Changes> for ShardMessage {
 
 impl ChangesAnswered {
     pub(super) fn new(request: RequestId, page: Option<&ChangesPage>) -> Self {
-        let encode_entry = |encode_entry: &ChangeEntry| Entry {
-            offset: Some(encode_entry.offset.into()),
-            key: encode_entry.key.as_bytes().clone(),
-            fingerprint: encode_entry.fingerprint.0,
-            is_current: encode_entry.is_current,
-            members: encode_entry.members.clone().unwrap_or_default(),
-            only_members: encode_entry.members.is_some(),
+        let encode_entry = |entry: &ChangeEntry| Entry {
+            offset: Some(entry.offset.into()),
+            key: entry.key.as_bytes().clone(),
+            fingerprint: entry.fingerprint.0,
+            is_current: entry.is_current,
+            members: entry.members.clone().unwrap_or_default(),
+            only_members: entry.members.is_some(),
         };
         let page = page.map(|page| Page {
             shards: page.shards.into(),

@@ -28,7 +28,9 @@ const MAX_LIVE_ACTORS: usize = 256;
 impl Collect {
     pub(super) fn new(
         request: RequestId,
-        (ring, partition, round): (RingVersion, Partition, CollectRound),
+        ring: RingVersion,
+        partition: Partition,
+        round: CollectRound,
         body: &CollectRequest,
     ) -> Self {
         let body = match body {
@@ -79,7 +81,8 @@ impl TryFrom<Collect> for ShardMessage {
 impl Collected {
     pub(super) fn new(
         request: RequestId,
-        (partition, round): (Partition, CollectRound),
+        partition: Partition,
+        round: CollectRound,
         response: &CollectResponse,
     ) -> Self {
         let response = match response {
@@ -171,11 +174,8 @@ mod tests {
     fn pinned_candidate_appears_different_to_older_nodes() {
         let pinned = [(1, ActorId::new(7))].into();
         let response = CollectResponse::Agreed { matches: vec![true, true], live: None, pinned };
-        let message = Collected::new(
-            RequestId::from_bits(1),
-            (Partition::new(0), CollectRound(1)),
-            &response,
-        );
+        let message =
+            Collected::new(RequestId::from_bits(1), Partition::new(0), CollectRound(1), &response);
         assert!(
             matches!(message.answer, Some(Answer::Agreed(agreed)) if agreed.same == [true, false])
         );

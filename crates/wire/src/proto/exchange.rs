@@ -31,7 +31,9 @@ const ITEM_LEN: usize = U128_LEN + 8;
 impl Exchange {
     pub(super) fn new(
         request: RequestId,
-        (ring, partition, round): (RingVersion, Partition, CollectRound),
+        ring: RingVersion,
+        partition: Partition,
+        round: CollectRound,
         body: &ExchangeRequest,
     ) -> Self {
         let body = match body {
@@ -68,11 +70,11 @@ impl TryFrom<Exchange> for ShardMessage {
             Ask::States(tokens) => ExchangeRequest::States(decode_tokens(
                 "exchange.states",
                 &tokens,
-                (1, MAX_STATES_PER_REQUEST),
+                1,
+                MAX_STATES_PER_REQUEST,
             )?),
             Ask::Ranges(Ranges { tokens, page_bytes }) => {
-                let bounds =
-                    decode_tokens("exchange.ranges", &tokens, (2, MAX_RANGES_PER_REQUEST))?;
+                let bounds = decode_tokens("exchange.ranges", &tokens, 2, MAX_RANGES_PER_REQUEST)?;
                 let ranges =
                     bounds.as_chunks().0.iter().map(|&[first, last]| (first, last)).collect();
                 ExchangeRequest::Ranges { ranges, page_bytes }
@@ -151,7 +153,7 @@ impl TryFrom<ExchangeAnswered> for ShardMessage {
             }
             Answer::Page(RangePage { states, next }) => ExchangeResponse::Page {
                 states: states.into_iter().map(decode_named_state).collect::<Result<_, _>>()?,
-                next: decode_tokens("exchange_answered.next", &next, (1, 1))?.pop(),
+                next: decode_tokens("exchange_answered.next", &next, 1, 1)?.pop(),
             },
         };
         Ok(Self::ExchangeResponse {
@@ -239,7 +241,8 @@ fn encode_tokens(tokens: impl Iterator<Item = Token>) -> Bytes {
 fn decode_tokens(
     field: &'static str,
     bytes: &Bytes,
-    (group_size, max_groups): (usize, usize),
+    group_size: usize,
+    max_groups: usize,
 ) -> Result<Vec<Token>, WireError> {
     let (tokens, rest) = bytes.as_chunks::<U128_LEN>();
     if !rest.is_empty()
@@ -289,6 +292,6 @@ pub(super) fn encode_named_state(key: &ObjectKey, state: &EncodedState) -> Named
 pub(super) fn decode_named_state(
     message: NamedState,
 ) -> Result<(ObjectKey, EncodedState), WireError> {
-    let key = object_key("exchange_answered.states", (message.bucket, message.key))?;
+    let key = object_key("exchange_answered.states", message.bucket, message.key)?;
     Ok((key, EncodedState::from_bytes(message.state)))
 }

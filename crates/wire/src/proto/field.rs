@@ -75,9 +75,8 @@ pub(crate) fn bucket(field: Field, bytes: Bytes) -> Result<BucketName, WireError
 }
 
 /// The name of an object or of a member's row, which shares the frame's bytes.
-pub(crate) fn object_key(field: Field, names: (Bytes, Bytes)) -> Result<ObjectKey, WireError> {
-    ObjectKey::from_encoded_parts(names.0, names.1)
-        .map_err(|source| WireError::Name { field, source })
+pub(crate) fn object_key(field: Field, bucket: Bytes, key: Bytes) -> Result<ObjectKey, WireError> {
+    ObjectKey::from_encoded_parts(bucket, key).map_err(|source| WireError::Name { field, source })
 }
 
 pub(crate) fn key(field: Field, bytes: Bytes) -> Result<Key, WireError> {

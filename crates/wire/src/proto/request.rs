@@ -37,7 +37,7 @@ impl TryFrom<PutRequestMessage> for PutRequest {
 
     fn try_from(message: PutRequestMessage) -> Result<Self, WireError> {
         Ok(Self {
-            key: object_key("put_order.key", (message.bucket, message.key))?,
+            key: object_key("put_order.key", message.bucket, message.key)?,
             context: message.context.map(SealedContext::new),
             value: required("put_order.value", message.value)?.try_into()?,
             quorum: required("put_order.quorum", message.quorum)?.try_into()?,
@@ -226,7 +226,7 @@ impl TryFrom<ListEntryMessage> for ListEntry {
         let state = ObjectState::decode(&entry.outline);
         Ok(Self {
             position: ListPosition(entry.position),
-            key: object_key("list_entry.key", (entry.bucket, entry.key))?,
+            key: object_key("list_entry.key", entry.bucket, entry.key)?,
             outline: state
                 .map_err(|source| WireError::State { field: "list_entry.outline", source })?,
             bytes: entry.bytes,

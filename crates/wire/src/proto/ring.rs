@@ -24,7 +24,11 @@ impl From<&Ring> for RingMessage {
             version: ring.version.0,
             replicas: ring.replicas.into(),
             partitions: ring.partitions.get(),
-            members: ring.members.iter().map(encode_member).collect(),
+            members: ring
+                .members
+                .iter()
+                .map(|(&node, member)| encode_member(node, member))
+                .collect(),
             removed: ring.removed.iter().map(|node| node.get()).collect(),
             table: encode_table(ring),
             dead: ring.dead.iter().map(|node| node.get()).collect(),
@@ -36,7 +40,7 @@ impl From<&Ring> for RingMessage {
     }
 }
 
-fn encode_member((node, member): (&NodeId, &Member)) -> MemberMessage {
+fn encode_member(node: NodeId, member: &Member) -> MemberMessage {
     MemberMessage {
         node: node.get(),
         name: member.name.clone(),

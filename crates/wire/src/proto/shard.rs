@@ -119,8 +119,7 @@ impl From<&ShardMessage> for ShardKind {
                 Self::ChangesAnswered(ChangesAnswered::new(*request, page.as_deref()))
             }
             ShardMessage::Exchange { request, ring, partition, round, body } => {
-                let scope = (*ring, *partition, *round);
-                Self::Exchange(Exchange::new(*request, scope, body))
+                Self::Exchange(Exchange::new(*request, *ring, *partition, *round, body))
             }
             ShardMessage::ExchangeResponse { request, round, completeness, response } => {
                 Self::ExchangeAnswered(ExchangeAnswered::new(
@@ -131,11 +130,10 @@ impl From<&ShardMessage> for ShardKind {
                 ))
             }
             ShardMessage::Collect { request, ring, partition, round, body } => {
-                let scope = (*ring, *partition, *round);
-                Self::Collect(Collect::new(*request, scope, body))
+                Self::Collect(Collect::new(*request, *ring, *partition, *round, body))
             }
             ShardMessage::Paxos { request, number, epoch, round, key, body } => {
-                Self::AskStrong(AskStrong::new((*request, *number), (*epoch, *round), key, body))
+                Self::AskStrong(AskStrong::new(*request, *number, *epoch, *round, key, body))
             }
             ShardMessage::PaxosResponse { request, number, response, mark } => {
                 Self::StrongAnswered(StrongAnswered::new(*request, *number, response, *mark))
@@ -150,8 +148,10 @@ impl From<&ShardMessage> for ShardKind {
             } => Self::ForwardStrong(ForwardStrong::new(
                 *request,
                 *ring,
-                (body, *keeps_value),
-                (*remaining, *expires),
+                body,
+                *keeps_value,
+                *remaining,
+                *expires,
             )),
             ShardMessage::StrongResponse { request, result } => {
                 Self::StrongReplied(StrongReplied::new(*request, result))
@@ -163,7 +163,7 @@ impl From<&ShardMessage> for ShardKind {
                 Self::ProbeAnswered(ProbeAnswered::new(*request, *response))
             }
             ShardMessage::CollectResponse { request, partition, round, response } => {
-                Self::Collected(Collected::new(*request, (*partition, *round), response))
+                Self::Collected(Collected::new(*request, *partition, *round, response))
             }
         }
     }

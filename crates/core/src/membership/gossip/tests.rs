@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::access::{Access, User, UserEntry, UserName};
-use crate::bucket::{FixedProperties, LastChanges, Moment, MutableProperties};
+use crate::bucket::{FixedProperties, LastChanges, MutableProperties};
 use crate::identity::{BootNonce, BootNumber};
 use crate::lifecycle::Databases;
 use crate::membership::facts::{Addresses, ChangeFacts};
@@ -61,12 +61,12 @@ fn stamp(millis: u64, number: u64) -> (Stamp, NodeId) {
 }
 
 /// Derives the change from the stamp, since on real nodes a stamp identifies its change.
-fn staged_fact(at: (Stamp, NodeId)) -> StagedFact {
+fn staged_fact(at: Moment) -> StagedFact {
     let weight = Weight::new(at.0.wall().as_millis() as u32 + 1);
     StagedFact { at, change: weight.map(StagedChange::Weight) }
 }
 
-fn bucket_fact(created_at: (Stamp, NodeId), changed_at: (Stamp, NodeId)) -> BucketFact {
+fn bucket_fact(created_at: Moment, changed_at: Moment) -> BucketFact {
     let n = created_at.0.wall().as_millis() as u8;
     let fixed = FixedProperties { n, conflicts: ConflictRule::Siblings };
     let max_siblings = changed_at.0.wall().as_millis() as u32;

@@ -69,11 +69,10 @@ impl Membership {
                 return self.start_conversion(id, database, deadline);
             }
             AdminRequest::Commit { version, give_up } => {
-                return self.commit(id, (version, None), &give_up, deadline).map(|()| None);
+                return self.commit(id, version, None, &give_up, deadline).map(|()| None);
             }
             AdminRequest::CommitReviewed { version, digest, give_up } => {
-                let plan = (version, Some(digest));
-                return self.commit(id, plan, &give_up, deadline).map(|()| None);
+                return self.commit(id, version, Some(digest), &give_up, deadline).map(|()| None);
             }
             AdminRequest::Recover => return self.recover(id, deadline).map(|()| None),
             AdminRequest::Stage { node, change: StagedChange::RemoveDead }

@@ -66,7 +66,8 @@ impl Membership {
     pub(super) fn commit(
         &mut self,
         id: AdminId,
-        (version, reviewed): (RingVersion, Option<PlanDigest>),
+        version: RingVersion,
+        reviewed: Option<PlanDigest>,
         accepted_losses: &BTreeSet<String>,
         deadline: Deadline,
     ) -> Result<(), AdminError> {

@@ -240,7 +240,9 @@ impl Membership {
     pub(super) fn on_heartbeat(
         &mut self,
         from: NodeId,
-        (sequence, echo, wants_response): (u64, u64, bool),
+        sequence: u64,
+        echo: u64,
+        wants_response: bool,
     ) {
         if self.peers.detector(from).is_some() {
             self.peers.on_heartbeat(self.now.instant, from, sequence, echo);

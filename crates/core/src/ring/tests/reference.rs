@@ -62,14 +62,14 @@ pub(super) fn fewest_moves(before: &Ring, after: &Ring) -> usize {
     let total = replica_count * after.table.len();
     let mut cost = 0;
     for _ in 0..total {
-        cost += push(&mut arcs, names.len(), (source, sink));
+        cost += push(&mut arcs, names.len(), source, sink);
     }
     let penalized_units = i64::try_from(total - floors).expect("small rings");
     usize::try_from(cost - penalty * penalized_units).expect("costs are non-negative")
 }
 
 /// Pushes one unit along a cheapest path. Returns the cost.
-fn push(arcs: &mut [Arc], vertices: usize, (source, sink): (usize, usize)) -> i64 {
+fn push(arcs: &mut [Arc], vertices: usize, source: usize, sink: usize) -> i64 {
     let mut best: Vec<Option<(i64, usize)>> = vec![None; vertices];
     best[source] = Some((0, usize::MAX));
     let mut changed = true;

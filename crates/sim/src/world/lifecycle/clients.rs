@@ -283,8 +283,7 @@ impl World {
             |node| async move { task_call.execute(node.db(), client).await },
             move |world, result| {
                 let generations = first_generation..=world.generation_at(node, &call.bucket());
-                let violation =
-                    world.finish_lifecycle_call(&call, (started_at, generations), result);
+                let violation = world.finish_lifecycle_call(&call, started_at, generations, result);
                 if let Some(violation) = violation {
                     world.report_violation(node, &violation);
                 }
@@ -299,7 +298,8 @@ impl World {
     fn finish_lifecycle_call(
         &mut self,
         call: &Call,
-        (started_at, generations): (Instant, Generations),
+        started_at: Instant,
+        generations: Generations,
         result: Option<Result<Response, Error>>,
     ) -> Option<String> {
         let (now, first_generation) = (self.now, *generations.start());

@@ -36,7 +36,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
                     Some(PurposeKind::Hint(owner)) => Purpose::Hint { owner: NodeId::new(owner) },
                     Some(PurposeKind::Repair(())) => Purpose::Repair,
                 },
-                key: object_key("replicate.key", (message.bucket, message.key))?,
+                key: object_key("replicate.key", message.bucket, message.key)?,
                 state: EncodedState::from_bytes(message.state),
                 acks: Code::from_code("replicate.acks", message.acks)?,
             },
@@ -59,7 +59,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 request: RequestId::from_bits(message.request),
                 epoch: decode_epoch(message.ring, message.level)?,
                 round: CollectRound(message.round),
-                key: object_key("read.key", (message.bucket, message.key))?,
+                key: object_key("read.key", message.bucket, message.key)?,
                 kind: Code::from_code("read.wish", message.kind)?,
             },
             ShardKind::ReadAnswered(message) => Self::ReadResponse {

@@ -137,8 +137,10 @@ fn decode_request(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<PaxosReq
 
 impl AskStrong {
     pub(super) fn new(
-        (request, number): (RequestId, u64),
-        (epoch, round): (Epoch, CollectRound),
+        request: RequestId,
+        number: u64,
+        epoch: Epoch,
+        round: CollectRound,
         key: &ObjectKey,
         body: &PaxosRequest,
     ) -> Self {
@@ -166,7 +168,7 @@ impl TryFrom<AskStrong> for ShardMessage {
             number: message.number,
             epoch: decode_epoch(message.ring, message.level)?,
             round: CollectRound(message.round),
-            key: object_key("ask_strong.key", (message.bucket, message.key))?,
+            key: object_key("ask_strong.key", message.bucket, message.key)?,
             body: Box::new(decode_request(
                 known_kind("ask_strong.question", message.question)?,
                 message.legacy.as_ref(),
@@ -315,8 +317,10 @@ impl ForwardStrong {
     pub(super) fn new(
         request: RequestId,
         ring: RingVersion,
-        (body, keeps_value): (&StrongRequest, bool),
-        (remaining, expires): (Duration, Option<ProcessTime>),
+        body: &StrongRequest,
+        keeps_value: bool,
+        remaining: Duration,
+        expires: Option<ProcessTime>,
     ) -> Self {
         let (bucket, key) = encode_object_key(&body.key);
         let write = match &body.work {
@@ -341,7 +345,7 @@ impl TryFrom<ForwardStrong> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: ForwardStrong) -> Result<Self, WireError> {
-        let key = object_key("forward_strong.key", (message.bucket, message.key))?;
+        let key = object_key("forward_strong.key", message.bucket, message.key)?;
         let write = message.write.map(Write::try_from).transpose()?;
         Ok(Self::ForwardStrong {
             request: RequestId::from_bits(message.request),
