@@ -25,7 +25,7 @@ pub use codec::FORMAT;
 pub use digest::ObjectDigest;
 pub(crate) use digest::hash_with_name;
 pub use entry::{Cell, CounterStep, Entry, Slot, Writer};
-pub use fields::DecodeError;
+pub use fields::{DecodeError, take_varint};
 pub use hex::Hex;
 pub use name::{BucketName, Container, Generation, Key, NameError, ObjectKey};
 pub use sketch::Sketch;

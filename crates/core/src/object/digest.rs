@@ -12,6 +12,7 @@ use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::fields::take_varint;
 use super::hex::Hex;
 use super::name::ObjectKey;
 use super::strong::StrongState;
@@ -124,16 +125,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn number(&mut self) -> Option<u64> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let (&byte, rest) = self.rest.split_first()?;
-            self.rest = rest;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return Some(number);
-            }
-        }
-        None
+        take_varint(&mut self.rest)
     }
 
     fn text(&mut self) -> Option<&'a [u8]> {

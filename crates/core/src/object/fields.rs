@@ -76,6 +76,18 @@ fn decode_varint(bytes: &[u8]) -> Result<(u64, usize), DecodeError> {
     Err(if bytes.len() < MAX_LEN { DecodeError::Truncated } else { too_long })
 }
 
+/// Removes a LEB128 number from the front of `bytes`. Returns `None` if it is truncated or not canonical.
+#[inline]
+pub fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    if let [byte @ ..0x80, rest @ ..] = *bytes {
+        *bytes = rest;
+        return Some((*byte).into());
+    }
+    let (number, len) = decode_varint(bytes).ok()?;
+    *bytes = &bytes[len..];
+    Some(number)
+}
+
 /// Reads typed values from the front of a contiguous buffer, without copying.
 #[derive(Debug)]
 pub(crate) struct Reader<B = Bytes>(B);

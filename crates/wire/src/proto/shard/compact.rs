@@ -29,7 +29,7 @@ use bytes::{Bytes, BytesMut};
 use stator_core::encoded::{EncodedState, Manifest};
 use stator_core::identity::BootNumber;
 use stator_core::merkle::TreeSum;
-use stator_core::object::{Ballot, ObjectDigest, ObjectKey, StoreKey};
+use stator_core::object::{Ballot, ObjectDigest, ObjectKey, StoreKey, take_varint};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{Purpose, ReadResponse, RequestId, ShardMessage};
@@ -347,24 +347,7 @@ impl Reader<'_> {
 
     #[inline]
     fn varint(&mut self) -> Option<u64> {
-        if let [byte @ ..0x80, rest @ ..] = self.rest {
-            self.rest = rest;
-            return Some((*byte).into());
-        }
-        self.long_varint()
-    }
-
-    fn long_varint(&mut self) -> Option<u64> {
-        let (mut value, mut shift) = (0, 0);
-        while shift < u64::BITS {
-            let [byte] = self.fixed()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Some(value);
-            }
-            shift += 7;
-        }
-        None
+        take_varint(&mut self.rest)
     }
 
     #[inline]
