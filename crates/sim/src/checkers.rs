@@ -43,7 +43,10 @@ impl fmt::Display for Violation {
 
 /// Finds every violation in a history.
 pub fn check(history: &History) -> Vec<Violation> {
-    let mut violations = Vec::new();
+    // These come first, since a dropped message can cause other violations.
+    let wire = history.wire.iter().cloned();
+    let mut violations: Vec<_> =
+        wire.map(|message| Violation { checker: "wire", key: None, message }).collect();
     for (index, key) in history.keys.iter().enumerate() {
         let mut report = |checker: &'static str, messages: Vec<String>| {
             violations.extend(messages.into_iter().map(|message| Violation {

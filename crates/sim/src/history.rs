@@ -226,6 +226,8 @@ pub struct History {
     pub violations: Vec<String>,
     /// Differences between the buckets and the copies built by change feed consumers.
     pub feed: Vec<String>,
+    /// Messages that their receiver would not understand as they were sent.
+    pub wire: Vec<String>,
     /// Sessions that were lost, or never freed.
     pub expiry: Vec<String>,
     /// The reasons why the replicas did not converge.

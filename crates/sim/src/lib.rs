@@ -11,6 +11,7 @@
 pub mod checkers;
 pub mod client;
 mod clock;
+mod codec;
 pub mod disk;
 pub mod event;
 pub mod explain;

@@ -20,7 +20,7 @@ pub const ZONES: usize = 3;
 const MAX_DUPLICATE_DELAY: Duration = Duration::from_secs(30);
 
 /// A direction between two nodes, given by index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Direction {
     pub from: usize,
     pub to: usize,

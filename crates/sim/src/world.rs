@@ -40,6 +40,7 @@ mod strong;
 mod tasks;
 mod types;
 mod users;
+mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,6 +68,7 @@ use types::TypedClients;
 use users::Users;
 
 use crate::client::{Client, SHOPPERS};
+use crate::codec::ShardCodec;
 use crate::event::{DisplayEvent, Event, Process};
 use crate::faults::{FaultKind, Faults};
 use crate::history::{CallOutcome, History};
@@ -186,6 +188,7 @@ pub struct World {
     layout: Layout,
     nodes: Vec<Node>,
     network: Network,
+    codec: ShardCodec,
     faults: Faults,
     clients: Vec<Client>,
     life: Life,
@@ -401,6 +404,7 @@ impl World {
                 Life::Elastic => Network::with_zone_delay(rng.child("network")),
                 _ => Network::new(rng.child("network")),
             },
+            codec: ShardCodec::new(),
             faults,
             clients,
             rounds: Rounds::new(&layout),

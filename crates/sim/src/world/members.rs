@@ -68,6 +68,7 @@ impl World {
             return;
         }
         let direction = Direction { from: from.node, to: index };
+        let Some(message) = self.transmit_gossip(direction, message) else { return };
         let send_delay = self.nodes[from.node].send_delay;
         for arrival in self.network.arrivals(self.now, direction, &mut self.faults) {
             let message = Box::new(message.clone());

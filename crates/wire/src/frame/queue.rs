@@ -80,6 +80,13 @@ impl FrameQueue {
         &self.frames
     }
 
+    /// Moves the unchunked frames to `out` without encrypting them, for the simulator.
+    pub fn drain_plaintext(&mut self, out: &mut BytesMut) {
+        out.extend_from_slice(&self.frames);
+        clear(&mut self.frames);
+        self.batch_start = None;
+    }
+
     /// The number of waiting bytes, including headers.
     pub fn len(&self) -> usize {
         self.frames.len() + self.large_bytes
