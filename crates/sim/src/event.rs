@@ -116,6 +116,8 @@ pub enum Event {
     RollBack(Process),
     /// A node stops cleanly, once it has nothing unsynced.
     Stop(Process),
+    /// An operator upgrades a node to the current release.
+    Upgrade(usize),
     /// A node is started.
     Start(usize),
     /// A message between membership machines arrives.
@@ -196,6 +198,7 @@ impl fmt::Display for DisplayEvent<'_> {
                 write!(f, "n{}.{} is rolled back to a snapshot", process.node + 1, process.boot)
             }
             Event::Stop(process) => write!(f, "n{}.{} stops", process.node + 1, process.boot),
+            Event::Upgrade(node) => write!(f, "n{} is upgraded", node + 1),
             Event::Start(node) => write!(f, "n{} is started", node + 1),
             Event::Gossip { from, to, message } => {
                 write!(f, "n{}.{} from n{}.{} ", to.node + 1, to.boot, from.node + 1, from.boot)?;

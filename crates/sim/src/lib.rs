@@ -29,6 +29,7 @@ mod placement;
 mod purged;
 pub mod queue;
 pub mod redis;
+pub mod release;
 pub mod report;
 pub mod rng;
 pub mod seeds;

@@ -19,6 +19,7 @@ use stator_core::time::{Instant, Now};
 use stator_core::token::Partition;
 
 use crate::layout::Layout;
+use crate::release::Release;
 use crate::rng::Rng;
 
 /// The contents of `identity/` and its unsynced saves.
@@ -40,6 +41,9 @@ pub struct Member {
     /// When the state machine wants to be woken.
     pub timer: Option<Instant>,
     is_copy: bool,
+    release: Release,
+    /// All nodes of the world.
+    nodes: Vec<NodeId>,
 }
 
 impl Member {
@@ -53,7 +57,16 @@ impl Member {
         let cluster = layout.ring.cluster;
         let identity = Identity { cluster, facts, votes: Votes::default(), unsynced: Vec::new() };
         let view = Arc::new(View::alone(me));
-        Self { me, machine: None, identity, view, timer: None, is_copy: false }
+        Self {
+            me,
+            machine: None,
+            identity,
+            view,
+            timer: None,
+            is_copy: false,
+            release: Release::Current,
+            nodes: layout.nodes.clone(),
+        }
     }
 
     /// Creates a node from a copy of an identity that has never voted. Its boot nonces differ from the
@@ -69,6 +82,7 @@ impl Member {
         now: Now,
         index: usize,
         layout: &Layout,
+        release: Release,
         rng: Rng,
     ) -> Vec<MembershipEffect> {
         let config = MembershipConfig {
@@ -96,7 +110,8 @@ impl Member {
         self.view = Arc::new(View::alone(self.me));
         self.timer = None;
         self.machine = Some(machine);
-        self.record_effects(&out);
+        self.release = release;
+        self.record_effects(&mut out);
         out
     }
 
@@ -106,14 +121,17 @@ impl Member {
         if let Some(machine) = &mut self.machine {
             machine.step(now, input, &mut out);
         }
-        self.record_effects(&out);
+        self.record_effects(&mut out);
         out
     }
 
-    fn record_effects(&mut self, effects: &[MembershipEffect]) {
+    fn record_effects(&mut self, effects: &mut [MembershipEffect]) {
         for effect in effects {
             match effect {
-                MembershipEffect::Publish { view, .. } => self.view = Arc::clone(view),
+                MembershipEffect::Publish { view, .. } => {
+                    self.release.restrict(view, &self.nodes);
+                    self.view = Arc::clone(view);
+                }
                 MembershipEffect::Save { id, save } => {
                     self.identity.unsynced.push((*id, save.clone()));
                 }

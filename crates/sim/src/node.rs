@@ -24,6 +24,7 @@ use crate::event::Process;
 use crate::layout::Layout;
 use crate::members::Member;
 use crate::payload::CallId;
+use crate::release::Release;
 use crate::rng::{Chance, Rng};
 use crate::tuning::Tuning;
 
@@ -116,6 +117,9 @@ pub struct Node {
     pub member: Option<Member>,
     /// Whether the node has not joined yet, or will never return.
     pub is_absent: bool,
+    /// The release of the latest process, and that of the next one.
+    pub release: Release,
+    pub installed_release: Release,
     started_at: Instant,
     rng: Rng,
 }
@@ -144,6 +148,8 @@ impl Node {
             disk_reserved: false,
             member: None,
             is_absent: false,
+            release: Release::Current,
+            installed_release: Release::Current,
             started_at: Instant::default(),
             rng,
         }
@@ -167,6 +173,7 @@ impl Node {
         tuning: Tuning,
     ) -> Vec<MembershipEffect> {
         self.boot += 1;
+        self.release = self.installed_release;
         self.started_at = at;
         self.last_fault_at = at;
         self.connected.clear();
@@ -178,7 +185,8 @@ impl Node {
         let now = self.now(at);
         let rng = self.rng.child(&format!("boot {} membership", self.boot));
         let member = self.member.as_mut();
-        let effects = member.map(|member| member.start(self.boot, now, self.index, layout, rng));
+        let effects = member
+            .map(|member| member.start(self.boot, now, self.index, layout, self.release, rng));
         let view = Arc::new(self.view(layout));
         let count = layout.shards[self.index];
         let shard = |shard| {

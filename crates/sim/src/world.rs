@@ -39,6 +39,7 @@ mod step;
 mod strong;
 mod tasks;
 mod types;
+mod upgrade;
 mod users;
 mod wire;
 
@@ -113,6 +114,9 @@ pub enum Life {
     Lifecycle,
     /// All clients, operators and faults together, with small internal limits. Every fourth seed has a fixed ring
     All,
+    /// Like elastic, with members on older releases that are upgraded one by one. The seed chooses the release and
+    /// the clients
+    Upgrade,
 }
 
 impl Life {
@@ -136,7 +140,7 @@ impl Life {
     /// Whether this life can include the fault.
     pub const fn has_fault(self, kind: FaultKind) -> bool {
         match self {
-            Self::Elastic | Self::Users => !kind.damages_data(),
+            Self::Elastic | Self::Users | Self::Upgrade => !kind.damages_data(),
             Self::Swarm | Self::Service | Self::TwoLosses => !kind.needs_operators(),
             Self::Strong
             | Self::Backups
@@ -255,6 +259,7 @@ pub struct World {
     promises: promises::Promises,
     budgets: budgets::Budgets,
     logs: logs::Logs,
+    releases: upgrade::MixedReleases,
 }
 
 /// The results of a run.
@@ -278,8 +283,11 @@ pub struct RunOutput {
 /// Runs a world from beginning to end.
 pub fn run(config: RunConfig) -> RunOutput {
     let mut world = World::new(config);
-    world.start_run();
     let end = Instant::from_micros(config.minutes * 60_000_000);
+    if config.life == Life::Upgrade {
+        world.install_old_release(config.seed, end);
+    }
+    world.start_run();
     world.run_until(end);
     if config.life == Life::TwoLosses {
         return world.finish();
@@ -312,7 +320,11 @@ fn pick_two(nodes: usize, rng: &mut Rng) -> BTreeSet<usize> {
 }
 
 impl World {
-    fn new(config: RunConfig) -> Self {
+    fn new(mut config: RunConfig) -> Self {
+        let (life, has_all) = (config.life.base(config.seed), config.life == Life::All);
+        if config.life == Life::Upgrade {
+            (_, config.life) = upgrade::scenario(config.seed);
+        }
         let rng = Rng::from_seed(config.seed);
         let strong_rng = rng.child("strong clients");
         let has_consumers = config.life.includes(Life::Feed);
@@ -323,7 +335,6 @@ impl World {
         } else {
             StrongClients::none(strong_rng)
         };
-        let (life, has_all) = (config.life.base(config.seed), config.life == Life::All);
         let users = (config.life.includes(Life::Users) && life == Life::Elastic)
             .then(|| Users::new(rng.child("users")));
         let backups =
@@ -428,6 +439,7 @@ impl World {
             promises: promises::Promises::default(),
             budgets: BTreeMap::new(),
             logs: BTreeMap::new(),
+            releases: upgrade::MixedReleases::default(),
             layout,
             life: config.life,
             tracer: Tracer::new(config.trace_mode),
@@ -552,6 +564,7 @@ impl World {
             Event::Recover(node) => self.recover(node),
             Event::RollBack(process) => self.roll_back(process),
             Event::Stop(process) => self.stop(process),
+            Event::Upgrade(node) => self.upgrade(node),
             Event::Start(node) => self.start(node),
             Event::Gossip { from, to, message } => self.on_gossip(from, to, *message),
             Event::Saved(process, id) => self.on_saved(process, id),
@@ -573,6 +586,7 @@ impl World {
             | Event::Recover(_)
             | Event::RollBack(_)
             | Event::Stop(_)
+            | Event::Upgrade(_)
             | Event::Start(_)
             | Event::Operate(_) => {
                 return Subject::Node;

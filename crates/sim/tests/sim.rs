@@ -132,6 +132,17 @@ fn change_feed_copies_match_buckets() {
     assert!(changes > 100 && kills > 10, "{changes} changes, {kills} kills");
 }
 
+/// One seed for each release.
+#[test]
+fn rolling_upgrades_lose_nothing_and_suit_old_nodes() {
+    Sweep { seeds: 0..3, minutes: 1, nodes: Some(3), life: Life::Upgrade }.run(|report| {
+        assert_eq!(report.violations, [], "seed {}", report.seed);
+        for count in ["upgraded", "frames_to_old_nodes"] {
+            assert!(report.ring_changes[count] > 0, "seed {}: {count}", report.seed);
+        }
+    });
+}
+
 #[test]
 fn sweep_json_has_line_per_run_then_totals() {
     let (success, stdout) = simulate(&["sweep", "--seeds", "3..6", "--minutes", "1", "--json"]);

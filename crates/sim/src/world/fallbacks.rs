@@ -8,6 +8,7 @@ use super::World;
 use super::refusals::FAULT_GRACE;
 use crate::event::Process;
 use crate::faults::FaultKind;
+use crate::network::Direction;
 
 impl World {
     pub(super) fn check_fallbacks(
@@ -51,9 +52,11 @@ impl World {
         }
     }
 
-    /// Whether a peer has long been responsive to this node and able to store its writes.
+    /// Whether a peer has long been responsive to this node and able to store its writes. Only probes tell
+    /// the node that a late peer is responsive.
     fn is_peer_healthy(&self, node: usize, peer: usize) -> bool {
         self.has_stable_link(node, peer, FAULT_GRACE)
+            && self.common_release(Direction { from: node, to: peer }).has_probes()
             && !self.faults.is_enabled(FaultKind::DiskFull)
             && !self.faults.is_enabled(FaultKind::SlowDisk)
     }

@@ -8,6 +8,7 @@ use stator_core::membership::effect::{Introduction, MembershipEffect, Membership
 
 use super::World;
 use crate::members::Member;
+use crate::release::Release;
 
 impl World {
     /// Introduces the peer on a new connection to a node's membership.
@@ -46,7 +47,8 @@ impl World {
         let (me, from) = (self.layout.nodes[index], self.layout.nodes[greeter]);
         let now = self.nodes[index].now(self.now);
         let mut copy = Member::copy(me, &self.layout);
-        let mut effects = copy.start(boot, now, index, &self.layout, self.rng.child("copy"));
+        let mut effects =
+            copy.start(boot, now, index, &self.layout, Release::Current, self.rng.child("copy"));
         for effect in greeting {
             if let MembershipEffect::Send { to, message } = effect
                 && *to == me

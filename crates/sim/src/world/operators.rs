@@ -65,6 +65,9 @@ pub struct RunStats {
     pub buckets_dropped: u64,
     pub databases_converted: u64,
     pub sessions_checked: u64,
+    pub nodes_upgraded: u64,
+    /// Shard messages that were checked against the older release of their receiver.
+    pub frames_to_old_nodes: u64,
 }
 
 impl RunStats {

@@ -68,6 +68,7 @@ impl World {
         let pre_step = self.before_step(process, shard, &input);
         let incoming = self.incoming(&input);
         self.record_witness(process, &input);
+        self.releases.record_input(self.now, process, shard, &input);
         let node = &mut self.nodes[process.node];
         let now = node.now(self.now);
         node.shards[usize::from(shard)].step(now, input.clone(), &node.disk, &mut out);
@@ -253,7 +254,7 @@ impl World {
             self.frames += 1;
         }
         let direction = Direction { from: process.node, to: peer };
-        let Some(message) = self.transmit(direction, message) else { return };
+        let Some(message) = self.transmit(direction, shard, call, message) else { return };
         let mut delay = self.nodes[process.node].send_delay;
         if matches!(message, ShardMessage::Replicate { purpose: Purpose::Hint { .. }, .. }) {
             delay += self.network.hint_delay(&mut self.faults);

@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use stator_core::feature::PROTOCOL;
 use stator_core::membership::MembershipMessage;
 use stator_core::protocol::message::ShardMessage;
 
@@ -10,6 +9,8 @@ use super::World;
 use crate::codec::round_trip_membership;
 use crate::event::DisplayTime;
 use crate::network::Direction;
+use crate::payload::CallId;
+use crate::release::Release;
 
 /// A broken encoder would otherwise be reported for most messages of a run.
 const MAX_REPORTS: usize = 5;
@@ -19,9 +20,22 @@ impl World {
     pub(super) fn transmit(
         &mut self,
         direction: Direction,
-        message: ShardMessage,
+        shard: u8,
+        call: Option<CallId>,
+        mut message: ShardMessage,
     ) -> Option<ShardMessage> {
-        let decoded = self.codec.round_trip(self.now, direction, PROTOCOL, message);
+        let release = self.common_release(direction);
+        if release < Release::Current {
+            self.check_understood(direction, shard, &message);
+            if !release.decodes(&message) {
+                return None;
+            }
+            release.strip(&mut message);
+            if matches!(message, ShardMessage::ForwardPut { expires: None, .. }) {
+                self.releases.calls_without_deadline.extend(call);
+            }
+        }
+        let decoded = self.codec.round_trip(self.now, direction, release.protocol(), message);
         decoded.map_err(|error| self.report_message(direction, error)).ok()
     }
 
@@ -29,9 +43,45 @@ impl World {
     pub(super) fn transmit_gossip(
         &mut self,
         direction: Direction,
-        message: MembershipMessage,
+        mut message: MembershipMessage,
     ) -> Option<MembershipMessage> {
+        let release = self.common_release(direction);
+        if release < Release::Current {
+            if let Some(fact) = release.unknown_fact(&message) {
+                // Features wait only for members, so a node that has left may be sent any fact.
+                if self.layout.ring.members.contains_key(&self.layout.nodes[direction.to]) {
+                    self.report_message(
+                        direction,
+                        format!("{fact}, unknown to release {release:?}"),
+                    );
+                }
+                return None;
+            }
+            release.strip_gossip(&mut message);
+        }
         round_trip_membership(&message).map_err(|error| self.report_message(direction, error)).ok()
+    }
+
+    /// The older of the two nodes' releases, which limits their protocol and fields.
+    pub(super) fn common_release(&self, direction: Direction) -> Release {
+        self.nodes[direction.from].release.min(self.nodes[direction.to].release)
+    }
+
+    fn check_understood(&mut self, direction: Direction, shard: u8, message: &ShardMessage) {
+        let (sender, release) = (&self.nodes[direction.from], self.nodes[direction.to].release);
+        let peer = self.layout.nodes[direction.to];
+        // If the levels are equal, no heartbeat will reveal the difference.
+        let must_suit = release.feature_level() == sender.release.feature_level()
+            || self.releases.is_known(self.now, sender.process(), shard, peer);
+        if release < sender.release && must_suit {
+            self.stats.frames_to_old_nodes += 1;
+            if !release.understands(message) {
+                self.report_message(
+                    direction,
+                    format!("{message:?}, unknown to release {release:?}"),
+                );
+            }
+        }
     }
 
     fn report_message(&mut self, direction: Direction, description: impl fmt::Display) {

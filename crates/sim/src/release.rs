@@ -1,0 +1,264 @@
+//! The releases that a simulated node may run, and the messages and fields that each of them knows.
+//!
+//! An old node runs the current core with its later features switched off, so it has none of its release's
+//! bugs. The lists here come from the releases' schemas. They don't use the table in
+//! [`stator_core::feature`], so that they can expose a wrong row in it.
+
+use std::sync::Arc;
+
+use stator_core::access::Access;
+use stator_core::feature::{FEATURE_LEVEL, PROTOCOL};
+use stator_core::identity::{BootNumber, NodeId};
+use stator_core::lifecycle::ConversionFact;
+use stator_core::membership::MembershipMessage;
+use stator_core::membership::facts::Facts;
+use stator_core::protocol::collect::CollectResponse;
+use stator_core::protocol::mark::Mark;
+use stator_core::protocol::message::{
+    Completeness, ExchangeRequest, ExchangeResponse, ShardMessage,
+};
+use stator_core::protocol::request::{NewValue, RequestError};
+use stator_core::ring::view::View;
+use stator_core::strong::{Condition, Work};
+use stator_core::time::ClusterClock;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Release {
+    /// Commit 55b3ce5: plain objects only.
+    First,
+    /// Commit c45f1c99: adds users, strong keys, types and the change feed.
+    Second,
+    /// Commit 07872f8f: adds probes, clocks, ordered listings, drops, streaming and the compact encoding.
+    Third,
+    Current,
+}
+
+impl Release {
+    /// The newest peer protocol that the release announces.
+    pub const fn protocol(self) -> u32 {
+        match self {
+            Self::First | Self::Second => 2,
+            Self::Third => 4,
+            Self::Current => PROTOCOL,
+        }
+    }
+
+    pub const fn feature_level(self) -> u32 {
+        match self {
+            Self::First => 0,
+            Self::Second => 2,
+            Self::Third => 5,
+            Self::Current => FEATURE_LEVEL,
+        }
+    }
+
+    pub fn has_probes(self) -> bool {
+        self >= Self::Third
+    }
+
+    pub fn compares_clocks(self) -> bool {
+        self >= Self::Third
+    }
+
+    /// Switches off the later features of a node on this release, by showing it all `nodes` at its own level.
+    pub fn restrict(self, view: &mut Arc<View>, nodes: &[NodeId]) {
+        if self.feature_level() < FEATURE_LEVEL {
+            let levels = nodes.iter().map(|&node| (node, self.feature_level()));
+            Arc::make_mut(view).feature_levels = Arc::new(levels.collect());
+        }
+        if !self.compares_clocks() {
+            let view = Arc::make_mut(view);
+            (view.clock, view.system_clocks, view.dissenting_clock) =
+                (ClusterClock::SYSTEM, None, None);
+        }
+    }
+
+    /// Whether the release knows the kind of the message, and all fields that are unsafe to skip.
+    pub fn understands(self, message: &ShardMessage) -> bool {
+        let has_later_field = match message {
+            ShardMessage::List { body, .. } => body.members.as_ref().is_some_and(|members| {
+                self < if members.query.is_some() { Self::Third } else { Self::Second }
+            }),
+            ShardMessage::ForwardStrong { body, .. } => {
+                self < Self::Third
+                    && matches!(&body.work, Work::Write(write) if matches!(write.condition, Condition::Unchanged(_)))
+            }
+            _ => false,
+        };
+        self.decodes(message) && !has_later_field
+    }
+
+    /// Whether the release knows the kind of the message. Otherwise it ignores the message.
+    pub fn decodes(self, message: &ShardMessage) -> bool {
+        let first_release = match message {
+            ShardMessage::Probe { .. }
+            | ShardMessage::ProbeResponse { .. }
+            | ShardMessage::Keys { .. }
+            | ShardMessage::KeysResponse { .. }
+            | ShardMessage::Exchange { body: ExchangeRequest::Ranges { .. }, .. }
+            | ShardMessage::ExchangeResponse { response: ExchangeResponse::Page { .. }, .. } => {
+                Self::Third
+            }
+            ShardMessage::Paxos { .. }
+            | ShardMessage::PaxosResponse { .. }
+            | ShardMessage::ForwardStrong { .. }
+            | ShardMessage::Changes { .. }
+            | ShardMessage::ChangesResponse { .. } => Self::Second,
+            ShardMessage::ForwardPut { body, .. } if matches!(body.value, NewValue::Typed(_)) => {
+                Self::Second
+            }
+            ShardMessage::StrongResponse { result, .. } => match &**result {
+                Ok(_) => Self::Second,
+                Err(error) => Self::first_with_error(error).max(Self::Second),
+            },
+            ShardMessage::PutResponse { result: Err(error), .. } => Self::first_with_error(error),
+            ShardMessage::Replicate { .. }
+            | ShardMessage::Replicated { .. }
+            | ShardMessage::Read { .. }
+            | ShardMessage::ReadResponse { .. }
+            | ShardMessage::ForwardPut { .. }
+            | ShardMessage::PutResponse { .. }
+            | ShardMessage::List { .. }
+            | ShardMessage::ListResponse { .. }
+            | ShardMessage::Exchange { .. }
+            | ShardMessage::ExchangeResponse { .. }
+            | ShardMessage::Collect { .. }
+            | ShardMessage::CollectResponse { .. } => Self::First,
+        };
+        self >= first_release
+    }
+
+    const fn first_with_error(error: &RequestError) -> Self {
+        match error {
+            RequestError::BucketDropped | RequestError::Converting | RequestError::Converted => {
+                Self::Third
+            }
+            RequestError::Changed { .. }
+            | RequestError::MajorityOnly
+            | RequestError::Forgotten
+            | RequestError::Type(_)
+            | RequestError::LaterRound(_) => Self::Second,
+            _ => Self::First,
+        }
+    }
+
+    /// Clears the fields that the release neither writes nor reads.
+    pub fn strip(self, message: &mut ShardMessage) {
+        if self < Self::Current {
+            strip_unreleased_fields(message);
+        }
+        if self < Self::Third {
+            strip_third_release_fields(message);
+        }
+        if self < Self::Second {
+            strip_second_release_fields(message);
+        }
+    }
+
+    /// Names a fact in the message that the release would reject or lose.
+    pub fn unknown_fact(self, message: &MembershipMessage) -> Option<&'static str> {
+        let facts: &Facts = match message {
+            MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. } => facts,
+            _ => return None,
+        };
+        let is_converting =
+            facts.nodes.values().any(|node| node.conversion != ConversionFact::default());
+        let is_resizing = facts.staged.keys().any(|(_, slot)| slot.is_for_whole_ring());
+        let is_resized = facts.ring.as_ref().is_some_and(|ring| ring.replica_history.is_some());
+        [
+            ("users", Self::Second, facts.access != Access::default()),
+            ("the use of types", Self::Second, facts.uses_types),
+            ("a dropped bucket", Self::Third, !facts.generations.is_empty()),
+            ("a conversion", Self::Third, is_converting || facts.strong_databases.0 != 0),
+            ("a change to the whole ring", Self::Third, is_resizing || is_resized),
+        ]
+        .into_iter()
+        .find_map(|(name, first_release, is_present)| {
+            (is_present && self < first_release).then_some(name)
+        })
+    }
+
+    /// Like [`Self::strip`], but for membership. An old node also sees its peers at its own feature level,
+    /// so it refuses operators' requests for later features.
+    pub fn strip_gossip(self, message: &mut MembershipMessage) {
+        match message {
+            MembershipMessage::Heartbeat { feature_level, clock, .. } => {
+                *feature_level = self.feature_level().min(*feature_level);
+                *clock = clock.filter(|_| self.compares_clocks());
+            }
+            MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. }
+                if self < Self::Third =>
+            {
+                facts.nodes.values_mut().for_each(|node| node.shards = 0);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn strip_unreleased_fields(message: &mut ShardMessage) {
+    match message {
+        ShardMessage::ListResponse { page: Some(page), .. } => page.evidence = None,
+        ShardMessage::KeysResponse { page: Some(page), .. } => page.evidence = None,
+        ShardMessage::ExchangeResponse { completeness, .. } => match completeness {
+            Completeness::Lost(boot) => *boot = BootNumber(0),
+            Completeness::Reset(_) => *completeness = Completeness::Complete,
+            Completeness::Complete | Completeness::Damaged => {}
+        },
+        ShardMessage::CollectResponse {
+            response: CollectResponse::Agreed { matches, pinned, .. },
+            ..
+        } => {
+            for index in std::mem::take(pinned).into_keys() {
+                matches[index as usize] = false;
+            }
+        }
+        ShardMessage::PutResponse { result: Err(error @ RequestError::ClocksDisagree), .. } => {
+            *error = RequestError::Overloaded;
+        }
+        ShardMessage::StrongResponse { result, .. }
+            if **result == Err(RequestError::ClocksDisagree) =>
+        {
+            **result = Err(RequestError::Overloaded);
+        }
+        _ => {}
+    }
+}
+
+fn strip_third_release_fields(message: &mut ShardMessage) {
+    match message {
+        ShardMessage::Replicated { mark, .. } | ShardMessage::PaxosResponse { mark, .. } => {
+            *mark = Mark::default();
+        }
+        ShardMessage::ForwardPut { expires, .. } => *expires = None,
+        ShardMessage::ForwardStrong { body, expires, keeps_value, .. } => {
+            (*expires, *keeps_value) = (None, false);
+            if let Work::Write(write) = &mut body.work
+                && let Condition::Unchanged(revision) = write.condition
+            {
+                write.condition = Condition::Versions(vec![revision.visible_version()]);
+            }
+        }
+        ShardMessage::List { body, .. } => {
+            if let Some(members) = &mut body.members {
+                members.query = None;
+            }
+        }
+        ShardMessage::Changes { body, .. } => body.checkpoint = None,
+        ShardMessage::ChangesResponse { page: Some(page), .. } => {
+            (page.checkpoint, page.is_rolled_back) = (None, false);
+            page.entries.iter_mut().for_each(|entry| entry.members = None);
+        }
+        _ => {}
+    }
+}
+
+fn strip_second_release_fields(message: &mut ShardMessage) {
+    match message {
+        ShardMessage::PutResponse { result: Ok(response), .. } => response.versions = None,
+        ShardMessage::ListResponse { page: Some(page), .. } => {
+            page.entries.iter_mut().for_each(|entry| entry.bytes = 0);
+        }
+        _ => {}
+    }
+}

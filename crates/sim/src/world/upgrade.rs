@@ -1,0 +1,89 @@
+//! The life `upgrade`: members start on an older [`Release`], and are upgraded while faults are injected and
+//! the ring changes. Nodes that join run the current release.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use stator_core::identity::NodeId;
+use stator_core::protocol::effect::Input;
+use stator_core::time::Instant;
+
+use super::{Life, World};
+use crate::event::{Event, Process};
+use crate::payload::CallId;
+use crate::release::Release;
+use crate::rng::{Chance, Rng};
+
+/// The old release and the workload, which consecutive seeds cycle through.
+const SCENARIOS: [(Release, Life); 10] = [
+    (Release::First, Life::Users),
+    (Release::Second, Life::Strong),
+    (Release::Third, Life::Strong),
+    (Release::Second, Life::Feed),
+    (Release::Second, Life::Types),
+    (Release::Second, Life::Commands),
+    (Release::Second, Life::Lifecycle),
+    (Release::Third, Life::Types),
+    (Release::Third, Life::Lifecycle),
+    (Release::First, Life::Elastic),
+];
+
+/// A request may have been planned this long before a shard sends it.
+const MAX_REQUEST_AGE: Duration = Duration::from_secs(2);
+
+pub(super) const fn scenario(seed: u64) -> (Release, Life) {
+    SCENARIOS[(seed % SCENARIOS.len() as u64) as usize]
+}
+
+/// The state that the checkers need in a cluster of mixed releases.
+#[derive(Debug, Default)]
+pub(super) struct MixedReleases {
+    /// For each shard, the peers that it knows to be old, and since when.
+    known_since: BTreeMap<(Process, u8), BTreeMap<NodeId, Instant>>,
+    /// Calls that were forwarded without a deadline, because of an old node.
+    pub(super) calls_without_deadline: BTreeSet<CallId>,
+}
+
+impl MixedReleases {
+    pub(super) fn record_input(
+        &mut self,
+        now: Instant,
+        process: Process,
+        shard: u8,
+        input: &Input,
+    ) {
+        let Input::View(view) = input else { return };
+        let known_since = self.known_since.entry((process, shard)).or_default();
+        known_since.retain(|peer, _| view.feature_levels.contains_key(peer));
+        for &peer in view.feature_levels.keys() {
+            known_since.entry(peer).or_insert(now);
+        }
+    }
+
+    /// Whether a shard's messages must suit an old peer. Until the peer's first heartbeat, it can't know.
+    pub(super) fn is_known(&self, now: Instant, process: Process, shard: u8, peer: NodeId) -> bool {
+        let since = self.known_since.get(&(process, shard)).and_then(|peers| peers.get(&peer));
+        since.is_some_and(|&since| now.since(since) > MAX_REQUEST_AGE)
+    }
+}
+
+impl World {
+    /// Installs the seed's old release on some members, and schedules their upgrades before `end`.
+    pub(super) fn install_old_release(&mut self, seed: u64, end: Instant) {
+        let mut rng = Rng::from_seed(seed).child("upgrades");
+        let ((release, _), duration) = (scenario(seed), end.since(self.now));
+        for node in self.live_members() {
+            if node == 0 || rng.roll(Chance::percent(60)) {
+                self.nodes[node].installed_release = release;
+                self.schedule(rng.duration(duration / 5, duration * 9 / 10), Event::Upgrade(node));
+            }
+        }
+    }
+
+    /// Installs the current release, and restarts the node if it is running.
+    pub(super) fn upgrade(&mut self, node: usize) {
+        self.stats.nodes_upgraded += 1;
+        self.nodes[node].installed_release = Release::Current;
+        self.stop(self.nodes[node].process());
+    }
+}
