@@ -18,6 +18,8 @@
 //!   suspects peers that time out.
 //! - A response to a finished request is assumed to arrive immediately, since it could only change how long a
 //!   suspicion lasts.
+//! - Two nodes exchange their probes at the moment when they connect. Background work, such as anti-entropy,
+//!   never starts.
 //! - A response reaches its client immediately. This is the strictest case, since fewer calls would start
 //!   after a delayed response.
 //! - States are compared by 128-bit hashes of everything in them. Symmetric nodes are not merged: a

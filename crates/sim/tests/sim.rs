@@ -337,7 +337,7 @@ fn single_put() -> Scenario {
 fn tiny_world_is_fully_explored_without_violations() {
     let crash = FaultBudget { crashes: 1, ..FaultBudget::default() };
     let loss = FaultBudget { losses: 1, ..FaultBudget::default() };
-    for (budget, terminal_states) in [(FaultBudget::default(), 1), (loss, 4), (crash, 45)] {
+    for (budget, terminal_states) in [(FaultBudget::default(), 3), (loss, 7), (crash, 69)] {
         let findings = search::explore(&Scenario { budget, ..single_put() }, u64::MAX);
         assert!(findings.exhausted && findings.counterexample.is_none(), "{findings:?}");
         assert_eq!(findings.terminal_states, terminal_states, "{budget:?}");

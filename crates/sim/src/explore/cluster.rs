@@ -358,6 +358,10 @@ impl Cluster {
                 self.dispatch(node, Input::LinkUp(peer), None);
             }
         }
+        // The first probes count as part of the handshake, since they would multiply the possible orders.
+        while let Some(probe) = self.frames.iter().find(|frame| frame.message.is_probe()) {
+            self.deliver(probe.fingerprint);
+        }
     }
 }
 

@@ -70,8 +70,6 @@ impl Host {
         let view = View {
             ring: Some(Arc::clone(&layout.ring)),
             buckets: Arc::clone(&layout.buckets),
-            // Probes would only multiply the possible orders.
-            feature_levels: Arc::new(layout.nodes.iter().map(|&node| (node, 0)).collect()),
             ..View::alone(me)
         };
         let config = ShardConfig::new(me, layout.sealer.clone());
