@@ -294,6 +294,10 @@ impl LogWriter {
 
     /// Atomically makes all changes durable. Returns their locations, in the same order.
     pub(crate) fn write(&mut self, batches: &[Batch]) -> io::Result<Vec<Location>> {
+        assert!(
+            self.pending().is_none_or(|pending| pending == batches),
+            "only the same frame may overwrite a failed one"
+        );
         let result = self.write_frame(batches);
         self.pending = result.is_err().then(|| batches.to_vec());
         result
@@ -306,10 +310,14 @@ impl LogWriter {
         // Release the memory used by an earlier oversized frame.
         self.buffer.shrink_to(self.log.segment_bytes as usize);
         let mut offsets = format::write_frame(&mut self.buffer, segment_id, self.next_frame, ops);
+        assert!(
+            self.offset + self.buffer.len() as u64 <= self.segment.capacity,
+            "space is reserved before a frame is written"
+        );
         if self.offset == 0 {
             // The end mark records the segment's length, which a failed sync in an earlier run may have lost.
             // Writing the last byte restores it.
-            self.segment.file.write_at(&[0], self.segment.capacity.saturating_sub(1))?;
+            self.segment.file.write_at(&[0], self.segment.capacity - 1)?;
         }
         self.segment.file.write_at(&self.buffer, self.offset)?;
         self.segment.file.sync()?;

@@ -158,7 +158,7 @@ pub(super) fn assign(
 ) -> Vec<Vec<usize>> {
     let layout = Layout {
         sites: input.sites.len(),
-        shards: input.shards.iter().copied().max().map_or(1, usize::from),
+        shards: input.shards.iter().copied().max().expect("a plan has members").into(),
         partitions: input.holders.len(),
         zones: demand.zones,
     };

@@ -105,6 +105,14 @@ pub fn plan_with_shards(
     let moves = drafts.iter().flat_map(|draft| draft.moves.iter().cloned()).collect();
     let mut table: Vec<Vec<NodeId>> = drafts.into_iter().map(|draft| draft.owners).collect();
     positions::balance(&mut table, &ring.table);
+    debug_assert!(
+        table.iter().all(|owners| {
+            let members: BTreeSet<_> =
+                owners.iter().filter(|node| membership.members.contains_key(node)).collect();
+            members.len() == owners.len() && owners.len() as u64 == demand.replicas
+        }),
+        "each partition has all its replicas, on distinct members"
+    );
     let mut warnings = warnings(&membership.members, membership.replicas, &input);
     warnings.extend(fewer_replicas_warning(ring.replicas, membership.replicas));
     if is_rebalance && changes.len() == 1 && table == ring.table {

@@ -28,9 +28,8 @@ pub(super) fn balance(table: &mut [Vec<NodeId>], old_table: &[Vec<NodeId>]) {
     for position in 0..positions.saturating_sub(1) {
         for (partition, node) in fill(table, old_table, position) {
             let owners = &mut table[partition];
-            if let Some(from) = owners.iter().position(|&owner| owner == node) {
-                owners.swap(position, from);
-            }
+            let from = owners.iter().position(|&owner| owner == node);
+            owners.swap(position, from.expect("the flow chooses one of the owners"));
         }
     }
 }

@@ -162,6 +162,7 @@ impl Engine {
         let view = self.view();
         let Some(newest) = view.sealed.first() else { return Ok(false) };
         let mut state = maintenance.state.clone();
+        assert!(state.replay_from <= view.active.first_segment, "the replay never moves back");
         state.replay_from = view.active.first_segment;
         let mut flush = || {
             let sources = view.sealed.iter().map(|memtable| memtable.entries(Bytes::new()));
@@ -201,6 +202,11 @@ impl Engine {
                 if let Entry::Location(location) = entry
                     && let Some(usage) = state.segments.get_mut(&location.segment)
                 {
+                    // The count comes from the disk, so only tests may rely on it.
+                    debug_assert!(
+                        usage.live >= location.length.into(),
+                        "a flush counted the value"
+                    );
                     usage.live = usage.live.saturating_sub(location.length.into());
                 }
             };
@@ -346,7 +352,7 @@ impl Engine {
         self.move_values(live_values)?;
         // Tables may still refer to the segment, but newer entries shadow those references.
         let mut state = maintenance.state.clone();
-        state.segments.entry(segment).or_default().live = 0;
+        state.segments.get_mut(&segment).expect("the segment was chosen from this state").live = 0;
         self.publish(&mut maintenance, state, self.view().tables.clone(), View::with_tables)?;
         Ok(true)
     }

@@ -145,7 +145,7 @@ impl Levels {
         let level = self.levels.get(level).map_or(&[][..], |level| level);
         let first = tables.iter().map(|table| &table.first_key).min();
         let last = tables.iter().map(|table| table.last_key()).max();
-        let (Some(first), Some(last)) = (first, last) else { return &[] };
+        let (first, last) = first.zip(last).expect("a merge has an input");
         let level = &level[lower_bound(level, first)..];
         &level[..level.partition_point(|table| table.first_key <= *last)]
     }
@@ -170,6 +170,10 @@ impl Levels {
         let lower = &mut levels[job.level + 1];
         lower.extend(outputs);
         lower.sort_by(|a, b| a.first_key.cmp(&b.first_key));
+        debug_assert!(
+            lower.is_sorted_by(|a, b| *a.last_key() < b.first_key),
+            "tables below level 0 don't overlap"
+        );
         Self { levels }
     }
 }

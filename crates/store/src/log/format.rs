@@ -72,7 +72,7 @@ pub(super) fn write_frame<'a>(
     checksum_input.extend_from_slice(&buffer[8..FRAME_HEADER_BYTES]);
     for offset in &offsets {
         let record = &buffer[*offset..];
-        let (key_end, _) = record_lengths(record).unwrap_or_default();
+        let (key_end, _) = record_lengths(record).expect("the record was just encoded");
         checksum_input.extend_from_slice(&record[..key_end]);
     }
     let checksum = crc32c::crc32c_append(seed, &checksum_input);

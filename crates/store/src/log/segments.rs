@@ -96,6 +96,7 @@ impl Segments {
     /// The log's disk usage, excluding spare segments.
     pub(super) fn used_bytes(&self) -> u64 {
         let spare_bytes = self.spares.lock().ready.iter().map(|segment| segment.capacity).sum();
+        // The two numbers are not read atomically.
         self.total_bytes.load(Ordering::Relaxed).saturating_sub(spare_bytes)
     }
 
@@ -146,7 +147,7 @@ impl Segments {
 
     /// Grows a segment to fit an oversized frame. Can be retried if the disk is full.
     pub(super) fn extend(&self, segment: &mut Segment, new_len: u64) -> io::Result<()> {
-        let Some(file) = self.get(segment.number) else { return Ok(()) };
+        let file = self.get(segment.number).expect("the active segment is never freed");
         let old_len = file.length()?;
         let result = zero_fill(&*segment.file, old_len, new_len);
         self.total_bytes.fetch_add(file.length()?.saturating_sub(old_len), Ordering::Relaxed);

@@ -109,13 +109,11 @@ impl Contents {
 
     /// Rolls back all but the first `keep_count` unsynced batches, which become durable.
     pub(super) fn lose_unsynced(&mut self, keep_count: usize) {
-        while self.unsynced.len() > keep_count {
-            let batch = self.unsynced.pop().unwrap_or_default();
+        for batch in std::mem::take(&mut self.unsynced).into_iter().skip(keep_count).rev() {
             for undo in batch.into_iter().rev() {
                 self.set(undo.keyspace, undo.key, undo.record);
             }
         }
-        self.unsynced.clear();
     }
 
     /// Returns a copy of the synced data only.

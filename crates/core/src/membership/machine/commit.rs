@@ -167,7 +167,8 @@ impl Membership {
     }
 
     fn start_attempt(&mut self, requester: Requester) {
-        let Some(base) = self.facts.ring().cloned() else { return };
+        let base = Arc::clone(self.facts.ring().expect("the plan was made from a ring"));
+        assert_eq!(requester.proposed_ring.version, base.version.next());
         let highest_round = self.acceptor.votes().promised.round;
         let proposed = Arc::clone(&requester.proposed_ring);
         let mut proposer =
@@ -206,8 +207,9 @@ impl Membership {
     /// Schedules the next round after the backoff plus up to 100 % jitter, so that two proposers don't
     /// preempt each other forever.
     fn schedule_next_round(&mut self) {
-        let Some(attempt) = &mut self.attempt else { return };
-        let max_jitter_ms = u32::try_from(attempt.backoff.as_millis()).unwrap_or(u32::MAX);
+        let attempt = self.attempt.as_mut().expect("an attempt is in progress");
+        let max_jitter_ms =
+            u32::try_from(attempt.backoff.as_millis()).expect("the backoff is capped");
         let jitter = Duration::from_millis(u64::from(self.random.below(max_jitter_ms)));
         attempt.next_round = self.now.instant.after(attempt.backoff + jitter);
     }
@@ -236,7 +238,7 @@ impl Membership {
     }
 
     fn broadcast_proposal(&mut self, message: &RegisterMessage) {
-        let Some(attempt) = &mut self.attempt else { return };
+        let attempt = self.attempt.as_mut().expect("an attempt is in progress");
         if matches!(message, RegisterMessage::Accept { .. }) {
             attempt.is_accepting = true;
         }
@@ -252,7 +254,7 @@ impl Membership {
     /// Reports the unresponsive members to the operator. Ends the attempt, unless its ring may already have
     /// been chosen.
     fn time_out_attempt(&mut self) {
-        let Some(attempt) = &mut self.attempt else { return };
+        let attempt = self.attempt.as_mut().expect("an attempt is in progress");
         let unresponsive =
             attempt.base.members.keys().filter(|node| !attempt.voters.contains(node));
         let unresponsive: Vec<NodeId> = unresponsive.copied().collect();
@@ -260,7 +262,7 @@ impl Membership {
         if !is_accepting {
             self.attempt = None;
         }
-        let Some(requester) = requester else { return };
+        let requester = requester.expect("only a requester has a deadline");
         let mut names: Vec<String> =
             unresponsive.into_iter().map(|node| self.name_of(node)).collect();
         if names.is_empty() {

@@ -99,10 +99,13 @@ impl Disk {
 
     /// Notes that the save `id` is durable. Returns the messages that have waited for it, in order.
     fn advance(&mut self, id: SaveId) -> Vec<DeferredMessage> {
+        assert!(id <= self.last_save_id, "only a requested save can complete");
         if let Some((save_id, snapshot)) = self.facts_in_flight.take() {
             if save_id <= id {
                 self.knows_cluster = true;
+                let old_ring = self.ring_version();
                 self.facts = snapshot;
+                assert!(old_ring <= self.ring_version(), "the durable ring never goes back");
             } else {
                 self.facts_in_flight = Some((save_id, snapshot));
             }

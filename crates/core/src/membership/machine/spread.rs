@@ -286,7 +286,7 @@ impl Membership {
             .map(|(&number, _)| number)
             .collect();
         for number in finished {
-            let Some(push) = self.pushes.in_flight.remove(&number) else { continue };
+            let push = self.pushes.in_flight.remove(&number).expect("the push was just listed");
             let result =
                 if push.waiter.quorum == PushQuorum::BestEffort || self.has_push_quorum(&push) {
                     Ok(push.waiter.response)

@@ -49,6 +49,7 @@ impl Membership {
         let before = self.acceptor.votes().sequence;
         let response = self.acceptor.step(ring.version, message);
         if self.acceptor.votes().sequence != before {
+            assert_eq!(self.acceptor.votes().base, ring.version, "a vote is for the durable ring");
             self.save_votes();
         }
         let base = ring.version;

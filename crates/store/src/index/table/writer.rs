@@ -53,6 +53,7 @@ impl<'a> TableWriter<'a> {
 
     /// Appends an entry. Keys must be pushed in ascending order.
     pub(crate) fn push(&mut self, key: Bytes, entry: &Entry) -> io::Result<()> {
+        debug_assert!(self.last_key < key, "a table's keys ascend");
         self.block.push(&key, entry);
         self.hashes.push(filter::hash(&key));
         self.objects += u64::from(is_object(&key, entry));
@@ -101,7 +102,7 @@ impl<'a> TableWriter<'a> {
         }
         let directory_offset = self.bytes();
         let mut directory = Vec::new();
-        put_key(&mut directory, self.first_key.as_deref().unwrap_or_default());
+        put_key(&mut directory, self.first_key.as_deref().expect("no table is empty"));
         directory.put_u32_le(self.block_count);
         directory.put_slice(&self.block_index);
         directory.put_slice(&Filter::build(&self.hashes));
