@@ -57,10 +57,10 @@ use stator_core::protocol::message::ShardMessage;
 use stator_core::ring::Ring;
 
 pub use self::call::CallDecodeError;
-use self::generated::client::{AnswerMessage, CallMessage};
+use self::generated::client::{CallMessage, ResponseMessage};
 use self::generated::common::RingMessage;
 use self::generated::peer::{
-    AccessMessage, CopiedMessage, FactsMessage, MembershipFrame, ShardFrame, VotesMessage,
+    AccessMessage, CopyResponseMessage, FactsMessage, MembershipFrame, ShardFrame, VotesMessage,
 };
 pub use self::pubsub::{PubSubMessage, decode_pubsub, encode_pubsub};
 use self::shard::compact;
@@ -80,11 +80,11 @@ pub fn decode_call(bytes: Bytes) -> Result<ClientCall, CallDecodeError> {
 }
 
 pub fn encode_response(response: &NodeResponse, out: &mut BytesMut) {
-    append(&AnswerMessage::from(response), out);
+    append(&ResponseMessage::from(response), out);
 }
 
 pub fn decode_response(bytes: Bytes) -> Result<NodeResponse, WireError> {
-    AnswerMessage::decode(bytes)?.try_into()
+    ResponseMessage::decode(bytes)?.try_into()
 }
 
 pub fn encode_shard(message: &ShardMessage, out: &mut BytesMut) {
@@ -156,11 +156,11 @@ pub fn decode_access(bytes: Bytes) -> Result<Access, WireError> {
 
 /// Appends a node's response to a backup request.
 pub fn encode_copy_response(response: &Copied, out: &mut BytesMut) {
-    append(&CopiedMessage::from(response), out);
+    append(&CopyResponseMessage::from(response), out);
 }
 
 pub fn decode_copy_response(bytes: Bytes) -> Result<Copied, WireError> {
-    CopiedMessage::decode(bytes)?.try_into()
+    CopyResponseMessage::decode(bytes)?.try_into()
 }
 
 pub fn encode_votes(votes: &Votes, out: &mut BytesMut) {

@@ -78,7 +78,7 @@ impl From<&User> for UserMessage {
         let secrets =
             secrets.map(|(id, secret)| SecretEntry { id: id.0, secret: Some(secret.into()) });
         Self {
-            made: Some(user.created_at.into()),
+            created_at: Some(user.created_at.into()),
             secrets: secrets.collect(),
             grants: user.grants.iter().map(GrantEntry::from).collect(),
             limits: Some((&user.limits).into()),
@@ -95,7 +95,7 @@ impl TryFrom<UserMessage> for User {
             Ok((SecretId(entry.id), known_kind("access.secret", entry.secret)?.try_into()?))
         };
         Ok(Self {
-            created_at: moment("access.made", message.made)?,
+            created_at: moment("access.created_at", message.created_at)?,
             secrets: collect_unique(
                 "access.secrets",
                 message.secrets.into_iter().map(decode_secret),
@@ -162,7 +162,7 @@ impl From<(&Grant, &(bool, Moment))> for GrantEntry {
             Scope::Keys { bucket, prefix } => (Some(bucket.as_bytes().clone()), prefix.clone()),
         };
         let (permission, at) = (permission_code(grant.permission), Some((*at).into()));
-        Self { right: permission, bucket, prefix, is_granted: *is_granted, at }
+        Self { permission, bucket, prefix, is_granted: *is_granted, at }
     }
 }
 
@@ -171,7 +171,7 @@ impl TryFrom<GrantEntry> for (Grant, (bool, Moment)) {
 
     fn try_from(entry: GrantEntry) -> Result<Self, WireError> {
         let is_backup =
-            entry.right == MONITOR_CODE && entry.bucket.as_deref() == Some(BACKUP_BUCKET);
+            entry.permission == MONITOR_CODE && entry.bucket.as_deref() == Some(BACKUP_BUCKET);
         let scope = match entry.bucket.filter(|_| !is_backup) {
             None => Scope::Everything,
             Some(name) => {
@@ -179,7 +179,7 @@ impl TryFrom<GrantEntry> for (Grant, (bool, Moment)) {
             }
         };
         let permission =
-            if is_backup { Permission::Backup } else { permission_from_code(entry.right)? };
+            if is_backup { Permission::Backup } else { permission_from_code(entry.permission)? };
         Ok((Grant { permission, scope }, (entry.is_granted, moment("access.granted", entry.at)?)))
     }
 }
@@ -200,7 +200,7 @@ fn permission_from_code(code: u32) -> Result<Permission, WireError> {
     let has_code = |permission: &Permission| {
         *permission != Permission::Backup && permission_code(*permission) == code
     };
-    let unknown = WireError::UnknownValue { field: "access.right", value: code.into() };
+    let unknown = WireError::UnknownValue { field: "access.permission", value: code.into() };
     Permission::ALL.into_iter().find(has_code).ok_or(unknown)
 }
 
@@ -233,7 +233,7 @@ mod tests {
         let grant = Grant { permission: Permission::Backup, scope: Scope::Everything };
         let state = (true, (Stamp::default(), NodeId::new(1)));
         let entry = GrantEntry::from((&grant, &state));
-        assert_eq!((entry.right, entry.bucket.as_deref()), (6, Some(&b"backup"[..])));
+        assert_eq!((entry.permission, entry.bucket.as_deref()), (6, Some(&b"backup"[..])));
         assert_eq!(<(Grant, (bool, Moment))>::try_from(entry).expect("valid"), (grant, state));
     }
 }

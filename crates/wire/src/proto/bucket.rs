@@ -28,7 +28,7 @@ fn last_changes(
     latest: Option<MomentMessage>,
     parts: Vec<MomentMessage>,
 ) -> Result<LastChanges, WireError> {
-    let mut changes = LastChanges::all(moment("bucket_fact.changed", latest)?);
+    let mut changes = LastChanges::all(moment("bucket_fact.changed_at", latest)?);
     for (change, part) in changes.0.iter_mut().zip(parts) {
         *change = moment("bucket_fact.parts", Some(part))?;
     }
@@ -41,11 +41,11 @@ impl From<&BucketFact> for BucketFactMessage {
             n: fact.fixed.n.into(),
             conflicts: fact.fixed.conflicts.code(),
             cluster_replicas: fact.cluster_replicas.map_or(0, u32::from),
-            made: Some(fact.created_at.into()),
+            created_at: Some(fact.created_at.into()),
             quorum: Some((&fact.mutable.quorum).into()),
             ttl: fact.mutable.ttl.map(Span::from),
             max_siblings: fact.mutable.max_siblings,
-            changed: Some(fact.last_changes.latest().into()),
+            changed_at: Some(fact.last_changes.latest().into()),
             parts: match fact.last_changes.common() {
                 Some(_) => Vec::new(),
                 None => fact.last_changes.0.map(MomentMessage::from).into(),
@@ -66,13 +66,13 @@ impl TryFrom<BucketFactMessage> for BucketFact {
             cluster_replicas: (fact.cluster_replicas > 0)
                 .then(|| positive_byte("bucket_fact.cluster_replicas", fact.cluster_replicas))
                 .transpose()?,
-            created_at: moment("bucket_fact.made", fact.made)?,
+            created_at: moment("bucket_fact.created_at", fact.created_at)?,
             mutable: MutableProperties {
                 quorum: required("bucket_fact.quorum", fact.quorum)?.try_into()?,
                 ttl: fact.ttl.map(|span| span.duration("bucket_fact.ttl")).transpose()?,
                 max_siblings: fact.max_siblings,
             },
-            last_changes: last_changes(fact.changed, fact.parts)?,
+            last_changes: last_changes(fact.changed_at, fact.parts)?,
         })
     }
 }

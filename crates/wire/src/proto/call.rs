@@ -10,7 +10,8 @@ use stator_core::protocol::request::{NewValue, PutRequest};
 
 use super::field::{bucket, encode_object_key, known_kind, object_key, required};
 use super::generated::client::{
-    CallMessage, DeleteMessage, GetMessage, PutMessage, SignInMessage, call_message::Ask as AskKind,
+    CallMessage, DeleteMessage, GetMessage, PutMessage, SignInMessage,
+    call_message::Request as RequestKind,
 };
 use super::generated::common::Span;
 use crate::client::{CallRequest, ClientCall};
@@ -28,11 +29,11 @@ pub struct CallDecodeError {
 impl From<&ClientCall> for CallMessage {
     fn from(call: &ClientCall) -> Self {
         let timeout_ms = u32::try_from(call.timeout.as_millis()).unwrap_or(u32::MAX);
-        Self { id: call.id, timeout_ms, ask: Some((&call.request).into()) }
+        Self { id: call.id, timeout_ms, request: Some((&call.request).into()) }
     }
 }
 
-impl From<&CallRequest> for AskKind {
+impl From<&CallRequest> for RequestKind {
     fn from(request: &CallRequest) -> Self {
         match request {
             CallRequest::Get { key, quorum, seen } => {
@@ -42,7 +43,7 @@ impl From<&CallRequest> for AskKind {
                 Self::Get(GetMessage { bucket, key, quorum, seen })
             }
             CallRequest::Put { request, ttl } => {
-                Self::Put(PutMessage { asked: Some(request.into()), ttl: ttl.map(Span::from) })
+                Self::Put(PutMessage { request: Some(request.into()), ttl: ttl.map(Span::from) })
             }
             CallRequest::Delete { key, quorum } => {
                 let (bucket, key) = encode_object_key(key);
@@ -61,40 +62,40 @@ impl TryFrom<CallMessage> for ClientCall {
     type Error = CallDecodeError;
 
     fn try_from(message: CallMessage) -> Result<Self, CallDecodeError> {
-        let CallMessage { id, timeout_ms, ask: request } = message;
+        let CallMessage { id, timeout_ms, request } = message;
         if id == 0 {
             return Err(CallDecodeError {
                 id: None,
                 error: WireError::Missing { field: "call.id" },
             });
         }
-        let request = known_kind("call.ask", request).and_then(CallRequest::try_from);
+        let request = known_kind("call.request", request).and_then(CallRequest::try_from);
         let request = request.map_err(|error| CallDecodeError { id: Some(id), error })?;
         Ok(Self { id, timeout: Duration::from_millis(timeout_ms.into()), request })
     }
 }
 
-impl TryFrom<AskKind> for CallRequest {
+impl TryFrom<RequestKind> for CallRequest {
     type Error = WireError;
 
-    fn try_from(kind: AskKind) -> Result<Self, WireError> {
+    fn try_from(kind: RequestKind) -> Result<Self, WireError> {
         let request = match kind {
-            AskKind::Get(GetMessage { bucket, key, quorum, seen }) => Self::Get {
+            RequestKind::Get(GetMessage { bucket, key, quorum, seen }) => Self::Get {
                 key: object_key("call.get.key", bucket, key)?,
                 quorum: required("call.get.quorum", quorum)?.try_into()?,
                 seen: seen.map(SealedContext::new),
             },
-            AskKind::Put(PutMessage { asked: request, ttl }) => Self::Put {
-                request: required("call.put.asked", request)?.try_into()?,
+            RequestKind::Put(PutMessage { request, ttl }) => Self::Put {
+                request: required("call.put.request", request)?.try_into()?,
                 ttl: ttl.map(|ttl| ttl.duration("call.put.ttl")).transpose()?,
             },
-            AskKind::Delete(DeleteMessage { bucket, key, quorum }) => Self::Delete {
+            RequestKind::Delete(DeleteMessage { bucket, key, quorum }) => Self::Delete {
                 key: object_key("call.delete.key", bucket, key)?,
                 quorum: required("call.delete.quorum", quorum)?.try_into()?,
             },
-            AskKind::Bucket(name) => Self::Bucket(bucket("call.bucket", name)?),
-            AskKind::Ring(()) => Self::Ring,
-            AskKind::SignIn(SignInMessage { name, secret }) => Self::SignIn { name, secret },
+            RequestKind::Bucket(name) => Self::Bucket(bucket("call.bucket", name)?),
+            RequestKind::Ring(()) => Self::Ring,
+            RequestKind::SignIn(SignInMessage { name, secret }) => Self::SignIn { name, secret },
         };
         // Only nodes may address the rows of typed objects.
         match &request {

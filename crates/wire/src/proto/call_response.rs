@@ -10,62 +10,66 @@ use stator_core::version::Dot;
 use super::code::Code;
 use super::field::{digest, encode_digest, known_kind, positive_byte, required};
 use super::generated::client::{
-    AnswerMessage, ClosingMessage, DeniedMessage, GotMessage, PropertiesMessage, SiblingMessage,
-    TooLargeMessage, answer_message::Outcome as OutcomeKind,
+    ClosingMessage, DeniedMessage, ObjectMessage, PropertiesMessage, ResponseMessage,
+    SiblingMessage, TooLargeMessage, response_message::Outcome as OutcomeKind,
 };
 use super::generated::common::Span;
 use crate::client::{CallError, CallResponse, NodeResponse, ObjectResponse, ResponseSibling};
 use crate::error::WireError;
 
-impl From<&NodeResponse> for AnswerMessage {
+impl From<&NodeResponse> for ResponseMessage {
     fn from(response: &NodeResponse) -> Self {
         let outcome = match &response.outcome {
-            Ok(CallResponse::Get(object)) => OutcomeKind::Got(object.into()),
+            Ok(CallResponse::Get(object)) => OutcomeKind::Object(object.into()),
             Ok(CallResponse::Written(put_response)) => OutcomeKind::Written(put_response.into()),
             Ok(CallResponse::Bucket(properties)) => OutcomeKind::Bucket(properties.into()),
-            Ok(CallResponse::Ring(snapshot)) => OutcomeKind::Picture(snapshot.as_ref().into()),
+            Ok(CallResponse::Ring(snapshot)) => OutcomeKind::Snapshot(snapshot.as_ref().into()),
             Ok(CallResponse::SignedIn) => OutcomeKind::SignedIn(()),
             Err(CallError::Denied { reason, text }) => {
-                OutcomeKind::Denied(DeniedMessage { why: reason.code(), text: text.clone() })
+                OutcomeKind::Denied(DeniedMessage { reason: reason.code(), text: text.clone() })
             }
             Err(CallError::Request(error)) => OutcomeKind::Failed(error.into()),
             Err(CallError::TooLarge { part, text }) => {
-                OutcomeKind::TooLarge(TooLargeMessage { what: part.code(), text: text.clone() })
+                OutcomeKind::TooLarge(TooLargeMessage { part: part.code(), text: text.clone() })
             }
             Err(CallError::Behind) => OutcomeKind::Behind(()),
-            Err(CallError::Unsupported { text }) => OutcomeKind::NotUnderstood(text.clone()),
+            Err(CallError::Unsupported { text }) => OutcomeKind::Unsupported(text.clone()),
             Err(CallError::Closing { text, last_read_id }) => {
-                OutcomeKind::Closing(ClosingMessage { text: text.clone(), taken: *last_read_id })
+                OutcomeKind::Closing(ClosingMessage {
+                    text: text.clone(),
+                    last_read_id: *last_read_id,
+                })
             }
         };
         Self { id: response.id, ring: response.ring.0, outcome: Some(outcome) }
     }
 }
 
-impl TryFrom<AnswerMessage> for NodeResponse {
+impl TryFrom<ResponseMessage> for NodeResponse {
     type Error = WireError;
 
-    fn try_from(message: AnswerMessage) -> Result<Self, WireError> {
-        let outcome = match known_kind("answer.outcome", message.outcome)? {
-            OutcomeKind::Got(object) => Ok(CallResponse::Get(object.try_into()?)),
+    fn try_from(message: ResponseMessage) -> Result<Self, WireError> {
+        let outcome = match known_kind("response.outcome", message.outcome)? {
+            OutcomeKind::Object(object) => Ok(CallResponse::Get(object.try_into()?)),
             OutcomeKind::Written(put_response) => {
                 Ok(CallResponse::Written(put_response.try_into()?))
             }
             OutcomeKind::Bucket(properties) => Ok(CallResponse::Bucket(properties.try_into()?)),
-            OutcomeKind::Picture(snapshot) => {
+            OutcomeKind::Snapshot(snapshot) => {
                 Ok(CallResponse::Ring(Box::new(snapshot.try_into()?)))
             }
             OutcomeKind::SignedIn(()) => Ok(CallResponse::SignedIn),
-            OutcomeKind::Denied(DeniedMessage { why: reason, text }) => {
-                Err(CallError::Denied { reason: Code::from_code("answer.denied", reason)?, text })
+            OutcomeKind::Denied(DeniedMessage { reason, text }) => {
+                Err(CallError::Denied { reason: Code::from_code("response.denied", reason)?, text })
             }
             OutcomeKind::Failed(error) => Err(CallError::Request(error.try_into()?)),
-            OutcomeKind::TooLarge(TooLargeMessage { what: part, text }) => {
-                Err(CallError::TooLarge { part: Code::from_code("answer.too_large", part)?, text })
-            }
+            OutcomeKind::TooLarge(TooLargeMessage { part, text }) => Err(CallError::TooLarge {
+                part: Code::from_code("response.too_large", part)?,
+                text,
+            }),
             OutcomeKind::Behind(()) => Err(CallError::Behind),
-            OutcomeKind::NotUnderstood(text) => Err(CallError::Unsupported { text }),
-            OutcomeKind::Closing(ClosingMessage { text, taken: last_read_id }) => {
+            OutcomeKind::Unsupported(text) => Err(CallError::Unsupported { text }),
+            OutcomeKind::Closing(ClosingMessage { text, last_read_id }) => {
                 Err(CallError::Closing { text, last_read_id })
             }
         };
@@ -73,28 +77,28 @@ impl TryFrom<AnswerMessage> for NodeResponse {
     }
 }
 
-impl From<&ObjectResponse> for GotMessage {
+impl From<&ObjectResponse> for ObjectMessage {
     fn from(object: &ObjectResponse) -> Self {
         Self {
             siblings: object.siblings.iter().map(SiblingMessage::from).collect(),
             context: object.context.as_ref().map(SealedContext::to_bytes),
             digest: encode_digest(&object.digest),
-            answered: Some((&object.replicas).into()),
+            replicas: Some((&object.replicas).into()),
             deletions: object.deletions,
         }
     }
 }
 
-impl TryFrom<GotMessage> for ObjectResponse {
+impl TryFrom<ObjectMessage> for ObjectResponse {
     type Error = WireError;
 
-    fn try_from(message: GotMessage) -> Result<Self, WireError> {
+    fn try_from(message: ObjectMessage) -> Result<Self, WireError> {
         let siblings = message.siblings.into_iter().map(ResponseSibling::try_from);
         Ok(Self {
             siblings: siblings.collect::<Result<_, _>>()?,
             context: message.context.map(SealedContext::new),
-            digest: digest("got.digest", &message.digest)?,
-            replicas: required("got.answered", message.answered)?.try_into()?,
+            digest: digest("object.digest", &message.digest)?,
+            replicas: required("object.replicas", message.replicas)?.try_into()?,
             deletions: message.deletions,
         })
     }
@@ -118,7 +122,7 @@ impl TryFrom<SiblingMessage> for ResponseSibling {
         Ok(Self {
             dot: Dot { actor: ActorId::new(message.actor), counter: message.counter },
             written_at: WallTime::from_millis(message.written_at),
-            content: required("got.sibling.content", message.content)?.try_into()?,
+            content: required("object.sibling.content", message.content)?.try_into()?,
         })
     }
 }

@@ -11,18 +11,18 @@ use stator_core::time::WallTime;
 
 use super::field::{bucket, byte, partition, positive_byte, required};
 use super::generated::peer::{
-    Changes, ChangesAnswered, CheckpointMessage, Entry, OffsetMessage, Page,
+    Changes, ChangesResponseMessage, CheckpointMessage, Entry, OffsetMessage, Page,
 };
 use crate::error::WireError;
 
 impl From<Checkpoint> for CheckpointMessage {
     fn from(Checkpoint { offset, written_at }: Checkpoint) -> Self {
-        Self { boot: offset.boot, micros: offset.micros, written: written_at.as_millis() }
+        Self { boot: offset.boot, micros: offset.micros, written_at: written_at.as_millis() }
     }
 }
 
 impl From<CheckpointMessage> for Checkpoint {
-    fn from(CheckpointMessage { boot, micros, written: written_at }: CheckpointMessage) -> Self {
+    fn from(CheckpointMessage { boot, micros, written_at }: CheckpointMessage) -> Self {
         Self { offset: Offset { boot, micros }, written_at: WallTime::from_millis(written_at) }
     }
 }
@@ -72,7 +72,7 @@ impl TryFrom<Changes> for ShardMessage {
     }
 }
 
-impl ChangesAnswered {
+impl ChangesResponseMessage {
     pub(super) fn new(request: RequestId, page: Option<&ChangesPage>) -> Self {
         let encode_entry = |entry: &ChangeEntry| Entry {
             offset: Some(entry.offset.into()),
@@ -86,9 +86,9 @@ impl ChangesAnswered {
             shards: page.shards.into(),
             entries: page.entries.iter().map(encode_entry).collect(),
             partitions: page.partitions.iter().map(|partition| partition.get()).collect(),
-            reached: Some(page.end_offset.into()),
+            end_offset: Some(page.end_offset.into()),
             has_more: page.has_more,
-            may_lack_deletions: page.may_miss_deletions,
+            may_miss_deletions: page.may_miss_deletions,
             checkpoint: page.checkpoint.map(Into::into),
             is_rolled_back: page.is_rolled_back,
         });
@@ -96,10 +96,10 @@ impl ChangesAnswered {
     }
 }
 
-impl TryFrom<ChangesAnswered> for ShardMessage {
+impl TryFrom<ChangesResponseMessage> for ShardMessage {
     type Error = WireError;
 
-    fn try_from(message: ChangesAnswered) -> Result<Self, WireError> {
+    fn try_from(message: ChangesResponseMessage) -> Result<Self, WireError> {
         let page = message.page.map(page).transpose()?;
         Ok(Self::ChangesResponse {
             request: RequestId::from_bits(message.request),
@@ -115,9 +115,9 @@ fn page(page: Page) -> Result<ChangesPage, WireError> {
         shards: positive_byte("changes_page.shards", page.shards)?,
         entries: page.entries.into_iter().map(entry).collect::<Result<_, _>>()?,
         partitions: partitions.collect::<Result<_, _>>()?,
-        end_offset: required("changes_page.reached", page.reached)?.into(),
+        end_offset: required("changes_page.end_offset", page.end_offset)?.into(),
         has_more: page.has_more,
-        may_miss_deletions: page.may_lack_deletions,
+        may_miss_deletions: page.may_miss_deletions,
         checkpoint: page.checkpoint.map(Into::into),
         is_rolled_back: page.is_rolled_back,
     })

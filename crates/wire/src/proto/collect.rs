@@ -14,7 +14,8 @@ use stator_core::token::{Partition, Token};
 
 use super::field::{check_len, known_kind};
 use super::generated::peer::{
-    Agreed, Collect, Collected, Drop, PinnedCandidate, collect::Ask, collected::Answer,
+    Agreed, Collect, CollectResponseMessage, Drop, PinnedCandidate, collect::Body,
+    collect_response_message::Response,
 };
 use crate::error::WireError;
 
@@ -34,10 +35,10 @@ impl Collect {
         body: &CollectRequest,
     ) -> Self {
         let body = match body {
-            CollectRequest::Round => Ask::GetRound(()),
-            CollectRequest::Agree(candidates) => Ask::Agree(encode_candidates(candidates)),
-            CollectRequest::Confirm => Ask::Confirm(()),
-            CollectRequest::Drop { candidates, live } => Ask::Drop(Drop {
+            CollectRequest::Round => Body::GetRound(()),
+            CollectRequest::Agree(candidates) => Body::Agree(encode_candidates(candidates)),
+            CollectRequest::Confirm => Body::Confirm(()),
+            CollectRequest::Drop { candidates, live } => Body::Drop(Drop {
                 candidates: encode_candidates(candidates),
                 live: live.iter().map(|actor| actor.get()).collect(),
             }),
@@ -47,7 +48,7 @@ impl Collect {
             ring: ring.0,
             partition: partition.get(),
             round: round.0,
-            ask: Some(body),
+            body: Some(body),
         }
     }
 }
@@ -56,11 +57,11 @@ impl TryFrom<Collect> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: Collect) -> Result<Self, WireError> {
-        let body = match known_kind("collect.ask", message.ask)? {
-            Ask::GetRound(()) => CollectRequest::Round,
-            Ask::Agree(candidates) => CollectRequest::Agree(decode_candidates(&candidates)?),
-            Ask::Confirm(()) => CollectRequest::Confirm,
-            Ask::Drop(Drop { candidates, live }) => {
+        let body = match known_kind("collect.body", message.body)? {
+            Body::GetRound(()) => CollectRequest::Round,
+            Body::Agree(candidates) => CollectRequest::Agree(decode_candidates(&candidates)?),
+            Body::Confirm(()) => CollectRequest::Confirm,
+            Body::Drop(Drop { candidates, live }) => {
                 check_len("collect.live", live.len(), MAX_LIVE_ACTORS)?;
                 CollectRequest::Drop {
                     candidates: decode_candidates(&candidates)?,
@@ -78,7 +79,7 @@ impl TryFrom<Collect> for ShardMessage {
     }
 }
 
-impl Collected {
+impl CollectResponseMessage {
     pub(super) fn new(
         request: RequestId,
         partition: Partition,
@@ -86,10 +87,10 @@ impl Collected {
         response: &CollectResponse,
     ) -> Self {
         let response = match response {
-            CollectResponse::Declined => Answer::Declined(()),
-            CollectResponse::Round => Answer::AtRound(()),
-            CollectResponse::Agreed { matches, live, pinned } => Answer::Agreed(Agreed {
-                same: (0..)
+            CollectResponse::Declined => Response::Declined(()),
+            CollectResponse::Round => Response::AtRound(()),
+            CollectResponse::Agreed { matches, live, pinned } => Response::Agreed(Agreed {
+                matches: (0..)
                     .zip(matches)
                     .map(|(index, &is_same)| is_same && !pinned.contains_key(&index))
                     .collect(),
@@ -99,26 +100,28 @@ impl Collected {
                     .map(|(&index, actor)| PinnedCandidate { index, actor: actor.get() })
                     .collect(),
             }),
-            CollectResponse::Confirmed => Answer::Confirmed(()),
-            CollectResponse::Dropped => Answer::Dropped(()),
+            CollectResponse::Confirmed => Response::Confirmed(()),
+            CollectResponse::Dropped => Response::Dropped(()),
         };
         let (request, partition, round) = (request.to_bits(), partition.get(), round.0);
-        Self { request, partition, round, answer: Some(response) }
+        Self { request, partition, round, response: Some(response) }
     }
 }
 
-impl TryFrom<Collected> for ShardMessage {
+impl TryFrom<CollectResponseMessage> for ShardMessage {
     type Error = WireError;
 
-    fn try_from(message: Collected) -> Result<Self, WireError> {
-        let response = match known_kind("collected.answer", message.answer)? {
-            Answer::Declined(()) => CollectResponse::Declined,
-            Answer::AtRound(()) => CollectResponse::Round,
-            Answer::Agreed(Agreed { same: mut matches, live, pinned }) => {
-                check_len("collected.same", matches.len(), MAX_CANDIDATES)?;
+    fn try_from(message: CollectResponseMessage) -> Result<Self, WireError> {
+        let response = match known_kind("collect_response.response", message.response)? {
+            Response::Declined(()) => CollectResponse::Declined,
+            Response::AtRound(()) => CollectResponse::Round,
+            Response::Agreed(Agreed { mut matches, live, pinned }) => {
+                check_len("collect_response.matches", matches.len(), MAX_CANDIDATES)?;
                 for candidate in &pinned {
-                    *known_kind("collected.pinned", matches.get_mut(candidate.index as usize))? =
-                        true;
+                    *known_kind(
+                        "collect_response.pinned",
+                        matches.get_mut(candidate.index as usize),
+                    )? = true;
                 }
                 let pinned = pinned
                     .iter()
@@ -126,8 +129,8 @@ impl TryFrom<Collected> for ShardMessage {
                     .collect();
                 CollectResponse::Agreed { matches, live: live.map(ActorId::new), pinned }
             }
-            Answer::Confirmed(()) => CollectResponse::Confirmed,
-            Answer::Dropped(()) => CollectResponse::Dropped,
+            Response::Confirmed(()) => CollectResponse::Confirmed,
+            Response::Dropped(()) => CollectResponse::Dropped,
         };
         Ok(Self::CollectResponse {
             request: RequestId::from_bits(message.request),
@@ -174,10 +177,14 @@ mod tests {
     fn pinned_candidate_appears_different_to_older_nodes() {
         let pinned = [(1, ActorId::new(7))].into();
         let response = CollectResponse::Agreed { matches: vec![true, true], live: None, pinned };
-        let message =
-            Collected::new(RequestId::from_bits(1), Partition::new(0), CollectRound(1), &response);
+        let message = CollectResponseMessage::new(
+            RequestId::from_bits(1),
+            Partition::new(0),
+            CollectRound(1),
+            &response,
+        );
         assert!(
-            matches!(message.answer, Some(Answer::Agreed(agreed)) if agreed.same == [true, false])
+            matches!(message.response, Some(Response::Agreed(agreed)) if agreed.matches == [true, false])
         );
     }
 }

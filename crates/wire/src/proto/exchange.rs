@@ -18,8 +18,8 @@ use stator_core::token::{Partition, Token};
 
 use super::field::{check_len, encode_object_key, known_kind, object_key};
 use super::generated::peer::{
-    Exchange, ExchangeAnswered, NamedState, Numbers, RangePage, Ranges, States, exchange::Ask,
-    exchange_answered::Answer,
+    Exchange, ExchangeResponseMessage, NamedState, Numbers, RangePage, Ranges, States,
+    exchange::Body, exchange_response_message::Response,
 };
 use crate::error::WireError;
 
@@ -37,16 +37,16 @@ impl Exchange {
         body: &ExchangeRequest,
     ) -> Self {
         let body = match body {
-            ExchangeRequest::Root(sum) => Ask::Root(encode_sum(*sum)),
-            ExchangeRequest::Leaves(branches) => Ask::Leaves(branches.0),
+            ExchangeRequest::Root(sum) => Body::Root(encode_sum(*sum)),
+            ExchangeRequest::Leaves(branches) => Body::Leaves(branches.0),
             ExchangeRequest::Items(leaves) => {
                 let numbers = leaves.iter().map(|leaf| leaf.get().into()).collect();
-                Ask::Items(Numbers { numbers })
+                Body::Items(Numbers { numbers })
             }
-            ExchangeRequest::States(tokens) => Ask::States(encode_tokens(tokens.iter().copied())),
+            ExchangeRequest::States(tokens) => Body::States(encode_tokens(tokens.iter().copied())),
             ExchangeRequest::Ranges { ranges, page_bytes } => {
                 let tokens = encode_tokens(ranges.iter().flat_map(|&(first, last)| [first, last]));
-                Ask::Ranges(Ranges { tokens, page_bytes: *page_bytes })
+                Body::Ranges(Ranges { tokens, page_bytes: *page_bytes })
             }
         };
         Self {
@@ -54,7 +54,7 @@ impl Exchange {
             ring: ring.0,
             partition: partition.get(),
             round: round.0,
-            ask: Some(body),
+            body: Some(body),
         }
     }
 }
@@ -63,17 +63,17 @@ impl TryFrom<Exchange> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: Exchange) -> Result<Self, WireError> {
-        let body = match known_kind("exchange.ask", message.ask)? {
-            Ask::Root(sum) => ExchangeRequest::Root(decode_sum("exchange.root", &sum)?),
-            Ask::Leaves(branches) => ExchangeRequest::Leaves(BranchSet(branches)),
-            Ask::Items(leaves) => ExchangeRequest::Items(decode_leaf_indices(&leaves.numbers)?),
-            Ask::States(tokens) => ExchangeRequest::States(decode_tokens(
+        let body = match known_kind("exchange.body", message.body)? {
+            Body::Root(sum) => ExchangeRequest::Root(decode_sum("exchange.root", &sum)?),
+            Body::Leaves(branches) => ExchangeRequest::Leaves(BranchSet(branches)),
+            Body::Items(leaves) => ExchangeRequest::Items(decode_leaf_indices(&leaves.numbers)?),
+            Body::States(tokens) => ExchangeRequest::States(decode_tokens(
                 "exchange.states",
                 &tokens,
                 1,
                 MAX_STATES_PER_REQUEST,
             )?),
-            Ask::Ranges(Ranges { tokens, page_bytes }) => {
+            Body::Ranges(Ranges { tokens, page_bytes }) => {
                 let bounds = decode_tokens("exchange.ranges", &tokens, 2, MAX_RANGES_PER_REQUEST)?;
                 let ranges =
                     bounds.as_chunks().0.iter().map(|&[first, last]| (first, last)).collect();
@@ -90,7 +90,7 @@ impl TryFrom<Exchange> for ShardMessage {
     }
 }
 
-impl ExchangeAnswered {
+impl ExchangeResponseMessage {
     pub(super) fn new(
         request: RequestId,
         round: CollectRound,
@@ -98,29 +98,29 @@ impl ExchangeAnswered {
         response: &ExchangeResponse,
     ) -> Self {
         let response = match response {
-            ExchangeResponse::NotReady => Answer::NotReady(()),
-            ExchangeResponse::Same => Answer::Same(()),
-            ExchangeResponse::Branches(sums) => Answer::Branches(encode_sums(sums)),
-            ExchangeResponse::Leaves(sums) => Answer::Leaves(encode_sums(sums)),
-            ExchangeResponse::Items(items) => Answer::Items(encode_items(items)),
+            ExchangeResponse::NotReady => Response::NotReady(()),
+            ExchangeResponse::Same => Response::Same(()),
+            ExchangeResponse::Branches(sums) => Response::Branches(encode_sums(sums)),
+            ExchangeResponse::Leaves(sums) => Response::Leaves(encode_sums(sums)),
+            ExchangeResponse::Items(items) => Response::Items(encode_items(items)),
             ExchangeResponse::States { token_count, states } => {
                 let states =
                     states.iter().map(|(key, state)| encode_named_state(key, state)).collect();
-                Answer::States(States { answered: *token_count, states })
+                Response::States(States { token_count: *token_count, states })
             }
             ExchangeResponse::Page { states, next } => {
                 let states =
                     states.iter().map(|(key, state)| encode_named_state(key, state)).collect();
-                Answer::Page(RangePage { states, next: encode_tokens(next.iter().copied()) })
+                Response::Page(RangePage { states, next: encode_tokens(next.iter().copied()) })
             }
         };
         let request = request.to_bits();
         Self {
             request,
             round: round.0,
-            counts: !matches!(completeness, Completeness::Lost(_)),
-            answer: Some(response),
-            leaves_out_damaged: completeness == Completeness::Damaged,
+            is_readable: !matches!(completeness, Completeness::Lost(_)),
+            response: Some(response),
+            omits_damaged: completeness == Completeness::Damaged,
             was_reset: matches!(completeness, Completeness::Reset(_)),
             lost_at_boot: match completeness {
                 Completeness::Lost(boot) | Completeness::Reset(boot) => boot.0,
@@ -130,36 +130,36 @@ impl ExchangeAnswered {
     }
 }
 
-impl TryFrom<ExchangeAnswered> for ShardMessage {
+impl TryFrom<ExchangeResponseMessage> for ShardMessage {
     type Error = WireError;
 
-    fn try_from(message: ExchangeAnswered) -> Result<Self, WireError> {
-        let response = match known_kind("exchange_answered.answer", message.answer)? {
-            Answer::NotReady(()) => ExchangeResponse::NotReady,
-            Answer::Same(()) => ExchangeResponse::Same,
-            Answer::Branches(sums) => ExchangeResponse::Branches(decode_sums(
-                "exchange_answered.branches",
+    fn try_from(message: ExchangeResponseMessage) -> Result<Self, WireError> {
+        let response = match known_kind("exchange_response.response", message.response)? {
+            Response::NotReady(()) => ExchangeResponse::NotReady,
+            Response::Same(()) => ExchangeResponse::Same,
+            Response::Branches(sums) => ExchangeResponse::Branches(decode_sums(
+                "exchange_response.branches",
                 &sums,
                 FAN_OUT,
             )?),
-            Answer::Leaves(sums) => {
-                ExchangeResponse::Leaves(decode_sums("exchange_answered.leaves", &sums, LEAVES)?)
+            Response::Leaves(sums) => {
+                ExchangeResponse::Leaves(decode_sums("exchange_response.leaves", &sums, LEAVES)?)
             }
-            Answer::Items(items) => ExchangeResponse::Items(decode_items(&items)?),
-            Answer::States(States { answered: token_count, states }) => {
+            Response::Items(items) => ExchangeResponse::Items(decode_items(&items)?),
+            Response::States(States { token_count, states }) => {
                 let states =
                     states.into_iter().map(decode_named_state).collect::<Result<_, _>>()?;
                 ExchangeResponse::States { token_count, states }
             }
-            Answer::Page(RangePage { states, next }) => ExchangeResponse::Page {
+            Response::Page(RangePage { states, next }) => ExchangeResponse::Page {
                 states: states.into_iter().map(decode_named_state).collect::<Result<_, _>>()?,
-                next: decode_tokens("exchange_answered.next", &next, 1, 1)?.pop(),
+                next: decode_tokens("exchange_response.next", &next, 1, 1)?.pop(),
             },
         };
         Ok(Self::ExchangeResponse {
             request: RequestId::from_bits(message.request),
             round: CollectRound(message.round),
-            completeness: match (message.counts, message.leaves_out_damaged) {
+            completeness: match (message.is_readable, message.omits_damaged) {
                 (false, _) => Completeness::Lost(BootNumber(message.lost_at_boot)),
                 (true, true) => Completeness::Damaged,
                 (true, false) if message.was_reset => {
@@ -271,7 +271,7 @@ fn decode_items(bytes: &Bytes) -> Result<Vec<LeafItem>, WireError> {
     let (items, rest) = bytes.as_chunks::<ITEM_LEN>();
     if !rest.is_empty() {
         return Err(WireError::Length {
-            field: "exchange_answered.items",
+            field: "exchange_response.items",
             actual: bytes.len(),
             expected: items.len() * ITEM_LEN,
         });
@@ -292,6 +292,6 @@ pub(super) fn encode_named_state(key: &ObjectKey, state: &EncodedState) -> Named
 pub(super) fn decode_named_state(
     message: NamedState,
 ) -> Result<(ObjectKey, EncodedState), WireError> {
-    let key = object_key("exchange_answered.states", message.bucket, message.key)?;
+    let key = object_key("exchange_response.states", message.bucket, message.key)?;
     Ok((key, EncodedState::from_bytes(message.state)))
 }

@@ -42,7 +42,7 @@ impl From<&Facts> for FactsMessage {
                 })
                 .collect(),
             strong_databases: facts.strong_databases.0.into(),
-            left: facts.change.previous.as_deref().map(RingMessage::from),
+            previous_ring: facts.change.previous.as_deref().map(RingMessage::from),
             settled: facts.change.settled.0,
             dead: facts.change.dead.iter().map(|node| node.get()).collect(),
             access: (facts.access != Access::default()).then(|| (&facts.access).into()),
@@ -65,7 +65,7 @@ impl TryFrom<FactsMessage> for Facts {
         Ok(Self {
             ring: facts.ring.map(Ring::try_from).transpose()?.map(Arc::new),
             change: ChangeFacts {
-                previous: facts.left.map(Ring::try_from).transpose()?.map(Arc::new),
+                previous: facts.previous_ring.map(Ring::try_from).transpose()?.map(Arc::new),
                 settled: RingVersion(facts.settled),
                 dead: facts.dead.into_iter().map(NodeId::new).collect(),
             },
@@ -201,7 +201,7 @@ impl From<&FactsDigest> for FactsDigestMessage {
             nodes: digest.nodes.iter().map(entry).collect(),
             staged: digest.staged,
             buckets: digest.buckets,
-            left: digest.change.previous.map(|version| version.0),
+            previous_ring: digest.change.previous.map(|version| version.0),
             settled: digest.change.settled.0,
             dead: digest.change.dead,
             access: digest.access,
@@ -221,7 +221,7 @@ impl TryFrom<FactsDigestMessage> for FactsDigest {
         Ok(Self {
             ring: digest.ring.map(RingVersion),
             change: ChangeDigest {
-                previous: digest.left.map(RingVersion),
+                previous: digest.previous_ring.map(RingVersion),
                 settled: RingVersion(digest.settled),
                 dead: digest.dead,
             },

@@ -8,7 +8,7 @@ use stator_core::ring::RingVersion;
 use stator_core::token::Partition;
 
 use super::field::{Field, bucket, byte, key, partition, positive_byte};
-use super::generated::peer::{Keys, KeysAnswered, KeysPageMessage};
+use super::generated::peer::{Keys, KeysPageMessage, KeysResponseMessage};
 use crate::error::WireError;
 
 fn encode_partitions(partitions: &[Partition]) -> Vec<u32> {
@@ -55,7 +55,7 @@ impl TryFrom<Keys> for ShardMessage {
     }
 }
 
-impl KeysAnswered {
+impl KeysResponseMessage {
     pub(super) fn new(request: RequestId, page: Option<&KeysPage>) -> Self {
         let page = page.map(|page| KeysPageMessage {
             generation: page.generation.0,
@@ -63,7 +63,7 @@ impl KeysAnswered {
             is_building: page.is_building,
             partitions: encode_partitions(&page.partitions),
             entries: page.entries.iter().map(Into::into).collect(),
-            reached: page.end_key.as_ref().map(|end_key| end_key.as_bytes().clone()),
+            end_key: page.end_key.as_ref().map(|end_key| end_key.as_bytes().clone()),
             evidence: page.evidence.as_ref().map(Into::into),
         });
         Self { request: request.to_bits(), page }
@@ -80,16 +80,16 @@ impl TryFrom<KeysPageMessage> for KeysPage {
             is_building: page.is_building,
             partitions: decode_partitions("keys_page.partitions", &page.partitions)?,
             entries: page.entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
-            end_key: page.reached.map(|end_key| key("keys_page.reached", end_key)).transpose()?,
+            end_key: page.end_key.map(|end_key| key("keys_page.end_key", end_key)).transpose()?,
             evidence: page.evidence.map(TryInto::try_into).transpose()?,
         })
     }
 }
 
-impl TryFrom<KeysAnswered> for ShardMessage {
+impl TryFrom<KeysResponseMessage> for ShardMessage {
     type Error = WireError;
 
-    fn try_from(message: KeysAnswered) -> Result<Self, WireError> {
+    fn try_from(message: KeysResponseMessage) -> Result<Self, WireError> {
         let page = message.page.map(KeysPage::try_from).transpose()?.map(Box::new);
         Ok(Self::KeysResponse { request: RequestId::from_bits(message.request), page })
     }

@@ -9,7 +9,7 @@ use stator_core::types::{Rank, Score, ScoreRange};
 
 use super::field::{in_range, known_kind};
 use super::generated::peer::{
-    IndexAnswerMessage, IndexQueryMessage, RankMessage, ScoreRangeMessage,
+    IndexQueryMessage, IndexResponseMessage, RankMessage, ScoreRangeMessage,
 };
 use crate::error::WireError;
 
@@ -71,7 +71,7 @@ impl TryFrom<IndexQueryMessage> for IndexQuery {
     }
 }
 
-impl From<&IndexResponse> for IndexAnswerMessage {
+impl From<&IndexResponse> for IndexResponseMessage {
     fn from(response: &IndexResponse) -> Self {
         let IndexResponse::Ready(page) = response else {
             return Self { is_building: *response == IndexResponse::Building, ..Self::default() };
@@ -81,8 +81,8 @@ impl From<&IndexResponse> for IndexAnswerMessage {
     }
 }
 
-impl From<IndexAnswerMessage> for IndexResponse {
-    fn from(response: IndexAnswerMessage) -> Self {
+impl From<IndexResponseMessage> for IndexResponse {
+    fn from(response: IndexResponseMessage) -> Self {
         match response.filter.as_deref().and_then(Filter::decode) {
             Some(filter) => {
                 let members = response.members.into_iter().map(decode_rank).collect();

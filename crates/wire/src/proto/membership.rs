@@ -41,9 +41,9 @@ impl From<&MembershipMessage> for MembershipFrame {
                 let clock = clock.map(Into::into);
                 MembershipKind::Heartbeat(Heartbeat {
                     sequence,
-                    heard: echo,
-                    wants_answer: wants_response,
-                    supports: feature_level,
+                    echo,
+                    wants_response,
+                    feature_level,
                     clock,
                 })
             }
@@ -56,7 +56,7 @@ impl From<&MembershipMessage> for MembershipFrame {
             MembershipMessage::Push { number, facts } => {
                 MembershipKind::Push(Push { number: *number, facts: Some(facts.as_ref().into()) })
             }
-            MembershipMessage::PushAck { number } => MembershipKind::Pushed(*number),
+            MembershipMessage::PushAck { number } => MembershipKind::PushAck(*number),
             MembershipMessage::Register { base, message } => {
                 MembershipKind::Register(Register { base: base.0, message: Some(message.into()) })
             }
@@ -72,9 +72,9 @@ impl TryFrom<MembershipFrame> for MembershipMessage {
         Ok(match known_kind("membership_message.kind", frame.kind)? {
             MembershipKind::Heartbeat(Heartbeat {
                 sequence,
-                heard: echo,
-                wants_answer: wants_response,
-                supports: feature_level,
+                echo,
+                wants_response,
+                feature_level,
                 clock,
             }) => Self::Heartbeat {
                 sequence,
@@ -92,7 +92,7 @@ impl TryFrom<MembershipFrame> for MembershipMessage {
             MembershipKind::Push(Push { number, facts }) => {
                 Self::Push { number, facts: Box::new(required("push.facts", facts)?.try_into()?) }
             }
-            MembershipKind::Pushed(number) => Self::PushAck { number },
+            MembershipKind::PushAck(number) => Self::PushAck { number },
             MembershipKind::Register(Register { base, message }) => Self::Register {
                 base: RingVersion(base),
                 message: required("register.message", message)?.try_into()?,

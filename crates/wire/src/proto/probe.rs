@@ -6,7 +6,7 @@ use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::protocol::probe::{ProbeResponse, ProcessTime};
 use stator_core::time::Instant;
 
-use super::generated::peer::{MarkMessage, Probe, ProbeAnswered, ProcessTimeMessage};
+use super::generated::peer::{MarkMessage, Probe, ProbeResponseMessage, ProcessTimeMessage};
 
 pub(super) fn encode_mark(mark: Mark) -> Option<MarkMessage> {
     (mark != Mark::default()).then_some(MarkMessage { boot: mark.boot.0, syncs: mark.syncs })
@@ -44,7 +44,7 @@ impl From<Probe> for ShardMessage {
     }
 }
 
-impl ProbeAnswered {
+impl ProbeResponseMessage {
     pub(super) fn new(request: RequestId, response: ProbeResponse) -> Self {
         Self {
             request: request.to_bits(),
@@ -56,8 +56,8 @@ impl ProbeAnswered {
     }
 }
 
-impl From<ProbeAnswered> for ShardMessage {
-    fn from(message: ProbeAnswered) -> Self {
+impl From<ProbeResponseMessage> for ShardMessage {
+    fn from(message: ProbeResponseMessage) -> Self {
         let response = ProbeResponse {
             shard: message.shard as u8,
             shards: message.shards as u8,

@@ -5,7 +5,7 @@ use stator_core::quorum::{ImpossibleQuorum, Level, QuorumOptions};
 use super::code::Code;
 use super::field::{Field, byte, known_kind};
 use super::generated::common::{
-    ImpossibleQuorumMessage, MoreThanReplicas, MoreThanWhole, QuorumMessage,
+    ImpossibleQuorumMessage, MoreThanReplicas, MoreThanTotal, QuorumMessage,
     impossible_quorum_message::Kind as ImpossibleKind,
 };
 use crate::error::WireError;
@@ -76,16 +76,16 @@ impl From<&ImpossibleQuorum> for ImpossibleQuorumMessage {
             ImpossibleQuorum::MoreThanReplicas { name, requested, n } => {
                 ImpossibleKind::MoreThanReplicas(MoreThanReplicas {
                     name: name.to_owned(),
-                    asked: requested.into(),
+                    requested: requested.into(),
                     n: n.into(),
                 })
             }
             ImpossibleQuorum::MoreThanTotal { name, requested, total_name, total } => {
-                ImpossibleKind::MoreThanWhole(MoreThanWhole {
+                ImpossibleKind::MoreThanTotal(MoreThanTotal {
                     name: name.to_owned(),
-                    asked: requested.into(),
-                    whole_name: total_name.to_owned(),
-                    whole: total.into(),
+                    requested: requested.into(),
+                    total_name: total_name.to_owned(),
+                    total: total.into(),
                 })
             }
             ImpossibleQuorum::Zero { name } => ImpossibleKind::Zero(name.to_owned()),
@@ -101,14 +101,14 @@ impl TryFrom<ImpossibleQuorumMessage> for ImpossibleQuorum {
         match known_kind("impossible_quorum.kind", message.kind)? {
             ImpossibleKind::MoreThanReplicas(details) => Ok(Self::MoreThanReplicas {
                 name: option_name("impossible_quorum.name", &details.name)?,
-                requested: byte("impossible_quorum.asked", details.asked)?,
+                requested: byte("impossible_quorum.requested", details.requested)?,
                 n: byte("impossible_quorum.n", details.n)?,
             }),
-            ImpossibleKind::MoreThanWhole(details) => Ok(Self::MoreThanTotal {
+            ImpossibleKind::MoreThanTotal(details) => Ok(Self::MoreThanTotal {
                 name: option_name("impossible_quorum.name", &details.name)?,
-                requested: byte("impossible_quorum.asked", details.asked)?,
-                total_name: option_name("impossible_quorum.whole_name", &details.whole_name)?,
-                total: byte("impossible_quorum.whole", details.whole)?,
+                requested: byte("impossible_quorum.requested", details.requested)?,
+                total_name: option_name("impossible_quorum.total_name", &details.total_name)?,
+                total: byte("impossible_quorum.total", details.total)?,
             }),
             ImpossibleKind::Zero(text) => {
                 Ok(Self::Zero { name: option_name("impossible_quorum.name", &text)? })

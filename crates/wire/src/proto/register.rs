@@ -7,7 +7,7 @@ use stator_core::ring::{Ring, RingVersion};
 
 use super::field::{Field, known_kind, required};
 use super::generated::peer::{
-    BallotMessage, Promise, RegisterFrame, TakenMessage, VotesMessage,
+    AcceptedRingMessage, BallotMessage, Promise, RegisterFrame, VotesMessage,
     register_frame::Kind as RegisterKind,
 };
 use crate::error::WireError;
@@ -23,18 +23,18 @@ fn decode_ballot(field: Field, message: Option<BallotMessage>) -> Result<Ballot,
     Ok(Ballot { round, node })
 }
 
-impl From<&(Ballot, Arc<Ring>)> for TakenMessage {
+impl From<&(Ballot, Arc<Ring>)> for AcceptedRingMessage {
     fn from((ballot, ring): &(Ballot, Arc<Ring>)) -> Self {
         Self { ballot: Some((*ballot).into()), ring: Some(ring.as_ref().into()) }
     }
 }
 
-impl TryFrom<TakenMessage> for (Ballot, Arc<Ring>) {
+impl TryFrom<AcceptedRingMessage> for (Ballot, Arc<Ring>) {
     type Error = WireError;
 
-    fn try_from(message: TakenMessage) -> Result<Self, WireError> {
-        let ballot = decode_ballot("taken.ballot", message.ballot)?;
-        Ok((ballot, Arc::new(required("taken.ring", message.ring)?.try_into()?)))
+    fn try_from(message: AcceptedRingMessage) -> Result<Self, WireError> {
+        let ballot = decode_ballot("accepted.ballot", message.ballot)?;
+        Ok((ballot, Arc::new(required("accepted.ring", message.ring)?.try_into()?)))
     }
 }
 
@@ -43,8 +43,8 @@ impl From<&RegisterMessage> for RegisterFrame {
         let (ballot, kind) = match message {
             RegisterMessage::Prepare { ballot } => (ballot, RegisterKind::Prepare(())),
             RegisterMessage::Promise { ballot, accepted } => {
-                let accepted = accepted.as_ref().map(TakenMessage::from);
-                (ballot, RegisterKind::Promise(Promise { taken: accepted }))
+                let accepted = accepted.as_ref().map(AcceptedRingMessage::from);
+                (ballot, RegisterKind::Promise(Promise { accepted }))
             }
             RegisterMessage::Accept { ballot, ring } => {
                 (ballot, RegisterKind::Accept(ring.as_ref().into()))
@@ -66,7 +66,7 @@ impl TryFrom<RegisterFrame> for RegisterMessage {
         let proposal = decode_ballot("register.ballot", frame.ballot)?;
         Ok(match kind {
             RegisterKind::Prepare(()) => Self::Prepare { ballot: proposal },
-            RegisterKind::Promise(Promise { taken: accepted }) => {
+            RegisterKind::Promise(Promise { accepted }) => {
                 let accepted = accepted.map(TryInto::try_into).transpose()?;
                 Self::Promise { ballot: proposal, accepted }
             }
@@ -88,7 +88,7 @@ impl From<&Votes> for VotesMessage {
             sequence: votes.sequence,
             base: votes.base.0,
             promised: Some(votes.promised.into()),
-            taken: votes.accepted.as_ref().map(TakenMessage::from),
+            accepted: votes.accepted.as_ref().map(AcceptedRingMessage::from),
         }
     }
 }
@@ -101,7 +101,7 @@ impl TryFrom<VotesMessage> for Votes {
             sequence: votes.sequence,
             base: RingVersion(votes.base),
             promised: decode_ballot("votes.promised", votes.promised)?,
-            accepted: votes.taken.map(TryInto::try_into).transpose()?,
+            accepted: votes.accepted.map(TryInto::try_into).transpose()?,
         })
     }
 }

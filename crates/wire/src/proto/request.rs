@@ -11,7 +11,7 @@ use stator_core::protocol::request::{
 use super::field::{
     bucket, byte, encode_object_key, in_range, key, object_key, partition, required,
 };
-use super::generated::common::{AnsweredMessage, PutReplyMessage, PutRequestMessage};
+use super::generated::common::{PutRequestMessage, PutResponseMessage, ReplicaCountsMessage};
 use super::generated::peer::{
     EvidenceMessage, FirstMember, ListEntryMessage, ListPageMessage, ListRequestMessage,
     PartitionRound,
@@ -37,10 +37,10 @@ impl TryFrom<PutRequestMessage> for PutRequest {
 
     fn try_from(message: PutRequestMessage) -> Result<Self, WireError> {
         Ok(Self {
-            key: object_key("put_order.key", message.bucket, message.key)?,
+            key: object_key("put_request.key", message.bucket, message.key)?,
             context: message.context.map(SealedContext::new),
-            value: required("put_order.value", message.value)?.try_into()?,
-            quorum: required("put_order.quorum", message.quorum)?.try_into()?,
+            value: required("put_request.value", message.value)?.try_into()?,
+            quorum: required("put_request.quorum", message.quorum)?.try_into()?,
             precedence: if message.is_above_seen {
                 Precedence::AboveSeen
             } else {
@@ -50,13 +50,13 @@ impl TryFrom<PutRequestMessage> for PutRequest {
     }
 }
 
-impl From<&PutResponse> for PutReplyMessage {
+impl From<&PutResponse> for PutResponseMessage {
     fn from(response: &PutResponse) -> Self {
         let VersionCounts { values, deletions } = response.versions.unwrap_or_default();
         let replicas = Some((&response.replicas).into());
         Self {
             context: response.context.to_bytes(),
-            answered: replicas,
+            replicas,
             values,
             deletions,
             row: response.row.clone(),
@@ -64,11 +64,11 @@ impl From<&PutResponse> for PutReplyMessage {
     }
 }
 
-impl TryFrom<PutReplyMessage> for PutResponse {
+impl TryFrom<PutResponseMessage> for PutResponse {
     type Error = WireError;
 
-    fn try_from(message: PutReplyMessage) -> Result<Self, WireError> {
-        let replicas = required("put_reply.answered", message.answered)?.try_into()?;
+    fn try_from(message: PutResponseMessage) -> Result<Self, WireError> {
+        let replicas = required("put_response.replicas", message.replicas)?.try_into()?;
         let versions =
             VersionCounts { values: message.values, deletions: message.deletions }.if_multiple();
         Ok(Self {
@@ -80,31 +80,31 @@ impl TryFrom<PutReplyMessage> for PutResponse {
     }
 }
 
-impl From<&ReplicaCounts> for AnsweredMessage {
+impl From<&ReplicaCounts> for ReplicaCountsMessage {
     fn from(replicas: &ReplicaCounts) -> Self {
         Self {
             primaries: replicas.primaries.into(),
             fallbacks: replicas.fallbacks.into(),
             durable: replicas.durable.into(),
-            wanted: replicas.configured.into(),
+            configured: replicas.configured.into(),
             existing: replicas.existing.into(),
         }
     }
 }
 
-impl TryFrom<AnsweredMessage> for ReplicaCounts {
+impl TryFrom<ReplicaCountsMessage> for ReplicaCounts {
     type Error = WireError;
 
-    fn try_from(message: AnsweredMessage) -> Result<Self, WireError> {
-        let primaries = byte("answered.primaries", message.primaries)?;
+    fn try_from(message: ReplicaCountsMessage) -> Result<Self, WireError> {
+        let primaries = byte("replicas.primaries", message.primaries)?;
         // The two are added when they are displayed, so their sum must fit too.
         let max_fallbacks = u32::from(u8::MAX - primaries);
         Ok(Self {
             primaries,
-            fallbacks: in_range("answered.fallbacks", message.fallbacks, 0, max_fallbacks)? as u8,
-            durable: byte("answered.durable", message.durable)?,
-            configured: byte("answered.wanted", message.wanted)?,
-            existing: byte("answered.existing", message.existing)?,
+            fallbacks: in_range("replicas.fallbacks", message.fallbacks, 0, max_fallbacks)? as u8,
+            durable: byte("replicas.durable", message.durable)?,
+            configured: byte("replicas.configured", message.configured)?,
+            existing: byte("replicas.existing", message.existing)?,
         })
     }
 }
@@ -133,7 +133,7 @@ impl TryFrom<ListRequestMessage> for ListRequest {
 
     fn try_from(message: ListRequestMessage) -> Result<Self, WireError> {
         let collection_key =
-            message.members.map(|name| key("list_order.members", name)).transpose()?;
+            message.members.map(|name| key("list_request.members", name)).transpose()?;
         let query = message.query.map(TryInto::try_into).transpose()?;
         Ok(Self {
             members: collection_key.map(|key| MemberListing {
@@ -141,11 +141,11 @@ impl TryFrom<ListRequestMessage> for ListRequest {
                 round: CollectRound(message.round),
                 query,
             }),
-            bucket: bucket("list_order.bucket", message.bucket)?,
-            partition: partition("list_order.partition", message.partition)?,
+            bucket: bucket("list_request.bucket", message.bucket)?,
+            partition: partition("list_request.partition", message.partition)?,
             after: message.after.map(ListPosition),
-            limit: in_range("list_order.limit", message.limit, 1, u32::MAX)?,
-            quorum: required("list_order.quorum", message.quorum)?.try_into()?,
+            limit: in_range("list_request.limit", message.limit, 1, u32::MAX)?,
+            quorum: required("list_request.quorum", message.quorum)?.try_into()?,
         })
     }
 }
@@ -157,7 +157,7 @@ impl From<&ListPage> for ListPageMessage {
             next: page.next.as_ref().map(|position| position.0.clone()),
             round: page.round.0,
             generation: page.generation.0,
-            answers: page.index_responses.iter().map(Into::into).collect(),
+            index_responses: page.index_responses.iter().map(Into::into).collect(),
             evidence: page.evidence.as_deref().map(Into::into),
         }
     }
@@ -174,7 +174,7 @@ impl TryFrom<ListPageMessage> for ListPage {
             next: page.next.map(ListPosition),
             round: CollectRound(page.round),
             generation: Generation(page.generation),
-            index_responses: page.answers.into_iter().map(Into::into).collect(),
+            index_responses: page.index_responses.into_iter().map(Into::into).collect(),
             evidence: page.evidence.map(Evidence::try_from).transpose()?.map(Box::new),
         })
     }

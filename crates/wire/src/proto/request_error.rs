@@ -17,16 +17,16 @@ impl From<&TypeError> for TypeErrorMessage {
         let with_code = |code| Self { code, ..Self::default() };
         match error {
             TypeError::WrongType { found: actual, asked: requested } => Self {
-                found: actual.map(|kind| kind as u32),
-                asked: *requested as u32,
+                actual: actual.map(|kind| kind as u32),
+                requested: *requested as u32,
                 ..with_code(0)
             },
             TypeError::NotANumber => with_code(1),
             TypeError::Overflow => with_code(2),
             TypeError::Full => with_code(3),
             TypeError::Unsure => with_code(4),
-            TypeError::Invalid(reason) => Self { why: reason.clone(), ..with_code(5) },
-            TypeError::Unsupported(reason) => Self { why: reason.clone(), ..with_code(6) },
+            TypeError::Invalid(reason) => Self { reason: reason.clone(), ..with_code(5) },
+            TypeError::Unsupported(reason) => Self { reason: reason.clone(), ..with_code(6) },
         }
     }
 }
@@ -39,15 +39,15 @@ impl TryFrom<TypeErrorMessage> for TypeError {
             |index: u32| known_kind("type_error.kind", Kind::ALL.get(index as usize).copied());
         Ok(match message.code {
             0 => Self::WrongType {
-                found: message.found.map(kind).transpose()?,
-                asked: kind(message.asked)?,
+                found: message.actual.map(kind).transpose()?,
+                asked: kind(message.requested)?,
             },
             1 => Self::NotANumber,
             2 => Self::Overflow,
             3 => Self::Full,
             4 => Self::Unsure,
-            5 => Self::Invalid(message.why),
-            6 => Self::Unsupported(message.why),
+            5 => Self::Invalid(message.reason),
+            6 => Self::Unsupported(message.reason),
             _ => return Err(WireError::UnknownKind { field: "type_error.code" }),
         })
     }
@@ -55,11 +55,11 @@ impl TryFrom<TypeErrorMessage> for TypeError {
 
 impl Shortfall {
     fn new(needed: u8, actual: u8) -> Self {
-        Self { needed: needed.into(), had: actual.into() }
+        Self { needed: needed.into(), actual: actual.into() }
     }
 
     fn decode(self) -> Result<(u8, u8), WireError> {
-        Ok((byte("shortfall.needed", self.needed)?, byte("shortfall.had", self.had)?))
+        Ok((byte("shortfall.needed", self.needed)?, byte("shortfall.actual", self.actual)?))
     }
 }
 

@@ -141,7 +141,7 @@ fn decode_replicas(
     in_range("ring.table.replicas", positions.len() as u32, 1, max_replicas.into())?;
     let mut replicas = Vec::with_capacity(positions.len());
     for &position in positions {
-        let position = in_range("ring.table.place", position, 1, nodes.len() as u32)?;
+        let position = in_range("ring.table.index", position, 1, nodes.len() as u32)?;
         let node = nodes[position as usize - 1];
         if replicas.contains(&node) {
             return Err(WireError::Unsorted { field: "ring.table.replicas" });

@@ -3,12 +3,12 @@
 use stator_core::identity::NodeId;
 
 use super::field::{bucket, positive_byte};
-use super::generated::client::{NodeMessage, ReplicasMessage, RingPictureMessage};
+use super::generated::client::{NodeMessage, ReplicasMessage, RingSnapshotMessage};
 use super::generated::common::RingMessage;
 use crate::client::{NodeAddresses, RingSnapshot};
 use crate::error::WireError;
 
-impl From<&RingSnapshot> for RingPictureMessage {
+impl From<&RingSnapshot> for RingSnapshotMessage {
     fn from(snapshot: &RingSnapshot) -> Self {
         let node = |(node, addresses): (&NodeId, &NodeAddresses)| NodeMessage {
             node: node.get(),
@@ -28,15 +28,15 @@ impl From<&RingSnapshot> for RingPictureMessage {
     }
 }
 
-impl TryFrom<RingPictureMessage> for RingSnapshot {
+impl TryFrom<RingSnapshotMessage> for RingSnapshot {
     type Error = WireError;
 
-    fn try_from(message: RingPictureMessage) -> Result<Self, WireError> {
+    fn try_from(message: RingSnapshotMessage) -> Result<Self, WireError> {
         let node = |NodeMessage { node, native, http }| {
             (NodeId::new(node), NodeAddresses { native, http })
         };
         let replicas = message.replicas.into_iter().map(|ReplicasMessage { bucket: name, n }| {
-            Ok((bucket("ring_picture.bucket", name)?, positive_byte("ring_picture.n", n)?))
+            Ok((bucket("ring_snapshot.bucket", name)?, positive_byte("ring_snapshot.n", n)?))
         });
         Ok(Self {
             ring: message.ring.map(TryInto::try_into).transpose()?,

@@ -12,11 +12,13 @@ use stator_core::ring::transfer::Epoch;
 use super::code::{Code, encode_refusal};
 use super::field::{encode_digest, encode_object_key};
 use super::generated::peer::{
-    AskStrong, Changes, ChangesAnswered, Collect, Collected, Exchange, ExchangeAnswered,
-    FootingMessage, ForwardPut, ForwardStrong, Keys, KeysAnswered, List, ListPageMessage, Listed,
-    Probe, ProbeAnswered, PutAnswered, Read, ReadAnswered, Replicate, Replicated, ShardFrame,
-    StrongAnswered, StrongReplied, put_answered::Result as PutResult, read_answered::Answer,
-    replicate::Purpose as PurposeKind, replicated::Stage, shard_frame::Kind as ShardKind,
+    Changes, ChangesResponseMessage, Collect, CollectResponseMessage, EpochMessage, Exchange,
+    ExchangeResponseMessage, ForwardPut, ForwardStrong, Keys, KeysResponseMessage, List,
+    ListPageMessage, ListResponseMessage, Paxos, PaxosResponseMessage, Probe, ProbeResponseMessage,
+    PutResultMessage, Read, ReadResponseMessage, Replicate, Replicated, ShardFrame,
+    StrongResponseMessage, put_result_message::Result as PutResult,
+    read_response_message::Response, replicate::Purpose as PurposeKind, replicated::Stage,
+    shard_frame::Kind as ShardKind,
 };
 use super::probe::encode_mark;
 
@@ -59,9 +61,9 @@ impl From<&ShardMessage> for ShardKind {
                         Err(ReplicateRefusal::Behind(epoch)) => Some((*epoch).into()),
                         Ok(_) | Err(_) => None,
                     },
-                    kept_for: hint_owner.map(NodeId::get),
+                    hint_owner: hint_owner.map(NodeId::get),
                     mark: encode_mark(*mark),
-                    held: service_time
+                    service_micros: service_time
                         .map(|duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
                 })
             }
@@ -78,25 +80,25 @@ impl From<&ShardMessage> for ShardKind {
                 })
             }
             ShardMessage::ReadResponse { request, round, response } => {
-                Self::ReadAnswered(ReadAnswered {
+                Self::ReadResponse(ReadResponseMessage {
                     request: request.to_bits(),
                     round: round.0,
-                    answer: Some(response.into()),
+                    response: Some(response.into()),
                 })
             }
             ShardMessage::ForwardPut { request, ring, body, remaining, expires } => {
                 Self::ForwardPut(ForwardPut {
                     request: request.to_bits(),
                     ring: ring.0,
-                    asked: Some(body.as_ref().into()),
+                    body: Some(body.as_ref().into()),
                     remaining: Some((*remaining).into()),
                     expires: expires.map(Into::into),
                 })
             }
-            ShardMessage::PutResponse { request, result } => Self::PutAnswered(PutAnswered {
+            ShardMessage::PutResponse { request, result } => Self::PutResponse(PutResultMessage {
                 request: request.to_bits(),
                 result: Some(match result {
-                    Ok(response) => PutResult::Done(response.into()),
+                    Ok(response) => PutResult::Written(response.into()),
                     Err(error) => PutResult::Failed(error.into()),
                 }),
             }),
@@ -104,25 +106,27 @@ impl From<&ShardMessage> for ShardKind {
                 request: request.to_bits(),
                 ring: epoch.ring.0,
                 level: epoch.level.code(),
-                asked: Some(body.as_ref().into()),
+                body: Some(body.as_ref().into()),
             }),
-            ShardMessage::ListResponse { request, page } => Self::Listed(Listed {
-                request: request.to_bits(),
-                page: page.as_ref().map(ListPageMessage::from),
-            }),
+            ShardMessage::ListResponse { request, page } => {
+                Self::ListResponse(ListResponseMessage {
+                    request: request.to_bits(),
+                    page: page.as_ref().map(ListPageMessage::from),
+                })
+            }
             ShardMessage::Keys { request, body } => Self::Keys(Keys::new(*request, body)),
             ShardMessage::KeysResponse { request, page } => {
-                Self::KeysAnswered(KeysAnswered::new(*request, page.as_deref()))
+                Self::KeysResponse(KeysResponseMessage::new(*request, page.as_deref()))
             }
             ShardMessage::Changes { request, body } => Self::Changes(Changes::new(*request, body)),
             ShardMessage::ChangesResponse { request, page } => {
-                Self::ChangesAnswered(ChangesAnswered::new(*request, page.as_deref()))
+                Self::ChangesResponse(ChangesResponseMessage::new(*request, page.as_deref()))
             }
             ShardMessage::Exchange { request, ring, partition, round, body } => {
                 Self::Exchange(Exchange::new(*request, *ring, *partition, *round, body))
             }
             ShardMessage::ExchangeResponse { request, round, completeness, response } => {
-                Self::ExchangeAnswered(ExchangeAnswered::new(
+                Self::ExchangeResponse(ExchangeResponseMessage::new(
                     *request,
                     *round,
                     *completeness,
@@ -133,10 +137,10 @@ impl From<&ShardMessage> for ShardKind {
                 Self::Collect(Collect::new(*request, *ring, *partition, *round, body))
             }
             ShardMessage::Paxos { request, number, epoch, round, key, body } => {
-                Self::AskStrong(AskStrong::new(*request, *number, *epoch, *round, key, body))
+                Self::Paxos(Paxos::new(*request, *number, *epoch, *round, key, body))
             }
             ShardMessage::PaxosResponse { request, number, response, mark } => {
-                Self::StrongAnswered(StrongAnswered::new(*request, *number, response, *mark))
+                Self::PaxosResponse(PaxosResponseMessage::new(*request, *number, response, *mark))
             }
             ShardMessage::ForwardStrong {
                 request,
@@ -154,28 +158,30 @@ impl From<&ShardMessage> for ShardKind {
                 *expires,
             )),
             ShardMessage::StrongResponse { request, result } => {
-                Self::StrongReplied(StrongReplied::new(*request, result))
+                Self::StrongResponse(StrongResponseMessage::new(*request, result))
             }
             ShardMessage::Probe { request, shard, mark } => {
                 Self::Probe(Probe::new(*request, *shard, *mark))
             }
             ShardMessage::ProbeResponse { request, response } => {
-                Self::ProbeAnswered(ProbeAnswered::new(*request, *response))
+                Self::ProbeResponse(ProbeResponseMessage::new(*request, *response))
             }
             ShardMessage::CollectResponse { request, partition, round, response } => {
-                Self::Collected(Collected::new(*request, *partition, *round, response))
+                Self::CollectResponse(CollectResponseMessage::new(
+                    *request, *partition, *round, response,
+                ))
             }
         }
     }
 }
 
-impl From<Epoch> for FootingMessage {
+impl From<Epoch> for EpochMessage {
     fn from(epoch: Epoch) -> Self {
         Self { ring: epoch.ring.0, level: epoch.level.code() }
     }
 }
 
-impl From<&ReadResponse> for Answer {
+impl From<&ReadResponse> for Response {
     fn from(response: &ReadResponse) -> Self {
         match response {
             ReadResponse::State(Some(state)) => Self::State(state.as_bytes().clone()),

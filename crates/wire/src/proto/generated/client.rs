@@ -51,13 +51,13 @@ pub(crate) struct CallMessage {
     pub(crate) id: u64,
     #[prost(uint32, tag = "102")]
     pub(crate) timeout_ms: u32,
-    #[prost(oneof = "call_message::Ask", tags = "103, 104, 105, 106, 107, 108")]
-    pub(crate) ask: ::core::option::Option<call_message::Ask>,
+    #[prost(oneof = "call_message::Request", tags = "103, 104, 105, 106, 107, 108")]
+    pub(crate) request: ::core::option::Option<call_message::Request>,
 }
 /// Nested message and enum types in `CallMessage`.
 pub(crate) mod call_message {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub(crate) enum Ask {
+    pub(crate) enum Request {
         #[prost(message, tag = "103")]
         Get(super::GetMessage),
         #[prost(message, tag = "104")]
@@ -93,7 +93,7 @@ pub(crate) struct GetMessage {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct PutMessage {
     #[prost(message, optional, tag = "1")]
-    pub(crate) asked: ::core::option::Option<super::common::PutRequestMessage>,
+    pub(crate) request: ::core::option::Option<super::common::PutRequestMessage>,
     #[prost(message, optional, tag = "2")]
     pub(crate) ttl: ::core::option::Option<super::common::Span>,
 }
@@ -107,26 +107,26 @@ pub(crate) struct DeleteMessage {
     pub(crate) quorum: ::core::option::Option<super::common::QuorumMessage>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct AnswerMessage {
+pub(crate) struct ResponseMessage {
     #[prost(fixed64, tag = "101")]
     pub(crate) id: u64,
     #[prost(uint64, tag = "102")]
     pub(crate) ring: u64,
-    #[prost(oneof = "answer_message::Outcome", tags = "103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113")]
-    pub(crate) outcome: ::core::option::Option<answer_message::Outcome>,
+    #[prost(oneof = "response_message::Outcome", tags = "103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113")]
+    pub(crate) outcome: ::core::option::Option<response_message::Outcome>,
 }
-/// Nested message and enum types in `AnswerMessage`.
-pub(crate) mod answer_message {
+/// Nested message and enum types in `ResponseMessage`.
+pub(crate) mod response_message {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub(crate) enum Outcome {
         #[prost(message, tag = "103")]
-        Got(super::GotMessage),
+        Object(super::ObjectMessage),
         #[prost(message, tag = "104")]
-        Written(super::super::common::PutReplyMessage),
+        Written(super::super::common::PutResponseMessage),
         #[prost(message, tag = "105")]
         Bucket(super::PropertiesMessage),
         #[prost(message, tag = "106")]
-        Picture(super::RingPictureMessage),
+        Snapshot(super::RingSnapshotMessage),
         #[prost(message, tag = "107")]
         Failed(super::super::common::RequestErrorMessage),
         #[prost(message, tag = "108")]
@@ -134,7 +134,7 @@ pub(crate) mod answer_message {
         #[prost(message, tag = "109")]
         Behind(()),
         #[prost(string, tag = "110")]
-        NotUnderstood(::prost::alloc::string::String),
+        Unsupported(::prost::alloc::string::String),
         #[prost(message, tag = "111")]
         Closing(super::ClosingMessage),
         #[prost(message, tag = "112")]
@@ -146,14 +146,14 @@ pub(crate) mod answer_message {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct DeniedMessage {
     #[prost(uint32, tag = "1")]
-    pub(crate) why: u32,
+    pub(crate) reason: u32,
     #[prost(string, tag = "2")]
     pub(crate) text: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct TooLargeMessage {
     #[prost(uint32, tag = "1")]
-    pub(crate) what: u32,
+    pub(crate) part: u32,
     #[prost(string, tag = "2")]
     pub(crate) text: ::prost::alloc::string::String,
 }
@@ -162,10 +162,10 @@ pub(crate) struct ClosingMessage {
     #[prost(string, tag = "1")]
     pub(crate) text: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
-    pub(crate) taken: u64,
+    pub(crate) last_read_id: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct GotMessage {
+pub(crate) struct ObjectMessage {
     #[prost(message, repeated, tag = "1")]
     pub(crate) siblings: ::prost::alloc::vec::Vec<SiblingMessage>,
     #[prost(bytes = "bytes", optional, tag = "2")]
@@ -173,7 +173,7 @@ pub(crate) struct GotMessage {
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) digest: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "4")]
-    pub(crate) answered: ::core::option::Option<super::common::AnsweredMessage>,
+    pub(crate) replicas: ::core::option::Option<super::common::ReplicaCountsMessage>,
     #[prost(uint32, tag = "5")]
     pub(crate) deletions: u32,
 }
@@ -202,7 +202,7 @@ pub(crate) struct PropertiesMessage {
     pub(crate) max_siblings: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct RingPictureMessage {
+pub(crate) struct RingSnapshotMessage {
     #[prost(message, optional, tag = "1")]
     pub(crate) ring: ::core::option::Option<super::common::RingMessage>,
     #[prost(message, repeated, tag = "2")]

@@ -71,7 +71,7 @@ pub(crate) mod impossible_quorum_message {
         #[prost(message, tag = "1")]
         MoreThanReplicas(super::MoreThanReplicas),
         #[prost(message, tag = "2")]
-        MoreThanWhole(super::MoreThanWhole),
+        MoreThanTotal(super::MoreThanTotal),
         #[prost(string, tag = "3")]
         Zero(::prost::alloc::string::String),
     }
@@ -81,20 +81,20 @@ pub(crate) struct MoreThanReplicas {
     #[prost(string, tag = "1")]
     pub(crate) name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
-    pub(crate) asked: u32,
+    pub(crate) requested: u32,
     #[prost(uint32, tag = "3")]
     pub(crate) n: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct MoreThanWhole {
+pub(crate) struct MoreThanTotal {
     #[prost(string, tag = "1")]
     pub(crate) name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
-    pub(crate) asked: u32,
+    pub(crate) requested: u32,
     #[prost(string, tag = "3")]
-    pub(crate) whole_name: ::prost::alloc::string::String,
+    pub(crate) total_name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
-    pub(crate) whole: u32,
+    pub(crate) total: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct Span {
@@ -119,11 +119,11 @@ pub(crate) struct PutRequestMessage {
     pub(crate) is_above_seen: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct PutReplyMessage {
+pub(crate) struct PutResponseMessage {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) context: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
-    pub(crate) answered: ::core::option::Option<AnsweredMessage>,
+    pub(crate) replicas: ::core::option::Option<ReplicaCountsMessage>,
     #[prost(uint32, tag = "3")]
     pub(crate) values: u32,
     #[prost(uint32, tag = "4")]
@@ -132,7 +132,7 @@ pub(crate) struct PutReplyMessage {
     pub(crate) row: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct AnsweredMessage {
+pub(crate) struct ReplicaCountsMessage {
     #[prost(uint32, tag = "1")]
     pub(crate) primaries: u32,
     #[prost(uint32, tag = "2")]
@@ -140,7 +140,7 @@ pub(crate) struct AnsweredMessage {
     #[prost(uint32, tag = "3")]
     pub(crate) durable: u32,
     #[prost(uint32, tag = "4")]
-    pub(crate) wanted: u32,
+    pub(crate) configured: u32,
     #[prost(uint32, tag = "5")]
     pub(crate) existing: u32,
 }
@@ -202,18 +202,18 @@ pub(crate) struct TypeErrorMessage {
     #[prost(uint32, tag = "1")]
     pub(crate) code: u32,
     #[prost(uint32, optional, tag = "2")]
-    pub(crate) found: ::core::option::Option<u32>,
+    pub(crate) actual: ::core::option::Option<u32>,
     #[prost(uint32, tag = "3")]
-    pub(crate) asked: u32,
+    pub(crate) requested: u32,
     #[prost(string, tag = "4")]
-    pub(crate) why: ::prost::alloc::string::String,
+    pub(crate) reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct Shortfall {
     #[prost(uint32, tag = "1")]
     pub(crate) needed: u32,
     #[prost(uint32, tag = "2")]
-    pub(crate) had: u32,
+    pub(crate) actual: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct Siblings {

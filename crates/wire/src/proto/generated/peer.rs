@@ -68,43 +68,43 @@ pub(crate) mod shard_frame {
         #[prost(message, tag = "3")]
         Read(super::Read),
         #[prost(message, tag = "4")]
-        ReadAnswered(super::ReadAnswered),
+        ReadResponse(super::ReadResponseMessage),
         #[prost(message, tag = "5")]
         ForwardPut(super::ForwardPut),
         #[prost(message, tag = "6")]
-        PutAnswered(super::PutAnswered),
+        PutResponse(super::PutResultMessage),
         #[prost(message, tag = "7")]
         List(super::List),
         #[prost(message, tag = "8")]
-        Listed(super::Listed),
+        ListResponse(super::ListResponseMessage),
         #[prost(message, tag = "9")]
         Exchange(super::Exchange),
         #[prost(message, tag = "10")]
-        ExchangeAnswered(super::ExchangeAnswered),
+        ExchangeResponse(super::ExchangeResponseMessage),
         #[prost(message, tag = "11")]
         Collect(super::Collect),
         #[prost(message, tag = "12")]
-        Collected(super::Collected),
+        CollectResponse(super::CollectResponseMessage),
         #[prost(message, tag = "13")]
-        AskStrong(super::AskStrong),
+        Paxos(super::Paxos),
         #[prost(message, tag = "14")]
-        StrongAnswered(super::StrongAnswered),
+        PaxosResponse(super::PaxosResponseMessage),
         #[prost(message, tag = "15")]
         ForwardStrong(super::ForwardStrong),
         #[prost(message, tag = "16")]
-        StrongReplied(super::StrongReplied),
+        StrongResponse(super::StrongResponseMessage),
         #[prost(message, tag = "17")]
         Changes(super::Changes),
         #[prost(message, tag = "18")]
-        ChangesAnswered(super::ChangesAnswered),
+        ChangesResponse(super::ChangesResponseMessage),
         #[prost(message, tag = "19")]
         Probe(super::Probe),
         #[prost(message, tag = "20")]
-        ProbeAnswered(super::ProbeAnswered),
+        ProbeResponse(super::ProbeResponseMessage),
         #[prost(message, tag = "21")]
         Keys(super::Keys),
         #[prost(message, tag = "22")]
-        KeysAnswered(super::KeysAnswered),
+        KeysResponse(super::KeysResponseMessage),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -145,11 +145,11 @@ pub(crate) struct Replicated {
     #[prost(uint64, tag = "4")]
     pub(crate) round: u64,
     #[prost(message, optional, tag = "5")]
-    pub(crate) behind: ::core::option::Option<FootingMessage>,
+    pub(crate) behind: ::core::option::Option<EpochMessage>,
     #[prost(fixed64, optional, tag = "6")]
-    pub(crate) kept_for: ::core::option::Option<u64>,
+    pub(crate) hint_owner: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "7")]
-    pub(crate) held: ::core::option::Option<u64>,
+    pub(crate) service_micros: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "8")]
     pub(crate) mark: ::core::option::Option<MarkMessage>,
     #[prost(oneof = "replicated::Stage", tags = "2, 3")]
@@ -166,7 +166,7 @@ pub(crate) mod replicated {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct FootingMessage {
+pub(crate) struct EpochMessage {
     #[prost(uint64, tag = "1")]
     pub(crate) ring: u64,
     #[prost(uint32, tag = "2")]
@@ -190,18 +190,18 @@ pub(crate) struct Read {
     pub(crate) round: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct ReadAnswered {
+pub(crate) struct ReadResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(uint64, tag = "7")]
     pub(crate) round: u64,
-    #[prost(oneof = "read_answered::Answer", tags = "2, 3, 4, 5, 6, 8")]
-    pub(crate) answer: ::core::option::Option<read_answered::Answer>,
+    #[prost(oneof = "read_response_message::Response", tags = "2, 3, 4, 5, 6, 8")]
+    pub(crate) response: ::core::option::Option<read_response_message::Response>,
 }
-/// Nested message and enum types in `ReadAnswered`.
-pub(crate) mod read_answered {
+/// Nested message and enum types in `ReadResponseMessage`.
+pub(crate) mod read_response_message {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub(crate) enum Answer {
+    pub(crate) enum Response {
         #[prost(bytes, tag = "2")]
         State(::prost::bytes::Bytes),
         #[prost(message, tag = "3")]
@@ -213,7 +213,7 @@ pub(crate) mod read_answered {
         #[prost(message, tag = "6")]
         Unknown(()),
         #[prost(message, tag = "8")]
-        Behind(super::FootingMessage),
+        Behind(super::EpochMessage),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -223,25 +223,25 @@ pub(crate) struct ForwardPut {
     #[prost(uint64, tag = "2")]
     pub(crate) ring: u64,
     #[prost(message, optional, tag = "3")]
-    pub(crate) asked: ::core::option::Option<super::common::PutRequestMessage>,
+    pub(crate) body: ::core::option::Option<super::common::PutRequestMessage>,
     #[prost(message, optional, tag = "4")]
     pub(crate) remaining: ::core::option::Option<super::common::Span>,
     #[prost(message, optional, tag = "5")]
     pub(crate) expires: ::core::option::Option<ProcessTimeMessage>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct PutAnswered {
+pub(crate) struct PutResultMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
-    #[prost(oneof = "put_answered::Result", tags = "2, 3")]
-    pub(crate) result: ::core::option::Option<put_answered::Result>,
+    #[prost(oneof = "put_result_message::Result", tags = "2, 3")]
+    pub(crate) result: ::core::option::Option<put_result_message::Result>,
 }
-/// Nested message and enum types in `PutAnswered`.
-pub(crate) mod put_answered {
+/// Nested message and enum types in `PutResultMessage`.
+pub(crate) mod put_result_message {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub(crate) enum Result {
         #[prost(message, tag = "2")]
-        Done(super::super::common::PutReplyMessage),
+        Written(super::super::common::PutResponseMessage),
         #[prost(message, tag = "3")]
         Failed(super::super::common::RequestErrorMessage),
     }
@@ -253,12 +253,12 @@ pub(crate) struct List {
     #[prost(uint64, tag = "2")]
     pub(crate) ring: u64,
     #[prost(message, optional, tag = "3")]
-    pub(crate) asked: ::core::option::Option<ListRequestMessage>,
+    pub(crate) body: ::core::option::Option<ListRequestMessage>,
     #[prost(uint32, tag = "4")]
     pub(crate) level: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct Listed {
+pub(crate) struct ListResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(message, optional, tag = "2")]
@@ -288,7 +288,7 @@ pub(crate) struct Keys {
     pub(crate) unmoved: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct KeysAnswered {
+pub(crate) struct KeysResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(message, optional, tag = "2")]
@@ -305,7 +305,7 @@ pub(crate) struct KeysPageMessage {
     #[prost(message, repeated, tag = "4")]
     pub(crate) entries: ::prost::alloc::vec::Vec<ListEntryMessage>,
     #[prost(bytes = "bytes", optional, tag = "5")]
-    pub(crate) reached: ::core::option::Option<::prost::bytes::Bytes>,
+    pub(crate) end_key: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint64, tag = "6")]
     pub(crate) generation: u64,
     #[prost(message, optional, tag = "7")]
@@ -362,7 +362,7 @@ pub(crate) struct RankMessage {
     pub(crate) name: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct IndexAnswerMessage {
+pub(crate) struct IndexResponseMessage {
     #[prost(bool, tag = "1")]
     pub(crate) is_building: bool,
     #[prost(bytes = "bytes", optional, tag = "2")]
@@ -381,7 +381,7 @@ pub(crate) struct ListPageMessage {
     #[prost(uint64, tag = "3")]
     pub(crate) round: u64,
     #[prost(message, repeated, tag = "4")]
-    pub(crate) answers: ::prost::alloc::vec::Vec<IndexAnswerMessage>,
+    pub(crate) index_responses: ::prost::alloc::vec::Vec<IndexResponseMessage>,
     #[prost(uint64, tag = "5")]
     pub(crate) generation: u64,
     #[prost(message, optional, tag = "6")]
@@ -447,7 +447,7 @@ pub(crate) struct Probe {
     pub(crate) mark: ::core::option::Option<MarkMessage>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct ProbeAnswered {
+pub(crate) struct ProbeResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(uint32, tag = "2")]
@@ -460,7 +460,7 @@ pub(crate) struct ProbeAnswered {
     pub(crate) witnessed: ::core::option::Option<MarkMessage>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct AskStrong {
+pub(crate) struct Paxos {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(uint64, tag = "2")]
@@ -477,13 +477,13 @@ pub(crate) struct AskStrong {
     pub(crate) key: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", optional, tag = "20")]
     pub(crate) legacy: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(oneof = "ask_strong::Question", tags = "8, 9, 10, 11, 12")]
-    pub(crate) question: ::core::option::Option<ask_strong::Question>,
+    #[prost(oneof = "paxos::Body", tags = "8, 9, 10, 11, 12")]
+    pub(crate) body: ::core::option::Option<paxos::Body>,
 }
-/// Nested message and enum types in `AskStrong`.
-pub(crate) mod ask_strong {
+/// Nested message and enum types in `Paxos`.
+pub(crate) mod paxos {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub(crate) enum Question {
+    pub(crate) enum Body {
         #[prost(message, tag = "8")]
         Read(()),
         #[prost(message, tag = "9")]
@@ -511,7 +511,7 @@ pub(crate) struct AcceptMessage {
     pub(crate) next: ::core::option::Option<StrongBallotMessage>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct StrongAnswered {
+pub(crate) struct PaxosResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(uint64, tag = "2")]
@@ -520,13 +520,13 @@ pub(crate) struct StrongAnswered {
     pub(crate) mark: ::core::option::Option<MarkMessage>,
     #[prost(bytes = "bytes", optional, tag = "20")]
     pub(crate) legacy: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(oneof = "strong_answered::Answer", tags = "3, 4, 5, 6, 7, 8")]
-    pub(crate) answer: ::core::option::Option<strong_answered::Answer>,
+    #[prost(oneof = "paxos_response_message::Response", tags = "3, 4, 5, 6, 7, 8")]
+    pub(crate) response: ::core::option::Option<paxos_response_message::Response>,
 }
-/// Nested message and enum types in `StrongAnswered`.
-pub(crate) mod strong_answered {
+/// Nested message and enum types in `PaxosResponseMessage`.
+pub(crate) mod paxos_response_message {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub(crate) enum Answer {
+    pub(crate) enum Response {
         #[prost(bytes, tag = "3")]
         Durable(::prost::bytes::Bytes),
         #[prost(bytes, tag = "4")]
@@ -536,9 +536,9 @@ pub(crate) mod strong_answered {
         #[prost(message, tag = "6")]
         Outbid(super::StrongBallotMessage),
         #[prost(message, tag = "7")]
-        Behind(super::FootingMessage),
+        Behind(super::EpochMessage),
         #[prost(message, tag = "8")]
-        At(super::StrongBallotMessage),
+        Ballot(super::StrongBallotMessage),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -567,11 +567,11 @@ pub(crate) struct WriteMessage {
     #[prost(fixed64, tag = "2")]
     pub(crate) id_low: u64,
     #[prost(uint64, tag = "3")]
-    pub(crate) asked: u64,
+    pub(crate) requested_at: u64,
     #[prost(bool, tag = "4")]
-    pub(crate) may_be_done: bool,
+    pub(crate) may_be_applied: bool,
     #[prost(bool, tag = "16")]
-    pub(crate) is_named: bool,
+    pub(crate) has_client_id: bool,
     #[prost(uint64, optional, tag = "5")]
     pub(crate) fence: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "17")]
@@ -636,22 +636,22 @@ pub(crate) struct AddMessage {
     pub(crate) expires_at: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct StrongReplied {
+pub(crate) struct StrongResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(bytes = "bytes", optional, tag = "20")]
     pub(crate) legacy: ::core::option::Option<::prost::bytes::Bytes>,
-    #[prost(oneof = "strong_replied::Result", tags = "2, 3, 4, 5")]
-    pub(crate) result: ::core::option::Option<strong_replied::Result>,
+    #[prost(oneof = "strong_response_message::Result", tags = "2, 3, 4, 5")]
+    pub(crate) result: ::core::option::Option<strong_response_message::Result>,
 }
-/// Nested message and enum types in `StrongReplied`.
-pub(crate) mod strong_replied {
+/// Nested message and enum types in `StrongResponseMessage`.
+pub(crate) mod strong_response_message {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub(crate) enum Result {
         #[prost(bytes, tag = "2")]
         State(::prost::bytes::Bytes),
         #[prost(message, tag = "3")]
-        Before(super::BeforeMessage),
+        Duplicate(super::DuplicateMessage),
         #[prost(message, tag = "4")]
         Refused(super::RefusedMessage),
         #[prost(message, tag = "5")]
@@ -659,7 +659,7 @@ pub(crate) mod strong_replied {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub(crate) struct BeforeMessage {
+pub(crate) struct DuplicateMessage {
     #[prost(uint64, tag = "1")]
     pub(crate) version: u64,
     #[prost(sint64, optional, tag = "2")]
@@ -669,13 +669,13 @@ pub(crate) struct BeforeMessage {
 pub(crate) struct RefusedMessage {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) state: ::prost::bytes::Bytes,
-    #[prost(oneof = "refused_message::Why", tags = "2, 3, 4, 5, 6")]
-    pub(crate) why: ::core::option::Option<refused_message::Why>,
+    #[prost(oneof = "refused_message::Reason", tags = "2, 3, 4, 5, 6")]
+    pub(crate) reason: ::core::option::Option<refused_message::Reason>,
 }
 /// Nested message and enum types in `RefusedMessage`.
 pub(crate) mod refused_message {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub(crate) enum Why {
+    pub(crate) enum Reason {
         #[prost(message, tag = "2")]
         Condition(()),
         #[prost(uint64, tag = "3")]
@@ -685,7 +685,7 @@ pub(crate) mod refused_message {
         #[prost(message, tag = "5")]
         TooLarge(()),
         #[prost(message, tag = "6")]
-        OtherWrite(()),
+        IdReused(()),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -698,13 +698,13 @@ pub(crate) struct Exchange {
     pub(crate) partition: u32,
     #[prost(uint64, tag = "4")]
     pub(crate) round: u64,
-    #[prost(oneof = "exchange::Ask", tags = "5, 6, 7, 8, 9")]
-    pub(crate) ask: ::core::option::Option<exchange::Ask>,
+    #[prost(oneof = "exchange::Body", tags = "5, 6, 7, 8, 9")]
+    pub(crate) body: ::core::option::Option<exchange::Body>,
 }
 /// Nested message and enum types in `Exchange`.
 pub(crate) mod exchange {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub(crate) enum Ask {
+    pub(crate) enum Body {
         #[prost(bytes, tag = "5")]
         Root(::prost::bytes::Bytes),
         #[prost(fixed64, tag = "6")]
@@ -737,26 +737,26 @@ pub(crate) struct Numbers {
     pub(crate) numbers: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct ExchangeAnswered {
+pub(crate) struct ExchangeResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) round: u64,
     #[prost(bool, tag = "3")]
-    pub(crate) counts: bool,
+    pub(crate) is_readable: bool,
     #[prost(bool, tag = "10")]
-    pub(crate) leaves_out_damaged: bool,
+    pub(crate) omits_damaged: bool,
     #[prost(bool, tag = "12")]
     pub(crate) was_reset: bool,
     #[prost(uint64, tag = "13")]
     pub(crate) lost_at_boot: u64,
-    #[prost(oneof = "exchange_answered::Answer", tags = "4, 5, 6, 7, 8, 9, 11")]
-    pub(crate) answer: ::core::option::Option<exchange_answered::Answer>,
+    #[prost(oneof = "exchange_response_message::Response", tags = "4, 5, 6, 7, 8, 9, 11")]
+    pub(crate) response: ::core::option::Option<exchange_response_message::Response>,
 }
-/// Nested message and enum types in `ExchangeAnswered`.
-pub(crate) mod exchange_answered {
+/// Nested message and enum types in `ExchangeResponseMessage`.
+pub(crate) mod exchange_response_message {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub(crate) enum Answer {
+    pub(crate) enum Response {
         #[prost(message, tag = "4")]
         NotReady(()),
         #[prost(message, tag = "5")]
@@ -776,7 +776,7 @@ pub(crate) mod exchange_answered {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct States {
     #[prost(uint32, tag = "1")]
-    pub(crate) answered: u32,
+    pub(crate) token_count: u32,
     #[prost(message, repeated, tag = "2")]
     pub(crate) states: ::prost::alloc::vec::Vec<NamedState>,
 }
@@ -799,13 +799,13 @@ pub(crate) struct Collect {
     pub(crate) partition: u32,
     #[prost(uint64, tag = "4")]
     pub(crate) round: u64,
-    #[prost(oneof = "collect::Ask", tags = "5, 6, 7, 8")]
-    pub(crate) ask: ::core::option::Option<collect::Ask>,
+    #[prost(oneof = "collect::Body", tags = "5, 6, 7, 8")]
+    pub(crate) body: ::core::option::Option<collect::Body>,
 }
 /// Nested message and enum types in `Collect`.
 pub(crate) mod collect {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub(crate) enum Ask {
+    pub(crate) enum Body {
         #[prost(message, tag = "5")]
         GetRound(()),
         #[prost(bytes, tag = "6")]
@@ -824,20 +824,20 @@ pub(crate) struct Drop {
     pub(crate) live: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct Collected {
+pub(crate) struct CollectResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(uint32, tag = "2")]
     pub(crate) partition: u32,
     #[prost(uint64, tag = "3")]
     pub(crate) round: u64,
-    #[prost(oneof = "collected::Answer", tags = "4, 5, 6, 7, 8")]
-    pub(crate) answer: ::core::option::Option<collected::Answer>,
+    #[prost(oneof = "collect_response_message::Response", tags = "4, 5, 6, 7, 8")]
+    pub(crate) response: ::core::option::Option<collect_response_message::Response>,
 }
-/// Nested message and enum types in `Collected`.
-pub(crate) mod collected {
+/// Nested message and enum types in `CollectResponseMessage`.
+pub(crate) mod collect_response_message {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub(crate) enum Answer {
+    pub(crate) enum Response {
         #[prost(message, tag = "4")]
         Declined(()),
         #[prost(message, tag = "5")]
@@ -853,7 +853,7 @@ pub(crate) mod collected {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct Agreed {
     #[prost(bool, repeated, tag = "1")]
-    pub(crate) same: ::prost::alloc::vec::Vec<bool>,
+    pub(crate) matches: ::prost::alloc::vec::Vec<bool>,
     #[prost(fixed64, optional, tag = "2")]
     pub(crate) live: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "3")]
@@ -886,7 +886,7 @@ pub(crate) struct Changes {
     pub(crate) checkpoint: ::core::option::Option<CheckpointMessage>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct ChangesAnswered {
+pub(crate) struct ChangesResponseMessage {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
     #[prost(message, optional, tag = "2")]
@@ -901,11 +901,11 @@ pub(crate) struct Page {
     #[prost(uint32, repeated, tag = "3")]
     pub(crate) partitions: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, optional, tag = "4")]
-    pub(crate) reached: ::core::option::Option<OffsetMessage>,
+    pub(crate) end_offset: ::core::option::Option<OffsetMessage>,
     #[prost(bool, tag = "5")]
     pub(crate) has_more: bool,
     #[prost(bool, tag = "6")]
-    pub(crate) may_lack_deletions: bool,
+    pub(crate) may_miss_deletions: bool,
     #[prost(message, optional, tag = "7")]
     pub(crate) checkpoint: ::core::option::Option<CheckpointMessage>,
     #[prost(bool, tag = "8")]
@@ -940,7 +940,7 @@ pub(crate) struct CheckpointMessage {
     #[prost(uint64, tag = "2")]
     pub(crate) micros: u64,
     #[prost(uint64, tag = "3")]
-    pub(crate) written: u64,
+    pub(crate) written_at: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct MembershipFrame {
@@ -960,7 +960,7 @@ pub(crate) mod membership_frame {
         #[prost(message, tag = "4")]
         Push(super::Push),
         #[prost(uint64, tag = "5")]
-        Pushed(u64),
+        PushAck(u64),
         #[prost(message, tag = "9")]
         Register(super::Register),
         #[prost(fixed64, tag = "10")]
@@ -972,11 +972,11 @@ pub(crate) struct Heartbeat {
     #[prost(uint64, tag = "1")]
     pub(crate) sequence: u64,
     #[prost(uint64, tag = "2")]
-    pub(crate) heard: u64,
+    pub(crate) echo: u64,
     #[prost(bool, tag = "3")]
-    pub(crate) wants_answer: bool,
+    pub(crate) wants_response: bool,
     #[prost(uint32, tag = "4")]
-    pub(crate) supports: u32,
+    pub(crate) feature_level: u32,
     #[prost(message, optional, tag = "5")]
     pub(crate) clock: ::core::option::Option<Clock>,
 }
@@ -1018,7 +1018,7 @@ pub(crate) struct BallotMessage {
     pub(crate) node: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct TakenMessage {
+pub(crate) struct AcceptedRingMessage {
     #[prost(message, optional, tag = "1")]
     pub(crate) ballot: ::core::option::Option<BallotMessage>,
     #[prost(message, optional, tag = "2")]
@@ -1050,7 +1050,7 @@ pub(crate) mod register_frame {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct Promise {
     #[prost(message, optional, tag = "1")]
-    pub(crate) taken: ::core::option::Option<TakenMessage>,
+    pub(crate) accepted: ::core::option::Option<AcceptedRingMessage>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct VotesMessage {
@@ -1061,7 +1061,7 @@ pub(crate) struct VotesMessage {
     #[prost(message, optional, tag = "3")]
     pub(crate) promised: ::core::option::Option<BallotMessage>,
     #[prost(message, optional, tag = "4")]
-    pub(crate) taken: ::core::option::Option<TakenMessage>,
+    pub(crate) accepted: ::core::option::Option<AcceptedRingMessage>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct FactsMessage {
@@ -1074,7 +1074,7 @@ pub(crate) struct FactsMessage {
     #[prost(message, repeated, tag = "4")]
     pub(crate) buckets: ::prost::alloc::vec::Vec<BucketEntry>,
     #[prost(message, optional, tag = "5")]
-    pub(crate) left: ::core::option::Option<super::common::RingMessage>,
+    pub(crate) previous_ring: ::core::option::Option<super::common::RingMessage>,
     #[prost(uint64, tag = "6")]
     pub(crate) settled: u64,
     #[prost(fixed64, repeated, tag = "7")]
@@ -1160,7 +1160,7 @@ pub(crate) struct FactsDigestMessage {
     #[prost(fixed64, tag = "4")]
     pub(crate) buckets: u64,
     #[prost(uint64, optional, tag = "5")]
-    pub(crate) left: ::core::option::Option<u64>,
+    pub(crate) previous_ring: ::core::option::Option<u64>,
     #[prost(uint64, tag = "6")]
     pub(crate) settled: u64,
     #[prost(fixed64, tag = "7")]
@@ -1244,7 +1244,7 @@ pub(crate) struct BucketFactMessage {
     #[prost(uint32, tag = "2")]
     pub(crate) conflicts: u32,
     #[prost(message, optional, tag = "3")]
-    pub(crate) made: ::core::option::Option<MomentMessage>,
+    pub(crate) created_at: ::core::option::Option<MomentMessage>,
     #[prost(message, optional, tag = "4")]
     pub(crate) quorum: ::core::option::Option<super::common::QuorumMessage>,
     #[prost(message, optional, tag = "5")]
@@ -1252,7 +1252,7 @@ pub(crate) struct BucketFactMessage {
     #[prost(uint32, tag = "6")]
     pub(crate) max_siblings: u32,
     #[prost(message, optional, tag = "7")]
-    pub(crate) changed: ::core::option::Option<MomentMessage>,
+    pub(crate) changed_at: ::core::option::Option<MomentMessage>,
     #[prost(message, repeated, tag = "8")]
     pub(crate) parts: ::prost::alloc::vec::Vec<MomentMessage>,
     #[prost(uint32, tag = "9")]
@@ -1295,7 +1295,7 @@ pub(crate) struct BucketLimits {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct UserMessage {
     #[prost(message, optional, tag = "1")]
-    pub(crate) made: ::core::option::Option<MomentMessage>,
+    pub(crate) created_at: ::core::option::Option<MomentMessage>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) secrets: ::prost::alloc::vec::Vec<SecretEntry>,
     #[prost(message, repeated, tag = "3")]
@@ -1338,7 +1338,7 @@ pub(crate) struct PasswordMessage {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct GrantEntry {
     #[prost(uint32, tag = "1")]
-    pub(crate) right: u32,
+    pub(crate) permission: u32,
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub(crate) bucket: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(bytes = "bytes", tag = "3")]
@@ -1360,20 +1360,20 @@ pub(crate) struct LimitsMessage {
     pub(crate) stored_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub(crate) struct CopiedMessage {
+pub(crate) struct CopyResponseMessage {
     #[prost(uint64, tag = "1")]
     pub(crate) ring: u64,
     #[prost(uint32, tag = "2")]
     pub(crate) level: u32,
     #[prost(uint64, tag = "3")]
     pub(crate) round: u64,
-    #[prost(oneof = "copied_message::Answer", tags = "4, 5, 6, 7")]
-    pub(crate) answer: ::core::option::Option<copied_message::Answer>,
+    #[prost(oneof = "copy_response_message::Response", tags = "4, 5, 6, 7")]
+    pub(crate) response: ::core::option::Option<copy_response_message::Response>,
 }
-/// Nested message and enum types in `CopiedMessage`.
-pub(crate) mod copied_message {
+/// Nested message and enum types in `CopyResponseMessage`.
+pub(crate) mod copy_response_message {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub(crate) enum Answer {
+    pub(crate) enum Response {
         #[prost(message, tag = "4")]
         Unready(()),
         #[prost(message, tag = "5")]

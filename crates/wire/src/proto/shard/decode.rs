@@ -16,7 +16,7 @@ use stator_core::ring::transfer::Epoch;
 use super::super::code::{BEHIND_CODE, Code, decode_refusal};
 use super::super::field::{digest, known_kind, object_key, required};
 use super::super::generated::peer::{
-    ShardFrame, put_answered::Result as PutResult, read_answered::Answer,
+    ShardFrame, put_result_message::Result as PutResult, read_response_message::Response,
     replicate::Purpose as PurposeKind, replicated::Stage, shard_frame::Kind as ShardKind,
 };
 use super::super::probe::decode_mark;
@@ -43,8 +43,8 @@ impl TryFrom<ShardFrame> for ShardMessage {
             ShardKind::Replicated(message) => Self::Replicated {
                 request: RequestId::from_bits(message.request),
                 round: CollectRound(message.round),
-                hint_owner: message.kept_for.map(NodeId::new),
-                service_time: message.held.map(Duration::from_micros),
+                hint_owner: message.hint_owner.map(NodeId::new),
+                service_time: message.service_micros.map(Duration::from_micros),
                 mark: decode_mark(message.mark),
                 stage: match known_kind("replicated.stage", message.stage)? {
                     Stage::Reached(code) => Ok(Code::from_code("replicated.stage", code)?),
@@ -60,51 +60,51 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 epoch: decode_epoch(message.ring, message.level)?,
                 round: CollectRound(message.round),
                 key: object_key("read.key", message.bucket, message.key)?,
-                kind: Code::from_code("read.wish", message.kind)?,
+                kind: Code::from_code("read.kind", message.kind)?,
             },
-            ShardKind::ReadAnswered(message) => Self::ReadResponse {
+            ShardKind::ReadResponse(message) => Self::ReadResponse {
                 request: RequestId::from_bits(message.request),
                 round: CollectRound(message.round),
-                response: known_kind("read_answered.answer", message.answer)?.try_into()?,
+                response: known_kind("read_response.response", message.response)?.try_into()?,
             },
             ShardKind::ForwardPut(message) => Self::ForwardPut {
                 request: RequestId::from_bits(message.request),
                 ring: RingVersion(message.ring),
-                body: Box::new(required("forward_put.asked", message.asked)?.try_into()?),
+                body: Box::new(required("forward_put.body", message.body)?.try_into()?),
                 remaining: required("forward_put.remaining", message.remaining)?
                     .duration("forward_put.remaining")?,
                 expires: message.expires.map(Into::into),
             },
-            ShardKind::PutAnswered(message) => Self::PutResponse {
+            ShardKind::PutResponse(message) => Self::PutResponse {
                 request: RequestId::from_bits(message.request),
-                result: match known_kind("put_answered.result", message.result)? {
-                    PutResult::Done(response) => Ok(response.try_into()?),
+                result: match known_kind("put_response.result", message.result)? {
+                    PutResult::Written(response) => Ok(response.try_into()?),
                     PutResult::Failed(error) => Err(error.try_into()?),
                 },
             },
             ShardKind::List(message) => Self::List {
                 request: RequestId::from_bits(message.request),
                 epoch: decode_epoch(message.ring, message.level)?,
-                body: Box::new(required("list.asked", message.asked)?.try_into()?),
+                body: Box::new(required("list.body", message.body)?.try_into()?),
             },
-            ShardKind::Listed(message) => Self::ListResponse {
+            ShardKind::ListResponse(message) => Self::ListResponse {
                 request: RequestId::from_bits(message.request),
                 page: message.page.map(TryInto::try_into).transpose()?,
             },
             ShardKind::Probe(message) => message.into(),
-            ShardKind::ProbeAnswered(message) => message.into(),
+            ShardKind::ProbeResponse(message) => message.into(),
             ShardKind::Keys(message) => message.try_into()?,
-            ShardKind::KeysAnswered(message) => message.try_into()?,
+            ShardKind::KeysResponse(message) => message.try_into()?,
             ShardKind::Changes(message) => message.try_into()?,
-            ShardKind::ChangesAnswered(message) => message.try_into()?,
+            ShardKind::ChangesResponse(message) => message.try_into()?,
             ShardKind::Exchange(message) => message.try_into()?,
-            ShardKind::ExchangeAnswered(message) => message.try_into()?,
+            ShardKind::ExchangeResponse(message) => message.try_into()?,
             ShardKind::Collect(message) => message.try_into()?,
-            ShardKind::Collected(message) => message.try_into()?,
-            ShardKind::AskStrong(message) => message.try_into()?,
-            ShardKind::StrongAnswered(message) => message.try_into()?,
+            ShardKind::CollectResponse(message) => message.try_into()?,
+            ShardKind::Paxos(message) => message.try_into()?,
+            ShardKind::PaxosResponse(message) => message.try_into()?,
             ShardKind::ForwardStrong(message) => message.try_into()?,
-            ShardKind::StrongReplied(message) => message.try_into()?,
+            ShardKind::StrongResponse(message) => message.try_into()?,
         })
     }
 }
@@ -113,17 +113,17 @@ pub(super) fn decode_epoch(ring: u64, level: u32) -> Result<Epoch, WireError> {
     Ok(Epoch { ring: RingVersion(ring), level: Code::from_code("epoch.level", level)? })
 }
 
-impl TryFrom<Answer> for ReadResponse {
+impl TryFrom<Response> for ReadResponse {
     type Error = WireError;
 
-    fn try_from(response: Answer) -> Result<Self, WireError> {
+    fn try_from(response: Response) -> Result<Self, WireError> {
         Ok(match response {
-            Answer::State(state) => Self::State(Some(EncodedState::from_bytes(state))),
-            Answer::NoState(()) => Self::State(None),
-            Answer::Digest(bytes) => Self::Digest(Some(digest("read_answered.digest", &bytes)?)),
-            Answer::NoDigest(()) => Self::Digest(None),
-            Answer::Unknown(()) => Self::Unknown,
-            Answer::Behind(behind) => Self::Behind(decode_epoch(behind.ring, behind.level)?),
+            Response::State(state) => Self::State(Some(EncodedState::from_bytes(state))),
+            Response::NoState(()) => Self::State(None),
+            Response::Digest(bytes) => Self::Digest(Some(digest("read_response.digest", &bytes)?)),
+            Response::NoDigest(()) => Self::Digest(None),
+            Response::Unknown(()) => Self::Unknown,
+            Response::Behind(behind) => Self::Behind(decode_epoch(behind.ring, behind.level)?),
         })
     }
 }

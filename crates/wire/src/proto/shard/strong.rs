@@ -21,10 +21,10 @@ use crate::error::WireError;
 use crate::proto::code::Code;
 use crate::proto::field::{Field, encode_object_key, known_kind, object_key, required};
 use crate::proto::generated::peer::{
-    AcceptMessage, AddMessage, AskStrong, BeforeMessage, ForwardStrong, RefusedMessage,
-    RevisionMessage, StrongAnswered, StrongBallotMessage, StrongReplied, VersionsMessage,
-    WriteMessage, ask_strong::Question as QuestionKind, refused_message::Why as RefusalKind,
-    strong_answered::Answer as AnswerKind, strong_replied::Result as ResultKind,
+    AcceptMessage, AddMessage, DuplicateMessage, ForwardStrong, Paxos, PaxosResponseMessage,
+    RefusedMessage, RevisionMessage, StrongBallotMessage, StrongResponseMessage, VersionsMessage,
+    WriteMessage, paxos::Body as RequestKind, paxos_response_message::Response as ResponseKind,
+    refused_message::Reason as RefusalKind, strong_response_message::Result as ResultKind,
     write_message::Change as ChangeKind, write_message::Condition as ConditionKind,
 };
 use crate::proto::probe::{decode_mark, encode_mark};
@@ -92,7 +92,7 @@ impl From<StrongBallotMessage> for Ballot {
 }
 
 /// Encodes a request, and separately the legacy siblings of its state.
-fn encode_request(request: &PaxosRequest) -> (QuestionKind, Option<Bytes>) {
+fn encode_request(request: &PaxosRequest) -> (RequestKind, Option<Bytes>) {
     let parts = |encoded: &EncodedStrong| match encoded.decode() {
         Ok(state) if state.legacy.is_some() => {
             (state.encode_without_legacy(), encode_legacy(&state))
@@ -100,42 +100,38 @@ fn encode_request(request: &PaxosRequest) -> (QuestionKind, Option<Bytes>) {
         _ => (encoded.encoded().as_bytes().clone(), None),
     };
     match request {
-        PaxosRequest::Read => (QuestionKind::Read(()), None),
-        PaxosRequest::ReadBallot => (QuestionKind::ReadBallot(()), None),
-        PaxosRequest::Prepare(ballot) => (QuestionKind::Prepare((*ballot).into()), None),
+        PaxosRequest::Read => (RequestKind::Read(()), None),
+        PaxosRequest::ReadBallot => (RequestKind::ReadBallot(()), None),
+        PaxosRequest::Prepare(ballot) => (RequestKind::Prepare((*ballot).into()), None),
         PaxosRequest::Accept { state, next } => {
             let (state, legacy) = parts(state);
-            (QuestionKind::Accept(AcceptMessage { state, next: Some((*next).into()) }), legacy)
+            (RequestKind::Accept(AcceptMessage { state, next: Some((*next).into()) }), legacy)
         }
         PaxosRequest::Copy(state) => {
             let (state, legacy) = parts(state);
-            (QuestionKind::Copy(state), legacy)
+            (RequestKind::Copy(state), legacy)
         }
     }
 }
 
-fn decode_request(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<PaxosRequest, WireError> {
+fn decode_request(kind: RequestKind, legacy: Option<&Bytes>) -> Result<PaxosRequest, WireError> {
     Ok(match kind {
-        QuestionKind::Read(()) => PaxosRequest::Read,
-        QuestionKind::ReadBallot(()) => PaxosRequest::ReadBallot,
-        QuestionKind::Prepare(ballot) => PaxosRequest::Prepare(ballot.into()),
-        QuestionKind::Accept(accept) => PaxosRequest::Accept {
-            state: EncodedStrong::from_state(&decode_state(
-                "ask_strong.accept",
-                &accept.state,
-                legacy,
-            )?),
-            next: required("ask_strong.next", accept.next)?.into(),
+        RequestKind::Read(()) => PaxosRequest::Read,
+        RequestKind::ReadBallot(()) => PaxosRequest::ReadBallot,
+        RequestKind::Prepare(ballot) => PaxosRequest::Prepare(ballot.into()),
+        RequestKind::Accept(accept) => PaxosRequest::Accept {
+            state: EncodedStrong::from_state(&decode_state("paxos.accept", &accept.state, legacy)?),
+            next: required("paxos.next", accept.next)?.into(),
         },
-        QuestionKind::Copy(bytes) => PaxosRequest::Copy(EncodedStrong::from_state(&decode_state(
-            "ask_strong.copy",
+        RequestKind::Copy(bytes) => PaxosRequest::Copy(EncodedStrong::from_state(&decode_state(
+            "paxos.copy",
             &bytes,
             legacy,
         )?)),
     })
 }
 
-impl AskStrong {
+impl Paxos {
     pub(super) fn new(
         request: RequestId,
         number: u64,
@@ -153,31 +149,31 @@ impl AskStrong {
             round: round.0,
             bucket,
             key,
-            question: Some(body),
+            body: Some(body),
             legacy,
         }
     }
 }
 
-impl TryFrom<AskStrong> for ShardMessage {
+impl TryFrom<Paxos> for ShardMessage {
     type Error = WireError;
 
-    fn try_from(message: AskStrong) -> Result<Self, WireError> {
+    fn try_from(message: Paxos) -> Result<Self, WireError> {
         Ok(Self::Paxos {
             request: RequestId::from_bits(message.request),
             number: message.number,
             epoch: decode_epoch(message.ring, message.level)?,
             round: CollectRound(message.round),
-            key: object_key("ask_strong.key", message.bucket, message.key)?,
+            key: object_key("paxos.key", message.bucket, message.key)?,
             body: Box::new(decode_request(
-                known_kind("ask_strong.question", message.question)?,
+                known_kind("paxos.body", message.body)?,
                 message.legacy.as_ref(),
             )?),
         })
     }
 }
 
-impl StrongAnswered {
+impl PaxosResponseMessage {
     pub(super) fn new(
         request: RequestId,
         number: u64,
@@ -190,33 +186,33 @@ impl StrongAnswered {
         };
         let response = match response {
             Ok(PaxosResponse::State { state, is_durable: true }) => {
-                AnswerKind::Durable(state.encode_without_legacy())
+                ResponseKind::Durable(state.encode_without_legacy())
             }
             Ok(PaxosResponse::State { state, is_durable: false }) => {
-                AnswerKind::Received(state.encode_without_legacy())
+                ResponseKind::Received(state.encode_without_legacy())
             }
-            Ok(PaxosResponse::Ballot(ballot)) => AnswerKind::At((*ballot).into()),
-            Ok(PaxosResponse::Accepted) => AnswerKind::Accepted(()),
-            Ok(PaxosResponse::Outbid(ballot)) => AnswerKind::Outbid((*ballot).into()),
-            Err(epoch) => AnswerKind::Behind((*epoch).into()),
+            Ok(PaxosResponse::Ballot(ballot)) => ResponseKind::Ballot((*ballot).into()),
+            Ok(PaxosResponse::Accepted) => ResponseKind::Accepted(()),
+            Ok(PaxosResponse::Outbid(ballot)) => ResponseKind::Outbid((*ballot).into()),
+            Err(epoch) => ResponseKind::Behind((*epoch).into()),
         };
         Self {
             request: request.to_bits(),
             number,
-            answer: Some(response),
+            response: Some(response),
             mark: encode_mark(mark),
             legacy,
         }
     }
 }
 
-impl TryFrom<StrongAnswered> for ShardMessage {
+impl TryFrom<PaxosResponseMessage> for ShardMessage {
     type Error = WireError;
 
-    fn try_from(message: StrongAnswered) -> Result<Self, WireError> {
+    fn try_from(message: PaxosResponseMessage) -> Result<Self, WireError> {
         let state_response = |bytes: &Bytes, is_durable| {
             Ok::<_, WireError>(PaxosResponse::State {
-                state: decode_state("strong_answered.state", bytes, message.legacy.as_ref())?,
+                state: decode_state("paxos_response.state", bytes, message.legacy.as_ref())?,
                 is_durable,
             })
         };
@@ -224,13 +220,13 @@ impl TryFrom<StrongAnswered> for ShardMessage {
             request: RequestId::from_bits(message.request),
             number: message.number,
             mark: decode_mark(message.mark),
-            response: Box::new(match known_kind("strong_answered.answer", message.answer)? {
-                AnswerKind::Durable(bytes) => Ok(state_response(&bytes, true)?),
-                AnswerKind::Received(bytes) => Ok(state_response(&bytes, false)?),
-                AnswerKind::At(ballot) => Ok(PaxosResponse::Ballot(ballot.into())),
-                AnswerKind::Accepted(()) => Ok(PaxosResponse::Accepted),
-                AnswerKind::Outbid(ballot) => Ok(PaxosResponse::Outbid(ballot.into())),
-                AnswerKind::Behind(behind) => Err(decode_epoch(behind.ring, behind.level)?),
+            response: Box::new(match known_kind("paxos_response.response", message.response)? {
+                ResponseKind::Durable(bytes) => Ok(state_response(&bytes, true)?),
+                ResponseKind::Received(bytes) => Ok(state_response(&bytes, false)?),
+                ResponseKind::Ballot(ballot) => Ok(PaxosResponse::Ballot(ballot.into())),
+                ResponseKind::Accepted(()) => Ok(PaxosResponse::Accepted),
+                ResponseKind::Outbid(ballot) => Ok(PaxosResponse::Outbid(ballot.into())),
+                ResponseKind::Behind(behind) => Err(decode_epoch(behind.ring, behind.level)?),
             }),
         })
     }
@@ -242,9 +238,9 @@ impl From<&Write> for WriteMessage {
         Self {
             id_high,
             id_low,
-            asked: write.requested_at.as_millis(),
-            may_be_done: write.may_be_applied,
-            is_named: write.has_client_id,
+            requested_at: write.requested_at.as_millis(),
+            may_be_applied: write.may_be_applied,
+            has_client_id: write.has_client_id,
             fence: write.fence,
             condition: Some(match &write.condition {
                 Condition::None => ConditionKind::Always(()),
@@ -285,9 +281,9 @@ impl TryFrom<WriteMessage> for Write {
     fn try_from(write: WriteMessage) -> Result<Self, WireError> {
         Ok(Self {
             id: join_id(write.id_high, write.id_low),
-            requested_at: WallTime::from_millis(write.asked),
-            may_be_applied: write.may_be_done,
-            has_client_id: write.is_named,
+            requested_at: WallTime::from_millis(write.requested_at),
+            may_be_applied: write.may_be_applied,
+            has_client_id: write.has_client_id,
             fence: write.fence,
             condition: match known_kind("write.condition", write.condition)? {
                 _ if let Some(revision) = write.revision => Condition::Unchanged(revision.into()),
@@ -363,7 +359,7 @@ impl TryFrom<ForwardStrong> for ShardMessage {
     }
 }
 
-impl StrongReplied {
+impl StrongResponseMessage {
     pub(super) fn new(request: RequestId, result: &Result<StrongOutcome, RequestError>) -> Self {
         let legacy = match result {
             Ok(StrongOutcome::State(state) | StrongOutcome::Refused(_, state)) => {
@@ -374,16 +370,16 @@ impl StrongReplied {
         let result = match result {
             Ok(StrongOutcome::State(state)) => ResultKind::State(state.encode_without_legacy()),
             Ok(StrongOutcome::Duplicate { version, sum }) => {
-                ResultKind::Before(BeforeMessage { version: *version, sum: *sum })
+                ResultKind::Duplicate(DuplicateMessage { version: *version, sum: *sum })
             }
             Ok(StrongOutcome::Refused(reason, state)) => ResultKind::Refused(RefusedMessage {
                 state: state.encode_without_legacy(),
-                why: Some(match reason {
+                reason: Some(match reason {
                     Refusal::Condition => RefusalKind::Condition(()),
                     Refusal::Fence(token) => RefusalKind::Fence(*token),
                     Refusal::NotANumber => RefusalKind::NotANumber(()),
                     Refusal::TooLarge => RefusalKind::TooLarge(()),
-                    Refusal::IdReused => RefusalKind::OtherWrite(()),
+                    Refusal::IdReused => RefusalKind::IdReused(()),
                 }),
             }),
             Err(error) => ResultKind::Failed(error.into()),
@@ -392,30 +388,30 @@ impl StrongReplied {
     }
 }
 
-impl TryFrom<StrongReplied> for ShardMessage {
+impl TryFrom<StrongResponseMessage> for ShardMessage {
     type Error = WireError;
 
-    fn try_from(message: StrongReplied) -> Result<Self, WireError> {
+    fn try_from(message: StrongResponseMessage) -> Result<Self, WireError> {
         let request = RequestId::from_bits(message.request);
         let legacy = message.legacy.as_ref();
-        let result = match known_kind("strong_replied.result", message.result)? {
+        let result = match known_kind("strong_response.result", message.result)? {
             ResultKind::State(bytes) => {
-                Ok(StrongOutcome::State(decode_state("strong_replied.state", &bytes, legacy)?))
+                Ok(StrongOutcome::State(decode_state("strong_response.state", &bytes, legacy)?))
             }
-            ResultKind::Before(BeforeMessage { version, sum }) => {
+            ResultKind::Duplicate(DuplicateMessage { version, sum }) => {
                 Ok(StrongOutcome::Duplicate { version, sum })
             }
             ResultKind::Refused(refusal) => {
-                let reason = match known_kind("strong_replied.why", refusal.why)? {
+                let reason = match known_kind("strong_response.reason", refusal.reason)? {
                     RefusalKind::Condition(()) => Refusal::Condition,
                     RefusalKind::Fence(token) => Refusal::Fence(token),
                     RefusalKind::NotANumber(()) => Refusal::NotANumber,
                     RefusalKind::TooLarge(()) => Refusal::TooLarge,
-                    RefusalKind::OtherWrite(()) => Refusal::IdReused,
+                    RefusalKind::IdReused(()) => Refusal::IdReused,
                 };
                 Ok(StrongOutcome::Refused(
                     reason,
-                    decode_state("strong_replied.refused", &refusal.state, legacy)?,
+                    decode_state("strong_response.refused", &refusal.state, legacy)?,
                 ))
             }
             ResultKind::Failed(error) => Err(error.try_into()?),

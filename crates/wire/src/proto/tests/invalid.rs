@@ -83,19 +83,19 @@ fn rejects_unknown_enum_codes() {
     let refusal = proto().message(2, proto().varint(3, 9)).shard_error();
     assert_eq!(refusal, WireError::UnknownValue { field: "replicated.refusal", value: 9 });
     let kind = proto().message(3, proto().bytes(3, b"b").bytes(4, b"k").varint(5, 9)).shard_error();
-    assert_eq!(kind, WireError::UnknownValue { field: "read.wish", value: 9 });
+    assert_eq!(kind, WireError::UnknownValue { field: "read.kind", value: 9 });
 }
 
 #[test]
 fn rejects_malformed_responses() {
     let digest = proto().message(4, proto().bytes(4, &[1; 15])).shard_error();
-    let field = "read_answered.digest";
+    let field = "read_response.digest";
     assert_eq!(digest, WireError::Length { field, actual: 15, expected: 16 });
     let error = proto().message(4, proto().fixed(1, 1)).shard_error();
-    assert_eq!(error, WireError::UnknownKind { field: "read_answered.answer" });
+    assert_eq!(error, WireError::UnknownKind { field: "read_response.response" });
     let counts = proto().varint(1, 200).varint(2, 100);
     let error = proto().message(6, proto().message(2, proto().message(2, counts))).shard_error();
-    assert_eq!(error_field(&error), "answered.fallbacks");
+    assert_eq!(error_field(&error), "replicas.fallbacks");
     let name = proto().bytes(3, b"quux");
     let error = proto().message(6, proto().message(3, proto().message(2, name))).shard_error();
     assert_eq!(error, WireError::UnknownKind { field: "impossible_quorum.name" });
@@ -123,7 +123,7 @@ fn rejects_invalid_forwarded_puts() {
     }
     assert_eq!(error_field(&forward(&[], 1_000_000_000).shard_error()), "forward_put.remaining");
     let empty = proto().message(5, proto().message(4, proto())).shard_error();
-    assert_eq!(empty, WireError::Missing { field: "forward_put.asked" });
+    assert_eq!(empty, WireError::Missing { field: "forward_put.body" });
 }
 
 #[test]
@@ -135,8 +135,8 @@ fn rejects_invalid_listings() {
     };
     let max_partitions = u64::from(PartitionCount::MAX);
     assert!(decode_shard(list(max_partitions - 1, 1).0.freeze()).is_ok());
-    assert_eq!(error_field(&list(max_partitions, 1).shard_error()), "list_order.partition");
-    assert_eq!(error_field(&list(0, 0).shard_error()), "list_order.limit");
+    assert_eq!(error_field(&list(max_partitions, 1).shard_error()), "list_request.partition");
+    assert_eq!(error_field(&list(0, 0).shard_error()), "list_request.limit");
     let entry = proto().bytes(2, b"b").bytes(3, b"k").bytes(4, b"garbage");
     let page = proto().message(8, proto().message(2, proto().message(1, entry))).shard_error();
     assert!(matches!(page, WireError::State { field: "list_entry.outline", .. }));
@@ -166,7 +166,7 @@ fn rejects_invalid_ring_tables() {
     assert_eq!(error_field(&ring(&[1, 0, 1, 0, 1]).ring_error()), "ring.table");
     assert_eq!(error_field(&ring(&[]).ring_error()), "ring.table");
     assert_eq!(error_field(&ring(&[0, 1, 0]).ring_error()), "ring.table.replicas");
-    assert_eq!(error_field(&ring(&[1, 3, 0, 1, 0]).ring_error()), "ring.table.place");
+    assert_eq!(error_field(&ring(&[1, 3, 0, 1, 0]).ring_error()), "ring.table.index");
     assert_eq!(error_field(&ring(&[1, 1, 0, 1, 0]).ring_error()), "ring.table.replicas");
     assert_eq!(error_field(&ring(&[1, 2, 1, 0, 1, 0]).ring_error()), "ring.table.replicas");
 }
