@@ -9,7 +9,9 @@ use stator_client::{Client, ClientError, Detail, NodeDocument};
 use tokio::time::sleep;
 
 use crate::Result;
-use crate::harness::{Cluster, DEFAULT_TIMEOUT_FLAGS, Node};
+use crate::harness::{Cluster, Node};
+
+const DEFAULT_TIMEOUT_FLAGS: [&str; 2] = ["--request-timeout", "2s"];
 
 pub(crate) const CONVERGE_TIMEOUT: &str = "15m";
 const WAIT_TIMEOUT: Duration = Duration::from_mins(15);

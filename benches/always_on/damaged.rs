@@ -1,5 +1,5 @@
 //! Corrupts values in a stopped node's files. They must never be served, and the other owners must heal them
-//! (rule 19; the trap "bit rot").
+//! (rule 19; the trap "damaged objects").
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -162,16 +162,27 @@ fn backup_fails_and_lists_unreachable_nodes() {
     }
 }
 
+/// Waits until the audit log shows that a backup is copying objects.
+fn wait_for_copying(audit_log: &str) {
+    wait_until("the backup reads objects", || {
+        std::fs::read_to_string(audit_log).ok().filter(|log| log.contains("read objects"))
+    });
+}
+
 #[test]
 fn wait_timeout_starts_at_outage() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = Cluster::with_flags(3, &["--background-bytes-per-second", "100KB"]);
+    let mut cluster = Cluster::unstarted(3, &["--background-bytes-per-second", "100KB"]);
+    let audit_log = cluster.dir.path().join("audit.log").display().to_string();
+    cluster.form(&["--init", "--audit-log", &audit_log]);
     // Enough data to keep the backup busy for minutes at this rate.
     (0..100).for_each(|key| put(&cluster.nodes[0], path(key) + "?w=all", vec![1; 400_000]));
     let target = dir.path().to_str().expect("plain");
     let mut backup = cluster.nodes[0].cli_command(&["backup", target, "--wait", "3s"]);
     let mut backup = backup.stderr(Stdio::piped()).spawn().expect("the binary was built");
-    std::thread::sleep(Duration::from_secs(4));
+    wait_for_copying(&audit_log);
+    // Let the backup run for longer than `--wait`. A stall only lengthens this.
+    std::thread::sleep(Duration::from_secs(3));
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     let first_line = BufReader::new(backup.stderr.take().expect("it is piped")).lines().next();
@@ -188,20 +199,27 @@ fn interrupted_backup_is_listed_and_resumes_across_outage() {
     let target = dir.path().join("target").to_str().expect("plain").to_owned();
     let spawn_backup = |node: &Node| {
         let mut backup = node.cli_command(&["backup", &target, "--json"]);
-        let backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        std::thread::sleep(Duration::from_secs(4));
-        backup.expect("the binary was built")
+        backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary was built")
     };
     let is_listed =
         |node: &Node| stderr(&node.cli(&["backup", "list", &target])).contains("interrupted");
+    // Only a backup that has made progress is listed, so give each one twice as long as the last.
+    let mut delay = Duration::from_secs(1);
     wait_until("an interrupted backup is listed", || {
         let mut backup = spawn_backup(&node);
+        std::thread::sleep(delay);
+        delay *= 2;
         kill_process(Pid::from_child(&backup), Signal::TERM).expect("the process is ours");
         backup.wait().expect("it ends");
         is_listed(&node).then_some(())
     });
 
+    let audit_log = dir.path().join("audit.log").display().to_string();
+    node.stop();
+    node.start(&["--background-bytes-per-second", "100KB", "--audit-log", &audit_log]);
+    node.wait_ready();
     let mut backup = spawn_backup(&node);
+    wait_for_copying(&audit_log);
     let mut notes = BufReader::new(backup.stderr.take().expect("it is piped")).lines();
     node.kill();
     assert!(notes.any(|note| note.expect("text") == "note: waiting up to 5m: no node answers"));

@@ -6,7 +6,7 @@ const SEEDED_PATH: &str = "/v1/kv/bucket/seeded";
 
 #[test]
 fn forged_contexts_and_impossible_quorums_write_nothing() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let [n1, n2, _] = &cluster.nodes[..] else { panic!("three nodes") };
     assert_eq!(n1.send(&Request::put(SEEDED_PATH, "good")).status, 204);
     let context = n1.send(&Request::get(SEEDED_PATH)).header("stator-context").expect("a context");

@@ -126,8 +126,8 @@ fn position_skips_old_changes_and_expires_with_logs() {
 
 #[test]
 fn subscribers_receive_key_events_from_other_nodes() {
-    let cluster = Cluster::three();
-    for database in [0, 16] {
+    let cluster = Cluster::shared();
+    for database in [4, 20] {
         let (mut writer, mut subscriber) =
             (Redis::connect(&cluster.nodes[0].resp), Redis::connect(&cluster.nodes[1].resp));
         writer.command(&format!("SELECT {database}"));
@@ -162,11 +162,19 @@ fn expired_event_fires_despite_immediate_rewrite() {
     let mut expect_event = |event: &str| {
         assert_eq!(subscriber.reply(), format!("[message, __keyspace@0__:timer, {event}]"));
     };
-    writer.command("SET timer first PX 500");
+    // A key that expires before the node has polled its feed may have no `set` event.
+    writer.command("SET timer first EX 5000");
     ["set", "expire"].into_iter().for_each(&mut expect_event);
+    assert_eq!(writer.command("PEXPIRE timer 500"), ":1");
+    let mut events = std::iter::repeat_with(|| subscriber.reply());
+    let event = events.find(|event| !event.ends_with(" set]")).expect("events never end");
+    let is_scheduled = event.ends_with(" expire]");
     while writer.command("EXISTS timer") == ":1" {}
     writer.command("SET timer second");
-    ["expired", "set"].into_iter().for_each(&mut expect_event);
+    if is_scheduled {
+        assert_eq!(subscriber.reply(), "[message, __keyspace@0__:timer, expired]");
+    }
+    assert_eq!(subscriber.reply(), "[message, __keyspace@0__:timer, set]");
 }
 
 #[test]

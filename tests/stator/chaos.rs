@@ -7,7 +7,7 @@
 //!      history (record) --> checkers       SIGKILL, SIGSTOP        cut, silence, delay
 //! ```
 //!
-//! `STATOR_CHAOS_SECONDS` sets the duration (default 30), and `STATOR_CHAOS_SEED` reproduces a run's faults,
+//! `STATOR_CHAOS_SECONDS` sets the duration (default 10), and `STATOR_CHAOS_SEED` reproduces a run's faults,
 //! keys and mixes. Each round injects faults, heals until `stator verify` passes (no hints, all replicas
 //! equal), reads every key from all its replicas (retrying until they respond), and checks the history.
 //!

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::harness::{Cluster, Node, Redis, Request, rerun_on_stall, wait_until};
+use crate::harness::{Cluster, Node, Redis, Request, wait_until};
 
 const LIVEZ_REQUEST: &[u8] = b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n";
 
@@ -75,38 +75,35 @@ fn node_raises_soft_file_limit() {
 /// 200 clients request a large object and never read the response. Other clients must be unaffected.
 #[test]
 fn slow_readers_do_not_fail_other_requests() {
-    rerun_on_stall(|| {
-        raise_file_limit();
-        let (_dir, node) = Node::standalone(&[]);
-        let large = vec![7; 8 * 1024 * 1024];
-        let put = Request::put("/v1/kv/redis.0/large", large.clone());
-        assert_eq!(node.send(&put).status, 204);
-        let http_request =
-            format!("GET /v1/kv/redis.0/large HTTP/1.1\r\nHost: {}\r\n\r\n", node.http);
-        for (api, request) in [(&node.http, http_request.as_str()), (&node.resp, "GET large\r\n")] {
-            let slow_readers: Vec<TcpStream> = (0..200)
-                .map(|_| {
-                    let mut socket = TcpStream::connect(api).expect("it listens");
-                    socket.write_all(request.as_bytes()).expect("it reads");
-                    socket
-                })
-                .collect();
-            // Wait for the first responses, which tie up the available memory.
-            for socket in &slow_readers[..64] {
-                socket.peek(&mut [0]).expect("an answer");
-            }
-            let mut redis = Redis::connect(&node.resp);
-            for number in 0..50 {
-                let put = Request::put(format!("/v1/kv/b/k{number}"), "v");
-                assert_eq!(node.send(&put).status, 204);
-                assert_eq!(redis.command(&format!("SET k{number} v")), "+OK");
-            }
-            let put = Request::put("/v1/kv/b/large", large.clone());
-            assert_eq!(node.send(&put).status, 204);
-            wait_until("a large object is read", || {
-                let get = Request::get("/v1/kv/b/large").try_send(&node.http)?;
-                (get.body.len() == large.len()).then_some(())
-            });
+    raise_file_limit();
+    let (_dir, node) = Node::standalone(&[]);
+    let large = vec![7; 8 * 1024 * 1024];
+    let put = Request::put("/v1/kv/redis.0/large", large.clone());
+    assert_eq!(node.send(&put).status, 204);
+    let http_request = format!("GET /v1/kv/redis.0/large HTTP/1.1\r\nHost: {}\r\n\r\n", node.http);
+    for (api, request) in [(&node.http, http_request.as_str()), (&node.resp, "GET large\r\n")] {
+        let slow_readers: Vec<TcpStream> = (0..200)
+            .map(|_| {
+                let mut socket = TcpStream::connect(api).expect("it listens");
+                socket.write_all(request.as_bytes()).expect("it reads");
+                socket
+            })
+            .collect();
+        // Wait for the first responses, which tie up the available memory.
+        for socket in &slow_readers[..64] {
+            socket.peek(&mut [0]).expect("an answer");
         }
-    });
+        let mut redis = Redis::connect(&node.resp);
+        for number in 0..50 {
+            let put = Request::put(format!("/v1/kv/b/k{number}"), "v");
+            assert_eq!(node.send(&put).status, 204);
+            assert_eq!(redis.command(&format!("SET k{number} v")), "+OK");
+        }
+        let put = Request::put("/v1/kv/b/large", large.clone());
+        assert_eq!(node.send(&put).status, 204);
+        wait_until("a large object is read", || {
+            let get = Request::get("/v1/kv/b/large").try_send(&node.http)?;
+            (get.body.len() == large.len()).then_some(())
+        });
+    }
 }

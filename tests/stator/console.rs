@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use self::browser::{Browser, VIEWPORTS};
-use crate::harness::{Cluster, Node, Request, rerun_on_stall, wait_until};
+use crate::harness::{Cluster, Node, Request, wait_until};
 
 const CART_QUERY: &str = "bucket=carts&key=alice";
 
@@ -23,7 +23,7 @@ fn pages_render_with_one_node_down() {
             return;
         }
     };
-    rerun_on_stall(|| tour(&program));
+    tour(&program);
 }
 
 fn tour(program: &Path) {
@@ -319,7 +319,7 @@ impl Console {
 
     fn check_traffic(&mut self, dead: &str) {
         self.open("/traffic");
-        self.browser.wait_for_text(&format!("Without {dead}, which can’t be asked."));
+        self.browser.wait_for_text(&format!("Excludes unreachable nodes: {dead}."));
         self.browser.wait_until("seven plots", "document.querySelectorAll('.plot').length === 7");
         self.browser
             .wait_until("something is drawn", "document.querySelectorAll('.curve').length > 5");

@@ -7,19 +7,24 @@ use std::time::Duration;
 use stator_client::{RingClient, RingOptions, StrongBucket};
 use tokio::runtime::Runtime;
 
-use crate::harness::{Cluster, Node, assert_success, stdout, version_to_commit, wait_until};
+use crate::harness::{
+    Cluster, Node, StopGuard, assert_success, stdout, version_to_commit, wait_until,
+};
 
 const CLIENTS: usize = 8;
+const WRITES_PER_PHASE: u64 = 8;
 const TTL: Duration = Duration::from_secs(2);
 
 /// The resource that the lock guards. It refuses tokens below the highest that it has seen.
 #[derive(Default)]
 struct FencedFile {
     highest_token: AtomicU64,
+    writes: AtomicU64,
 }
 
 impl FencedFile {
     fn write(&self, token: u64) -> bool {
+        self.writes.fetch_add(1, Ordering::SeqCst);
         self.highest_token.fetch_max(token, Ordering::SeqCst) <= token
     }
 }
@@ -70,22 +75,27 @@ fn tokens_increase_and_counts_are_exact_under_churn() {
                 })
             })
             .collect();
-        churn(&mut cluster);
-        stop.store(true, Ordering::SeqCst);
+        let stop_guard = StopGuard(&stop);
+        churn(&mut cluster, &file);
+        drop(stop_guard);
         clients.into_iter().flat_map(|client| client.join().expect("it does not panic")).collect()
     });
     sums.sort_unstable();
     let expected: Vec<i64> = (1..).take(sums.len()).collect();
     assert_eq!(sums, expected, "each write counts once");
-    assert!(sums.len() > 50, "only {} writes", sums.len());
 }
 
-fn churn(cluster: &mut Cluster) {
-    let pause = || std::thread::sleep(Duration::from_millis(500));
+fn churn(cluster: &mut Cluster, file: &FencedFile) {
+    let wait_for_writes = || {
+        let target = file.writes.load(Ordering::SeqCst) + WRITES_PER_PHASE;
+        wait_until("clients take the lock", || {
+            (file.writes.load(Ordering::SeqCst) >= target).then_some(())
+        });
+    };
     for index in 0..3 {
-        pause();
+        wait_for_writes();
         cluster.nodes[index].kill();
-        pause();
+        wait_for_writes();
         if index == 2 {
             cluster.nodes[index].lose_store();
         }
@@ -103,5 +113,5 @@ fn churn(cluster: &mut Cluster) {
         let members = document["members"].as_array()?.len();
         (members == 3 && document["transition"].is_null()).then_some(())
     });
-    pause();
+    wait_for_writes();
 }

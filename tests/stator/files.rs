@@ -8,9 +8,7 @@ use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{
-    Cluster, Node, Request, assert_success, json, rerun_on_stall, stderr, stdout, wait_until,
-};
+use crate::harness::{Cluster, Node, Request, assert_success, json, stderr, stdout, wait_until};
 
 /// Reads every file under `dir`, keyed by relative path.
 fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -72,9 +70,10 @@ fn run_for_totals(node: &Node, arguments: &[&str], code: i32) -> serde_json::Val
 
 #[test]
 fn tree_with_odd_names_round_trips() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-    let (source_dir, export_dir) = (cluster.dir.path().join("from"), cluster.dir.path().join("to"));
+    let (source_dir, export_dir) = (dir.path().join("from"), dir.path().join("to"));
     populate(&source_dir);
     std::os::unix::fs::symlink("empty", source_dir.join("link")).expect("writable");
     let (source, target) =
@@ -82,9 +81,7 @@ fn tree_with_odd_names_round_trips() {
     let files = read_tree(&source_dir);
 
     let first = run_for_totals(n1, &["import", "tree", source], 0);
-    // After a stall the harness reruns the import, which then skips some files.
-    let stored = ["objects", "skipped"].map(|name| first[name].as_u64().expect("a number"));
-    assert_eq!(stored.iter().sum::<u64>(), files.len() as u64);
+    assert_eq!(first["objects"], files.len());
     assert_eq!(first["symlinks"].as_u64(), Some(1));
     let export = run_for_totals(n2, &["export", "tree", target], 0);
     assert_eq!(export["objects"].as_u64(), Some(files.len() as u64));
@@ -109,15 +106,16 @@ fn tree_with_odd_names_round_trips() {
 
 #[test]
 fn export_reports_unwritable_keys_and_continues() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let n1 = &cluster.nodes[0];
-    let export_dir = cluster.dir.path().join("deep/to");
+    let export_dir = dir.path().join("deep/to");
     for key in
         ["good", "..%2Fescape", "%2Fetc%2Fabsolute", "a%2F..%2F..%2Fb", "nul%00", "good%2Fchild"]
     {
-        assert_eq!(n1.send(&Request::put(format!("/v1/kv/b/{key}"), key)).status, 204);
+        assert_eq!(n1.send(&Request::put(format!("/v1/kv/unwritable/{key}"), key)).status, 204);
     }
-    let export = n1.cli(&["export", "b", export_dir.to_str().expect("plain")]);
+    let export = n1.cli(&["export", "unwritable", export_dir.to_str().expect("plain")]);
     assert_eq!(export.status.code(), Some(1));
     let message = stderr(&export);
     for key in ["../escape", "/etc/absolute", "a/../../b", "nul%00"] {
@@ -126,12 +124,12 @@ fn export_reports_unwritable_keys_and_continues() {
     // `good` and `good/child` conflict: one needs a file where the other needs a directory.
     assert!(message.contains("needs a folder"), "{message}");
     assert_eq!(read_objects(&export_dir).len(), 1);
-    assert!(!cluster.dir.path().join("deep/escape").exists());
+    assert!(!dir.path().join("deep/escape").exists());
 
-    assert_eq!(n1.send(&Request::put("/v1/kv/c/two", "1")).status, 204);
-    assert_eq!(n1.send(&Request::put("/v1/kv/c/two", "2")).status, 204);
-    let export_dir = cluster.dir.path().join("conflicts");
-    let export = n1.cli(&["export", "c", export_dir.to_str().expect("plain")]);
+    assert_eq!(n1.send(&Request::put("/v1/kv/conflicting/two", "1")).status, 204);
+    assert_eq!(n1.send(&Request::put("/v1/kv/conflicting/two", "2")).status, 204);
+    let export_dir = dir.path().join("conflicts");
+    let export = n1.cli(&["export", "conflicting", export_dir.to_str().expect("plain")]);
     assert_eq!(export.status.code(), Some(5), "{}", stderr(&export));
     assert!(stderr(&export).contains("failed: two: it has 2 values"));
 }
@@ -212,45 +210,43 @@ fn interrupted_export_writes_manifest() {
 
 #[test]
 fn all_buckets_are_listed_and_exported() {
-    rerun_on_stall(|| {
-        let mut cluster = Cluster::three();
-        let buckets = ["carts", "a%2Fb", "redis.0", "strong.jobs"];
-        for (number, bucket) in buckets.into_iter().enumerate() {
-            let node = &cluster.nodes[number % 3];
-            assert_eq!(node.send(&Request::put(format!("/v1/kv/{bucket}/key"), "x")).status, 204);
-            // The bucket must be listed even by nodes that gossip hasn't reached yet.
-            for node in &cluster.nodes {
-                let list = node.send(&Request::get("/v1/buckets")).json();
-                assert_eq!(list["complete"], true, "{list}");
-                assert_eq!(list["buckets"].as_array().map(Vec::len), Some(number + 1), "{list}");
-            }
+    let mut cluster = Cluster::three();
+    let buckets = ["carts", "a%2Fb", "redis.0", "strong.jobs"];
+    for (number, bucket) in buckets.into_iter().enumerate() {
+        let node = &cluster.nodes[number % 3];
+        assert_eq!(node.send(&Request::put(format!("/v1/kv/{bucket}/key"), "x")).status, 204);
+        // The bucket must be listed even by nodes that gossip hasn't reached yet.
+        for node in &cluster.nodes {
+            let list = node.send(&Request::get("/v1/buckets")).json();
+            assert_eq!(list["complete"], true, "{list}");
+            assert_eq!(list["buckets"].as_array().map(Vec::len), Some(number + 1), "{list}");
         }
-        let export_dir = cluster.dir.path().join("all");
-        let export_all = ["export", "--all", export_dir.to_str().expect("plain")];
-        let export = run_for_totals(&cluster.nodes[0], &export_all, 0);
-        assert_eq!(export["objects"].as_u64(), Some(4));
-        let files: Vec<_> = read_objects(&export_dir).into_keys().collect();
-        let expected = ["a%2Fb/key", "carts/key", "redis.0/key", "strong.jobs/key"];
-        assert_eq!(files, expected.map(PathBuf::from));
-        let import = cluster.nodes[0].cli(&["import", "all", export_dir.to_str().expect("plain")]);
-        assert!(stderr(&import).contains("exports of several buckets"), "{}", stderr(&import));
-        // An unrelated file next to the exports makes no difference.
-        std::fs::write(export_dir.join("README"), "backup").expect("the folder is there");
-        let import = cluster.nodes[0].cli(&["import", "all", export_dir.to_str().expect("plain")]);
-        assert!(stderr(&import).contains("exports of several buckets"), "{}", stderr(&import));
-        let carts_dir = export_dir.join("carts");
-        let export = ["export", "redis.0", carts_dir.to_str().expect("plain")];
-        let export = cluster.nodes[0].cli(&export);
-        assert!(stderr(&export).contains("the export of the bucket carts"), "{}", stderr(&export));
+    }
+    let export_dir = cluster.dir.path().join("all");
+    let export_all = ["export", "--all", export_dir.to_str().expect("plain")];
+    let export = run_for_totals(&cluster.nodes[0], &export_all, 0);
+    assert_eq!(export["objects"].as_u64(), Some(4));
+    let files: Vec<_> = read_objects(&export_dir).into_keys().collect();
+    let expected = ["a%2Fb/key", "carts/key", "redis.0/key", "strong.jobs/key"];
+    assert_eq!(files, expected.map(PathBuf::from));
+    let import = cluster.nodes[0].cli(&["import", "all", export_dir.to_str().expect("plain")]);
+    assert!(stderr(&import).contains("exports of several buckets"), "{}", stderr(&import));
+    // An unrelated file next to the exports makes no difference.
+    std::fs::write(export_dir.join("README"), "backup").expect("the folder is there");
+    let import = cluster.nodes[0].cli(&["import", "all", export_dir.to_str().expect("plain")]);
+    assert!(stderr(&import).contains("exports of several buckets"), "{}", stderr(&import));
+    let carts_dir = export_dir.join("carts");
+    let export = ["export", "redis.0", carts_dir.to_str().expect("plain")];
+    let export = cluster.nodes[0].cli(&export);
+    assert!(stderr(&export).contains("the export of the bucket carts"), "{}", stderr(&export));
 
-        // A node that is down may know more buckets, so the commands must report it.
-        cluster.nodes[2].kill();
-        for command in [&["bucket", "list"][..], &export_all] {
-            let output = cluster.nodes[0].cli(command);
-            assert_eq!(output.status.code(), Some(1), "{command:?}");
-            assert!(stderr(&output).contains("n3 could not be queried"), "{}", stderr(&output));
-        }
-    });
+    // A node that is down may know more buckets, so the commands must report it.
+    cluster.nodes[2].kill();
+    for command in [&["bucket", "list"][..], &export_all] {
+        let output = cluster.nodes[0].cli(command);
+        assert_eq!(output.status.code(), Some(1), "{command:?}");
+        assert!(stderr(&output).contains("n3 could not be queried"), "{}", stderr(&output));
+    }
 }
 
 #[test]
@@ -304,42 +300,44 @@ fn import_explains_missing_quorum() {
 
 #[test]
 fn round_trip_keeps_expiry_type_and_metadata() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-    let export_dir = cluster.dir.path().join("to");
+    let export_dir = dir.path().join("to");
     let path = export_dir.to_str().expect("plain");
     let flags = ["--ttl", "1h", "--meta", "user=mia", "--content-type", "text/x"];
-    assert_success(&n1.cli(&[&["put", "old", "long", "a"], &flags[..]].concat()));
-    assert_success(&n1.cli(&["put", "old", "short", "b", "--ttl", "15"]));
-    assert_success(&n1.cli(&["put", "old", "plain", "c"]));
-    let export = run_for_totals(n2, &["export", "old", path], 0);
+    assert_success(&n1.cli(&[&["put", "exported", "long", "a"], &flags[..]].concat()));
+    assert_success(&n1.cli(&["put", "exported", "short", "b", "--ttl", "15"]));
+    assert_success(&n1.cli(&["put", "exported", "plain", "c"]));
+    let export = run_for_totals(n2, &["export", "exported", path], 0);
     assert_eq!(export["unknown_expiry"].as_u64(), Some(0), "{export}");
     let manifest =
         read_tree(&export_dir).remove(Path::new(".stator-manifest.jsonl")).expect("a manifest");
     assert_eq!(String::from_utf8_lossy(&manifest).lines().count(), 3);
 
     wait_until("the short one has expired", || {
-        (n1.cli(&["get", "old", "short"]).status.code() == Some(4)).then_some(())
+        (n1.cli(&["get", "exported", "short"]).status.code() == Some(4)).then_some(())
     });
-    let import = run_for_totals(n3, &["import", "new", path], 0);
+    let import = run_for_totals(n3, &["import", "imported", path], 0);
     let counts = ["objects", "expired"].map(|name| import[name].as_u64());
     assert_eq!(counts, [Some(2), Some(1)], "{import}");
-    let mut keys: Vec<_> = stdout(&n1.cli(&["keys", "new"])).lines().map(str::to_owned).collect();
+    let mut keys: Vec<_> =
+        stdout(&n1.cli(&["keys", "imported"])).lines().map(str::to_owned).collect();
     keys.sort();
     assert_eq!(keys, ["long", "plain"]);
-    let response = n1.send(&Request::get("/v1/kv/new/long"));
+    let response = n1.send(&Request::get("/v1/kv/imported/long"));
     assert_eq!(response.header("content-type").as_deref(), Some("text/x"));
     assert_eq!(response.header("stator-meta-user").as_deref(), Some("mia"));
     let has_expiry = |key: &str| {
-        let replica = n1.send(&Request::get(format!("/v1/replica/new/{key}"))).json();
+        let replica = n1.send(&Request::get(format!("/v1/replica/imported/{key}"))).json();
         replica["state"]["siblings"][0]["expires_at"].is_string()
     };
     assert!(has_expiry("long") && !has_expiry("plain"));
 
     // Both commands can be rerun. An expired object stays in the manifest as long as its file exists.
-    let rerun = run_for_totals(n1, &["import", "new", path], 0);
+    let rerun = run_for_totals(n1, &["import", "imported", path], 0);
     assert_eq!(rerun["skipped"].as_u64(), Some(2), "{rerun}");
-    let rerun = run_for_totals(n1, &["export", "old", path], 0);
+    let rerun = run_for_totals(n1, &["export", "exported", path], 0);
     assert_eq!(rerun["skipped"].as_u64(), Some(2), "{rerun}");
     assert_eq!(read_tree(&export_dir)[Path::new(".stator-manifest.jsonl")], manifest);
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::architecture::files;
-use crate::harness::{Cluster, path, read, rerun_on_stall, run, stator, stderr};
+use crate::harness::{Cluster, path, read, run, stator, stderr};
 use markdown::Page;
 use session::Session;
 
@@ -131,24 +131,18 @@ fn documented_commands_parse() {
 
 #[test]
 fn examples_produce_documented_results() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::three();
-        let mut session = Session::new(&cluster);
-        let pages = pages();
-        // Run the pages in reading order, since later ones rely on data from earlier ones.
-        let intro_pages = ["README.md", "docs/get-started.md", "docs/using.md"].map(PathBuf::from);
-        let others = pages.keys().filter(|path| !intro_pages.contains(path));
-        for path in intro_pages.iter().chain(others) {
-            for line in pages[path].lines_in("sh") {
-                session
-                    .execute(&line)
-                    .unwrap_or_else(|reason| panic!("{}: {line}\n{reason}", path.display()));
-            }
+    let cluster = Cluster::three();
+    let mut session = Session::new(&cluster);
+    let pages = pages();
+    // Run the pages in reading order, since later ones rely on data from earlier ones.
+    let intro_pages = ["README.md", "docs/get-started.md", "docs/using.md"].map(PathBuf::from);
+    let others = pages.keys().filter(|path| !intro_pages.contains(path));
+    for path in intro_pages.iter().chain(others) {
+        for line in pages[path].lines_in("sh") {
+            session
+                .execute(&line)
+                .unwrap_or_else(|reason| panic!("{}: {line}\n{reason}", path.display()));
         }
-        assert!(
-            session.request_count() >= 40,
-            "only {} requests were found",
-            session.request_count()
-        );
-    });
+    }
+    assert!(session.request_count() >= 40, "only {} requests were found", session.request_count());
 }

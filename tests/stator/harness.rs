@@ -1,5 +1,8 @@
 //! The integration test harness: runs nodes and commands as processes, sends raw HTTP, and polls with a
 //! deadline. `benches/always_on` uses it too.
+//!
+//! The harness retries nothing: a retry could hide a wrong answer, or apply a write twice. Instead, timeouts are
+//! long enough to outlast a stalled machine, and tests poll with [`wait_until`] for anything asynchronous.
 
 mod cluster;
 mod http;
@@ -11,6 +14,7 @@ mod stalls;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
@@ -19,20 +23,25 @@ use serde_json::Value;
 
 pub(crate) use cluster::{Cluster, version_to_commit};
 pub(crate) use http::{Request, Response, encode};
-pub(crate) use node::{DEFAULT_TIMEOUT_FLAGS, Node};
-pub(crate) use process::{free_ports, in_shell, stator};
+pub(crate) use node::{Node, REQUEST_TIMEOUT};
+pub(crate) use process::{BINARY, free_ports, in_shell, stator};
 pub(crate) use redis::Redis;
-pub(crate) use stalls::{StallWatch, rerun_on_stall, retry_on_stall};
+pub(crate) use stalls::StallWatch;
 
 /// The timeout for anything that is expected to finish.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Runs a command to completion with the given bytes on stdin.
-pub(crate) fn run_with_stdin(mut command: Command, stdin: &[u8]) -> Output {
-    retry_on_stall(|| run_once(&mut command, stdin), |output| !output.status.success())
+/// Sets a stop flag on drop, so that scoped threads end even if the test panics.
+pub(crate) struct StopGuard<'a>(pub(crate) &'a AtomicBool);
+
+impl Drop for StopGuard<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
 }
 
-fn run_once(command: &mut Command, stdin: &[u8]) -> Output {
+/// Runs a command to completion with the given bytes on stdin.
+pub(crate) fn run_with_stdin(mut command: Command, stdin: &[u8]) -> Output {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary was built");
     let mut pipe = child.stdin.take().expect("stdin is piped");

@@ -34,7 +34,8 @@ fn run_for_totals(node: &Node, arguments: &[&str], exit_code: i32) -> [Option<u6
 
 #[test]
 fn round_trip_preserves_siblings_and_metadata() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     // Siblings, and keys that are not valid file paths.
     for fruit in ["apple", "pear"] {
@@ -47,7 +48,7 @@ fn round_trip_preserves_siblings_and_metadata() {
     assert_success(&n1.cli(&[&["put", "old", "described", "x"], &metadata_flags[..]].concat()));
     assert_success(&n1.cli(&["put", "old", "json", r#"{"b": 1.0, "a": 2}"#]));
 
-    let file = cluster.dir.path().join("old.jsonl");
+    let file = dir.path().join("old.jsonl");
     let file = file.to_str().expect("plain");
     assert_eq!(run_for_totals(n2, &["export", "old", file], 0)[0], Some(7));
     assert_eq!(

@@ -142,3 +142,14 @@ fn parses_paths_and_detects_cycles() {
     assert_eq!(cyclic(&[("a", "b"), ("b", "c")]), Vec::<String>::new());
     assert_eq!(cyclic(&[("a", "b"), ("b", "c"), ("c", "b")]), ["a", "b", "c"]);
 }
+
+/// A part with state of its own should be a type of its own.
+#[test]
+fn shard_and_replica_methods_stay_in_few_files() {
+    const MAX_FILES: usize = 10;
+    for header in ["impl Shard {", "impl Replica {"] {
+        let mut sources = files(&path("crates/core"), "rs");
+        sources.retain(|file| read(file).contains(header));
+        assert!((1..=MAX_FILES).contains(&sources.len()), "{header} is in {sources:#?}");
+    }
+}

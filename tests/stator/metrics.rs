@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::harness::{
-    Cluster, Node, Redis, Request, assert_success, read, rerun_on_stall, run, stderr, wait_until,
+    Cluster, Node, Redis, Request, assert_success, read, run, stderr, wait_until,
 };
 use crate::native;
 use crate::tls::{Certificate, as_strs};
@@ -54,15 +54,15 @@ impl MetricsPage {
         page
     }
 
-    fn parse_line(&mut self, parse_line: &str) {
-        if let Some(rest) = parse_line.strip_prefix("# HELP ") {
+    fn parse_line(&mut self, line: &str) {
+        if let Some(rest) = line.strip_prefix("# HELP ") {
             let (name, help) = rest.split_once(' ').expect("a help text");
             help.clone_into(&mut self.metrics.entry(name.to_owned()).or_default().help);
-        } else if let Some(rest) = parse_line.strip_prefix("# TYPE ") {
+        } else if let Some(rest) = line.strip_prefix("# TYPE ") {
             let (name, kind) = rest.split_once(' ').expect("a type");
             kind.clone_into(&mut self.metrics.entry(name.to_owned()).or_default().kind);
         } else {
-            self.parse_sample(parse_line);
+            self.parse_sample(line);
         }
     }
 
@@ -253,19 +253,17 @@ fn slow_log_has_request_id_and_timings() {
 
 #[test]
 fn forwarded_put_is_counted_once() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::with_founder_flags(2, &["--init", "--partitions", "8"]);
-        let node = &cluster.nodes[0];
-        Cluster::wait_settled(node);
-        assert_success(&node.cli(&["bucket", "set", "single", "n=1"]));
-        for key in 0..20 {
-            assert_eq!(node.send(&Request::put(format!("/v1/kv/single/{key}"), "x")).status, 204);
-        }
-        let labels = [("operation", "put"), ("outcome", "done")];
-        let count = |node| MetricsPage::scrape(node).count("stator_coordinated_total", &labels);
-        let counts: Vec<u64> = cluster.nodes.iter().map(count).collect();
-        assert!(counts[1] > 0 && counts[0] + counts[1] == 20, "{counts:?}");
-    });
+    let cluster = Cluster::with_founder_flags(2, &["--init", "--partitions", "8"]);
+    let node = &cluster.nodes[0];
+    Cluster::wait_settled(node);
+    assert_success(&node.cli(&["bucket", "set", "single", "n=1"]));
+    for key in 0..20 {
+        assert_eq!(node.send(&Request::put(format!("/v1/kv/single/{key}"), "x")).status, 204);
+    }
+    let labels = [("operation", "put"), ("outcome", "done")];
+    let count = |node| MetricsPage::scrape(node).count("stator_coordinated_total", &labels);
+    let counts: Vec<u64> = cluster.nodes.iter().map(count).collect();
+    assert!(counts[1] > 0 && counts[0] + counts[1] == 20, "{counts:?}");
 }
 
 #[test]
@@ -301,7 +299,11 @@ fn backup_is_audited_and_its_timestamp_survives_restart() {
     assert_success(&cli(&root, &["user", "add", "anonymous", "--grant", "monitor"]));
 
     let escalation = cli(&nightly, &["user", "set", "nightly", "--grant", "all:*"]);
-    assert!(stderr(&escalation).contains("lacks the right cluster"), "{}", stderr(&escalation));
+    assert!(
+        stderr(&escalation).contains("lacks the permission cluster"),
+        "{}",
+        stderr(&escalation)
+    );
     assert_eq!(MetricsPage::scrape(&node).count("stator_failed_sign_ins_total", &[]), 0);
     assert!(!cli("wrong", &["backup", target]).status.success());
     let page = MetricsPage::scrape(&node);

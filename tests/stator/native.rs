@@ -8,10 +8,10 @@ mod ring;
 
 use std::process::Output;
 
-use stator_client::{ClientKey, NewObject, ObjectName, RingClient, RingOptions};
+use stator_client::{ClientKey, NewObject, ObjectName, RequestOptions, RingClient, RingOptions};
 use stator_wire::secret::Secret;
 
-use crate::harness::{Node, run};
+use crate::harness::{Node, REQUEST_TIMEOUT, run};
 
 /// The client key of clusters without a secret.
 pub(crate) fn key() -> ClientKey {
@@ -40,6 +40,10 @@ fn native_options(nodes: &[Node]) -> RingOptions {
 /// Creates a native client with these nodes as seeds.
 pub(crate) fn client(nodes: &[Node]) -> RingClient {
     RingClient::new(native_options(nodes))
+}
+
+pub(crate) fn long_timeout() -> RequestOptions {
+    RequestOptions { timeout: Some(REQUEST_TIMEOUT), ..RequestOptions::default() }
 }
 
 fn name(key: &str) -> ObjectName<'_> {

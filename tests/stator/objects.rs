@@ -6,43 +6,43 @@ use crate::harness::{
 
 #[test]
 fn cli_puts_gets_deletes_locates_and_lists() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
 
     let put =
-        assert_success(&n1.cli(&["put", "carts", "alice", "milk", "--content-type", "text/plain"]));
-    assert!(put.starts_with("stored carts/alice: "), "{put}");
-    let get = n2.cli(&["get", "carts", "alice"]);
+        assert_success(&n1.cli(&["put", "cli", "alice", "milk", "--content-type", "text/plain"]));
+    assert!(put.starts_with("stored cli/alice: "), "{put}");
+    let get = n2.cli(&["get", "cli", "alice"]);
     assert_eq!((get.status.code(), get.stdout.as_slice()), (Some(0), b"milk".as_slice()));
 
-    let document = json(&n3.cli(&["get", "carts", "alice", "--json"]));
+    let document = json(&n3.cli(&["get", "cli", "alice", "--json"]));
     assert_eq!(document["siblings"][0]["value"], "bWlsaw==");
     let context = document["context"].as_str().expect("a context").to_owned();
-    let put = ["put", "carts", "alice", "-w", "3", "--context", &context, "milk, eggs"];
+    let put = ["put", "cli", "alice", "-w", "3", "--context", &context, "milk, eggs"];
     assert_success(&n3.cli(&put));
-    assert_eq!(n1.cli(&["get", "carts", "alice", "-r", "all"]).stdout, b"milk, eggs");
+    assert_eq!(n1.cli(&["get", "cli", "alice", "-r", "all"]).stdout, b"milk, eggs");
 
-    let document = json(&n1.cli(&["locate", "carts", "alice", "--json"]));
+    let document = json(&n1.cli(&["locate", "cli", "alice", "--json"]));
     assert_eq!(document["primaries"].as_array().map(Vec::len), Some(3));
-    // printf carts/alice | md5sum
+    // printf cli/alice | md5sum
     assert_eq!(document["token"].as_str().map(str::len), Some(32));
 
-    assert_eq!(stdout(&n2.cli(&["keys", "carts"])), "alice\n");
-    assert_success(&n2.cli(&["delete", "carts", "alice"]));
-    let get = n1.cli(&["get", "carts", "alice"]);
+    assert_eq!(stdout(&n2.cli(&["keys", "cli"])), "alice\n");
+    assert_success(&n2.cli(&["delete", "cli", "alice"]));
+    let get = n1.cli(&["get", "cli", "alice"]);
     assert_eq!(get.status.code(), Some(4));
     assert!(
-        stderr(&get).contains("error: carts/alice does not exist: it was deleted or has expired")
+        stderr(&get).contains("error: cli/alice does not exist: it was deleted or has expired")
     );
-    assert_eq!(n1.cli(&["get", "carts", "nobody"]).status.code(), Some(4));
-    assert_eq!(stdout(&n2.cli(&["keys", "carts"])), "");
+    assert_eq!(n1.cli(&["get", "cli", "nobody"]).status.code(), Some(4));
+    assert_eq!(stdout(&n2.cli(&["keys", "cli"])), "");
 }
 
 #[test]
 fn raw_http_puts_gets_and_deletes_with_contexts() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-    let path = "/v1/kv/carts/alice";
+    let path = "/v1/kv/raw/alice";
 
     let not_found = n1.send(&Request::get(path));
     assert_eq!((not_found.status, not_found.header("stator-context")), (404, None));
@@ -73,7 +73,7 @@ fn raw_http_puts_gets_and_deletes_with_contexts() {
 
 #[test]
 fn values_round_trip_from_empty_to_max_size() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     for size in [0, 1, 1 << 20, 8 << 20] {
         let value: Vec<u8> =
@@ -99,7 +99,7 @@ fn values_round_trip_from_empty_to_max_size() {
 
 #[test]
 fn binary_key_works_in_every_encoding() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
     let key: Vec<u8> = (0..=255).collect();
     let hex = encode(&key).replace('%', "");
@@ -125,16 +125,16 @@ fn binary_key_works_in_every_encoding() {
 
 #[test]
 fn bucket_properties_can_be_set_and_read() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let [n1, n2, _] = &cluster.nodes[..] else { panic!("three nodes") };
-    assert_success(&n1.cli(&["bucket", "set", "sessions", "w=2", "ttl=3600", "--json"]));
+    assert_success(&n1.cli(&["bucket", "set", "configured", "w=2", "ttl=3600", "--json"]));
     let properties = wait_until("the change reaches the other node", || {
-        let get = n2.cli(&["bucket", "get", "sessions", "--json"]);
+        let get = n2.cli(&["bucket", "get", "configured", "--json"]);
         let document: serde_json::Value = serde_json::from_slice(&get.stdout).ok()?;
         (document["ttl"] == 3600).then_some(document)
     });
     assert_eq!((properties["n"].as_u64(), properties["w"].as_u64()), (Some(3), Some(2)));
-    let output = n1.cli(&["bucket", "set", "sessions", "n=2"]);
+    let output = n1.cli(&["bucket", "set", "configured", "n=2"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("n=3"), "{}", stderr(&output));
 }

@@ -108,7 +108,7 @@ impl Fixture {
         assert_eq!(existing, missing, "{}", case.label);
         if let Verdict::Denied(text) = &existing {
             let has_advice =
-                ["right", "sign in", "uthenticat"].iter().any(|word| text.contains(word));
+                ["permission", "sign in", "uthenticat"].iter().any(|word| text.contains(word));
             assert!(has_advice, "{}: {text}", case.label);
         }
         existing == Verdict::Allowed

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, DEFAULT_TIMEOUT_FLAGS, Node, Request, stderr, wait_until};
+use crate::harness::{Cluster, Node, Request, StopGuard, stderr, wait_until};
 
 fn put(node: &Node, key: &str) -> (u16, String) {
     let response = node.send(&Request::put(format!("/v1/kv/first/{key}"), "v"));
@@ -14,15 +14,6 @@ fn put(node: &Node, key: &str) -> (u16, String) {
 
 fn is_ready(node: &Node) -> bool {
     node.send(&Request::get("/readyz")).status == 200
-}
-
-/// Stops the writers on drop, even if the test panics.
-struct StopGuard<'a>(&'a AtomicBool);
-
-impl Drop for StopGuard<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
 }
 
 /// Waits until the node is ready, then writes and reads back until `stop` is set. Returns the number of
@@ -47,11 +38,10 @@ fn write_until_stopped(node: &Node, stop: &AtomicBool) -> usize {
 fn stage_two_joins() -> (TempDir, [Node; 3], String) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut nodes = ["n1", "n2", "n3"].map(|name| Node::new(dir.path(), name));
-    nodes[0].start(&[&["--init"][..], &DEFAULT_TIMEOUT_FLAGS].concat());
+    nodes[0].start(&["--init"]);
     nodes[0].wait_ready();
     let seed = nodes[0].peer.clone();
-    let join_args = [&["--join", &seed][..], &DEFAULT_TIMEOUT_FLAGS].concat();
-    nodes[1..].iter_mut().for_each(|node| node.start(&join_args));
+    nodes[1..].iter_mut().for_each(|node| node.start(&["--join", &seed]));
     let version = wait_until("both joins are staged", || {
         let plan = nodes[0].send(&Request::get("/v1/cluster/plan")).json();
         (plan["changes"].as_array()?.len() == 2).then(|| plan["version"].to_string())
@@ -92,7 +82,7 @@ fn requests_succeed_while_growing_to_three_nodes() {
 
 #[test]
 fn node_becomes_ready_at_quorum_and_stays_ready() {
-    let mut cluster = Cluster::with_flags(3, &DEFAULT_TIMEOUT_FLAGS);
+    let mut cluster = Cluster::three();
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[0].start(&[]);
     wait_until("the node finds its peers unreachable", || {

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::harness::{Cluster, Node, Redis, Request, rerun_on_stall, run, stderr, wait_until};
+use crate::harness::{Cluster, Node, Redis, Request, run, stderr, wait_until};
 
 fn clients(cluster: &Cluster) -> Vec<Redis> {
     cluster.nodes.iter().map(|node| Redis::connect(&node.resp)).collect()
@@ -10,8 +10,8 @@ fn clients(cluster: &Cluster) -> Vec<Redis> {
 
 #[test]
 fn objects_match_across_nodes_and_apis() {
-    let cluster = Cluster::three();
-    let mut redis = clients(&cluster);
+    let cluster = Cluster::shared();
+    let mut redis = clients(cluster);
     for number in 0..30 {
         let (key, value) = (format!("key{number}"), format!("value{number}"));
         assert_eq!(redis[number % 3].call(&["SET", &key, &value]), "+OK");
@@ -28,24 +28,27 @@ fn objects_match_across_nodes_and_apis() {
     assert_eq!(redis[0].command("EXISTS key0 key1 key2"), ":1");
 
     // Two concurrent writes, then a third that resolves them with a context read over HTTP.
-    assert!(!redis[0].call(&["STATOR.PUT", "carts", "bob", "", "apple"]).starts_with('-'));
-    assert!(!redis[1].call(&["STATOR.PUT", "carts", "bob", "", "pear"]).starts_with('-'));
-    let conflict = cluster.nodes[2].send(&Request::get("/v1/kv/carts/bob"));
+    assert!(!redis[0].call(&["STATOR.PUT", "resp", "bob", "", "apple"]).starts_with('-'));
+    assert!(!redis[1].call(&["STATOR.PUT", "resp", "bob", "", "pear"]).starts_with('-'));
+    let conflict = cluster.nodes[2].send(&Request::get("/v1/kv/resp/bob"));
     assert_eq!(conflict.status, 300);
     let context = conflict.header("stator-context").expect("a context");
     let merged_context =
-        redis[2].call(&["STATOR.PUT", "carts", "bob", &context, "apple and pear", "W", "3"]);
-    let reply = redis[0].call(&["STATOR.GET", "carts", "bob", "R", "3"]);
+        redis[2].call(&["STATOR.PUT", "resp", "bob", &context, "apple and pear", "W", "3"]);
+    let reply = redis[0].call(&["STATOR.GET", "resp", "bob", "R", "3"]);
     assert_eq!(reply, format!("[{merged_context}, apple and pear]"));
-    let reply = redis[0].call(&["STATOR.PUT", "carts", "alice", &context, "x"]);
+    let reply = redis[0].call(&["STATOR.PUT", "resp", "alice", &context, "x"]);
     assert!(reply.starts_with("-CONTEXT "), "{reply}");
-    assert_eq!(redis[0].call(&["STATOR.GET", "carts", "alice"]), "[nil]");
+    assert_eq!(redis[0].call(&["STATOR.GET", "resp", "alice"]), "[nil]");
 }
 
 #[test]
 fn expiry_matches_across_nodes_and_apis() {
-    let cluster = Cluster::three();
-    let mut redis = clients(&cluster);
+    let cluster = Cluster::shared();
+    let mut redis = clients(cluster);
+    for client in &mut redis {
+        assert_eq!(client.command("SELECT 1"), "+OK");
+    }
     assert_eq!(redis[0].command("SET long v EX 1000"), "+OK");
     let ttls: Vec<i64> = redis
         .iter_mut()
@@ -59,9 +62,9 @@ fn expiry_matches_across_nodes_and_apis() {
     for (client, node) in redis.iter_mut().zip(&cluster.nodes) {
         wait_until("it expires", || (client.command("GET short") == "nil").then_some(()));
         assert_eq!(client.command("TTL short"), ":-2");
-        assert_eq!(node.send(&Request::get("/v1/kv/redis.0/short")).status, 404);
+        assert_eq!(node.send(&Request::get("/v1/kv/redis.1/short")).status, 404);
     }
-    let put = Request::put("/v1/kv/redis.0/http", "v").header("Stator-TTL", "1000");
+    let put = Request::put("/v1/kv/redis.1/http", "v").header("Stator-TTL", "1000");
     assert_eq!(cluster.nodes[0].send(&put).status, 204);
     let ttl: i64 = redis[1].command("TTL http")[1..].parse().expect("seconds");
     assert!((900..=1000).contains(&ttl), "{ttl}");
@@ -71,16 +74,14 @@ fn expiry_matches_across_nodes_and_apis() {
 fn acknowledged_sets_survive_full_cluster_crash() {
     const SETS: usize = 500;
     let mut cluster = Cluster::three();
-    rerun_on_stall(|| {
-        let mut redis = clients(&cluster);
-        for number in 0..SETS {
-            redis[number % 3].call(&["SET", &format!("key{number}"), "before"]);
-            redis[number % 3].send(&["SET", &format!("key{number}"), &number.to_string()]);
-        }
-        for number in 0..SETS {
-            assert_eq!(redis[number % 3].reply(), "+OK", "set {number}");
-        }
-    });
+    let mut redis = clients(&cluster);
+    for number in 0..SETS {
+        redis[number % 3].send(&["SET", &format!("key{number}"), "before"]);
+        redis[number % 3].send(&["SET", &format!("key{number}"), &number.to_string()]);
+    }
+    for number in (0..SETS).chain(0..SETS) {
+        assert_eq!(redis[number % 3].reply(), "+OK", "set {number}");
+    }
     for node in &mut cluster.nodes {
         node.kill();
     }

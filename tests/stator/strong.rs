@@ -1,9 +1,9 @@
 //! Strong keys on three real nodes: conditions, counters, locks and node failures.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::harness::{Cluster, Redis, Request, Response, rerun_on_stall, wait_until};
+use crate::harness::{Cluster, Redis, Request, Response, wait_until};
 
 /// Generates a version 7 UUID, which encodes when the request was first sent.
 fn idempotency_key() -> String {
@@ -20,73 +20,63 @@ fn version(response: &Response) -> u64 {
 
 #[test]
 fn conditional_writes_check_version() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::three();
-        let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-        let path = "/v1/kv/strong.config/leader";
-        let first = n1.send(&Request::put(path, "n1").header("If-None-Match", "*"));
-        assert_eq!(first.status, 204, "{first:?}");
-        let second = n2.send(&Request::put(path, "n2").header("If-None-Match", "*"));
-        assert_eq!((second.status, second.problem().0.as_str()), (412, "condition-failed"));
-        assert_eq!(second.json()["version"], version(&first));
+    let cluster = Cluster::shared();
+    let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
+    let path = "/v1/kv/strong.config/leader";
+    let first = n1.send(&Request::put(path, "n1").header("If-None-Match", "*"));
+    assert_eq!(first.status, 204, "{first:?}");
+    let second = n2.send(&Request::put(path, "n2").header("If-None-Match", "*"));
+    assert_eq!((second.status, second.problem().0.as_str()), (412, "condition-failed"));
+    assert_eq!(second.json()["version"], version(&first));
 
-        let get = n3.send(&Request::get(path));
-        assert_eq!((get.status, get.body.as_slice()), (200, b"n1".as_slice()));
-        assert_eq!(get.header("etag"), first.header("etag"));
-        let tag = get.header("etag").expect("a version");
-        assert_eq!(n1.send(&Request::get(path).header("If-None-Match", &tag)).status, 304);
-        let update = n2.send(&Request::put(path, "n2").header("If-Match", tag.trim_matches('"')));
-        assert_eq!(update.status, 204);
-        assert!(version(&update) > version(&get));
-        // An empty header, as from an unset shell variable, is rejected.
-        let empty = n2.send(&Request::put(path, "x").header("If-Match", ""));
-        assert_eq!((empty.status, empty.problem().0.as_str()), (400, "condition-invalid"));
-        // A quoted star is rejected, because that condition would always hold.
-        for (header, value) in [("If-None-Match", "\"*\""), ("If-Match", "abc")] {
-            let response = n2.send(&Request::put(path, "x").header(header, value));
-            assert_eq!(
-                (response.status, response.problem().0.as_str()),
-                (400, "condition-invalid")
-            );
-        }
-        // The context of a get is a condition as well.
-        let stale_put = n3.send(&Request::put(path, "n3").context(&get));
-        assert_eq!((stale_put.status, stale_put.problem().0.as_str()), (412, "condition-failed"));
-        let stale_delete = n3.send(&Request::new("DELETE", path).header("If-Match", &tag));
-        assert_eq!(stale_delete.status, 412);
-        assert_eq!(n1.send(&Request::get(path)).body, b"n2");
-        let current = n1.send(&Request::get(path));
-        assert_eq!(n2.send(&Request::new("DELETE", path).context(&current)).status, 204);
-        assert_eq!(n3.send(&Request::get(path)).status, 404);
-    });
+    let get = n3.send(&Request::get(path));
+    assert_eq!((get.status, get.body.as_slice()), (200, b"n1".as_slice()));
+    assert_eq!(get.header("etag"), first.header("etag"));
+    let tag = get.header("etag").expect("a version");
+    assert_eq!(n1.send(&Request::get(path).header("If-None-Match", &tag)).status, 304);
+    let update = n2.send(&Request::put(path, "n2").header("If-Match", tag.trim_matches('"')));
+    assert_eq!(update.status, 204);
+    assert!(version(&update) > version(&get));
+    // An empty header, as from an unset shell variable, is rejected.
+    let empty = n2.send(&Request::put(path, "x").header("If-Match", ""));
+    assert_eq!((empty.status, empty.problem().0.as_str()), (400, "condition-invalid"));
+    // A quoted star is rejected, because that condition would always hold.
+    for (header, value) in [("If-None-Match", "\"*\""), ("If-Match", "abc")] {
+        let response = n2.send(&Request::put(path, "x").header(header, value));
+        assert_eq!((response.status, response.problem().0.as_str()), (400, "condition-invalid"));
+    }
+    // The context of a get is a condition as well.
+    let stale_put = n3.send(&Request::put(path, "n3").context(&get));
+    assert_eq!((stale_put.status, stale_put.problem().0.as_str()), (412, "condition-failed"));
+    let stale_delete = n3.send(&Request::new("DELETE", path).header("If-Match", &tag));
+    assert_eq!(stale_delete.status, 412);
+    assert_eq!(n1.send(&Request::get(path)).body, b"n2");
+    let current = n1.send(&Request::get(path));
+    assert_eq!(n2.send(&Request::new("DELETE", path).context(&current)).status, 204);
+    assert_eq!(n3.send(&Request::get(path)).status, 404);
 }
 
 #[test]
 fn expired_lock_fences_off_former_holder() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::three();
-        let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-        let (lock, data) = ("/v1/kv/strong.jobs/lock", "/v1/kv/strong.jobs/data");
-        let acquire = |holder: &str| {
-            let request = Request::put(lock, holder).header("If-None-Match", "*");
-            request.header("Stator-TTL", "1")
-        };
-        let slow = n1.send(&acquire("slow"));
-        assert_eq!(slow.status, 204);
-        assert_eq!(n2.send(&acquire("next")).status, 412);
-        let next = wait_until("the lock expires", || {
-            let response = n2.send(&acquire("next"));
-            (response.status == 204).then_some(response)
-        });
-        let write =
-            |token: u64| Request::put(data, "done").header("Stator-Fence", &token.to_string());
-        assert_eq!(n3.send(&write(version(&next))).status, 204);
-        let as_etag =
-            Request::put(data, "done").header("Stator-Fence", &next.header("etag").expect("a tag"));
-        assert_eq!(n3.send(&as_etag).status, 204);
-        let response = n3.send(&write(version(&slow)));
-        assert_eq!((response.status, response.problem().0.as_str()), (412, "condition-failed"));
+    let cluster = Cluster::shared();
+    let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
+    let (lock, data) = ("/v1/kv/strong.fenced/lock", "/v1/kv/strong.fenced/data");
+    let acquire = |holder: &str| Request::put(lock, holder).header("If-None-Match", "*");
+    let slow = n1.send(&acquire("slow"));
+    assert_eq!(slow.status, 204);
+    assert_eq!(n2.send(&acquire("next")).status, 412);
+    assert_eq!(n1.send(&Request::new("POST", format!("{lock}?renew=1"))).status, 204);
+    let next = wait_until("the lock expires", || {
+        let response = n2.send(&acquire("next"));
+        (response.status == 204).then_some(response)
     });
+    let write = |token: u64| Request::put(data, "done").header("Stator-Fence", &token.to_string());
+    assert_eq!(n3.send(&write(version(&next))).status, 204);
+    let as_etag =
+        Request::put(data, "done").header("Stator-Fence", &next.header("etag").expect("a tag"));
+    assert_eq!(n3.send(&as_etag).status, 204);
+    let response = n3.send(&write(version(&slow)));
+    assert_eq!((response.status, response.problem().0.as_str()), (412, "condition-failed"));
 }
 
 /// Clients retry each increment with the same `Idempotency-Key` until it succeeds, so it is applied once.
@@ -112,7 +102,11 @@ fn counter_is_exact_despite_node_failure() {
                 }
             });
         }
-        std::thread::sleep(Duration::from_millis(100));
+        wait_until("counting has started", || {
+            Request::get("/v1/kv/strong.counters/visits")
+                .try_send(&addresses[0])
+                .filter(|response| response.status == 200)
+        });
         cluster.nodes[0].kill();
     });
     let total = wait_until("a majority answers", || {
@@ -124,84 +118,80 @@ fn counter_is_exact_despite_node_failure() {
 
 #[test]
 fn idempotency_key_cannot_be_reused() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::three();
-        let path = "/v1/kv/strong.counters/paid";
-        let key = idempotency_key();
-        let send = |index: usize, request: Request| {
-            let response = cluster.nodes[index].send(&request.header("Idempotency-Key", &key));
-            (response.status, String::from_utf8_lossy(&response.body).into_owned())
-        };
-        let add = |amount: u32| Request::new("POST", format!("{path}?add={amount}"));
-        assert_eq!(send(0, add(10)), (200, "10".to_owned()));
-        assert_eq!(send(1, add(10)), (200, "10".to_owned()), "a retry has no effect");
-        let others = [add(20), Request::new("DELETE", path), Request::put(path, "10")];
-        for (index, other) in others.into_iter().enumerate() {
-            let (status, body) = send(index, other);
-            assert_eq!(status, 422, "{body}");
-            assert!(body.contains("idempotency-key-reused"), "{body}");
-        }
-        assert_eq!(cluster.nodes[2].send(&Request::get(path)).body, b"10");
+    let cluster = Cluster::shared();
+    let path = "/v1/kv/strong.counters/paid";
+    let key = idempotency_key();
+    let send = |index: usize, request: Request| {
+        let response = cluster.nodes[index].send(&request.header("Idempotency-Key", &key));
+        (response.status, String::from_utf8_lossy(&response.body).into_owned())
+    };
+    let add = |amount: u32| Request::new("POST", format!("{path}?add={amount}"));
+    assert_eq!(send(0, add(10)), (200, "10".to_owned()));
+    assert_eq!(send(1, add(10)), (200, "10".to_owned()), "a retry has no effect");
+    let others = [add(20), Request::new("DELETE", path), Request::put(path, "10")];
+    for (index, other) in others.into_iter().enumerate() {
+        let (status, body) = send(index, other);
+        assert_eq!(status, 422, "{body}");
+        assert!(body.contains("idempotency-key-reused"), "{body}");
+    }
+    assert_eq!(cluster.nodes[2].send(&Request::get(path)).body, b"10");
 
-        let key = idempotency_key();
-        let renew = |seconds: u32| {
-            let request = Request::new("POST", format!("{path}?renew={seconds}"));
-            cluster.nodes[0].send(&request.header("Idempotency-Key", &key)).status
-        };
-        assert_eq!([600, 600, 3600].map(renew), [204, 204, 422]);
-    });
+    let key = idempotency_key();
+    let renew = |seconds: u32| {
+        let request = Request::new("POST", format!("{path}?renew={seconds}"));
+        cluster.nodes[0].send(&request.header("Idempotency-Key", &key)).status
+    };
+    assert_eq!([600, 600, 3600].map(renew), [204, 204, 422]);
 }
 
 #[test]
 fn strong_databases_support_value_dependent_commands() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::three();
-        let mut redis: Vec<Redis> =
-            cluster.nodes.iter().map(|node| Redis::connect(&node.resp)).collect();
-        for client in &mut redis {
-            assert_eq!(client.command("SELECT 16"), "+OK");
-        }
-        for (index, (line, expected)) in [
-            ("SET lock a NX PX 60000", "+OK"),
-            ("SET lock b NX PX 60000", "nil"),
-            ("SETNX lock c", ":0"),
-            ("GET lock", "a"),
-            ("SET lock a2 XX GET", "a"),
-            ("SET none v XX", "nil"),
-            ("GETDEL lock", "a2"),
-            ("SETNX lock c", ":1"),
-            ("GETSET lock d", "c"),
-            ("DEL lock lock", ":1"),
-            ("INCR n", ":1"),
-            ("INCRBY n 41", ":42"),
-            ("DECR n", ":41"),
-            ("DECRBY n 1", ":40"),
-            ("INCRBYFLOAT n 0.5", "40.5"),
-            ("INCR n", "-ERR value is not an integer or out of range"),
-            ("APPEND text abc", ":3"),
-            ("APPEND text def", ":6"),
-            ("SETRANGE text 2 XY", ":6"),
-            ("GET text", "abXYef"),
-            ("EXPIRE text 100 GT", ":0"),
-            ("EXPIRE text 100 NX", ":1"),
-            ("EXPIRE text 50 GT", ":0"),
-            ("EXPIRE text 50 LT", ":1"),
-            ("PERSIST text", ":1"),
-            ("TTL text", ":-1"),
-            ("EXPIRE text 0", ":1"),
-            ("EXISTS text", ":0"),
-            ("SET number 9223372036854775807", "+OK"),
-            ("INCR number", "-ERR increment or decrement would overflow"),
-        ]
-        .into_iter()
-        .enumerate()
-        {
-            let count = redis.len();
-            assert_eq!(redis[index % count].command(line), expected, "{line}");
-        }
-        let response = cluster.nodes[2].send(&Request::get("/v1/kv/strong.redis.0/n"));
-        assert_eq!(response.body, b"40.5");
-    });
+    let cluster = Cluster::shared();
+    let mut redis: Vec<Redis> =
+        cluster.nodes.iter().map(|node| Redis::connect(&node.resp)).collect();
+    for client in &mut redis {
+        assert_eq!(client.command("SELECT 16"), "+OK");
+    }
+    for (index, (line, expected)) in [
+        ("SET lock a NX PX 60000", "+OK"),
+        ("SET lock b NX PX 60000", "nil"),
+        ("SETNX lock c", ":0"),
+        ("GET lock", "a"),
+        ("SET lock a2 XX GET", "a"),
+        ("SET none v XX", "nil"),
+        ("GETDEL lock", "a2"),
+        ("SETNX lock c", ":1"),
+        ("GETSET lock d", "c"),
+        ("DEL lock lock", ":1"),
+        ("INCR n", ":1"),
+        ("INCRBY n 41", ":42"),
+        ("DECR n", ":41"),
+        ("DECRBY n 1", ":40"),
+        ("INCRBYFLOAT n 0.5", "40.5"),
+        ("INCR n", "-ERR value is not an integer or out of range"),
+        ("APPEND text abc", ":3"),
+        ("APPEND text def", ":6"),
+        ("SETRANGE text 2 XY", ":6"),
+        ("GET text", "abXYef"),
+        ("EXPIRE text 100 GT", ":0"),
+        ("EXPIRE text 100 NX", ":1"),
+        ("EXPIRE text 50 GT", ":0"),
+        ("EXPIRE text 50 LT", ":1"),
+        ("PERSIST text", ":1"),
+        ("TTL text", ":-1"),
+        ("EXPIRE text 0", ":1"),
+        ("EXISTS text", ":0"),
+        ("SET number 9223372036854775807", "+OK"),
+        ("INCR number", "-ERR increment or decrement would overflow"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let count = redis.len();
+        assert_eq!(redis[index % count].command(line), expected, "{line}");
+    }
+    let response = cluster.nodes[2].send(&Request::get("/v1/kv/strong.redis.0/n"));
+    assert_eq!(response.body, b"40.5");
 }
 
 #[test]
@@ -214,8 +204,9 @@ fn requests_fail_without_majority() {
         placement.json()["primaries"][0]["name"] != "n1"
     };
     let key = (0..100).find(is_proposed_elsewhere).expect("n1 is first owner of a third");
-    let path = &format!("/v1/kv/strong.config/{key}?timeout=2s");
+    let path = &format!("/v1/kv/strong.config/{key}");
     assert_eq!(cluster.nodes[0].send(&Request::put(path, "v")).status, 204);
+    let path = &format!("{path}?timeout=2s");
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     wait_until("the loss is noticed", || {

@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use stator_client::types::{Document, Update};
 
-use crate::harness::{
-    Cluster, Node, Redis, Request, Response, assert_success, rerun_on_stall, wait_until,
-};
+use crate::harness::{Cluster, Node, Redis, Request, Response, assert_success, wait_until};
 use crate::native::{client, runtime};
 
 fn post(node: &Node, key: &str, update: &Value) -> Response {
@@ -81,21 +79,16 @@ const TRANSCRIPT: &[(&str, &str)] = &[
 
 #[test]
 fn hashes_sets_and_counters_reply_as_in_redis() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::three();
-        let mut client = Redis::connect(&cluster.nodes[0].resp);
-        for database in ["0", "16"] {
-            assert_eq!(client.call(&["SELECT", database]), "+OK");
-            for (command, expected) in TRANSCRIPT {
-                let reply = client.command(command);
-                let is_expected_error = expected.starts_with('-') && reply.starts_with(expected);
-                assert!(
-                    reply == *expected || is_expected_error,
-                    "{command} in {database}: {reply}"
-                );
-            }
+    let cluster = Cluster::shared();
+    let mut client = Redis::connect(&cluster.nodes[0].resp);
+    for database in ["5", "21"] {
+        assert_eq!(client.call(&["SELECT", database]), "+OK");
+        for (command, expected) in TRANSCRIPT {
+            let reply = client.command(command);
+            let is_expected_error = expected.starts_with('-') && reply.starts_with(expected);
+            assert!(reply == *expected || is_expected_error, "{command} in {database}: {reply}");
         }
-    });
+    }
 }
 
 #[test]
@@ -129,31 +122,29 @@ fn strong_map_respects_size_limit() {
 
 #[test]
 fn http_updates_merge_and_invalid_ones_change_nothing() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::three();
-        let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
-        let first = json!({"fields": {"name": {"set": "Bob"}, "likes": {"add": 2}, "best": {"max": 7},
-            "tags": {"insert": ["a", "b"]}, "admin": {"set": true}}});
-        assert_eq!(post(n1, "profiles/bob", &first).status, 200);
-        let second = json!({"fields": {"likes": {"add": -5}, "best": {"max": 3}, "tags": {"remove": ["a"]},
-            "admin": null}});
-        assert_eq!(post(n2, "profiles/bob", &second).status, 200);
-        let expected = json!({"name": "Bob", "likes": -3, "best": {"$max": 7}, "tags": ["b"]});
-        assert_eq!(get(n3, "profiles/bob"), expected);
-        assert_eq!(get(n3, "profiles/bob?member=likes"), -3);
-        for (bad_update, status) in [
-            (json!({"add": 1}), 409),
-            (json!({"fields": {"name": {"set": "Rob"}, "tags": {"add": 1}}}), 409),
-            (json!({"plus": 1}), 400),
-            (json!({"insert": ["a"], "remove": ["a"]}), 400),
-            (json!({"fields": {"a": {"fields": {"b": {"insert": ["c"]}}}}}), 400),
-        ] {
-            assert_eq!(post(n1, "profiles/bob", &bad_update).status, status, "{bad_update}");
-        }
-        assert_eq!(get(n1, "profiles/bob"), expected);
-        assert_eq!(n2.send(&Request::new("DELETE", "/v1/kv/profiles/bob")).status, 204);
-        assert_eq!(n3.send(&Request::get("/v1/kv/profiles/bob")).status, 404);
-    });
+    let cluster = Cluster::shared();
+    let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
+    let first = json!({"fields": {"name": {"set": "Bob"}, "likes": {"add": 2}, "best": {"max": 7},
+        "tags": {"insert": ["a", "b"]}, "admin": {"set": true}}});
+    assert_eq!(post(n1, "profiles/bob", &first).status, 200);
+    let second = json!({"fields": {"likes": {"add": -5}, "best": {"max": 3}, "tags": {"remove": ["a"]},
+        "admin": null}});
+    assert_eq!(post(n2, "profiles/bob", &second).status, 200);
+    let expected = json!({"name": "Bob", "likes": -3, "best": {"$max": 7}, "tags": ["b"]});
+    assert_eq!(get(n3, "profiles/bob"), expected);
+    assert_eq!(get(n3, "profiles/bob?member=likes"), -3);
+    for (bad_update, status) in [
+        (json!({"add": 1}), 409),
+        (json!({"fields": {"name": {"set": "Rob"}, "tags": {"add": 1}}}), 409),
+        (json!({"plus": 1}), 400),
+        (json!({"insert": ["a"], "remove": ["a"]}), 400),
+        (json!({"fields": {"a": {"fields": {"b": {"insert": ["c"]}}}}}), 400),
+    ] {
+        assert_eq!(post(n1, "profiles/bob", &bad_update).status, status, "{bad_update}");
+    }
+    assert_eq!(get(n1, "profiles/bob"), expected);
+    assert_eq!(n2.send(&Request::new("DELETE", "/v1/kv/profiles/bob")).status, 204);
+    assert_eq!(n3.send(&Request::get("/v1/kv/profiles/bob")).status, 404);
 }
 
 #[test]

@@ -9,14 +9,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::harness::{
-    Cluster, DEFAULT_TIMEOUT_FLAGS, Node, Request, StallWatch, assert_success, json, stdout,
-    wait_until,
+    BINARY, Cluster, Node, Redis, Request, assert_success, json, stdout, wait_until,
 };
 
 const WRITERS: usize = 4;
 
-/// Simulates clients behind a load balancer: a put moves to another node only if connecting fails. Failures
-/// while the machine is stalled are ignored.
+/// Simulates clients behind a load balancer: a put moves to another node only if connecting fails.
 struct Load {
     stop: Arc<AtomicBool>,
     acked_keys: Arc<Mutex<Vec<String>>>,
@@ -69,7 +67,7 @@ fn write(
         }
         let key = format!("{writer}-{number}");
         let put = Request::put(format!("/v1/kv/upgrade/{key}"), "v");
-        let watch = StallWatch::start();
+
         let mut candidates = addresses.iter().cycle().skip(number).take(addresses.len());
         let connection =
             candidates.find_map(|address| Some((TcpStream::connect(address).ok()?, address)));
@@ -77,7 +75,7 @@ fn write(
             Some((Some(response), _)) if response.status == 204 => {
                 acked_keys.lock().push(key);
             }
-            _ if watch.has_stalled() => {}
+
             Some((response, address)) => {
                 let response =
                     response.map(|response| (response.status, response.json()["detail"].clone()));
@@ -92,7 +90,30 @@ fn write(
 
 #[test]
 fn rolling_restart_under_load_fails_no_put() {
-    let mut cluster = Cluster::with_flags(3, &DEFAULT_TIMEOUT_FLAGS);
+    upgrade_under_load(&mut Cluster::three());
+}
+
+#[test]
+#[ignore = "needs a released binary in STATOR_RELEASED_BINARY, which .ci/full builds"]
+fn rolling_upgrade_from_release_keeps_all_data() {
+    let binary = std::env::var_os("STATOR_RELEASED_BINARY").expect("the variable is set");
+    let mut cluster = Cluster::unstarted(3, &[]);
+    cluster.nodes.iter_mut().for_each(|node| node.binary = binary.clone().into());
+    cluster.form(&["--init"]);
+    let mut redis = Redis::connect(&cluster.nodes[0].resp);
+    let writes = ["INCRBY n 7", "HSET h a 1", "SET s v", "SELECT 16", "SET lock me NX"];
+    assert_eq!(writes.map(|line| redis.command(line)), [":7", ":1", "+OK", "+OK", "+OK"]);
+    drop(redis);
+
+    upgrade_under_load(&mut cluster);
+
+    let mut redis = Redis::connect(&cluster.nodes[1].resp);
+    let reads = ["GET n", "HGETALL h", "GET s", "DBSIZE", "SELECT 16", "GET lock"];
+    assert_eq!(reads.map(|line| redis.command(line)), ["7", "[a, 1]", "v", ":3", "+OK", "me"]);
+}
+
+/// Restarts each node with the binary under test, and checks that no put fails or is lost.
+fn upgrade_under_load(cluster: &mut Cluster) {
     let load = Load::start(&cluster.nodes);
     for number in 0..3 {
         let name = cluster.nodes[number].name.clone();
@@ -111,6 +132,7 @@ fn rolling_restart_under_load_fails_no_put() {
         assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
         assert!(stdout(&output).contains(&format!("{name} is down")), "{}", stdout(&output));
 
+        cluster.nodes[number].binary = BINARY.into();
         cluster.nodes[number].start(&[]);
     }
     cluster.converge("1m").expect("replicas agree under load");

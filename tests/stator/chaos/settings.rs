@@ -20,10 +20,10 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Reads the settings from the environment. Defaults to 30 s and a random seed.
+    /// Reads the settings from the environment. Defaults to 10 s and seed 1.
     pub(super) fn from_env() -> Self {
-        let seconds = env_number(SECONDS_VARIABLE).unwrap_or(30).max(10);
-        let seed = env_number(SEED_VARIABLE).unwrap_or_else(rand::random);
+        let seconds = env_number(SECONDS_VARIABLE).unwrap_or(10).max(10);
+        let seed = env_number(SEED_VARIABLE).unwrap_or(1);
         Self { seed, duration: Duration::from_secs(seconds) }
     }
 

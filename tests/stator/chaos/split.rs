@@ -10,11 +10,13 @@ use super::cluster::{ChaosCluster, NODES};
 use super::link_faults::{set_links, wait_state};
 use super::network::{LinkState, Route};
 use crate::harness::{
-    Cluster, Node, Request, assert_success, stderr, stdout, version_to_commit, wait_until,
+    Cluster, Node, Request, StopGuard, assert_success, stderr, stdout, version_to_commit,
+    wait_until,
 };
 
 /// The number of nodes on the smaller side.
 const MINORITY_SIZE: usize = 2;
+const MIN_WRITES: usize = 20;
 
 const fn crosses_split(route: Route) -> bool {
     (route.from < MINORITY_SIZE) != (route.to < MINORITY_SIZE)
@@ -35,6 +37,7 @@ fn only_majority_commits_during_split_and_writes_continue() {
     let (minority, majority) = (&cluster.nodes()[0], &cluster.nodes()[MINORITY_SIZE]);
     scope(|threads| {
         let stop = &stop;
+        let stop_guard = StopGuard(stop);
         let writers =
             [minority, majority].map(|node| threads.spawn(move || write_until(node, stop)));
         assert_success(&minority.cli(&["cluster", "weight", "n1", "150"]));
@@ -53,7 +56,7 @@ fn only_majority_commits_during_split_and_writes_continue() {
             stderr(&minority_commit)
         );
 
-        stop.store(true, Ordering::Relaxed);
+        drop(stop_guard);
         let written = writers.map(|writer| writer.join().expect("no write was refused"));
 
         set_links(&cluster, LinkState::Open, |_| true);
@@ -70,7 +73,6 @@ fn only_majority_commits_during_split_and_writes_continue() {
         assert_success(&minority.cli(&["cluster", "commit", "--version", &next_version]));
         cluster.nodes().iter().for_each(Cluster::wait_settled);
         for (node, written) in [minority, majority].into_iter().zip(written) {
-            assert!(written > 20, "only {written} writes through {}", node.name);
             for number in 0..written {
                 let name = &node.name;
                 wait_until(&format!("write {number} through {name} is read"), || {
@@ -85,7 +87,7 @@ fn only_majority_commits_during_split_and_writes_continue() {
 /// Puts new keys until `stop` is set, asserting that each is acknowledged. Returns their number.
 fn write_until(node: &Node, stop: &AtomicBool) -> usize {
     let mut written = 0;
-    while !stop.load(Ordering::Relaxed) {
+    while written < MIN_WRITES || !stop.load(Ordering::Relaxed) {
         let path = format!("/v1/kv/split/{}-{written}?timeout=10000", node.name);
         let response = Request::put(path, "x").try_send(&node.http).expect("the node runs");
         let body = String::from_utf8_lossy(&response.body).into_owned();

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::harness::{
-    Cluster, DEFAULT_TIMEOUT_FLAGS, Node, Redis, Request, TEST_TIMEOUT, rerun_on_stall, wait_until,
-};
+use crate::harness::{Cluster, Node, Redis, Request, StopGuard, TEST_TIMEOUT, wait_until};
 
 /// One more than the number of replicas, so that some puts are forwarded to a stopping node.
 const NODES: usize = 4;
@@ -57,32 +55,26 @@ fn write_until_stopped(address: &str, key: &str, stop: &AtomicBool) -> usize {
 
 #[test]
 fn rolling_restart_fails_no_keep_alive_puts() {
-    rerun_on_stall(|| {
-        let mut cluster = Cluster::with_flags(NODES, &DEFAULT_TIMEOUT_FLAGS);
-        let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.http.clone()).collect();
-        let (stop, written) = (AtomicBool::new(false), AtomicUsize::new(0));
-        std::thread::scope(|scope| {
-            for (number, address) in
-                addresses.iter().cycle().take(CLIENTS_PER_NODE * NODES).enumerate()
-            {
-                let (stop, written) = (&stop, &written);
-                scope.spawn(move || {
-                    let count = write_until_stopped(address, &format!("k{number}"), stop);
-                    written.fetch_add(count, Ordering::SeqCst);
-                });
-            }
-            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                for number in 0..NODES {
-                    assert!(cluster.nodes[number].stop().success());
-                    cluster.nodes[number].start(&[]);
-                    cluster.wait_ready();
-                }
-            }));
-            stop.store(true, Ordering::SeqCst);
-            result.expect("every node is restarted");
-        });
-        assert!(written.load(Ordering::SeqCst) > 0);
+    let mut cluster = Cluster::new(NODES);
+    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.http.clone()).collect();
+    let (stop, written) = (AtomicBool::new(false), AtomicUsize::new(0));
+    std::thread::scope(|scope| {
+        for (number, address) in addresses.iter().cycle().take(CLIENTS_PER_NODE * NODES).enumerate()
+        {
+            let (stop, written) = (&stop, &written);
+            scope.spawn(move || {
+                let count = write_until_stopped(address, &format!("k{number}"), stop);
+                written.fetch_add(count, Ordering::SeqCst);
+            });
+        }
+        let _stop_guard = StopGuard(&stop);
+        for number in 0..NODES {
+            assert!(cluster.nodes[number].stop().success());
+            cluster.nodes[number].start(&[]);
+            cluster.wait_ready();
+        }
     });
+    assert!(written.load(Ordering::SeqCst) > 0);
 }
 
 /// `/readyz` must fail while the node is still serving, so that load balancers can drain it.

@@ -7,13 +7,12 @@ use std::process::{Child, Command, Stdio};
 use super::markdown::Page;
 use super::session::Session;
 use crate::harness::{
-    Cluster, Node, assert_success, free_ports, read, rerun_on_stall, run, stator, stdout,
-    wait_until,
+    Cluster, Node, assert_success, free_ports, read, run, stator, stdout, wait_until,
 };
 
 const GET_STARTED: &str = "docs/get-started.md";
 
-/// The samples that start a build, so `.ci/run` runs them instead.
+/// The samples that start a build, so CI runs them instead.
 const RUN_BY_CI: [&str; 2] = ["cargo run --release -- demo", "cargo test --workspace"];
 
 /// The `console` lines of a page that have to be run.
@@ -44,7 +43,7 @@ fn every_sample_is_tested() {
         let lines = console_lines(file);
         assert!(file == GET_STARTED || lines.is_empty(), "{file}: no test runs {lines:?}");
     }
-    let ci = read(".ci/run");
+    let ci = read(".ci/run") + &read(".ci/full");
     for sample in RUN_BY_CI {
         assert!(ci.lines().any(|line| line.trim_start().starts_with(sample)), "{sample}");
     }
@@ -52,22 +51,20 @@ fn every_sample_is_tested() {
 
 #[test]
 fn writes_continue_after_node_is_killed() {
-    rerun_on_stall(|| {
-        let mut cluster = Cluster::three();
-        for line in split_samples().0 {
-            if line.starts_with("alias ") {
-                assert!(version_via_alias(&line).starts_with("stator "));
-            } else if line.starts_with("kill -9 ") {
-                assert_finds_only(&line, &cluster.nodes[1]);
-                cluster.nodes[1].kill();
-                cluster.wait_down(0, "n2");
-            } else {
-                Session::new(&cluster)
-                    .execute(&line)
-                    .unwrap_or_else(|reason| panic!("{line}\n{reason}"));
-            }
+    let mut cluster = Cluster::three();
+    for line in split_samples().0 {
+        if line.starts_with("alias ") {
+            assert!(version_via_alias(&line).starts_with("stator "));
+        } else if line.starts_with("kill -9 ") {
+            assert_finds_only(&line, &cluster.nodes[1]);
+            cluster.nodes[1].kill();
+            cluster.wait_down(0, "n2");
+        } else {
+            Session::new(&cluster)
+                .execute(&line)
+                .unwrap_or_else(|reason| panic!("{line}\n{reason}"));
         }
-    });
+    }
 }
 
 /// Runs `stator --version` through the alias, defined in a directory whose release build links to the binary
@@ -140,30 +137,28 @@ impl Terminal {
 
 #[test]
 fn manually_started_nodes_form_cluster() {
-    rerun_on_stall(|| {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let mut terminal = Terminal { dir, base_port: free_ports(40), exports: vec![] };
-        let mut jobs = vec![];
-        for line in split_samples().1 {
-            if line.starts_with("export ") {
-                terminal.exports.push(line);
-            } else if let Some(server) = line.strip_suffix(" &") {
-                let mut command = terminal.command(&format!("exec {server}"));
-                command.stdout(Stdio::null()).stderr(Stdio::null());
-                jobs.push(Job(command.spawn().expect("there is a shell")));
-            } else if line == "stator cluster plan" {
-                wait_until("both joins are staged", || {
-                    let plan = terminal.output(&line);
-                    (plan.lines().filter(|row| row.starts_with("join ")).count() == 2).then_some(())
-                });
-            } else {
-                assert_success(&run(terminal.command(&line)));
-            }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut terminal = Terminal { dir, base_port: free_ports(40), exports: vec![] };
+    let mut jobs = vec![];
+    for line in split_samples().1 {
+        if line.starts_with("export ") {
+            terminal.exports.push(line);
+        } else if let Some(server) = line.strip_suffix(" &") {
+            let mut command = terminal.command(&format!("exec {server}"));
+            command.stdout(Stdio::null()).stderr(Stdio::null());
+            jobs.push(Job(command.spawn().expect("there is a shell")));
+        } else if line == "stator cluster plan" {
+            wait_until("both joins are staged", || {
+                let plan = terminal.output(&line);
+                (plan.lines().filter(|row| row.starts_with("join ")).count() == 2).then_some(())
+            });
+        } else {
+            assert_success(&run(terminal.command(&line)));
         }
-        wait_until("all three nodes store a write", || {
-            let is_member = terminal.output("stator locate carts mia").contains("n3");
-            let put = run(terminal.command("stator put carts mia apple -w 3"));
-            (is_member && put.status.success()).then_some(())
-        });
+    }
+    wait_until("all three nodes store a write", || {
+        let is_member = terminal.output("stator locate carts mia").contains("n3");
+        let put = run(terminal.command("stator put carts mia apple -w 3"));
+        (is_member && put.status.success()).then_some(())
     });
 }

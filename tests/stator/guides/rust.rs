@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use stator_client::{Bucket, Decided, Merge, RingClient, RingOptions};
 
 use super::markdown::Page;
-use crate::harness::{Node, read, rerun_on_stall};
+use crate::harness::{Node, read};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Cart {
@@ -51,11 +51,9 @@ async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
 
 #[test]
 fn samples_run() {
-    rerun_on_stall(|| {
-        let (_dir, node) = Node::standalone(&[]);
-        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        runtime.block_on(samples(&format!("http://{}", node.http))).expect("every call succeeds");
-    });
+    let (_dir, node) = Node::standalone(&[]);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    runtime.block_on(samples(&format!("http://{}", node.http))).expect("every call succeeds");
 }
 
 #[test]

@@ -1,9 +1,12 @@
 //! Forms a cluster of real nodes with the documented commands.
 
+use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
+
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Node, Request, assert_success, retry_on_stall, stderr, stdout, wait_until};
+use crate::harness::{Node, Request, assert_success, stderr, stdout, wait_until};
 
 /// A cluster whose nodes are killed when it is dropped.
 pub(crate) struct Cluster {
@@ -15,6 +18,27 @@ impl Cluster {
     /// Starts a three-node cluster: `serve --init`, two `serve --join`, `cluster plan` and `cluster commit`.
     pub(crate) fn three() -> Self {
         Self::new(3)
+    }
+
+    /// A three-node cluster for all tests that inject no fault and change no cluster-wide setting. Each test
+    /// must use its own buckets or Redis database.
+    pub(crate) fn shared() -> &'static Self {
+        static SHARED: LazyLock<(Child, Cluster)> = LazyLock::new(|| {
+            let cluster = Cluster::three();
+            (cluster.spawn_cleanup(), cluster)
+        });
+        &SHARED.1
+    }
+
+    /// Statics are never dropped, so a shell removes the cluster when this process exits and closes its stdin.
+    fn spawn_cleanup(&self) -> Child {
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", r#"trap '' INT; read -r _; kill -9 "$@"; rm -rf "$0""#])
+            .arg(self.dir.path());
+        shell.args(self.nodes.iter().map(|node| node.pid().to_string()));
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        shell.spawn().expect("there is a shell")
     }
 
     /// Starts a cluster of `count` nodes.
@@ -147,8 +171,7 @@ impl Cluster {
     /// Waits until `stator verify` passes, or returns its output as the error.
     pub(crate) fn converge(&self, timeout: &str) -> Result<(), String> {
         let mut verify = self.nodes[0].cli_command(&["verify", "--timeout", timeout]);
-        let verify = || verify.output().expect("the binary was built");
-        let output = retry_on_stall(verify, |output| !output.status.success());
+        let output = verify.output().expect("the binary was built");
         if output.status.success() {
             return Ok(());
         }

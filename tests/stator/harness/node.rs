@@ -3,17 +3,18 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use crate::harness::process::{BINARY, isolated_command};
 use crate::harness::{
-    Request, Response, free_ports, in_shell, retry_on_stall, run, run_with_stdin, stator,
-    wait_until,
+    Request, Response, free_ports, in_shell, run, run_with_stdin, stator, wait_until,
 };
 
-/// Flags that restore the default request timeout, which the harness otherwise raises.
-pub(crate) const DEFAULT_TIMEOUT_FLAGS: [&str; 2] = ["--request-timeout", "2s"];
+/// The longest timeout that a node accepts, so that requests outlast a stalled machine.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node. Dropping it kills its process.
 pub(crate) struct Node {
@@ -22,6 +23,8 @@ pub(crate) struct Node {
     pub(crate) http: String,
     pub(crate) resp: String,
     pub(crate) data: PathBuf,
+    /// The binary that the next start runs.
+    pub(crate) binary: PathBuf,
     /// Flags passed on every start.
     flags: Vec<String>,
     log: PathBuf,
@@ -38,6 +41,7 @@ impl Node {
             http: format!("127.0.0.1:{}", port + 1),
             resp: format!("127.0.0.1:{}", port + 2),
             data: dir.join(name),
+            binary: BINARY.into(),
             flags: Vec::new(),
             log: dir.join(format!("{name}.log")),
             child: None,
@@ -68,12 +72,12 @@ impl Node {
 
     /// Builds the node's `stator serve` command.
     pub(crate) fn command(&self, extra_flags: &[&str]) -> Command {
-        let mut command = stator(&["serve", "--name", &self.name, "--peer", &self.peer]);
+        let mut command = isolated_command(&self.binary);
+        command.args(["serve", "--name", &self.name, "--peer", &self.peer]);
         command.args(["--http", &self.http]);
         command.args(["--resp", &self.resp, "--shards", "2", "--data"]).arg(&self.data);
         command.args(&self.flags).args(extra_flags);
-        // Long enough for most requests to survive a three-second machine stall.
-        command.env("STATOR_REQUEST_TIMEOUT", "4s");
+        command.env("STATOR_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT:?}"));
         // A quarter of the default, since an unoptimised build spends seconds on each pass over all partitions.
         if extra_flags.contains(&"--init") {
             command.env("STATOR_PARTITIONS", "256");
@@ -183,11 +187,7 @@ impl Node {
 
     /// Sends a request on a new connection.
     pub(crate) fn send(&self, request: &Request) -> Response {
-        let is_failure = |response: &Option<Response>| {
-            response.as_ref().is_none_or(|response| response.status >= 500)
-        };
-        let response = retry_on_stall(|| request.try_send(&self.http), is_failure);
-        response.unwrap_or_else(|| panic!("{} gave no answer", self.name))
+        request.try_send(&self.http).unwrap_or_else(|| panic!("{} did not respond", self.name))
     }
 
     /// A `stator_client` client for the node's HTTP API.

@@ -1,6 +1,7 @@
 //! Builds commands for the `stator` binary, and allocates ports.
 
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::Command;
 
 use parking_lot::Mutex;
@@ -54,10 +55,19 @@ pub(crate) fn free_ports(count: u16) -> u16 {
     }
 }
 
-/// Builds a `stator` command that doesn't inherit any `STATOR_*` variables.
+/// The binary under test.
+pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_stator");
+
+/// Builds a command for the binary under test.
 pub(crate) fn stator(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_stator"));
+    let mut command = isolated_command(Path::new(BINARY));
     command.args(arguments);
+    command
+}
+
+/// Builds a command that doesn't inherit any `STATOR_*` variables.
+pub(super) fn isolated_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("STATOR_") {
             command.env_remove(name);

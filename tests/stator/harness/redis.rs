@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use crate::harness::{TEST_TIMEOUT, retry_on_stall};
+use crate::harness::TEST_TIMEOUT;
 
 /// A connection to a node's Redis port.
 pub(crate) struct Redis {
@@ -49,11 +49,8 @@ impl Redis {
 
     /// Sends a command and reads its reply.
     pub(crate) fn call(&mut self, args: &[&str]) -> String {
-        let attempt = || {
-            self.send(args);
-            self.reply()
-        };
-        retry_on_stall(attempt, |reply| reply.starts_with('-'))
+        self.send(args);
+        self.reply()
     }
 
     /// Like [`Self::call`], but splits `line` into arguments at spaces.

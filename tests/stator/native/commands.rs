@@ -45,7 +45,7 @@ fn mask_fields(document: &mut serde_json::Value, names: &[&str]) {
 
 #[test]
 fn native_and_http_output_match() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let n1 = &cluster.nodes[0];
     let commands: &[&[&str]] = &[
         &["get", "B", "k"],
@@ -86,29 +86,31 @@ fn native_and_http_output_match() {
 
 #[test]
 fn native_and_http_read_each_others_writes() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let n1 = &cluster.nodes[0];
     for (value, writer, reader) in [
         ("v", cli as fn(&Node, &[&str]) -> Output, Node::cli as fn(&Node, &[&str]) -> Output),
         ("w", Node::cli, cli),
     ] {
-        let put = ["put", "b", "k", value, "--content-type", "text/x", "--meta", "Colour=red"];
+        let put = ["put", "both", "k", value, "--content-type", "text/x", "--meta", "Colour=red"];
         assert!(writer(n1, &put).status.success());
-        let (writer_output, reader_output) =
-            (writer(n1, &["get", "b", "k", "--json"]), reader(n1, &["get", "b", "k", "--json"]));
+        let (writer_output, reader_output) = (
+            writer(n1, &["get", "both", "k", "--json"]),
+            reader(n1, &["get", "both", "k", "--json"]),
+        );
         assert_eq!(stdout(&writer_output), stdout(&reader_output));
     }
     // Now there are siblings.
-    let output = cli(n1, &["get", "b", "k", "--json"]);
+    let output = cli(n1, &["get", "both", "k", "--json"]);
     assert_eq!(output.status.code(), Some(5));
-    assert_eq!(stdout(&output), stdout(&n1.cli(&["get", "b", "k", "--json"])));
+    assert_eq!(stdout(&output), stdout(&n1.cli(&["get", "both", "k", "--json"])));
 }
 
 #[test]
 fn wrong_client_key_fails_without_http_fallback() {
-    let cluster = Cluster::three();
+    let cluster = Cluster::shared();
     let wrong_key = ClientKey::derive(&Secret::new(*b"another secret altogether"));
-    let mut command = cluster.nodes[0].cli_command(&["put", "b", "k", "v"]);
+    let mut command = cluster.nodes[0].cli_command(&["put", "refused", "k", "v"]);
     command.env("STATOR_CLIENT_KEY", wrong_key.expose());
     let output = run(command);
     assert_eq!(output.status.code(), Some(1));
@@ -116,7 +118,7 @@ fn wrong_client_key_fails_without_http_fallback() {
     assert!(text.contains("does not accept this client key"), "{text}");
     assert!(text.contains("stator secret --client"), "{text}");
     assert_eq!(
-        cluster.nodes[0].cli(&["get", "b", "k"]).status.code(),
+        cluster.nodes[0].cli(&["get", "refused", "k"]).status.code(),
         Some(4),
         "nothing was written"
     );

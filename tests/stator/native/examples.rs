@@ -7,54 +7,70 @@ pub(super) mod cart;
 #[path = "../../../examples/sessions.rs"]
 mod sessions;
 
-use stator_client::RingOptions;
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use stator_client::{ClientError, RingOptions, TypedError};
 
 use super::{http_options, native_options, runtime};
-use crate::harness::{Cluster, Node, retry_on_stall};
+use crate::harness::{Cluster, Node, StallWatch};
 
 fn transports(nodes: &[Node]) -> [RingOptions; 2] {
     [native_options(nodes), http_options(nodes)]
 }
 
+/// Runs an example. Returns `None` if it timed out while the machine stalled, since examples use the default
+/// timeout.
+fn run_example<T>(
+    example: impl Future<Output = Result<T, Box<dyn Error + Send + Sync>>>,
+) -> Option<T> {
+    let watch = StallWatch::start();
+    let check = |error: &Box<dyn Error + Send + Sync>| {
+        let cause = match error.downcast_ref() {
+            Some(TypedError::Client(cause)) => Some(cause),
+            _ => error.downcast_ref(),
+        };
+        assert!(cause.is_some_and(is_timeout) && watch.has_stalled(), "{error}");
+    };
+    runtime().block_on(example).inspect_err(check).ok()
+}
+
+fn is_timeout(error: &ClientError) -> bool {
+    match error {
+        ClientError::TimedOut { .. } => true,
+        ClientError::Problem(problem) => problem.status == 504 || problem.slug == "expired",
+        _ => false,
+    }
+}
+
 #[test]
 fn cart_loses_no_items() {
-    let cluster = Cluster::three();
-    for options in transports(&cluster.nodes) {
-        let shop = || {
-            let result = runtime().block_on(cart::shop(options.clone()));
-            if let Ok(outcome) = &result {
-                let lost: Vec<_> = outcome.acknowledged.difference(&outcome.cart.items).collect();
-                assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
-            }
-            result
-        };
-        let has_indeterminate = |result: &Result<cart::ShopResult, _>| {
-            result.as_ref().is_ok_and(|outcome| outcome.acknowledged.len() < 200)
-        };
-        let result = retry_on_stall(shop, |result| result.is_err() || has_indeterminate(result));
-        let acknowledged = result.expect("the example succeeds").acknowledged;
-        assert_eq!(acknowledged.len(), 200, "without failures, every write is acknowledged");
+    for options in transports(&Cluster::shared().nodes) {
+        let watch = StallWatch::start();
+        let Some(result) = run_example(cart::shop(options)) else { continue };
+        let lost: Vec<_> = result.acknowledged.difference(&result.cart.items).collect();
+        assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
+        assert!(
+            result.acknowledged.len() == 200 || watch.has_stalled(),
+            "writes timed out without a stall"
+        );
     }
 }
 
 #[test]
 fn bestseller_counts_are_exact() {
-    let cluster = Cluster::three();
-    for options in transports(&cluster.nodes) {
-        let sell = || runtime().block_on(bestsellers::sell(options.clone()));
-        let (list, sold) = retry_on_stall(sell, Result::is_err).expect("the example succeeds");
-        let counts: std::collections::BTreeMap<String, u64> =
-            list.into_iter().map(|(count, book)| (book, count)).collect();
+    for options in transports(&Cluster::shared().nodes) {
+        let Some((ranking, sold)) = run_example(bestsellers::sell(options)) else { continue };
+        let counts: BTreeMap<String, u64> =
+            ranking.into_iter().map(|(count, book)| (book, count)).collect();
         assert_eq!(counts, sold);
     }
 }
 
 #[test]
 fn users_read_their_own_writes() {
-    let cluster = Cluster::three();
-    for options in transports(&cluster.nodes) {
-        let browse = || runtime().block_on(sessions::browse(options.clone()));
-        let stale_reads = retry_on_stall(browse, Result::is_err).expect("users browse");
+    for options in transports(&Cluster::shared().nodes) {
+        let Some(stale_reads) = run_example(sessions::browse(options)) else { continue };
         assert_eq!(stale_reads, 0);
     }
 }

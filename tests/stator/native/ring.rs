@@ -7,8 +7,8 @@ use stator_client::RequestOptions;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{client, name, runtime, value};
-use crate::harness::{Cluster, Node, Request, rerun_on_stall, wait_until};
+use super::{client, long_timeout, name, runtime, value};
+use crate::harness::{Cluster, Node, Request, wait_until};
 
 /// Runs `action` while all nodes except the key's primaries are paused.
 fn with_primaries_only<T>(nodes: &[Node], key: &str, action: impl FnOnce() -> T) -> T {
@@ -69,22 +69,16 @@ async fn relay(mut client: TcpStream, upstream: String, closed_addr: String) {
 /// directly to a primary.
 #[test]
 fn requests_go_directly_to_primary() {
-    rerun_on_stall(|| {
-        let cluster = Cluster::new(5);
-        let (runtime, client) = (runtime(), client(&cluster.nodes));
-        let options = short_timeout();
-        runtime.block_on(client.get(name("0"), &options)).expect("the ring is learned");
-        for key in keys(12) {
-            let result = with_primaries_only(&cluster.nodes, &key, || {
-                runtime.block_on(client.put(name(&key), value(&key), None, &options))
-            });
-            result.unwrap_or_else(|error| panic!("{key}: {error}"));
-        }
-    });
-}
-
-fn short_timeout() -> RequestOptions {
-    RequestOptions { timeout: Some(Duration::from_secs(1)), ..RequestOptions::default() }
+    let cluster = Cluster::new(5);
+    let (runtime, client) = (runtime(), client(&cluster.nodes));
+    let options = long_timeout();
+    runtime.block_on(client.get(name("0"), &options)).expect("the ring is learned");
+    for key in keys(12) {
+        let result = with_primaries_only(&cluster.nodes, &key, || {
+            runtime.block_on(client.put(name(&key), value(&key), None, &options))
+        });
+        result.unwrap_or_else(|error| panic!("{key}: {error}"));
+    }
 }
 
 fn keys(count: u32) -> Vec<String> {
@@ -93,29 +87,28 @@ fn keys(count: u32) -> Vec<String> {
 
 #[test]
 fn client_follows_ring_change() {
-    rerun_on_stall(|| {
-        let mut cluster = Cluster::three();
-        let (runtime, client) = (runtime(), client(&cluster.nodes));
-        let options = short_timeout();
-        for key in keys(12) {
-            runtime
-                .block_on(client.put(name(&key), value(&key), None, &options))
-                .unwrap_or_else(|error| panic!("{key}: {error}"));
-        }
-        cluster.add(2, &[]);
-        let seed = cluster.nodes[0].peer.clone();
-        cluster.join(3, &seed);
+    let mut cluster = Cluster::three();
+    let (runtime, client) = (runtime(), client(&cluster.nodes));
+    let options = long_timeout();
+    for key in keys(12) {
+        runtime
+            .block_on(client.put(name(&key), value(&key), None, &options))
+            .unwrap_or_else(|error| panic!("{key}: {error}"));
+    }
+    cluster.add(2, &[]);
+    let seed = cluster.nodes[0].peer.clone();
+    cluster.join(3, &seed);
 
-        // Every response carries the ring version, so the client learns the new ring and then routes to the
-        // new primaries.
-        wait_until("the client goes to the new primaries", || {
-            let all_direct = keys(12).iter().all(|key| {
-                let result = with_primaries_only(&cluster.nodes, key, || {
-                    runtime.block_on(client.put(name(key), value(key), None, &options))
-                });
-                result.is_ok()
+    // Every response carries the ring version, so the client learns the new ring and then routes to the
+    // new primaries.
+    let options = RequestOptions { timeout: Some(Duration::from_secs(1)), ..options };
+    wait_until("the client goes to the new primaries", || {
+        let all_direct = keys(12).iter().all(|key| {
+            let result = with_primaries_only(&cluster.nodes, key, || {
+                runtime.block_on(client.put(name(key), value(key), None, &options))
             });
-            all_direct.then_some(())
+            result.is_ok()
         });
+        all_direct.then_some(())
     });
 }

@@ -333,7 +333,7 @@ fn events(label: &str, path: &'static str) -> Case {
         let mut line = [0; 12];
         socket.read_exact(&mut line).expect("an answer");
         match &line[9..] {
-            b"401" | b"403" => Verdict::Denied("sign in, or ask for the right".to_owned()),
+            b"401" | b"403" => Verdict::Denied("sign in, or ask for the permission".to_owned()),
             _ => Verdict::Allowed,
         }
     })
