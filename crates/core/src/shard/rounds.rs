@@ -101,7 +101,7 @@ pub(super) fn on_round_reported(
 ) {
     let was_unknown = !cx.replica.rounds.is_known(partition);
     let is_lost = was_unknown && cx.readable.is_lost(partition);
-    let round = if is_lost { CollectRound(round.0 + MAX_BALLOT_LEAD) } else { round };
+    let round = if is_lost { CollectRound(round.0.saturating_add(MAX_BALLOT_LEAD)) } else { round };
     cx.replica.rounds.learn(partition, round, &mut cx.replica.commits, cx.out);
     let next = cx.replica.rounds.unknown().nth(MAX_ROUND_REQUESTS - 1).filter(|_| was_unknown);
     if let Some(next) = next {

@@ -202,7 +202,7 @@ fn required_round(body: &strong::PaxosRequest, current: CollectRound) -> Collect
         strong::PaxosRequest::Accept { state, .. } => state.ballot(),
         _ => return CollectRound::default(),
     };
-    let is_far_ahead = ballot.round > current.0 + MAX_BALLOT_LEAD / 2;
+    let is_far_ahead = ballot.round > current.0.saturating_add(MAX_BALLOT_LEAD / 2);
     if is_far_ahead { CollectRound(ballot.round - 1) } else { CollectRound::default() }
 }
 
