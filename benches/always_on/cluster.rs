@@ -100,7 +100,7 @@ impl Balancer {
             if is_ready.load(Ordering::Relaxed) {
                 match request(client).await {
                     Err(ClientError::Unreachable { .. }) => {
-                        is_ready.store(false, Ordering::Relaxed)
+                        is_ready.store(false, Ordering::Relaxed);
                     }
                     result => return result,
                 }

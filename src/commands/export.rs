@@ -60,7 +60,7 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
         let result = export.export_bucket(&bucket, properties, &dir, &format!("{name}/")).await;
         match result {
             Err(failure) if !export.is_interrupted => {
-                failed_buckets.push((name.to_owned(), failure))
+                failed_buckets.push((name.to_owned(), failure));
             }
             result => result?,
         }

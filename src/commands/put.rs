@@ -72,7 +72,7 @@ pub(super) fn report_conditional(
         Decided::Done { version } if json => output::json(&json!({ "version": version }))?,
         Decided::Done { version: 0 } => output::line(&format!("{verb} {display_name}"))?,
         Decided::Done { version } => {
-            output::line(&format!("{verb} {display_name}: version {version}"))?
+            output::line(&format!("{verb} {display_name}: version {version}"))?;
         }
         Decided::Refused { why: reason, .. } => {
             let text = format!("nothing was written to {display_name}: {reason}");

@@ -110,7 +110,7 @@ pub async fn verify(target: &Target, time: Time) -> Result<Verdict, Failure> {
             for pack in PackIndex::for_backup(&backup)? {
                 match pack.read(target).await {
                     Ok((_, mismatch)) => {
-                        damage.damaged.extend(mismatch.map(|mismatch| mismatch.failure))
+                        damage.damaged.extend(mismatch.map(|mismatch| mismatch.failure));
                     }
                     Err(error) => damage.add(error),
                 }

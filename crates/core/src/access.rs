@@ -207,7 +207,7 @@ impl UserEntry {
         self.removed_at = self.removed_at.max(other.removed_at);
         match (&mut self.user, &other.user) {
             (Some(ours), Some(theirs)) if ours.created_at == theirs.created_at => {
-                ours.merge(theirs)
+                ours.merge(theirs);
             }
             (ours, theirs)
                 if theirs.as_ref().map(|user| user.created_at)

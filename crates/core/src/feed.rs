@@ -239,7 +239,7 @@ impl Reader {
                 self.logs.on_overloaded(now, node, shard);
             }
             (OperationTag::Page(Source::Log(node, shard)), _) => {
-                self.logs.on_failure(now, node, shard)
+                self.logs.on_failure(now, node, shard);
             }
             (OperationTag::Page(Source::Scan), Ok(Response::List(page))) => {
                 self.gets.add(Source::Scan, self.scan.on_page(page, &self.spec));

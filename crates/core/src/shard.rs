@@ -357,7 +357,7 @@ impl Shard {
             Some(IdOwner::Postponed) => self.step_postponed(id, &event, env),
             Some(IdOwner::Task) => self.tasks.step(id, event, &mut self.shared.context(env)),
             Some(IdOwner::Strong) => {
-                self.step_strong(env, |strong, host| strong.on_event(id, event, host))
+                self.step_strong(env, |strong, host| strong.on_event(id, event, host));
             }
             // The request has already finished; late responses are normal.
             Some(IdOwner::Request) | None => {}

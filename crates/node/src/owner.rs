@@ -30,7 +30,7 @@ pub(crate) struct OwnerRecord {
 }
 
 impl OwnerRecord {
-    pub(crate) fn to_batch(&self) -> Batch {
+    pub(crate) fn to_batch(self) -> Batch {
         let mut record = BytesMut::with_capacity(RECORD_LEN);
         record.put_u8(FORMAT_VERSION);
         record.put_u64(self.node.get());

@@ -539,7 +539,7 @@ impl World {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Step { process, shard, input, from } => {
-                self.step_shard(process, shard, *input, from)
+                self.step_shard(process, shard, *input, from);
             }
             Event::NextCall(client) => self.next_call(client),
             Event::NextStrongCall(client) => self.next_strong_call(client),

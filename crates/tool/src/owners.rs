@@ -49,7 +49,7 @@ impl Owners {
             match member.replica(name).await {
                 Ok(copy) if copy.counts => copies.push(copy),
                 Ok(copy) => {
-                    reason = format!("{} is still being refilled: try again later", copy.name)
+                    reason = format!("{} is still being refilled: try again later", copy.name);
                 }
                 Err(error) => reason = error.to_string(),
             }

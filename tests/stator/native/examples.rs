@@ -25,14 +25,16 @@ fn run_example<T>(
     example: impl Future<Output = Result<T, Box<dyn Error + Send + Sync>>>,
 ) -> Option<T> {
     let watch = StallWatch::start();
-    let check = |error: &Box<dyn Error + Send + Sync>| {
-        let cause = match error.downcast_ref() {
-            Some(TypedError::Client(cause)) => Some(cause),
-            _ => error.downcast_ref(),
-        };
-        assert!(cause.is_some_and(is_timeout) && watch.has_stalled(), "{error}");
+    let error = match runtime().block_on(example) {
+        Ok(result) => return Some(result),
+        Err(error) => error,
     };
-    runtime().block_on(example).inspect_err(check).ok()
+    let cause = match error.downcast_ref() {
+        Some(TypedError::Client(cause)) => Some(cause),
+        _ => error.downcast_ref(),
+    };
+    assert!(cause.is_some_and(is_timeout) && watch.has_stalled(), "{error}");
+    None
 }
 
 fn is_timeout(error: &ClientError) -> bool {

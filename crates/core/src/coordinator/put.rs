@@ -241,7 +241,7 @@ impl Put {
                 match self.catch_up(round, cx) {
                     CatchUp::Resend => self.resend(from, cx),
                     CatchUp::Collected if self.sets.is_serving_primary(from) => {
-                        self.sets.mark_durable(copy)
+                        self.sets.mark_durable(copy);
                     }
                     CatchUp::Collected | CatchUp::Unknown => self.fail_over(from, cx),
                 }

@@ -132,7 +132,7 @@ impl Cluster {
                         versions.push(response.state.siblings()[0].dot.counter);
                     }
                     FeedEvent::Position { position, .. } => {
-                        self.start = FeedStart::Position(position)
+                        self.start = FeedStart::Position(position);
                     }
                 }
             }

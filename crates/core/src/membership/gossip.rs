@@ -320,7 +320,10 @@ impl FactBase {
             match fact.last_changes.common() {
                 Some(changed) => hash_stamp(&mut hasher, changed),
                 None => {
-                    fact.last_changes.0.iter().for_each(|&changed| hash_stamp(&mut hasher, changed))
+                    fact.last_changes
+                        .0
+                        .iter()
+                        .for_each(|&changed| hash_stamp(&mut hasher, changed));
                 }
             }
         }

@@ -266,7 +266,7 @@ impl Peers {
             [first, second]
                 if first.sort_key(nearest, fastest) > second.sort_key(nearest, fastest) =>
             {
-                healthy.swap(0, 1)
+                healthy.swap(0, 1);
             }
             [_, _] => {}
             _ => healthy.sort_unstable_by_key(|candidate| candidate.sort_key(nearest, fastest)),

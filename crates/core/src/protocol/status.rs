@@ -134,7 +134,7 @@ pub struct ScrubStats {
 }
 
 /// When a replica was last known to match the other owners. In each pair of owners the same one always
-/// initiates exchanges ([`crate::repair::exchange::begins`]), and only that one learns the result.
+/// initiates exchanges ([`crate::repair::exchange::is_initiator`]), and only that one learns the result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LastComparison {
     /// The other owners initiate all exchanges, or there are no other owners.

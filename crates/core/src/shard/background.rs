@@ -215,7 +215,7 @@ impl Shard {
                 env.out.push(Effect::Observe(Observation::BudgetCut { allowance }));
             }
             Some(AllowanceChange::Restored) => {
-                env.out.push(Effect::Observe(Observation::BudgetRestored))
+                env.out.push(Effect::Observe(Observation::BudgetRestored));
             }
             None => {}
         }

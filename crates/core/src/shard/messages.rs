@@ -65,7 +65,7 @@ impl Shard {
                 );
             }
             ShardMessage::ProbeResponse { response, .. } => {
-                self.on_probe_response(from, response, env)
+                self.on_probe_response(from, response, env);
             }
             ShardMessage::Replicate { request, epoch, round, purpose, key, state, acks } => {
                 let partition = partition_of(&self.shared.view, &key);

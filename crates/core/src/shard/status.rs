@@ -99,7 +99,7 @@ impl Shard {
         })
     }
 
-    /// The response to [`Query::Status`](crate::protocol::query::Query::Status).
+    /// The response to [`Query::Status`].
     pub fn status(&self) -> ShardStatus {
         let partitions = self.stored_partitions().map(|partition| {
             let scrub_stats = self.shared.replica.trees.scrub_stats(partition);

@@ -398,7 +398,7 @@ impl StrongKeys {
             &Executor::Local(proposer) => {
                 self.step_proposer(proposer, host, |proposer, _, _, step| {
                     proposer.cancel(id.to_bits(), step);
-                })
+                });
             }
             Executor::FastRead(_) => {
                 let needed = majority(host.view(), &call.key);

@@ -225,7 +225,7 @@ fn sampler_records_sync_and_round_trip_times() {
     sampler.start(at(1000), put, 2);
     sampler.on_response(at(1400), PEER, put, Ok(AckStage::Received), Some(Duration::ZERO));
     sampler.on_synced(at(3000), put);
-    sampler.on_response(at(4000), PEER, put, DURABLE, Some(Duration::from_micros(2000)));
+    sampler.on_response(at(4000), PEER, put, DURABLE, Some(Duration::from_millis(2)));
     assert_eq!(sampler.delays().replicas.get(&OTHER), None, "no response yet");
     sampler.on_response(at(900_000), OTHER, put, DURABLE, Some(Duration::from_micros(100)));
     sampler.on_response(at(900_000), OTHER, put, DURABLE, Some(Duration::from_micros(100)));

@@ -314,7 +314,7 @@ impl NodeParts {
         let (saver, saver_thread) = {
             let mailbox = mailbox.clone();
             spawn_saver(self.data_dir.identity(), me.failure.clone(), move |id| {
-                mailbox.report_saved(id)
+                mailbox.report_saved(id);
             })
             .map_err(spawn_error)?
         };

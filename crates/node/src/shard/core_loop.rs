@@ -403,7 +403,7 @@ impl CoreLoop {
                 membership.report_inspection(self.setup.index.0, conversion, is_empty);
             }
             Effect::Moved(progress) => {
-                membership.report_move_progress(self.setup.index.0, progress)
+                membership.report_move_progress(self.setup.index.0, progress);
             }
             Effect::QueryResponse { id, response } => self.respond(id, response),
             Effect::Observe(observation) => {

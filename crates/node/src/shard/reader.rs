@@ -147,7 +147,7 @@ impl Reader {
                     foreign_inputs.push((shard, Box::new(Input::Peer { from, message })));
                 }
                 RouteTarget::Shard(_) | RouteTarget::Any => {
-                    local_inputs.push_back(Input::Peer { from, message })
+                    local_inputs.push_back(Input::Peer { from, message });
                 }
                 RouteTarget::Unknown => {
                     tracing::debug!(peer = %self.me.name_of(from), "dropping a response for an unknown shard");
@@ -156,7 +156,7 @@ impl Reader {
         };
         for frame in frames {
             match proto::decode_shard_frame(frame, |message| {
-                dispatch(message, local_inputs, foreign_inputs)
+                dispatch(message, local_inputs, foreign_inputs);
             }) {
                 Err(error) if error.is_from_newer_version() => {
                     tracing::debug!(peer = %self.me.name_of(from), %error, "ignoring a message");

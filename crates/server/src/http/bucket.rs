@@ -166,7 +166,7 @@ pub(super) async fn with_majority(
     loop {
         match api.backend.admin(request.clone(), timeout).await {
             Err(AdminError::NoMajority { .. }) if Instant::now() < deadline => {
-                sleep(RETRY_INTERVAL).await
+                sleep(RETRY_INTERVAL).await;
             }
             reply => return reply.map_err(|error| Problem::from_admin(&error)),
         }

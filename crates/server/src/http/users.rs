@@ -278,7 +278,7 @@ async fn administer(api: &ApiState, request: AdminRequest) -> Result<AdminRespon
     loop {
         match api.backend.admin(request.clone(), ADMIN_TIMEOUT).await {
             Err(AdminError::VersionUnknown { .. }) if Instant::now() < deadline => {
-                sleep(RETRY_INTERVAL).await
+                sleep(RETRY_INTERVAL).await;
             }
             reply => return reply.map_err(|error| Problem::from_admin(&error)),
         }

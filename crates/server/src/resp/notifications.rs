@@ -158,7 +158,7 @@ impl Database {
                         self.on_change(&key, &outline(reply.state, is_emptied));
                     }
                     Ok(FeedEvent::Position { position, .. }) => {
-                        since = FeedStart::Position(position)
+                        since = FeedStart::Position(position);
                     }
                     Err(error) => break error,
                 }

@@ -114,7 +114,7 @@ impl World {
                 self.check_accepted(process.node, partition, round, delivery, effects);
             }
             Incoming::ReadResponse(request, round) => {
-                self.check_repair(process, request, round, effects)
+                self.check_repair(process, request, round, effects);
             }
         }
     }

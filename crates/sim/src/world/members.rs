@@ -54,7 +54,7 @@ impl World {
                 }
                 MembershipEffect::Reply { id, result } => self.on_admin_response(id, result),
                 MembershipEffect::Stop(reason) => {
-                    self.report_violation(node, &format!("stops: {reason}"))
+                    self.report_violation(node, &format!("stops: {reason}"));
                 }
                 MembershipEffect::Introduce(_) | MembershipEffect::Observe(_) => {}
             }

@@ -98,7 +98,7 @@ impl World {
         let digests: Vec<Option<ObjectDigest>> = digests.collect();
         match allowed {
             AllowedRead::Unknown(violation) if !digests.is_empty() => {
-                self.report_violation(node, violation)
+                self.report_violation(node, violation);
             }
             AllowedRead::Exactly(Some(_)) if digests.contains(&None) => {
                 self.report_violation(node, "reported a stored object as absent");

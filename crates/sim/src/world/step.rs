@@ -213,7 +213,7 @@ impl World {
             }
             Effect::RolledBack { .. } => self.on_rollback_detected(process.node),
             Effect::QueryResponse { response: QueryResponse::Copy(response), .. } => {
-                self.on_copy_response(*response)
+                self.on_copy_response(*response);
             }
             Effect::QueryResponse { .. } | Effect::Observe(_) => {}
         }

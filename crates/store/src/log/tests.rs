@@ -228,7 +228,7 @@ fn corrupt_synced_frame_never_causes_silent_loss() {
             disk.flip_bit(&name, offset);
             match open_large(&disk) {
                 Ok((_, contents, damaged)) => {
-                    assert_eq!(contents.len() + damaged.len(), FRAMES as usize)
+                    assert_eq!(contents.len() + damaged.len(), FRAMES as usize);
                 }
                 Err(error) => assert_eq!(error.kind(), io::ErrorKind::InvalidData),
             }

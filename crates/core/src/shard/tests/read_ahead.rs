@@ -7,7 +7,7 @@ use crate::protocol::effect::{Effect, Input, Scan, Timer};
 
 fn start() -> SingleNode {
     SingleNode::new(1, 1, |config| {
-        (config.read_ahead, config.collect_interval) = (true, Duration::ZERO)
+        (config.read_ahead, config.collect_interval) = (true, Duration::ZERO);
     })
 }
 

@@ -184,7 +184,7 @@ impl PropertyChanges {
         match name {
             "n" => {
                 self.n =
-                    optional(value, |value| parse_number(name, value, 1..=255))?.map(|n| n as u8)
+                    optional(value, |value| parse_number(name, value, 1..=255))?.map(|n| n as u8);
             }
             "conflicts" => self.conflicts = optional(value, parse_conflicts)?,
             "quorum" => self.mutable.push(Change::Mode(optional(value, parse_mode)?)),

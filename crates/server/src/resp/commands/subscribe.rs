@@ -75,7 +75,7 @@ fn gets_messages(
             return Ok(node.allows(read, Resource::AnyKey(&bucket)));
         }
         (SubscriptionKind::Channel, false) => {
-            node.authorize(read, Resource::Key(&channels::key(name)?))?
+            node.authorize(read, Resource::Key(&channels::key(name)?))?;
         }
         (SubscriptionKind::Pattern, false) => node.authorize(read, Resource::AnyKey(&bucket))?,
     }

@@ -379,7 +379,7 @@ impl World {
                 MembershipEffect::SetTimer(at) => self.node(node).timer = Some(at),
                 MembershipEffect::Stop(reason) => self.node(node).stop_reason = Some(reason),
                 MembershipEffect::Observe(observation) => {
-                    self.node(node).observations.push(observation)
+                    self.node(node).observations.push(observation);
                 }
             }
         }
