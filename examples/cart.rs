@@ -47,8 +47,9 @@ pub(crate) async fn add(
     }
 }
 
-/// The number of devices, and of items that each adds.
+/// The number of devices that share the cart.
 const DEVICES: usize = 8;
+/// The number of items that each device adds.
 const ITEMS_PER_DEVICE: usize = 25;
 
 /// The acknowledged items and the final cart.

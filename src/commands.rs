@@ -1,4 +1,4 @@
-//! The commands, with one file each.
+//! Subcommand implementations, one per module.
 
 mod accept_loss;
 mod add;
@@ -40,7 +40,8 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
             anstream::eprintln!("warning: unknown variable {name} (did you mean {suggestion}?)");
         }
     }
-    // These commands print only a report. An export to stdout uses a separate writer for its data.
+    // These commands print only a report, so a closed stdout must not abort them. An export to stdout uses a
+    // separate writer for its data.
     if matches!(
         cli.command,
         Command::Import(_)
@@ -60,7 +61,8 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
     }
     #[cfg(target_os = "linux")]
     if matches!(cli.command, Command::Backup(_)) {
-        // Zeroing a huge page takes a CPU away from any node on this machine, for milliseconds in a VM.
+        // Zeroing a huge page can occupy a CPU for milliseconds in a VM, which would stall a node on the same
+        // machine.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
     let mut builder = match cli.command {
@@ -73,7 +75,7 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
         .build()
         .map_err(|error| Failure::new(format!("can't start threads: {error}")))?;
     let result = match cli.command {
-        // A node survives a panic in a connection task, so its exit status reflects only how it stopped.
+        // A node survives panics in connection tasks, so they must not affect its exit status.
         command @ Command::Serve(_) => runtime.block_on(execute(command)),
         command => panics::fail_on_panic(|| runtime.block_on(execute(command))),
     };
@@ -82,7 +84,8 @@ pub(crate) fn run(cli: Cli) -> CommandResult {
     result
 }
 
-/// The path under which a command writes object data. `serve` takes it from its settings instead.
+/// The path under which a command writes object data. `None` for `serve`, which gets the path from its
+/// settings.
 fn private_target(command: &Command) -> Option<PathBuf> {
     match command {
         Command::Backup(args) => match &args.command {

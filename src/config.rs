@@ -69,7 +69,7 @@ pub(crate) const SETTINGS: &[SettingSpec] = &[
     SettingSpec { name: "log_format", default: "text" },
 ];
 
-/// The setting that names the file with the cluster secret, whose content is never printed.
+/// The setting for the path of the cluster secret file. The file's contents are never printed.
 pub(crate) const SECRET_FILE: &str = "secret_file";
 
 pub(crate) fn variable_name(name: &str) -> String {

@@ -42,24 +42,26 @@ fn warn_if_token_ignored(user: &str) {
 }
 
 impl Connection {
-    /// A client for one of the nodes.
+    /// Chooses a node and returns a client for it.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
         choose(&self.endpoints().await?).await
     }
 
-    /// Lets a long command continue on the other nodes when this client's node fails.
+    /// Enables failover to the other endpoints, so that a long-running command survives the failure of its
+    /// node.
     pub(crate) async fn with_failover(&self, client: Client) -> Result<Client, Failure> {
         Ok(client.with_failover(self.endpoints().await?))
     }
 
-    /// The resolved endpoints, never empty. A DNS name shared by several nodes yields one endpoint per node.
+    /// Resolves the endpoints and caches the result, which is never empty. A DNS name shared by several nodes
+    /// yields one endpoint per node.
     pub(crate) async fn endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
         let resolve = async || Ok(probe::resolve(self.configured_endpoints()?).await);
         self.resolved.get_or_try_init(resolve).await.cloned()
     }
 
-    /// The endpoints from the flags, with TLS and credentials. Without a user, the secret or client key from
-    /// the environment is used if a node requires authentication.
+    /// Builds the endpoints from the flags, with TLS and credentials. If no user is given and a node requires
+    /// authentication, they fall back to the cluster secret or client key in the environment.
     fn configured_endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
         let endpoints = self.endpoint.iter().flat_map(|Endpoints(list)| list);
         let endpoints = endpoints.map(|endpoint| self.certificates.apply(endpoint.clone()));
@@ -104,7 +106,8 @@ impl Connection {
         Ok(Some(Credentials::Password { user: user.clone(), password }))
     }
 
-    /// A client for the cluster: native if the environment has the client key, otherwise over HTTP.
+    /// Creates a ring-aware client. It uses the native protocol if the client key is set in the environment,
+    /// and HTTP otherwise.
     pub(crate) async fn ring_client(&self) -> Result<RingClient, Failure> {
         let key = client_key_from_env()?;
         let endpoints = self.endpoints().await?;

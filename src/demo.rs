@@ -25,8 +25,8 @@ use crate::demo::processes::Cluster;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::signals::StopSignals;
 
-/// With this many nodes, plus the one that joins later, all ports stay below 65536 for every valid
-/// `--base-port`.
+/// The maximum number of initial nodes. Keeps all ports below 65536 for every valid `--base-port`, including
+/// those of the node that joins later.
 const MAX_NODES: u16 = 50;
 
 /// The nodes' data directory.
@@ -54,7 +54,8 @@ impl DataDir {
         }
     }
 
-    /// The initial number of nodes: `requested`, or more if an earlier demo left more in this directory.
+    /// Returns the initial number of nodes: `requested`, or the number that an earlier demo left in this
+    /// directory, whichever is greater.
     fn node_count(&self, requested: u16) -> Result<u16, Failure> {
         let exists = |number: &u16| self.path().join(format!("n{number}")).exists();
         let nodes = (requested + 1..=u16::MAX).take_while(exists).last().unwrap_or(requested);

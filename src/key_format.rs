@@ -1,4 +1,4 @@
-//! Keys on a command line and in its output: raw, percent-encoded or hex.
+//! Key encodings for command-line arguments and output: raw, percent-encoded or hex.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

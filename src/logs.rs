@@ -36,7 +36,7 @@ pub(crate) fn start(filter: &str, format: LogFormat) -> Result<LogFilter, Failur
 }
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// The names of levels in other systems.
+/// Maps the level names of other logging systems to ours.
 const ALIASES: [(&str, &str); 7] = [
     ("none", "off"),
     ("fatal", "error"),

@@ -20,8 +20,8 @@ mod verify;
 
 use std::process::ExitCode;
 
-/// Memory allocated by shards is freed by the store writer, and libc's allocator is slow at cross-thread
-/// frees.
+/// Replaces libc's allocator, which is slow at cross-thread frees. Those are frequent, because the store
+/// writer frees memory that the shards allocated.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

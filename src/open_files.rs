@@ -6,7 +6,7 @@ use stator_node::open_files;
 
 /// A warning is logged if the limit allows fewer client connections than this.
 const MIN_CLIENT_CONNECTIONS: u64 = 1000;
-/// Limits to try if the hard limit is refused. The last is `OPEN_MAX` of macOS.
+/// Limits to try if the soft limit can't be raised to the hard limit. The last is macOS's `OPEN_MAX`.
 const FALLBACK_LIMITS: [u64; 3] = [65_536, 24_576, 10_240];
 
 /// Raises the limit as far as the system allows.

@@ -21,15 +21,16 @@ const SETGID: u32 = 0o2000;
 /// not exist yet.
 pub(crate) fn restrict_umask(target: &Path) {
     let inherited = umask(Mode::RWXG | Mode::RWXO);
-    // The type of raw modes differs between systems.
+    // Map the bits to `Mode` flags, because the raw mode type is platform-specific.
     let classes = [(GROUP, Mode::RWXG), (OTHERS, Mode::RWXO)];
     let bits = denied_bits(target);
     let denied = classes.into_iter().filter(|(class, _)| bits & class != 0);
     umask(denied.fold(inherited, |mask, (_, mode)| mask | mode));
 }
 
-/// Like [`restrict_umask`], for a node's data directory. Also tightens the subdirectories that an earlier
-/// release left open, but not the directory itself, which may contain unrelated files.
+/// Like [`restrict_umask`], for a node's data directory. Also tightens the permissions of subdirectories that
+/// an earlier release left accessible. The directory itself is left alone, since it may contain unrelated
+/// files.
 pub(crate) fn restrict_data_dir(data: &Path) -> io::Result<()> {
     restrict_umask(data);
     if !data.join("identity").is_dir() {
@@ -66,8 +67,8 @@ fn denied_bits(target: &Path) -> u32 {
         |dir: &fs::Metadata| is_group_only(dir.mode()) && dir.gid() != getegid().as_raw();
     match dirs.first().map(MetadataExt::mode) {
         Some(mode) if is_setgid(mode) => OTHERS,
-        // New files don't inherit that group, so its members need the bits for others. The directory itself
-        // keeps everyone else out.
+        // An enclosing directory is shared with another group. New files don't inherit that group, so its
+        // members rely on the "other" permission bits. The directory itself keeps everyone else out.
         _ if dirs.iter().any(is_for_other_group) => 0,
         Some(mode) if is_group_only(mode) => OTHERS,
         _ => GROUP | OTHERS,

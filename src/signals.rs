@@ -27,7 +27,7 @@ impl StopSignals {
         })
     }
 
-    /// Leaves SIGHUP to another listener.
+    /// Stops treating SIGHUP as a stop signal, so that it can be handled elsewhere.
     pub(crate) fn without_hangup(self) -> Self {
         Self { hangup: None, ..self }
     }

@@ -1,7 +1,7 @@
-//! Sends spans of requests to a collector (OpenTelemetry), if one is configured and the feature `otlp`
-//! is on.
+//! Exports request spans to an OpenTelemetry collector, if one is configured and the `otlp` feature is
+//! enabled.
 //!
-//! The node decides what is traced, and which spans there are (`crates/node/src/trace.rs`).
+//! Sampling and span creation happen in the node (`crates/node/src/trace.rs`).
 
 #[cfg(feature = "otlp")]
 mod collector;
@@ -27,7 +27,7 @@ mod off {
     pub(crate) enum Exporter {}
 
     impl Exporter {
-        /// Fails if the settings ask for traces, rather than start without them.
+        /// Fails if tracing is configured, rather than silently starting without it.
         pub(crate) fn start(settings: &Settings) -> Result<Option<Self>, Failure> {
             let Some(endpoint) = &settings.otlp_endpoint else { return Ok(None) };
             Err(Failure::usage(format!(

@@ -1,14 +1,14 @@
-//! Checks whether a cluster has converged: whether all replicas have everything that was written before
-//! the check began. That can be determined while clients continue to write.
+//! Checks whether a cluster has converged, meaning that every replica has all writes made before the check
+//! began. The check works even while clients keep writing.
 //!
-//! Sections 4.6 and 4.7 of the paper. States only grow: once all replicas of a partition have been seen with
-//! the same Merkle root, each has everything that any of them had when the check started, and later writes
-//! can't undo that. So it suffices to see each partition's replicas agree once. A partition that is written
-//! so often that its roots never match passes once its owners report an exchange since the check started.
+//! See sections 4.6 and 4.7 of the paper. Replica states only grow, so it suffices to see each partition's
+//! replicas agree once: if their Merkle roots match, each replica has everything that any of them had when
+//! the check started, and later writes can't undo that. A partition may be too busy for its roots ever to
+//! match. In that case it passes once its owners report an exchange that took place after the check started.
 //!
-//! Data that exists only as a hint is on no replica. Nodes aren't queried at the same instant, so a hint
-//! delivered between two responses may be seen on neither node. Observations therefore count only after every
-//! node has been seen without hints.
+//! Data that exists only as a hint is not on any replica. Nodes aren't queried at the same instant, so a hint
+//! that is delivered during a poll may show up on neither its sender nor its recipient. Observations
+//! therefore count only after every node has been seen without hints.
 
 mod reason;
 mod safe_to_stop;
@@ -96,7 +96,7 @@ enum Convergence {
 struct ConvergenceTracker {
     /// Nodes that have been seen without hints. Any hints that they store afterwards are for newer writes.
     drained_nodes: BTreeSet<String>,
-    /// When every node had been seen without hints. Only later observations count.
+    /// The time by which every node had been seen without hints. Only later observations count.
     drained_at: Option<Instant>,
     /// Partitions whose replicas have been seen to agree since `drained_at`.
     in_sync: BTreeSet<u32>,
@@ -154,7 +154,8 @@ impl ConvergenceTracker {
         if was_drained && all_in_sync { Convergence::Converged } else { Convergence::Unconfirmed }
     }
 
-    /// Records which nodes have no hints, and returns the hints of those that haven't drained yet.
+    /// Marks nodes without hints as drained, and returns the pending hints of the nodes that haven't drained
+    /// yet.
     fn check_hints(&mut self, survey: &Survey) -> Vec<Reason> {
         let mut reasons = Vec::new();
         for (name, report) in node_reports(&survey.nodes) {
@@ -190,14 +191,14 @@ fn verdict(reasons: Vec<Reason>, survey: Survey, started_at: Instant) -> Verdict
     }
 }
 
-/// Problems that prevent convergence, whatever the partitions contain.
+/// Finds node-level problems, which block convergence regardless of the partitions' contents.
 fn node_problems(survey: &Survey) -> Vec<Reason> {
     let newest = newest_ring(survey);
     if newest == 0 {
         return vec![Reason::NoRing];
     }
     let mut reasons = Vec::new();
-    // A node that only wants to join owns no partition.
+    // Skip joining nodes, which own no partitions yet.
     for node in survey.nodes.iter().filter(|node| !node.member.is_joining()) {
         match &node.response {
             Err(cause) => reasons
@@ -232,8 +233,8 @@ fn roots_match(replicas: &[(&str, &PartitionDocument)]) -> bool {
     replicas.iter().all(|(_, replica)| replica.root.is_some() && replica.root == replicas[0].1.root)
 }
 
-/// Whether all owners of a partition have compared it with each other within `max_age`. In each pair, one
-/// owner runs the exchange and reports its time.
+/// Whether every pair of a partition's owners has completed an exchange within `max_age`. Only one owner in
+/// each pair runs the exchange and reports its age.
 fn recently_compared(replicas: &[(&str, &PartitionDocument)], max_age: Duration) -> bool {
     let is_recent = |(_, replica): &(&str, &PartitionDocument)| {
         let age = replica.compared_ms.map(Duration::from_millis);

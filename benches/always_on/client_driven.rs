@@ -1,4 +1,4 @@
-//! Compares a ring-aware client with one behind a load balancer (the paper, 6.4 and table 2).
+//! Compares a ring-aware client with one behind a load balancer (section 6.4 and table 2 of the paper).
 //!
 //! The routes alternate every second, in rotating order, so that noise on the machine affects them equally.
 

@@ -62,7 +62,7 @@ pub(crate) async fn status(nodes: &[Node]) -> Result<Vec<NodeDocument>> {
     wait_for_status(nodes, "all nodes respond", |_| true).await
 }
 
-/// The bytes that nodes have sent to compare and repair replicas since they started.
+/// Returns the total bytes that `nodes` have sent for replica comparison and repair since startup.
 pub(crate) fn bytes_sent(nodes: &[NodeDocument]) -> u64 {
     let counters = ["exchange_bytes_sent", "repair_bytes_sent"];
     nodes.iter().flat_map(|node| counters.map(|name| node.since_start.more[name])).sum()

@@ -1,5 +1,5 @@
-//! Corrupts values in a stopped node's files. They must never be served, and the other owners must heal them
-//! (rule 19; the trap "damaged objects").
+//! Corrupts values in a stopped node's files. The damaged values must never be served, and the other owners
+//! must heal them (safety rule 19; "damaged objects" in `docs/internals/traps.md`).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -75,7 +75,8 @@ async fn read_all(dataset: Dataset, nodes: Vec<Client>) -> Vec<Option<ReadOutcom
     outcomes
 }
 
-/// Flips a bit in every stored copy of up to `count` evenly spaced objects, and returns their number.
+/// Flips a bit in every stored copy of up to `count` evenly spaced objects. Returns the number of objects
+/// corrupted.
 fn corrupt(store: &Path, value_bytes: usize, count: usize) -> Result<usize> {
     let mut flips_by_key = BTreeMap::<_, Vec<_>>::new();
     for entry in walkdir::WalkDir::new(store) {

@@ -45,7 +45,7 @@ pub(crate) const DISCONNECTED: &str = "disconnected";
 pub(crate) const ALL_ERRORS: &[&str] = &[REFUSED, INDETERMINATE, DISCONNECTED];
 
 const MAGIC: &[u8] = b"\xF0val";
-/// A load overwrites only this many keys per client, so all others must survive on repair alone.
+/// The load overwrites only this many keys per client, so that all other keys can be restored only by repair.
 const WRITABLE_KEYS_PER_CLIENT: u32 = 16;
 /// Requests in flight while the objects are stored or verified.
 const CONCURRENCY: NonZeroUsize = NonZeroUsize::new(64).unwrap();
@@ -160,7 +160,8 @@ impl Dataset {
         Ok(())
     }
 
-    /// The bytes of keys and encoded states in one replica of each of `partitions`, which may repeat.
+    /// Returns the total size of the keys and encoded states in one replica of each of `partitions`. A
+    /// partition that is listed twice counts twice.
     pub(crate) async fn replica_bytes(
         &self,
         cluster: &Cluster,

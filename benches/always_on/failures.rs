@@ -11,7 +11,7 @@ use crate::dataset::{Dataset, Defaults, PUTS, PUTS_AND_GETS, REFUSED, object};
 use crate::phases::{start, start_steady};
 use crate::{Cluster, Options, Report, Result};
 
-/// The cluster stays writable while two of five nodes are dead (the paper, 1 and 6).
+/// The cluster stays writable while two of five nodes are dead (sections 1 and 6 of the paper).
 pub(crate) async fn two_of_five(
     cluster: &mut Cluster,
     options: &Options,
@@ -51,7 +51,8 @@ pub(crate) async fn two_of_five(
     dataset.verify(cluster, report).await
 }
 
-/// The other owners refill a deleted store without starving requests (the paper, 4.7 and 6.5; rules 19 and 20).
+/// The other owners refill a deleted store without starving requests (sections 4.7 and 6.5 of the paper;
+/// safety rules 19 and 20).
 pub(crate) async fn lost_store(
     cluster: &mut Cluster,
     options: &Options,
@@ -90,7 +91,8 @@ pub(crate) async fn lost_store(
     dataset.verify(cluster, report).await
 }
 
-/// Anti-entropy traffic grows with the number of differences, not with the number of keys (the paper, 4.7).
+/// Anti-entropy traffic grows with the number of differences, not with the number of keys (section 4.7 of the
+/// paper).
 pub(crate) async fn million_keys(
     cluster: &mut Cluster,
     options: &Options,

@@ -1,5 +1,5 @@
-//! Lists a large bucket, alone and under load. Nodes scan one page of one partition at a time, so a listing
-//! should need little memory and barely slow other requests.
+//! Lists a large bucket, first on an idle cluster and then under load. Nodes scan one page of one partition
+//! at a time, so a listing should need little memory and barely slow other requests.
 
 use std::time::Instant;
 

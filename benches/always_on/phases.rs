@@ -1,4 +1,5 @@
-//! Starts loads, and reports and checks their results by phase. A request counts in the phase in which it ends.
+//! Starts background loads, and reports and checks their results by phase. A request counts toward the phase
+//! in which it completes.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -14,14 +15,14 @@ use crate::report::{Report, round};
 const WARM_UP: Duration = Duration::from_secs(2);
 const CALIBRATION: Duration = Duration::from_secs(5);
 
-/// Measures the operations per second of a closed loop.
+/// Measures closed-loop throughput in operations per second.
 pub(crate) async fn peak_rate(dataset: &Dataset) -> Result<u32> {
     let load = start_warm(dataset, None).await?;
     sleep(CALIBRATION).await;
     Ok((load.stop().await?.operations() / CALIBRATION.as_secs()) as u32)
 }
 
-/// Starts an open loop at the requested rate, or else at a third of the peak rate.
+/// Starts an open-loop load at the requested rate, which defaults to a third of the peak rate.
 pub(crate) async fn start_steady(dataset: &Dataset, report: &mut Report) -> Result<BackgroundLoad> {
     let rate = match dataset.plan.rate {
         Some(rate) => rate,
@@ -38,7 +39,7 @@ async fn start_warm(dataset: &Dataset, rate: Option<NonZeroU32>) -> Result<Backg
     Ok(load)
 }
 
-/// Starts an open loop, or a closed loop if there is no rate.
+/// Starts an open-loop load at `rate`, or a closed-loop load if `rate` is `None`.
 pub(crate) async fn start(dataset: &Dataset, rate: Option<NonZeroU32>) -> Result<BackgroundLoad> {
     Ok(BackgroundPlan { rate, ..dataset.plan }.start(dataset.clone()).await?)
 }

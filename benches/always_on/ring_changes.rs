@@ -1,5 +1,5 @@
-//! Scenarios that change the ring. Requests continue while data moves, and no acknowledged write is lost (the
-//! paper, 2.1, 4.9 and 6.2; rule 17).
+//! Scenarios that change the ring. Requests continue while data moves, and no acknowledged write is lost
+//! (sections 2.1, 4.9 and 6.2 of the paper; safety rule 17).
 
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
@@ -15,7 +15,8 @@ use crate::phases::start_steady;
 use crate::report::round;
 use crate::{Cluster, Options, Report, Result};
 
-/// Three nodes grow to six and shrink to four under a steady load. One is killed halfway through its join.
+/// Grows the cluster from three nodes to six, then shrinks it to four, under a steady load. One new node is
+/// killed halfway through its join.
 pub(crate) async fn elastic(
     cluster: &mut Cluster,
     options: &Options,
@@ -126,7 +127,7 @@ struct RingChange {
     plan: PlanDocument,
     bytes_needed: u64,
     sent_before: u64,
-    /// Bytes sent by a process that was killed since, which reset its counters.
+    /// The bytes that a node had sent before it was killed, saved here because a restart resets its counters.
     sent_by_killed: u64,
     committed_at: Instant,
 }

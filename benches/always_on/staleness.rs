@@ -1,4 +1,4 @@
-//! Compares observed stale reads with the estimates of `stator_core::staleness` (the paper, 4.5).
+//! Compares observed stale reads with the estimates of `stator_core::staleness` (section 4.5 of the paper).
 //!
 //! Each probe writes a new key, waits, and reads it through another node. The read is stale if it finds nothing.
 //! This runs first on plain loopback, and then through relays that delay peer traffic.
@@ -23,9 +23,9 @@ use crate::{Cluster, Options, Report, Result};
 
 /// Every node is a replica of every key.
 const NODES: u8 = 3;
-/// The delays between an acknowledgement and its read.
+/// The delays between a write's acknowledgement and the read that follows.
 const DELAYS_MS: [u64; 5] = [0, 1, 5, 10, 50];
-/// Lets all shards connect, and the nodes sample their first puts.
+/// Time for all shards to connect and for the nodes to sample their first puts.
 const WARM_UP: Duration = Duration::from_secs(3);
 /// Each estimate averages over this many quantiles of the actual delays.
 const QUANTILES: usize = 5;
@@ -46,7 +46,8 @@ struct Quorum {
 
 struct Probe {
     nominal_delay_ms: u64,
-    /// The time from acknowledgement to read at the client. At the nodes, it is about one round trip longer.
+    /// The time from acknowledgement to read, as measured by the client. The nodes see a delay that is about
+    /// one round trip longer.
     delay: Duration,
     round_trip: Duration,
     is_stale: bool,
@@ -100,7 +101,7 @@ async fn compare(
             let [max, likely, min] = estimate(nodes, quorum, &probes).await?;
             let stale = probes.iter().filter(|probe| probe.is_stale).count();
             let observed = stale as f64 / probes.len() as f64;
-            // A quarter of the estimate, half a percentage point, and three standard errors.
+            // Tolerate a quarter of the estimate, plus half a percentage point, plus three standard errors.
             let margin =
                 |p: f64| p / 4.0 + 0.005 + 3.0 * (p * (1.0 - p) / probes.len() as f64).sqrt();
             total_stale += stale;
@@ -127,8 +128,8 @@ async fn compare(
     Ok(())
 }
 
-/// The estimated fraction of stale reads among `probes`, if their delays at the nodes were longer by zero, one
-/// and two round trips. The probes must be sorted by delay.
+/// Estimates the fraction of stale reads among `probes`, which must be sorted by delay. The three results add
+/// zero, one and two round trips to the client's delay to approximate the delay at the nodes.
 async fn estimate(nodes: &[Client], quorum: Quorum, probes: &[&Probe]) -> Result<[f64; 3]> {
     let mut after_ms = Vec::new();
     for quantile in 0..QUANTILES {

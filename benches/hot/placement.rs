@@ -15,7 +15,7 @@ pub(crate) fn key(number: usize) -> ObjectKey {
     ObjectKey::new(bucket, Key::new(Bytes::from(format!("user:{number:08}"))).expect("a name"))
 }
 
-/// A ring with the default partition count, on nine nodes in three zones.
+/// Builds a ring with 256 partitions on nine nodes in three zones.
 fn ring() -> Ring {
     let ids: Vec<NodeId> = (1..=9).map(NodeId::new).collect();
     let member = |id: NodeId| Member {

@@ -9,7 +9,7 @@ use crate::cli::BenchArgs;
 use crate::failure::Failure;
 use crate::output;
 
-/// The JSON document that `--json` prints.
+/// Builds the document that `--json` prints.
 pub(super) fn to_json(measurement: &Measurement, plan: Value, args: &BenchArgs) -> Value {
     let tally = &measurement.tally;
     let seconds = measurement.elapsed.as_secs_f64();

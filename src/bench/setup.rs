@@ -14,7 +14,7 @@ use crate::failure::Failure;
 const DEFAULT_STATOR_RESP_ADDRESS: &str = "127.0.0.1:7412";
 const DEFAULT_REDIS_ADDRESS: &str = "127.0.0.1:6379";
 
-/// The plan, and the servers whose resource usage is reported.
+/// Builds the load plan and the list of servers to monitor.
 pub(super) fn plan(args: &BenchArgs) -> Result<(LoadPlan, Servers), Failure> {
     let protocol = protocol(args);
     validate(args, protocol)?;
@@ -165,8 +165,8 @@ fn threads(args: &BenchArgs) -> NonZeroUsize {
     args.threads.unwrap_or_else(quarter).min(args.conns)
 }
 
-/// Whether to store missing keys first. Reads need existing keys, and puts to an earlier run's keys need
-/// their contexts.
+/// Whether to run the fill phase first. Reads need the keys to exist, and puts need the contexts of any keys
+/// left by an earlier run.
 fn needs_fill(args: &BenchArgs, protocol: Protocol) -> bool {
     let may_overwrite = args.key_prefix.is_some() && protocol != Protocol::Resp;
     let needs_keys = args.mix.has_reads() || may_overwrite;
@@ -185,7 +185,7 @@ fn prefix(args: &BenchArgs) -> String {
     format!("{:016x}-", rand::rng().next_u64())
 }
 
-/// The parameters of a load, for its report.
+/// Serialises the load's parameters for the JSON report.
 pub(super) fn parameters_json(args: &BenchArgs, plan: &LoadPlan) -> Value {
     let protocol = protocol(args);
     json!({

@@ -1,7 +1,7 @@
-//! Suggestions for invalid command lines, where clap's own would mislead.
+//! Suggestions for invalid command lines, in cases where clap's built-in ones would mislead.
 //!
-//! clap suggests names by spelling. Users coming from Redis, etcd or kubectl type synonyms instead, whose
-//! closest spelling is often an unrelated command.
+//! clap suggests similarly spelled names. Users coming from Redis, etcd or kubectl tend to type a synonym
+//! instead, and the closest match by spelling is often an unrelated command.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,4 @@
-//! Keys and values that begin with a dash, as in `stator put temperatures oslo -5`.
+//! Supports keys and values that begin with a dash, as in `stator put temperatures oslo -5`.
 //!
 //! clap parses these as flags. If told to allow leading dashes, it instead parses real flags such as `-w3` as
 //! values. So for commands that take keys, the arguments are first reordered: flags, `--`, then positionals.

@@ -12,7 +12,7 @@ impl FromStr for Endpoints {
     type Err = InvalidEndpoint;
 
     fn from_str(text: &str) -> Result<Self, InvalidEndpoint> {
-        // The password of a single endpoint may have commas.
+        // Don't split a single endpoint whose password contains commas.
         if text.split_once('@').is_some_and(|(_, address)| !address.contains([',', '@']))
             && let Ok(endpoint) = text.parse()
         {

@@ -32,7 +32,7 @@ pub(crate) struct ObjectArgs {
 }
 
 impl ObjectArgs {
-    /// The bytes of the bucket and of the key.
+    /// Returns the bucket name and the decoded key.
     pub(crate) fn name(&self) -> Result<(Bytes, Bytes), Failure> {
         let bucket = Bytes::copy_from_slice(self.bucket.as_bytes());
         Ok((bucket, self.key_format.decode(&self.key)?))

@@ -1,4 +1,4 @@
-//! Flags of import, export, verify, demo and secret.
+//! Flags for `stator import`, `export`, `verify`, `demo`, `secret` and `cert`.
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;

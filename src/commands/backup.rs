@@ -14,7 +14,7 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 use crate::signals::StopSignals;
 
-/// Target names that are more likely mistaken subcommands than directories.
+/// Target names that the user probably meant as a subcommand rather than a directory.
 const COMMAND_LIKE_NAMES: [&str; 10] =
     ["status", "show", "info", "create", "start", "run", "save", "check", "delete", "restore"];
 

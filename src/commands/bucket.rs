@@ -92,7 +92,7 @@ async fn list(connection: &Connection) -> CommandResult {
     let client = connection.client().await?;
     let mut list = client.buckets().await?;
     let storage = client.stored().await.unwrap_or_else(|error| {
-        // Nodes of the first release don't count objects.
+        // Version 0.1.0 doesn't count objects and returns 404.
         if !matches!(&error, ClientError::Problem(problem) if problem.status == 404) {
             anstream::eprintln!("note: storage usage is unavailable: {error}");
         }
@@ -149,8 +149,8 @@ pub(super) fn incomplete_error(unreachable: &[String]) -> Failure {
         .with_advice("try again when `stator cluster status` shows all members as up")
 }
 
-/// Converts a property's value to JSON: `null` for none, a number, or a string. A time to live becomes
-/// seconds, which nodes of every version accept.
+/// Converts a property value to a JSON number or string, or to `null` for `none`. A TTL is converted to
+/// seconds, the format that all node versions accept.
 fn parse_value(name: &str, text: &str) -> Value {
     if text.eq_ignore_ascii_case("none") || text.eq_ignore_ascii_case("null") {
         return Value::Null;

@@ -42,7 +42,7 @@ pub(super) fn run(args: &CertArgs) -> CommandResult {
         Failure::usage(format!("{} can't be in a certificate: {error}", args.hosts.join(", ")))
     })?;
     params.distinguished_name.push(DnType::CommonName, &args.hosts[0]);
-    // Nodes also use it as a client certificate when connecting to each other.
+    // Nodes also present this certificate as clients when connecting to each other.
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
@@ -113,7 +113,7 @@ fn load_or_create_ca(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
 
 fn create_ca(path: &Path, key_path: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
     let key = KeyPair::generate().map_err(Failure::new)?;
-    // Clients identify CAs by name, so make it unique.
+    // Clients identify CAs by name, so include a fingerprint to make the name unique.
     let fingerprint = blake3::hash(key.public_key_raw()).to_hex();
     let mut params = CertificateParams::default();
     params
@@ -130,7 +130,7 @@ fn create_ca(path: &Path, key_path: &Path) -> Result<Issuer<'static, KeyPair>, F
 fn write_atomically(path: &Path, mode: u32, text: &str) -> Result<(), Failure> {
     let temp_path = path.with_extension("pem.new");
     let write = || -> io::Result<()> {
-        // A temporary file left by an interrupted run may have different permissions.
+        // Remove any temporary file left by an interrupted run, since it may have different permissions.
         let _ = fs::remove_file(&temp_path);
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(mode).open(&temp_path)?;

@@ -145,7 +145,7 @@ fn commit_message(version: u64, response: &Committed) -> String {
 
 async fn discard(connection: Connection) -> CommandResult {
     let client = connection.admin_client().await?;
-    // Changes that can't be planned must still be discarded.
+    // Ignore planning errors, so that invalid changes can still be discarded.
     let staged = client.plan().await.map(|plan| plan.changes).unwrap_or_default();
     client.discard().await?;
     let joins = staged.into_iter().filter(|change| matches!(&*change.kind, "join" | "replace"));

@@ -1,4 +1,4 @@
-//! `stator du`: how much is stored in each bucket, or below each prefix of a bucket's keys.
+//! `stator du`: shows storage usage by bucket or by key prefix.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -22,7 +22,7 @@ use crate::key_format::KeyFormat;
 use crate::output;
 use crate::signals::StopSignals;
 
-/// Writes every object of the bucket, or of all buckets, below the folder or to a file.
+/// Exports one bucket, or all buckets, to a directory or a file.
 pub(super) async fn run(args: ExportArgs) -> CommandResult {
     if lines::is_selected(&args) {
         return lines::run(args).await;
@@ -38,8 +38,8 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
         owners,
         defaults,
         jobs: args.jobs.get(),
-        // Handle signals only from here on: before this there is nothing to save, so they may kill the
-        // process.
+        // Install the signal handlers only now. Until this point there is nothing to save, so a signal can
+        // simply kill the process.
         stop: StopSignals::listen()?.first(),
         progress: Box::new(Bar::new(None)),
         totals: Totals::default(),

@@ -10,7 +10,7 @@ use stator_client::human::counted;
 use crate::failure::Failure;
 use crate::output;
 
-/// How many failures are listed at the end; further ones are only counted.
+/// The maximum number of failures to list at the end. The rest are only counted.
 const MAX_LISTED_FAILURES: usize = 20;
 
 /// Shows progress on stderr, until it is dropped.
@@ -46,7 +46,7 @@ impl Drop for Bar {
     }
 }
 
-/// A progress bar on stderr, if that is a terminal.
+/// Creates a progress bar on stderr. The bar is hidden unless stderr is a terminal.
 pub(super) fn progress_bar(total: Option<u64>) -> ProgressBar {
     if !output::shows_progress() {
         return ProgressBar::hidden();
@@ -69,7 +69,7 @@ pub(super) fn is_jsonl(path: &Path) -> bool {
     ["jsonl", "ndjson"].iter().any(|known| extension.eq_ignore_ascii_case(known))
 }
 
-/// Reports the objects that have lost siblings, if there are any.
+/// Reports how many objects were reduced to their newest sibling, if any.
 pub(super) fn report_newest_only(objects: u64) -> Result<(), Failure> {
     if objects == 0 {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `stator import`: stores the files of a folder, the records of JSON or CSV, or the keys of Redis.
+//! `stator import`: imports files from a directory, JSON or CSV records, or Redis keys.
 
 mod folder;
 mod totals;

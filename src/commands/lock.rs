@@ -115,8 +115,8 @@ fn acquire_error(error: ClientError, display_name: &str, ttl: Duration) -> Failu
 /// The running child process.
 struct ChildProcess {
     child: Child,
-    /// Whether the child has its own process group, which is signalled as a whole. On a terminal it must stay
-    /// in our group to read input, and then receives SIGINT directly.
+    /// Whether the child has its own process group, in which case signals go to the whole group. On a
+    /// terminal, the child must stay in our group to read input, so it receives SIGINT directly.
     has_group: bool,
 }
 

@@ -1,4 +1,4 @@
-//! `stator range`: prints members of a sorted set in the order of their scores.
+//! `stator range`: prints the members of a sorted set in score order.
 
 use std::ops::Bound;
 

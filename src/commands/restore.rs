@@ -58,8 +58,8 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     let work = async {
         restore_objects(&target, &backup, &parts, &restore, &mut totals, &mut failures, bar)
             .await?;
-        // Keys in a damaged file would be mistaken for new keys and deleted, as would all keys under a
-        // misspelt prefix.
+        // Skip the deletion: keys in a damaged pack, or under a misspelt prefix, would be mistaken for keys
+        // created after the backup.
         if args.delete && (totals.damaged > 0 || !parts.iter().all(Selector::has_matched)) {
             anstream::eprintln!(
                 "warning: no key was deleted, since not all of the backup was found"

@@ -14,7 +14,8 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::output::line;
 use crate::prompt;
 
-/// Prints a new cluster secret, or the client key for the current one, and nothing else.
+/// Prints a new cluster secret, or the client key or admin token derived from the current secret. Nothing
+/// else is written to stdout.
 pub(super) fn run(args: &SecretArgs) -> CommandResult {
     if args.passphrase {
         line(&derive_from_passphrase(&read_passphrase()?)?)?;

@@ -92,7 +92,7 @@ pub(super) async fn run(args: ServeArgs) -> CommandResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StopReason {
     Signalled,
-    /// The store was rolled back to an older state, and counts as lost (rule 19).
+    /// The store was rolled back to an older state, and is treated as lost (safety rule 19).
     RolledBack,
 }
 
@@ -115,8 +115,8 @@ fn unknown_variable_warning(variable: &str, suggestion: Option<&str>) -> String 
     format!("unknown variable {variable} in the environment{suggestion}")
 }
 
-/// Rejects two listeners with the same address. The bind error would wrongly suggest that another process has
-/// the port.
+/// Rejects two listeners with the same address. Otherwise the bind error would wrongly suggest that another
+/// process is using the port.
 fn check_distinct_addresses(settings: &Settings) -> Result<(), Failure> {
     let mut listeners = vec![("--peer", settings.peer), ("--http", settings.http)];
     if let RespListener::Explicit(address) = settings.resp {
@@ -156,7 +156,8 @@ async fn serve(
         config.join.is_empty() && config.founding == FoundingMode::IfEmpty && is_empty;
     let node = tokio::select! {
         result = Node::start(config) => result.map_err(Failure::new)?,
-        // Salvaging a damaged store can take hours, so allow an interrupt. The next start redoes it.
+        // Salvaging a damaged store can take hours, so allow an interrupt. The salvage is redone on the next
+        // start.
         signal = signals.next() => {
             tracing::info!("{signal}: stopped before the node had started");
             return Ok(StopReason::Signalled);
@@ -167,7 +168,8 @@ async fn serve(
         Failure::new(format!("can't start a thread: {error}"))
             .with_advice("raise the limit of processes (`ulimit -u`, or TasksMax in systemd)")
     })?;
-    // The ports were already open during startup, so to connected clients it looked like a freeze.
+    // Record the startup as a freeze: the ports were already open, so clients may have been waiting
+    // throughout.
     freezes.record(bound_at.elapsed());
     let http = HttpConfig { freezes, ..http_config(settings, secret, tls, &access) };
     let (shutdown_tx, shutdown_rx) = watch::channel(());
@@ -208,7 +210,7 @@ async fn serve(
         tracing::warn!("{}", new_cluster_warning(settings));
     }
     let (view, exposed) = (node.handle().view(), settings.exposed_addresses().join(", "));
-    // A node that joins doesn't know the users yet.
+    // Don't warn on a joining node, which has no ring and hasn't received the users yet.
     if view.ring.is_some() && !view.access.is_enforced() && !exposed.is_empty() {
         tracing::warn!(
             "anybody who can connect to {exposed} may do everything, since the cluster has no users: see \"Users\" in docs/security.md"
@@ -263,7 +265,7 @@ async fn wait_for_shutdown(mut shutdown_rx: watch::Receiver<()>) {
     let _ = shutdown_rx.changed().await;
 }
 
-/// The listener for the Redis protocol, if that is enabled and its port is available.
+/// Binds the Redis protocol listener. Returns `None` if it is disabled or the default address is unavailable.
 async fn listen_for_resp(resp: RespListener) -> Result<Option<(SocketAddr, TcpListener)>, Failure> {
     let Some(address) = resp.address() else { return Ok(None) };
     match (TcpListener::bind(address).await, resp) {
@@ -320,7 +322,7 @@ fn resp_config(settings: &Settings, tls: &Tls, access: &AccessControl) -> RespCo
         max_key_bytes: settings.max_key_bytes,
         max_object_bytes: settings.max_object_bytes,
         request_timeout: settings.request_timeout,
-        // Half of a shard's limit, which leaves room for requests of the HTTP API.
+        // Half the per-shard limit, to leave room for HTTP requests.
         max_in_flight: (settings.max_requests / 2).max(1),
         ..RespConfig::default()
     }
@@ -347,7 +349,7 @@ fn stop_with_parent(parent: i32) -> Result<(), Failure> {
         while is_alive() {
             tokio::time::sleep(PARENT_POLL_INTERVAL).await;
         }
-        // A process may always signal itself.
+        // This can't fail, since a process may always signal itself.
         let _ = kill_process(getpid(), Signal::TERM);
     });
     Ok(())
@@ -395,18 +397,19 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
     }
 }
 
-/// Bounds on the share of `cache_bytes` used for the disk engine's block cache.
+/// The minimum share of `cache_bytes` used for the disk engine's block cache.
 const MIN_BLOCK_CACHE_BYTES: u64 = 4 << 20;
+/// The maximum share of `cache_bytes` used for the disk engine's block cache.
 const MAX_BLOCK_CACHE_BYTES: u64 = 256 << 20;
 /// The object cache limit with the memory engine, which already holds all objects in memory.
 const MAX_MEMORY_ENGINE_CACHE_BYTES: u64 = 32 << 20;
 
-/// The engine, and the cache memory that remains for the replicas.
+/// Returns the storage engine configuration, and the number of bytes left for the replicas' object cache.
 fn engine(settings: &Settings) -> (Engine, u64) {
     match settings.engine {
         EngineChoice::Disk => {
-            // Replicas cache objects that are requested individually. Cached blocks serve scans, and
-            // objects too large for the replicas' cache.
+            // The block cache can be small, because point reads use the object cache. It serves only scans
+            // and objects too large for the object cache.
             let block_cache_bytes =
                 (settings.cache_bytes / 16).clamp(MIN_BLOCK_CACHE_BYTES, MAX_BLOCK_CACHE_BYTES);
             let fjall =
@@ -423,13 +426,13 @@ fn engine(settings: &Settings) -> (Engine, u64) {
     }
 }
 
-/// The node's secrets. On loopback a cluster may have none.
+/// Builds the keyring from the node's secrets. A loopback-only cluster may have no secret.
 fn keyring(secret: &SecretSource) -> Keyring {
     let all_secrets = secrets(secret);
     Keyring::new(&all_secrets[0], &all_secrets[1..])
 }
 
-/// The current secret, which may be empty, and the older ones.
+/// Returns the current secret, which may be empty, followed by the older secrets.
 fn secrets(secret: &SecretSource) -> Vec<Secret> {
     let current = secret.current.as_deref().unwrap_or_default();
     let older = secret.older.iter().map(String::as_str);
@@ -456,7 +459,8 @@ fn http_config(
     }
 }
 
-/// Explains that the node founded a cluster, since a mistyped `--data` looks just like a first start.
+/// Builds the warning that the node has created a new cluster. This may be unintended, since a mistyped
+/// `--data` looks just like a first start.
 fn new_cluster_warning(settings: &Settings) -> String {
     let next_address = |address: SocketAddr| {
         SocketAddr::new(address.ip(), address.port().wrapping_add(10)).to_string()

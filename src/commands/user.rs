@@ -112,7 +112,7 @@ fn changes(settings: UserSettings) -> Result<UserChanges, Failure> {
     })
 }
 
-/// The first line of a file, or of stdin.
+/// Reads a password from the first line of a file, or of stdin if `path` is `-`.
 fn read_password(path: &Path) -> Result<String, Failure> {
     let text = if path == Path::new("-") {
         credential_file::read_from(io::stdin())

@@ -21,7 +21,7 @@ use crate::failure::{CommandResult, Exit, Failure};
 use crate::key_format::format_key;
 use crate::output;
 
-/// For longer values, the text output shows only the size.
+/// The longest value to show in the text output. Longer values are replaced by their size.
 const MAX_PREVIEW_BYTES: usize = 200;
 
 /// A line of `--json` output. Objects have the same format as in an export.
@@ -151,7 +151,7 @@ fn preview(value: &[u8]) -> String {
     }
 }
 
-/// All values of an object on one line.
+/// Formats all of an object's values on one line.
 pub(super) fn format_values(object: &StoredObject) -> String {
     let values: Vec<String> = object.values.iter().map(|value| preview(&value.value)).collect();
     let count =

@@ -29,7 +29,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "STATOR_TOKEN",
     "STATOR_TOKEN_FILE",
     "STATOR_BACKUP_KEY_FILE",
-    // `stator lock` sets it for its command.
+    // Set by `stator lock` for its child process.
     "STATOR_FENCE",
     OTLP_VARIABLE,
 ];
@@ -40,7 +40,7 @@ pub(crate) const OTLP_VARIABLE: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 /// Where a setting's value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// A flag, named with its dashes.
+    /// A command-line flag. The name includes the leading dashes.
     Flag(String),
     Variable(String),
     /// A line of the settings file.
@@ -73,7 +73,7 @@ pub(crate) struct Layers {
 }
 
 impl Layers {
-    /// Reads flags, the given environment, and the settings file that either of them names.
+    /// Reads the flags, `environment`, and the settings file given by `--config` or `STATOR_CONFIG`.
     pub(crate) fn read(
         flags: &ServeArgs,
         environment: impl Iterator<Item = (OsString, OsString)>,
@@ -145,7 +145,7 @@ impl Layers {
         (default.to_owned(), Source::Default)
     }
 
-    /// A variable that is not a plain setting.
+    /// Returns the value of one of the `OTHER_VARIABLES`, if it is set.
     pub(crate) fn variable(&self, name: &str) -> Option<&str> {
         self.environment.get(name).map(String::as_str)
     }
@@ -157,7 +157,7 @@ impl Layers {
     }
 }
 
-/// Unknown `STATOR_` variables in the environment, each with the one that was probably meant.
+/// Finds misspelt `STATOR_*` environment variables, and pairs each with its likely correction.
 pub(crate) fn misspelt_variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, _)| {
         let name = name.into_string().ok().filter(|name| name.starts_with("STATOR_"))?;

@@ -17,22 +17,23 @@ pub(super) fn default_cache_bytes() -> u64 {
     (available_memory(Path::new("/"), physical_memory) / CACHE_DIVISOR).max(32 * MIB)
 }
 
-/// The machine's memory as the kernel reports it to every process, in bytes.
+/// Returns the total physical memory in bytes, using `sysinfo(2)`.
 #[cfg(target_os = "linux")]
 fn physical_memory() -> Option<u64> {
     let memory = rustix::system::sysinfo();
     u64::try_from(u128::from(memory.totalram) * u128::from(memory.mem_unit)).ok()
 }
 
-/// The machine's memory in bytes, on macOS. Runs `sysctl`, because the system call would need unsafe code.
+/// Returns the total physical memory in bytes, on macOS. Runs the `sysctl` command, because the system call
+/// would need unsafe code.
 #[cfg(not(target_os = "linux"))]
 fn physical_memory() -> Option<u64> {
     let output = std::process::Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output();
     String::from_utf8(output.ok()?.stdout).ok()?.trim().parse().ok()
 }
 
-/// The available memory in bytes, according to the system files under `root`. Falls back to `kernel` if a
-/// sandbox, such as the packaged service's, hides `/proc/meminfo`.
+/// Reads the available memory in bytes from the system files under `root`. Falls back to `kernel` if
+/// `/proc/meminfo` is hidden, as it is by the packaged service's sandbox.
 fn available_memory(root: &Path, kernel: fn() -> Option<u64>) -> u64 {
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
     let machine = read("proc/meminfo").and_then(|text| parse_mem_total(&text)).or_else(kernel);
@@ -45,7 +46,7 @@ fn available_memory(root: &Path, kernel: fn() -> Option<u64>) -> u64 {
     machine.into_iter().chain(limits).min().unwrap_or(FALLBACK_MEMORY_BYTES)
 }
 
-/// A tree of control groups that can limit memory.
+/// A cgroup hierarchy that can limit memory.
 struct Hierarchy {
     file_system: &'static str,
     /// The controller's name in `/proc/self/cgroup`. Empty for cgroup v2.
@@ -70,7 +71,8 @@ const HIERARCHIES: [Hierarchy; 2] = [
 ];
 
 impl Hierarchy {
-    /// The files with the limits of this process's group and of its visible ancestors, relative to `/`.
+    /// Returns the paths, relative to `/`, of the limit files for this process's cgroup and its visible
+    /// ancestors.
     fn limit_files(&self, groups: &str, mounts: &str) -> Vec<PathBuf> {
         let group = groups.lines().find_map(|line| self.parse_group(line)).unwrap_or("/");
         // A container may have mounted only its own part of the tree.
@@ -93,7 +95,8 @@ impl Hierarchy {
         controllers.split(',').any(|name| name == self.controller).then_some(group)
     }
 
-    /// The topmost group and the mount point in `40 36 0:36 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory`.
+    /// Parses the mount's root cgroup and its mount point from a line such as
+    /// `40 36 0:36 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory`.
     fn parse_mount<'a>(&self, line: &'a str) -> Option<(&'a str, &'a str)> {
         let (mount_fields, fs_fields) = line.split_once(" - ")?;
         let (mut mount_fields, mut fs_fields) =

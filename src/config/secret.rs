@@ -19,7 +19,7 @@ use crate::failure::Failure;
 
 /// A fixed salt that separates this derivation from any other use of the same passphrase.
 const PASSPHRASE_SALT: &[u8] = b"stator 2026-12-18 secret of a passphrase";
-/// Argon2's memory in KiB and number of passes.
+/// The Argon2 cost: memory in KiB and number of passes.
 const KDF_COST: (u32, u32) = (64 << 10, 10);
 /// The minimum strength of a secret, as log10 of the estimated guesses. 16 random bytes exceed it; most
 /// human-chosen secrets don't.
@@ -106,8 +106,8 @@ fn read_private_file(path: &Path, label: &str) -> Result<String, Failure> {
     credential_file::read(path).map_err(read_error)
 }
 
-/// Advice for an unreadable file. Suggests creating it only if it is missing, because that command would
-/// overwrite an existing file.
+/// Returns advice for an unreadable file. Creating the file is suggested only if it is missing, because the
+/// suggested command would overwrite an existing file.
 fn advice(path: &Path, label: &str, error: ErrorKind) -> Option<String> {
     let flag = if label == "secret" { "" } else { "--client " };
     match error {
@@ -142,24 +142,24 @@ fn parse(text: &str, source: Source) -> Result<SecretSource, Failure> {
     Ok(SecretSource { current: Some(current), older, source })
 }
 
-/// The token required for administration from other machines.
+/// Derives the token required for remote administration.
 pub(crate) fn admin_token(secret: &str) -> String {
     Secret::new(secret.as_bytes()).admin_token()
 }
 
-/// The admin token, if the command's environment has the cluster's secret.
+/// Derives the admin token from the cluster secret in the environment, if there is one.
 pub(crate) fn admin_token_from_env() -> Result<Option<String>, Failure> {
     Ok(secret_from_env()?.as_deref().map(admin_token))
 }
 
-/// The cluster's secret, if the command's environment has it.
+/// Reads the cluster secret from the environment, if it is set.
 pub(crate) fn secret_from_env() -> Result<Option<String>, Failure> {
     let layers = Layers::read(&ServeArgs::default(), std::env::vars_os())?;
     Ok(SecretSource::read(&layers)?.current)
 }
 
-/// The key for native connections, if the command's environment has one (`STATOR_CLIENT_KEY`, or a file
-/// that `STATOR_CLIENT_KEY_FILE` names).
+/// Reads the native protocol's client key from `STATOR_CLIENT_KEY` or `STATOR_CLIENT_KEY_FILE`, if either is
+/// set.
 pub(crate) fn client_key_from_env() -> Result<Option<ClientKey>, Failure> {
     let (key_variable, file_variable) = ("STATOR_CLIENT_KEY", "STATOR_CLIENT_KEY_FILE");
     let layers = Layers::read(&ServeArgs::default(), std::env::vars_os())?;
@@ -193,9 +193,8 @@ pub(crate) fn is_guessable(secret: &str) -> bool {
     guesses(secret) < 19.0 || guesses(first) + guesses(second) < MIN_GUESSES_LOG10
 }
 
-/// Derives a secret from a passphrase. The result is text like any other secret, so that nodes, clients
-/// and commands of every version derive the same keys from it. The expensive part is done only once,
-/// here.
+/// Derives a secret from a passphrase. The result is an ordinary text secret, so nodes, clients and commands
+/// of every version derive the same keys from it, without having to repeat the expensive hashing.
 pub(crate) fn derive_from_passphrase(passphrase: &str) -> Result<String, Failure> {
     let passphrase = passphrase.trim();
     if zxcvbn(passphrase, &["stator"]).score() < Score::Four {

@@ -65,16 +65,16 @@ pub(crate) struct Settings {
     pub(crate) data: PathBuf,
     pub(crate) init: bool,
     pub(crate) join: Vec<String>,
-    /// The host, without a port, under which other machines reach the node.
+    /// The advertised host name or address, without a port.
     pub(crate) advertise: String,
-    /// The port for peers, if it differs from that of the peer listener.
+    /// The advertised peer port, if it differs from the listening port.
     pub(crate) advertise_peer_port: Option<u16>,
     pub(crate) zone: String,
     pub(crate) weight: Weight,
     pub(crate) peer: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) resp: RespListener,
-    /// None if clients can only connect without encryption.
+    /// `None` if TLS is disabled.
     pub(crate) tls: Option<TlsSettings>,
     /// The path of the audit log, if enabled.
     pub(crate) audit_log: Option<PathBuf>,
@@ -103,7 +103,7 @@ pub(crate) struct Settings {
     pub(crate) slow_threshold: Option<Duration>,
     /// How long the node continues to serve after it has announced that it will stop.
     pub(crate) shutdown_delay: Duration,
-    /// The collector for spans; none if traces are off.
+    /// The URL of the trace collector, or `None` if tracing is disabled.
     pub(crate) otlp_endpoint: Option<String>,
     /// The share of requests to trace, from 0 to 1.
     pub(crate) trace_ratio: f64,
@@ -177,7 +177,7 @@ impl Settings {
             shards: parse_setting(layers, "shards", "write a number from 0 to 255", parse_shards)?,
             engine: parse_setting(layers, "engine", "write disk or memory", |text| {
                 match text.to_ascii_lowercase().as_str() {
-                    // `fjall` is the name of an engine that `disk` has replaced.
+                    // `fjall` is a legacy alias for `disk`.
                     "disk" | "fjall" => Some(EngineChoice::Disk),
                     "memory" => Some(EngineChoice::Memory),
                     _ => None,
@@ -301,7 +301,8 @@ impl Settings {
         Ok(self)
     }
 
-    /// If other machines can reach the node, requires a secret and, for a new node, `--init` or `--join`.
+    /// Checks that a node reachable from other machines has a cluster secret and, on its first start,
+    /// `--init` or `--join`.
     pub(crate) fn check_exposure(
         &self,
         secret: &SecretSource,
@@ -360,12 +361,12 @@ impl Settings {
         self.tls.as_ref().is_some_and(|tls| tls.is_required)
     }
 
-    /// The address, as `host:port`, under which other machines reach a listener.
+    /// The `host:port` to advertise for a listener.
     pub(crate) fn advertised_address(&self, listener: SocketAddr) -> String {
         format!("{}:{}", self.advertise, listener.port())
     }
 
-    /// The address, as `host:port`, under which peers reach the node.
+    /// The `host:port` to advertise to peers.
     pub(crate) fn advertised_peer_address(&self) -> String {
         let port = self.advertise_peer_port.unwrap_or(self.peer.port());
         format!("{}:{port}", self.advertise)
@@ -425,8 +426,7 @@ fn parse_name(text: &str) -> Option<String> {
     is_valid.then(|| text.to_owned())
 }
 
-/// Parses a listener's address: `IP:PORT`, `localhost:PORT`, a name of this machine, or `:PORT` for
-/// every address.
+/// Parses a listen address: `IP:PORT`, `localhost:PORT`, `HOSTNAME:PORT`, or `:PORT` for all interfaces.
 fn parse_listen_address(text: &str) -> Option<SocketAddr> {
     if let Ok(address) = text.parse() {
         return Some(address);
@@ -441,8 +441,8 @@ fn parse_listen_address(text: &str) -> Option<SocketAddr> {
     }
 }
 
-/// Parses addresses of peers: `:PORT` is on this machine, and a host without a port gets the default
-/// port.
+/// Parses a list of peer addresses. A missing host defaults to loopback, and a missing port to
+/// `DEFAULT_PEER_PORT`.
 fn parse_seeds(text: &str) -> Option<Vec<String>> {
     let seeds = text.split([',', ' ']).map(str::trim).filter(|seed| !seed.is_empty());
     seeds

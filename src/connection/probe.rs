@@ -1,4 +1,5 @@
-//! Chooses one of several nodes before a command sends anything else, so that no write is ever sent twice.
+//! Chooses a node by probing the endpoints up front. Trying each with the real request instead could send a
+//! write twice.
 
 use std::net::SocketAddr;
 use std::time::Duration;

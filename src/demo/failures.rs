@@ -1,4 +1,4 @@
-//! The failures of the tour: primaries die and return, and one node loses its whole store.
+//! The tour's failure scenarios: primaries crash and restart, and one node loses its whole store.
 
 use std::time::Duration;
 
@@ -22,8 +22,9 @@ use crate::verify::{Verdict, wait_for_convergence};
 
 /// How many carts are put while nodes are down.
 const GUEST_CARTS: usize = 40;
-/// The number and size of the objects written before a store is deleted.
+/// The number of objects written before a store is deleted.
 const FILL_OBJECTS: usize = 400;
+/// The size of each object written by `fill`.
 const FILL_OBJECT_BYTES: usize = 1024;
 /// The number of concurrent puts while filling the store.
 const FILL_CONCURRENCY: usize = 16;
@@ -115,7 +116,7 @@ pub(super) async fn kill_primaries(
     }))
 }
 
-/// Restarts the dead nodes: hints are delivered, and in the end all replicas agree.
+/// Restarts the killed nodes, then waits for hint delivery and for all replicas to converge.
 pub(super) async fn restart_nodes(
     narrator: &Narrator,
     cluster: &mut Cluster,
@@ -252,7 +253,7 @@ pub(super) async fn lose_store(
     }))
 }
 
-/// Stores objects for the store that will be lost.
+/// Writes filler objects, so that there is data to recover after the store is deleted.
 async fn fill(clients: &[Client]) -> Result<(), Failure> {
     let value = Bytes::from(vec![b'.'; FILL_OBJECT_BYTES]);
     let puts = stream::iter(0..FILL_OBJECTS).map(|number| {
@@ -267,7 +268,7 @@ async fn fill(clients: &[Client]) -> Result<(), Failure> {
     Ok(puts.buffer_unordered(FILL_CONCURRENCY).try_collect::<()>().await?)
 }
 
-/// Checks the cluster as `stator verify` does; the error says what prevents convergence.
+/// Waits for the cluster to converge, as `stator verify` does. On timeout, the error gives the reasons.
 pub(super) async fn ensure_converged(client: &Client) -> Result<Verdict, Failure> {
     let verdict = wait_for_convergence(client, DEFAULT_TIMEOUT).await?;
     if verdict.is_converged() {
@@ -303,7 +304,7 @@ fn exchange_totals(survey: &Survey, filter: impl Fn(&str) -> bool) -> (u64, u64)
     )
 }
 
-/// A node's replica of a partition.
+/// Fetches the status of a node's replica of `partition`.
 async fn replica(client: &Client, partition: u32) -> Result<PartitionDocument, Failure> {
     let report = client.node(Detail::Partitions).await?;
     let replica = report.partitions.into_iter().find(|entry| entry.partition == partition);

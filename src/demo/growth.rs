@@ -27,7 +27,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_mins(3);
 /// How often progress is reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Adds a node to the cluster, and then to the clients.
+/// Adds a node to the cluster, and appends a client for it to `clients`.
 pub(super) async fn grow(
     narrator: &Narrator,
     cluster: &mut Cluster,

@@ -6,7 +6,8 @@ use stator_client::Endpoint;
 
 use crate::failure::Failure;
 
-/// A node's name and ports: base + 10k for peers, and the next two for HTTP and the Redis protocol.
+/// A node's name and ports. Node `k` uses port `base + 10 * k` for peers, and the next two for HTTP and the
+/// Redis protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodePorts {
     /// `n1`, `n2`, …
@@ -34,7 +35,7 @@ impl NodePorts {
     }
 }
 
-/// Tries every port, so that a taken one is reported before any node starts.
+/// Checks that every port is free, so that a conflict is reported before any node starts.
 pub(super) fn check_free(nodes: &[NodePorts]) -> Result<(), Failure> {
     for node in nodes {
         let ports = [(node.peer, "peers"), (node.http, "HTTP"), (node.resp, "the Redis protocol")];

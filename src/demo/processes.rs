@@ -17,9 +17,9 @@ use crate::failure::{CommandResult, Failure};
 
 /// How long a node may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the demo checks that all nodes still run.
+/// How often the demo checks that all nodes are still running.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Several nodes share this machine, and should not use most of its memory for caches.
+/// The cache size of each node. Small, because all nodes share this machine's memory.
 const CACHE_BYTES: &str = "67108864";
 
 /// A node and its process. Dropping this kills the process.
@@ -41,7 +41,7 @@ impl Cluster {
         &self.secret
     }
 
-    /// Starts all nodes. The first founds the cluster, and the others ask to join.
+    /// Starts all nodes. The first creates the cluster, and the others ask to join it.
     pub(super) fn start(data: &Path, ports: &[NodePorts]) -> Result<Self, Failure> {
         let secret = secret_file(data)?;
         let mut cluster = Self { nodes: Vec::new(), data: data.to_owned(), secret };
@@ -51,7 +51,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a node. The first founds a cluster, and any other asks to join.
+    /// Starts a node, with `--init` if it is the first and with `--join` otherwise.
     pub(super) fn add(&mut self, node: &NodePorts) -> Result<(), Failure> {
         let cluster_args = match self.nodes.first() {
             None => vec!["--init".to_owned()],
@@ -116,8 +116,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until no node is left. Users may kill nodes to see what happens: this reports the dead node
-    /// with the command that restarts it, while the others continue.
+    /// Monitors the nodes until all have exited. Users may kill nodes to see what happens, so each exit is
+    /// reported along with a restart command, and the other nodes keep running.
     pub(super) async fn watch(&mut self, narrator: &Narrator) -> CommandResult {
         loop {
             for node in &mut self.nodes {
@@ -143,7 +143,7 @@ impl Cluster {
                 .as_ref()
                 .and_then(Child::id)
                 .and_then(|id| Pid::from_raw(id.cast_signed()));
-            // A process that has already ended needs no signal.
+            // Ignore errors: the process may already have exited.
             let _ = pid.map(|pid| kill_process(pid, Signal::TERM));
         }
         let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
@@ -167,8 +167,8 @@ impl Cluster {
         command.arg(self.data.join(&node.name));
         command.args(["--peer", &node.peer.to_string(), "--http", &node.http.to_string()]);
         command.args(["--resp", &node.resp.to_string()]);
-        // The nodes end with the demo, even if it is killed with SIGKILL.
         command.args(["--shards", "1", "--cache-bytes", CACHE_BYTES]);
+        // Make the nodes exit with the demo, even if it is killed with SIGKILL.
         command.args(["--stop-with-parent", &std::process::id().to_string()]);
         command.args(cluster_args);
         // Don't inherit `STATOR_*` variables, which may be meant for another node.
@@ -211,8 +211,8 @@ impl NodeProcess {
     }
 }
 
-/// The file with the cluster's secret, stored beside the data so that the same cluster can be started
-/// again.
+/// Returns the path of the cluster secret file, creating the file if necessary. It is kept with the data so
+/// that the cluster can be restarted.
 fn secret_file(data: &Path) -> Result<PathBuf, Failure> {
     let path = data.join("secret");
     if path.exists() {

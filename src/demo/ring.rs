@@ -13,7 +13,7 @@ use crate::output;
 /// The length of the longest bar in characters.
 const MAX_BAR_WIDTH: f64 = 40.0;
 
-/// Starts all nodes, adds them with one commit, and draws the ring.
+/// Waits for all nodes to start, adds them in a single commit, and draws the ring.
 pub(super) async fn form(
     narrator: &Narrator,
     cluster: &mut Cluster,

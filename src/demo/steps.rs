@@ -188,7 +188,7 @@ async fn benchmark(
     }))
 }
 
-/// Checks that a put was refused for its context, and returns the error message.
+/// Checks that a put was refused because of an invalid context, and returns the error message.
 fn expect_invalid_context(result: Result<Written, ClientError>) -> Result<String, Failure> {
     match result {
         Ok(_) => Err(Failure::new("a put with a bad context was accepted")),

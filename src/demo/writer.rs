@@ -50,7 +50,7 @@ struct AckedPut {
 }
 
 impl Writer {
-    /// Starts to write through all of these nodes but the last, which is not a member yet.
+    /// Starts writing through every client except the last, whose node is not a member yet.
     pub(super) fn start(clients: Vec<Client>) -> Self {
         let active_clients = AtomicUsize::new(clients.len() - 1);
         let (acknowledged, is_stopped) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -64,7 +64,7 @@ impl Writer {
         Self { tasks: tasks.collect(), shared }
     }
 
-    /// Starts to write through the last node too.
+    /// Adds the last node to the rotation.
     pub(super) fn enable_last_node(&self) {
         self.shared.active_clients.store(self.shared.clients.len(), Ordering::Relaxed);
     }

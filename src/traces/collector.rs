@@ -1,5 +1,5 @@
-//! The connection to a collector: HTTP without TLS, for a collector on the same machine or in the same
-//! private network.
+//! The connection to the trace collector. It uses plain HTTP, so the collector should be on the same machine
+//! or private network.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -50,7 +50,7 @@ impl Collector {
 impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let future = send(self.client.clone(), request.map(Full::new));
-        // The timer needs the runtime too, so it must be created there.
+        // Creating the timer requires a runtime, so do it inside the spawned task.
         let future = async { timeout(SEND_TIMEOUT, future).await };
         let result: Result<Response<Bytes>, HttpError> = match self.runtime.spawn(future).await {
             Ok(Ok(result)) => result,

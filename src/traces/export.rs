@@ -48,7 +48,7 @@ impl Exporter {
         Ok(Some(Self { queue: Arc::new(queue) }))
     }
 
-    /// The node's settings for tracing.
+    /// Creates the node's tracing configuration, which sends spans to this exporter.
     pub(crate) fn traces(&self, settings: &Settings) -> Traces {
         Traces::new(Sink { queue: Arc::clone(&self.queue), scope: scope() }, settings.trace_ratio)
     }
@@ -67,7 +67,7 @@ fn scope() -> InstrumentationScope {
     InstrumentationScope::builder("stator").with_version(env!("CARGO_PKG_VERSION")).build()
 }
 
-/// The attributes of the node, which are sent once for all its spans.
+/// Builds the resource attributes that identify this node and are shared by all its spans.
 fn resource(settings: &Settings) -> Resource {
     let name = if settings.name.is_empty() {
         settings.advertised_peer_address()

@@ -14,7 +14,7 @@ use stator_client::human::{counted, name_list};
 pub(crate) enum Reason {
     /// The initially contacted node has no ring.
     NoRing,
-    /// A member could not be queried.
+    /// A member was unreachable or returned an error.
     NotAsked { node: String, cause: String },
     /// A node does not know the newest ring.
     OlderRing {
@@ -25,7 +25,7 @@ pub(crate) enum Reason {
     },
     /// Some of a node's shards did not answer.
     SilentShards { node: String, shards: u64 },
-    /// A node has hints for another.
+    /// A node holds hints for another node.
     Hints {
         node: String,
         /// The node for which the hints are stored.
@@ -43,7 +43,7 @@ pub(crate) enum Reason {
     /// A node is still receiving data, after losing its store or gaining partitions.
     Filling {
         node: String,
-        /// The number of partitions that can't be read there yet.
+        /// The number of partitions for which the node can't serve reads yet.
         partitions: u64,
     },
     /// A ring change is in progress. Old owners may still have data that the new ones are missing.

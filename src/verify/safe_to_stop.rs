@@ -14,8 +14,9 @@ use tokio::time::{Instant, sleep};
 use super::{POLL_INTERVAL, PartitionReports, node_reports, partition_reports};
 use crate::output;
 
-/// Nodes built from `55b3ce5` don't report which copies are in sync. Equal Merkle roots prove it too, but
-/// under write load it may take several polls to observe them.
+/// The minimum timeout if the cluster has old nodes (built from `55b3ce5`) that don't report which copies are
+/// in sync. The check then relies on matching Merkle roots, which can take several polls to observe under
+/// write load.
 const MIN_TIMEOUT_WITH_OLD_NODES: Duration = Duration::from_secs(10);
 
 /// The result of checking whether a node can be stopped.
@@ -39,7 +40,7 @@ pub(crate) enum Obstacle {
         /// Owners that are down or have not caught up.
         because: Vec<String>,
     },
-    /// The node has hints for another.
+    /// The node holds hints for another node.
     Hints {
         /// The node for which the hints are stored.
         #[serde(rename = "for")]
@@ -47,7 +48,7 @@ pub(crate) enum Obstacle {
         objects: u64,
         bytes: u64,
     },
-    /// A change of the ring is in progress.
+    /// A ring change is in progress.
     Moving {
         /// The number of partitions still to be moved.
         partitions: u64,
@@ -117,10 +118,9 @@ pub(crate) async fn until_safe_to_stop(
 struct CopyTracker {
     /// The copies of each partition that are in sync.
     in_sync: BTreeMap<u32, BTreeSet<String>>,
-    /// Replicas that were seen with equal roots, for partitions whose owners do not report the copies in
-    /// sync.
+    /// The replicas seen with equal roots. A fallback for partitions whose owners don't report `in_sync`.
     matching_roots: BTreeMap<u32, BTreeSet<String>>,
-    /// Whether at least one owner of each partition reports the copies in sync.
+    /// Whether every partition has at least one owner that reports `in_sync`.
     all_reported: bool,
 }
 
@@ -132,7 +132,7 @@ impl CopyTracker {
         self.all_reported = true;
         self.in_sync.clear();
         for (&partition, replicas) in &reports {
-            // A node that has just returned knows only about itself, so use the longest list.
+            // A node that has just come back lists only itself, so use the longest list.
             let lists = replicas.iter().filter_map(|(_, replica)| replica.in_sync.as_ref());
             let in_sync = if let Some(longest) = lists.max_by_key(|nodes| nodes.len()) {
                 longest.iter().cloned().collect()

@@ -213,7 +213,7 @@ fn busy_partition_converges_after_recent_exchange() {
             node.partitions[0].wanted = 2;
             node
         };
-        // The second node makes no comparisons itself.
+        // The second node doesn't initiate exchanges, so it reports an age of 0.
         survey([Ok(node(first, age_ms)), Ok(node("a0", 0))])
     };
     let statuses = observe_all(&[busy("a1", 500), busy("a2", 5_000), busy("a3", 1_000)]);

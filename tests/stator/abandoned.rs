@@ -1,4 +1,4 @@
-//! A real process that is frozen while clients send writes.
+//! Tests writes that clients send while a node's process is frozen.
 
 use std::io::{Write, read_to_string};
 use std::net::TcpStream;

@@ -34,7 +34,7 @@ fn delete(node: &Node, target: impl Into<String>) {
     assert!(node.send(&Request::new("DELETE", target)).status < 300);
 }
 
-/// The value of each cart; none if it doesn't exist.
+/// Reads every cart. Missing carts map to `None`.
 fn carts(node: &Node) -> BTreeMap<u32, Option<Vec<u8>>> {
     let read = |key| {
         let response = node.send(&Request::get(path(key)));
@@ -139,7 +139,7 @@ fn incremental_backup_drops_emptied_leaves() {
     assert!(stderr(&output).contains("another cluster"), "{}", stderr(&output));
 }
 
-/// Two of three owners may have the only copies of a write.
+/// The backup must fail, because the two dead owners may hold the only copies of a write.
 #[test]
 fn backup_fails_and_lists_unreachable_nodes() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -181,7 +181,7 @@ fn wait_timeout_starts_at_outage() {
     let mut backup = cluster.nodes[0].cli_command(&["backup", target, "--wait", "3s"]);
     let mut backup = backup.stderr(Stdio::piped()).spawn().expect("the binary was built");
     wait_for_copying(&audit_log);
-    // Let the backup run for longer than `--wait`. A stall only lengthens this.
+    // Let the backup run for longer than `--wait`. Oversleeping on a slow machine is harmless.
     std::thread::sleep(Duration::from_secs(3));
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
@@ -203,7 +203,7 @@ fn interrupted_backup_is_listed_and_resumes_across_outage() {
     };
     let is_listed =
         |node: &Node| stderr(&node.cli(&["backup", "list", &target])).contains("interrupted");
-    // Only a backup that has made progress is listed, so give each one twice as long as the last.
+    // A backup is listed only once it has made progress, so double its running time on each attempt.
     let mut delay = Duration::from_secs(1);
     wait_until("an interrupted backup is listed", || {
         let mut backup = spawn_backup(&node);

@@ -1,4 +1,4 @@
-//! Bad input that needs real nodes: forged contexts, impossible quorums, and numbers that overflow.
+//! Invalid-input tests that need real nodes: forged contexts, impossible quorums, and numeric overflow.
 
 use crate::harness::{Cluster, Node, Request, assert_success, stderr, stdout};
 

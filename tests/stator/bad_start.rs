@@ -166,8 +166,8 @@ fn unready_reason(node: &Node) -> Option<String> {
         .then(|| response.json()["detail"].as_str().unwrap_or_default().to_owned())
 }
 
-/// Such a member sees all others as dead. If it could force a new ring, they would adopt it once its secret
-/// is fixed.
+/// A member with the wrong secret sees all its peers as dead. If it could force a new ring, they would adopt
+/// that ring as soon as its secret was fixed.
 #[test]
 fn member_with_wrong_secret_cannot_force_recovery() {
     let dir = tempfile::tempdir().expect("a temporary directory");

@@ -25,7 +25,7 @@ fn count(document: &Value, kind: &str) -> u64 {
     document[kind]["operations"].as_u64().expect("a number")
 }
 
-/// How many siblings a key has, over HTTP.
+/// Reads a key over HTTP and returns its sibling count.
 fn siblings(node: &Node, bucket: &str, key: &str) -> usize {
     let request = Request::get(format!("/v1/kv/{bucket}/{key}"));
     let response = node.send(&request.header("Accept", "application/json"));
@@ -101,7 +101,7 @@ fn open_loop_keeps_rate_and_reports_server_usage() {
     let mut arguments = vec!["--mix", "put", "--keys", "100", "--rate", "200", "--slot", "100ms"];
     arguments.extend(["--pid", &pid, "--plot", plot.to_str().expect("text"), "--histogram"]);
     let document = run_bench(&node, &arguments);
-    // 200 requests per second for 400 ms are 80, whether or not this machine keeps up.
+    // At 200 requests per second, 80 are due in 400 ms, whether or not this machine keeps up.
     assert_eq!(count(&document, "put") + errors(&document), 80, "{document}");
     let counts: Vec<(u64, u64)> =
         serde_json::from_value(document["put"]["histogram"].clone()).expect("pairs");

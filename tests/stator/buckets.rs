@@ -63,7 +63,7 @@ fn only_operators_create_buckets_beyond_limit() {
     assert!(refusal.contains("limit of 3 buckets"), "{refusal}");
 }
 
-/// This happens when the other nodes run a release without the limit.
+/// A node can end up over its limit if its peers run a release that has no bucket limit.
 #[test]
 fn node_over_limit_accepts_buckets_from_peers() {
     let mut cluster = Cluster::with_founder_flags(2, &["--init", "--partitions", "16"]);

@@ -13,15 +13,15 @@
 //!
 //! # Limits of checking from the client side
 //!
-//! - *Mints.* A client can't see which replica minted a write, when, alongside which siblings, or with which
-//!   stamp. So these checks don't apply: that a call was minted only once (still detected if both versions
-//!   are read), that a last-write-wins object keeps the newest stamp, and vector lengths. Instead,
-//!   `last_write` checks last-write-wins by real time, and each dot in a sibling's entity tag must identify
-//!   one write. A put's surviving siblings are unknown, so the context in its response *may* supersede the
-//!   put, but isn't *required* to.
-//! - *Disks.* `durable` checks only the count that the response claims. SIGKILL keeps the page cache, so an
-//!   acknowledgement sent before its sync is detected only if every replica dies before even writing, which
-//!   is rare with fast syncs. The simulator's disks lose more.
+//! - *Mints.* A client can't see a write's minting replica, mint time, stamp, or siblings at the time of
+//!   minting. Three checks are therefore skipped: that a call is minted only once (a duplicate is still
+//!   detected if both versions are read), that a last-write-wins object keeps the newest stamp, and the limit
+//!   on vector length. Instead, `last_write` checks last-write-wins against real time, and the dot in each
+//!   sibling's entity tag must identify a single write. Since the siblings that survive a put are unknown,
+//!   the context in its response *may* supersede the put, but isn't *required* to.
+//! - *Disks.* `durable` checks only the count that the response claims. The page cache survives SIGKILL, so
+//!   an acknowledgement sent before its sync is detected only if every replica dies before even issuing the
+//!   write, which is rare with fast syncs. The simulator's disks lose more data in a crash.
 //! - *Which delete created a tombstone.* See the `tombstones` module. Half of the keys are never deleted.
 //! - *Messages in flight.* `bounds` can't count frames, so it only checks for unanswered calls to nodes that
 //!   were running throughout.
@@ -64,7 +64,7 @@ use round::Round;
 use settings::Settings;
 use tally::Tally;
 
-/// A run with fewer acknowledged writes per second of chaos proves too little.
+/// The minimum rate of acknowledged writes for a run to be meaningful.
 const MIN_ACKS_PER_SECOND: u64 = 5;
 /// On a slow machine, a run is extended by up to this factor to reach enough coverage.
 const MAX_DURATION_FACTOR: usize = 5;

@@ -1,4 +1,4 @@
-//! Large sets and maps on real nodes: ranges by score, pages, and changed members in the feed.
+//! Large sets and maps on real nodes: score ranges, pagination, and member-level events in the change feed.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Commands that need no cluster, and the errors of those that can't reach one.
+//! Tests commands that need no cluster, and error reporting when the cluster is unreachable.
 
 use crate::harness::{
     Node, assert_success, free_ports, run, run_with_stdin, stator, stderr, stdout, wait_until,

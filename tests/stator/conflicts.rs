@@ -115,7 +115,8 @@ async fn read_values(client: &Client) -> (Option<Context>, Vec<String>) {
     }
 }
 
-/// Runs a batch of one operation and returns its outcome, which arrives as a separate line and chunk.
+/// Runs a single-operation batch and returns the operation's result, which has its own line and chunk in the
+/// response.
 fn batch(node: &Node, operations: &str) -> serde_json::Value {
     let response = node.send(&Request::new("POST", "/v1/batch").body(operations));
     let text = String::from_utf8(response.body).expect("text");

@@ -1,4 +1,4 @@
-//! Many connections to one node, and how they are handled when it stops.
+//! Tests how a node handles large numbers of connections, and open connections during shutdown.
 
 mod restarts;
 

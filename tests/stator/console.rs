@@ -68,8 +68,7 @@ impl Drop for Load {
     }
 }
 
-/// Writes two siblings to a cart. Returns the index of one of its primaries, other than the node that serves
-/// the console.
+/// Writes two siblings to a cart. Returns the index of a primary of that cart that isn't serving the console.
 fn create_siblings(cluster: &Cluster) -> usize {
     let first = &cluster.nodes[0];
     let path = "/v1/kv/carts/alice";
@@ -276,7 +275,7 @@ impl Console {
         self.browser.follow("[...document.querySelectorAll('a')].find(a => a.innerText.startsWith('Read and edit')).click()");
         self.browser.wait_for_text("3 siblings: keep one of them");
         let suggested = self.browser.eval_string("document.querySelector('#value').value");
-        // The order depends on the actor ids that minted the siblings.
+        // The order depends on the ids of the actors that minted the siblings.
         let suggested: Vec<String> = serde_json::from_str(&suggested).expect("an array");
         let mut items = suggested.clone();
         items.sort_unstable();

@@ -7,7 +7,8 @@ use std::path::Path;
 use crate::harness::{Node, assert_success, run, stator, stderr, stdout};
 use crate::tls::{Certificate, as_strs};
 
-/// Saves a text as Notepad does: with CRLF and a byte-order mark, in UTF-8 and in UTF-16.
+/// Saves `text` as Notepad would, with CRLF line endings and a byte-order mark. Returns the paths of a UTF-8
+/// and a UTF-16 copy.
 fn save(dir: &Path, name: &str, text: &str) -> [String; 2] {
     let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();

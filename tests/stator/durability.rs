@@ -83,7 +83,7 @@ fn w2_succeeds_and_w3_fails_with_one_node_down() {
 
     cluster.nodes[2].start(&[]);
     cluster.wait_ready();
-    // n3 is ready when it can serve; the others take a moment to notice that it is back.
+    // Retry, because n3 can be ready before its peers notice that it is back.
     wait_until("three of three acknowledge again", || {
         let response = send(&cluster, &Request::put("/v1/kv/b/again?w=3", "x"));
         (response.status == 204).then_some(())

@@ -21,8 +21,8 @@ fn dead_address() -> String {
     format!("127.0.0.1:{}", free_ports(1))
 }
 
-/// Starts a server that sends this response for `/readyz`. For any other request, it reports the request line
-/// and hangs up.
+/// Starts a mock server that answers `/readyz` with `readyz`. For any other request, it sends the request
+/// line to the returned channel and hangs up.
 fn mock(readyz: String) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();

@@ -56,7 +56,7 @@ fn node_stops_when_parent_is_killed() {
     });
 }
 
-/// Every write to `/dev/full` fails as on a full disk.
+/// Simulates a full disk with `/dev/full`, on which every write fails with `ENOSPC`.
 #[cfg(target_os = "linux")]
 #[test]
 fn node_serves_without_space_for_identity_files() {

@@ -240,7 +240,7 @@ fn all_buckets_are_listed_and_exported() {
     let export = cluster.nodes[0].cli(&export);
     assert!(stderr(&export).contains("the export of the bucket carts"), "{}", stderr(&export));
 
-    // A node that is down may know more buckets, so the commands must report it.
+    // A node that is down may know of additional buckets, so the commands must report it as unreachable.
     cluster.nodes[2].kill();
     for command in [&["bucket", "list"][..], &export_all] {
         let output = cluster.nodes[0].cli(command);

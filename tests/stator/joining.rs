@@ -1,7 +1,7 @@
 //! A node that dies permanently while it is joining.
 //!
-//! Rule 17: a moving partition waits for its new owners. Declaring one of them dead ends the wait, and no
-//! acknowledged write is lost.
+//! Safety rule 17: a partition transfer waits for all new owners. Declaring a new owner dead unblocks the
+//! transfer without losing any acknowledged write.
 
 use serde_json::Value;
 

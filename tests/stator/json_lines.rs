@@ -66,7 +66,7 @@ fn round_trip_preserves_siblings_and_metadata() {
     let with_metadata = old.iter().find(|line| line["key"] == "described").expect("it is there");
     assert!(with_metadata["expires_at"].is_string() && with_metadata["meta"]["user"] == "mia");
 
-    // A changed object gets its old values back, and no new siblings.
+    // Importing again restores the old values of changed objects, without adding siblings.
     assert_success(&n2.cli(&["put", "new", "described", "changed"]));
     assert_success(&n2.cli(&["delete", "new", "cart"]));
     assert_eq!(run_for_totals(n3, &["import", "new", file], 0)[..2], [Some(2), Some(5)]);

@@ -1,5 +1,5 @@
-//! Checks module layering: no crate has a cycle among its top modules, nor does the HTTP API, and each core
-//! module uses only those declared before it in `lib.rs`.
+//! Checks module layering. There must be no dependency cycles among a crate's top-level modules or within the
+//! HTTP API, and each core module may use only the modules declared before it in `lib.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -143,7 +143,8 @@ fn parses_paths_and_detects_cycles() {
     assert_eq!(cyclic(&[("a", "b"), ("b", "c"), ("c", "b")]), ["a", "b", "c"]);
 }
 
-/// A part with state of its own should be a type of its own.
+/// A component with its own state should be a separate type, not another `impl` block on `Shard` or
+/// `Replica`.
 #[test]
 fn shard_and_replica_methods_stay_in_few_files() {
     const MAX_FILES: usize = 10;

@@ -9,7 +9,7 @@ use crate::harness::{
 fn json_lines(response: &Response) -> Vec<Value> {
     let text = String::from_utf8_lossy(&response.body);
     assert_eq!(response.status, 200, "{text}");
-    // The other lines are HTTP chunk sizes.
+    // Skip the HTTP chunk-size lines.
     text.lines()
         .filter(|line| line.starts_with('{'))
         .map(|line| serde_json::from_str(line).expect("a line of JSON"))

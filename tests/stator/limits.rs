@@ -1,4 +1,5 @@
-//! Limits count client requests: a listing is one request, and a batch is admitted or refused as a whole.
+//! Limits apply to whole client requests: a listing counts as one request, and a batch is admitted or refused
+//! atomically.
 
 use crate::harness::{Node, Redis, Request, assert_success, wait_until};
 

@@ -1,6 +1,7 @@
 //! End-to-end tests: real `stator` processes on loopback, driven through the command line and raw HTTP.
 //!
-//! Each test starts its own nodes, with their own ports and directories, and stops them when it ends.
+//! Tests either use `Cluster::shared` or start their own nodes, with separate ports and directories, and stop
+//! them at the end.
 
 mod abandoned;
 mod architecture;

@@ -203,7 +203,7 @@ fn reports_comparison_and_hint_ages() {
     cluster.nodes[0].start(&[]);
     wait_until("every replica has been compared", || {
         let page = MetricsPage::scrape(&cluster.nodes[0]);
-        // Until the shards have a ring, no comparisons are outstanding either.
+        // The outstanding count is also 0 before the shards have loaded the ring, so wait for the ring too.
         let has_ring = page.count("stator_replicas", &[]) == replicas;
         let done = page.count("stator_replica_comparisons_outstanding", &[]) == 0;
         (has_ring && done).then_some(())

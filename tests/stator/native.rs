@@ -1,4 +1,4 @@
-//! Native clients against real nodes: the command line, the crate, its examples.
+//! Tests the native protocol against real nodes, through the CLI, the client crate and the examples.
 
 mod cart;
 mod commands;

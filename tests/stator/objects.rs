@@ -24,7 +24,7 @@ fn cli_puts_gets_deletes_locates_and_lists() {
 
     let document = json(&n1.cli(&["locate", "cli", "alice", "--json"]));
     assert_eq!(document["primaries"].as_array().map(Vec::len), Some(3));
-    // printf cli/alice | md5sum
+    // The token is an MD5 hash, so it has 32 hex digits.
     assert_eq!(document["token"].as_str().map(str::len), Some(32));
 
     assert_eq!(stdout(&n2.cli(&["keys", "cli"])), "alice\n");

@@ -72,7 +72,7 @@ fn staleness_estimate_covers_every_coordinator() {
     let output = cluster.nodes[1].cli(&["cluster", "staleness", "-n", "3", "-w", "4"]);
     assert_ne!(output.status.code(), Some(0));
     assert!(stderr(&output).contains("w=4 can't be met"), "{}", stderr(&output));
-    // The empty estimate for the default settings is still cached from the first query.
+    // Poll, because the empty estimate for the default settings is still cached from the first query.
     wait_until("the default estimate is refreshed", || {
         let output = stdout(&cluster.nodes[0].cli(&["cluster", "staleness"]));
         (output.contains("PUTS MEASURED") && output.contains("99.9 % AFTER")).then_some(())

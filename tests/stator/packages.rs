@@ -144,7 +144,7 @@ fn inline_lists<'a>(manifest: &'a str, key: &str) -> Vec<Vec<&'a str>> {
     lists.map(|list| list.split(", ").map(|word| word.trim_matches('"')).collect()).collect()
 }
 
-/// A node with a pod's environment, which requires TLS, and a backup user.
+/// A node that runs with a pod's environment (TLS required) and has a backup user.
 struct Pod {
     node: Node,
     dir: tempfile::TempDir,
@@ -231,7 +231,7 @@ fn probes_and_health_checks_work_with_tls_and_users() {
 
     let compose = read("compose.yaml");
     let mut check = pod.exec(&inline_lists(&compose, "test")[0][2..]);
-    // Compose doesn't set it.
+    // Unlike the pod manifest, `compose.yaml` doesn't set this variable.
     check.env_remove("STATOR_USER");
     assert_success(&run(check));
 }

@@ -1,5 +1,5 @@
-//! Measures which permission each request requires, on a real node with users that have exactly one
-//! permission or all but one. The result must match the table in `docs/reference/permissions.md`
+//! Determines which permission each request requires, by sending it to a real node as users that have exactly
+//! one permission or all but one. The result must match the table in `docs/reference/permissions.md`
 //! (`UPDATE_RIGHTS=1` regenerates it).
 
 mod native;

@@ -130,7 +130,7 @@ fn continued_search_is_complete_and_leaks_no_keys() {
     let mut cluster = Cluster::unstarted(2, &["--request-timeout", "10s"]);
     cluster.form(&["--init", "--partitions", "8", "--replicas", "1"]);
     let [node, other] = &cluster.nodes[..] else { panic!("two nodes") };
-    // Each partition takes several pages, so that the search stops at a key.
+    // Each partition spans several pages, so that the search stops mid-partition, with a key as its cursor.
     let foreign_keys = (0..5000).map(|number| format!("theirs/{number}"));
     let own_keys: Vec<String> = (0..20).map(|number| format!("mine/own-{number:02}")).collect();
     let keys: Vec<String> = foreign_keys.chain(own_keys.clone()).collect();

@@ -34,7 +34,7 @@ fn messages_reach_all_nodes_once_in_order_across_restart() {
     await_count(&mut publisher, 3);
     assert_eq!(publisher.command("PUBLISH other unheard"), ":0");
 
-    // Mix the sizes, because on other lanes small messages overtake large ones.
+    // Mix the sizes to check that small messages don't overtake large ones, as they do on other lanes.
     let size = |number| if number % 50 == 0 { MIB - 3 } else { 0 };
     let message = |number: usize| format!("{number:03}{}", "x".repeat(size(number)));
     for number in 0..200 {

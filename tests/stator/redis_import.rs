@@ -8,7 +8,8 @@ use std::net::{TcpListener, TcpStream};
 
 use crate::harness::{Node, Request, assert_success, json, path, stderr};
 
-/// Saved by Valkey 9.1. It has five strings and seven collections in database 0, and two keys in database 3.
+/// A dump saved by Valkey 9.1, with five strings and seven collections in database 0, and two keys in
+/// database 3.
 const RDB_FILE: &str = "crates/backup/src/rdb/tests/valkey-9.1.rdb";
 
 fn rdb_path() -> String {
@@ -69,8 +70,8 @@ fn truncated_rdb_is_imported_up_to_damage() {
     assert_eq!(assert_success(&node.cli(&["get", "b", "greeting"])), "hello");
 }
 
-/// Starts a mock Redis with these strings and one list. It closes each connection after a number of commands,
-/// which doubles with every connection.
+/// Starts a mock Redis server that holds `strings` and one list. It closes the first connection after 100
+/// commands and doubles the limit for each new connection.
 fn spawn_redis(strings: BTreeMap<String, String>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();

@@ -6,7 +6,7 @@ use crate::harness::{Cluster, Node, Redis, Request, assert_success, json, stderr
 
 const BUCKETS: [&str; 3] = ["carts", "cache", "strong.locks"];
 
-/// Commits the staged changes, and waits until every node has settled them. Returns the plan.
+/// Commits the staged changes and waits until every node sees the new ring as settled. Returns the plan.
 fn commit(cluster: &Cluster) -> String {
     let first = &cluster.nodes[0];
     let plan = assert_success(&first.cli(&["cluster", "plan"]));

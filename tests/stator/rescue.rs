@@ -53,7 +53,7 @@ fn rescue_restores_typed_objects_once_and_keeps_deletes() {
     assert_success(&first.cli(&["cluster", "remove", "--dead", "n3"]));
     let version =
         version_to_commit(&assert_success(&first.cli(&["cluster", "plan"]))).expect("a plan");
-    // The version is followed by `--give-up n3`.
+    // `version` also includes the trailing `--give-up n3`.
     let commit = format!("cluster commit --version {version}");
     assert_success(&first.cli(&commit.split(' ').collect::<Vec<_>>()));
     Cluster::wait_settled(first);
@@ -69,7 +69,7 @@ fn rescue_restores_typed_objects_once_and_keeps_deletes() {
         redis.command(&format!("SADD deleted:{key} new"));
     }
 
-    // `--with-doubtful` is needed on a slow machine, where a collection round may pass first.
+    // `--with-doubtful` is needed on a slow machine, where a collection round may finish before the rescue.
     let data = cluster.nodes[2].data.to_str().expect("a plain path");
     let rescue =
         || json(&first.cli(&["cluster", "rescue", "--data", data, "--with-doubtful", "--json"]));

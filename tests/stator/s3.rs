@@ -156,7 +156,8 @@ fn errors_include_store_message_and_advice() {
     assert!(store.state().requests.is_empty());
 }
 
-/// Lists a target with these variables, and checks that all requests are signed with this key and session token.
+/// Runs `backup list` with `variables` set, and asserts that every request is signed with the given access
+/// key id and session token.
 #[track_caller]
 fn assert_signed_with(store: &Mock, variables: &[(&str, &str)], id: &str, token: &str) {
     assert_success(&list(store, variables));
@@ -247,7 +248,7 @@ fn proxy_is_used_for_store_but_not_local_credentials() {
         (with_marker(Mock::start()), with_marker(Mock::start()), credential_server());
     let instance = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*server.url);
     for name in ["HTTP_PROXY", "all_proxy", "AWS_PROXY_URL"] {
-        // `proxy` serves the request itself, and has no credentials.
+        // `proxy` responds itself instead of forwarding, so a credentials request sent through it would fail.
         assert_success(&list(&store, &[instance, (name, &proxy.url)]));
         let proxied = std::mem::take(&mut proxy.state().requests);
         let prefix = format!("{}/bucket", store.url);

@@ -67,7 +67,7 @@ fn has_quarantined_store(node: &Node) -> bool {
 fn rolled_back_store_is_detected_and_refilled() {
     let mut cluster = Cluster::three();
     let old = snapshot(&cluster.nodes[2]);
-    // As the coordinator, n3 sends no acknowledgement that could carry its mark.
+    // Use n3 as the coordinator, so that it sends no acknowledgement that could carry its sync mark.
     put(&cluster.nodes[2], &format!("{CART}?w=3"), "apple");
     let n3 = &mut cluster.nodes[2];
     roll_back(n3, &old);

@@ -10,8 +10,8 @@ use crate::harness::{
 /// machine.
 const PARTITIONS: &str = "16";
 
-/// Returns a bucket's objects, conflicts and deletions, and whether the counts are exact. `None` until it has
-/// been counted.
+/// Returns a bucket's object, conflict and deletion counts and whether they are exact, or `None` if the
+/// bucket hasn't been counted yet.
 fn usage(node: &Node, bucket: &str) -> Option<(u64, u64, u64, bool)> {
     let report = Request::get("/v1/stored").try_send(&node.http)?.json();
     let buckets = report["buckets"].as_array()?.iter();
@@ -63,19 +63,19 @@ fn every_node_reports_cluster_wide_usage() {
     let output = first.cli(&["du", "carts", "2/"]);
     assert!(stderr(&output).contains("no key in carts begins with 2/"), "{}", stderr(&output));
 
-    // The other nodes have replicas of all its data.
+    // The counts stay exact without n4, because the other nodes have replicas of all its data.
     cluster.nodes[3].kill();
     cluster.wait_down(0, "n4");
     wait_for_usage(&cluster, &[0, 1, 2], "carts", expected);
     cluster.nodes[3].start(&[]);
     wait_until("it counts its objects again", || {
-        // Its tombstones may be collected by now.
+        // Ignore the deletions, since the tombstones may have been collected by now.
         let (objects, conflicts, _, exact) = usage(&cluster.nodes[3], "carts")?;
         ((objects, conflicts, exact) == (40, 1, true)).then_some(())
     });
 }
 
-/// The large set spans several pages of a listing, and so do the small ones together.
+/// The large set alone spans several listing pages, as do the small sets combined.
 #[test]
 fn prefix_sizes_include_members_and_sum_to_bucket_size() {
     let (_dir, node) = Node::standalone(&["--partitions", "2"]);

@@ -45,7 +45,7 @@ fn conditional_writes_check_version() {
         let response = n2.send(&Request::put(path, "x").header(header, value));
         assert_eq!((response.status, response.problem().0.as_str()), (400, "condition-invalid"));
     }
-    // The context of a get is a condition as well.
+    // A context returned by a get also acts as a condition.
     let stale_put = n3.send(&Request::put(path, "n3").context(&get));
     assert_eq!((stale_put.status, stale_put.problem().0.as_str()), (412, "condition-failed"));
     let stale_delete = n3.send(&Request::new("DELETE", path).header("If-Match", &tag));
@@ -197,7 +197,8 @@ fn strong_databases_support_value_dependent_commands() {
 #[test]
 fn requests_fail_without_majority() {
     let mut cluster = Cluster::three();
-    // Avoid keys that n1 proposes: it would write before noticing the failures, making the put indeterminate.
+    // Avoid keys whose proposer is n1: it would write before noticing the failures, making the put
+    // indeterminate.
     let is_proposed_elsewhere = |key: &u32| {
         let placement =
             cluster.nodes[0].send(&Request::get(format!("/v1/locate/strong.config/{key}")));

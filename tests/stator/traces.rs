@@ -6,7 +6,7 @@ use collector::{Collector, RecordedSpan};
 
 use crate::harness::{Cluster, Request, wait_until};
 
-/// A cluster of three that sends the spans of all its requests to a collector.
+/// Starts a three-node cluster that traces every request and exports the spans to `collector`.
 fn cluster(collector: &Collector) -> Cluster {
     cluster_of(3, collector)
 }
@@ -17,8 +17,8 @@ fn cluster_of(nodes: usize, collector: &Collector) -> Cluster {
     Cluster::with_flags(nodes, &flags)
 }
 
-/// Waits until a trace has at least the expected number of spans of each name, and returns its spans. On a
-/// busy machine there may be more, from a fallback for a slow replica.
+/// Waits until a trace has at least the expected number of spans of each name, and returns its spans. There
+/// may be more on a busy machine, where a fallback can stand in for a slow replica.
 fn wait_for_trace(
     collector: &Collector,
     id: &[u8],

@@ -1,4 +1,4 @@
-//! Typed objects on real nodes: through each API, while nodes die, and through backups, exports and the change feed.
+//! Typed objects on real nodes, covering each API, node failures, backups, exports and the change feed.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ fn get(node: &Node, key: &str) -> Value {
     node.send(&Request::get(format!("/v1/kv/{key}"))).json()
 }
 
-/// Commands, and the replies that Redis 7 gives to them.
+/// Commands paired with Redis 7's replies.
 const TRANSCRIPT: &[(&str, &str)] = &[
     ("HSET user name Bob visits 1", ":2"),
     ("HSET user name Rob", ":0"),

@@ -12,7 +12,7 @@ use crate::harness::{
     Cluster, Node, Redis, Request, assert_success, read, run, stderr, wait_until,
 };
 
-/// Writes the password that all test users share to a file.
+/// Creates a file with the password shared by all test users.
 fn password_file(dir: &Path) -> PathBuf {
     let file = dir.join("password");
     std::fs::write(&file, "milk and honey\n").expect("writable");

@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-/// A chunk of this size takes well under a millisecond to compress, hash or write.
+/// The amount of work between yields. Takes well under a millisecond to compress, hash or write.
 pub(crate) const CHUNK_BYTES: usize = 128 << 10;
-/// Smaller jobs are too short to delay other threads.
+/// The smallest job that runs at idle priority. Smaller jobs are too short to delay other threads.
 const MIN_IDLE_JOB_BYTES: usize = 1 << 20;
-/// A job that takes longer indicates that the machine has no idle time.
+/// A job that runs longer than this is considered starved, meaning that the machine has no idle time.
 const STARVATION_THRESHOLD: Duration = Duration::from_secs(10);
 
-/// How long a job keeps yielding between chunks. On a busy machine, each yield is a long wait.
+/// How long a job keeps yielding between chunks. This is limited because each yield is slow on a busy
+/// machine.
 const YIELD_PERIOD: Duration = Duration::from_secs(1);
 
 /// Runs jobs at idle priority until one of them is starved.

@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The maximum age of the cluster view while the backup is waiting or retrying.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum age otherwise. Any view taken since the backup started is safe, and each poll costs the nodes
-/// milliseconds.
+/// The maximum age of the cluster view while the backup is making progress. This can be long, since any view
+/// taken after the backup started is safe, and each poll costs the nodes a few milliseconds.
 const MAX_VIEW_AGE: Duration = Duration::from_secs(30);
 /// The timeout for a node's response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,14 +53,15 @@ impl Cluster {
         Self { view: Mutex::new(view) }
     }
 
-    /// Checks the backup permission first, because a denied poll would name a lesser one.
+    /// Checks for the backup permission up front. Otherwise, the first poll would be denied with an error
+    /// that names a weaker permission.
     pub(crate) async fn check_permission(&self) -> Result<(), ClientError> {
         let seed = self.view.lock().await.seed.clone();
         seed.backup_settings().await.err().filter(is_denied).map_or(Ok(()), Err)
     }
 
-    /// Notifies all nodes that the backup is complete. Fails only if none records it, since alerts use the
-    /// latest time across nodes.
+    /// Notifies all nodes that the backup is complete. One success is enough, since alerts use the latest
+    /// backup time across all nodes.
     pub(crate) async fn record_backup(&self) -> Result<(), ClientError> {
         let nodes = Arc::clone(&self.view.lock().await.nodes);
         let results = join_all(nodes.values().map(|node| node.client.record_backup())).await;
@@ -147,7 +148,7 @@ impl ClusterView {
         self.polled_at.is_some_and(|at| at.elapsed() < age)
     }
 
-    /// Surveys the cluster through the first node that works. Also returns that node's client and id.
+    /// Surveys the cluster through the first node that responds. Also returns that node's client and id.
     async fn survey_members(&self) -> Result<(Client, String, survey::Survey), ClientError> {
         let survey_via = async |client: &Client| {
             let seed_id = client.node(Detail::Sums).await?.id;
@@ -186,14 +187,15 @@ impl ClusterView {
         all_reached && replicas.peek().is_some() && replicas.all(is_same) && all_settled()
     }
 
-    /// Lists nodes sorted by name, since their ids are random.
+    /// Formats a list of nodes, sorted by name rather than by their random ids.
     pub(crate) fn format_names(&self, nodes: &BTreeSet<NodeId>) -> String {
         let name =
             |node: &NodeId| self.names.get(node).cloned().unwrap_or_else(|| node.to_string());
         name_list(nodes.iter().map(name))
     }
 
-    /// Explains why `nodes` could not be read. The set is empty if no owner of a partition responded.
+    /// Explains why `nodes` could not be read. An empty set means that none of a partition's owners
+    /// responded.
     pub(crate) fn explain_missing(&self, nodes: &BTreeSet<NodeId>) -> String {
         if nodes.is_empty() {
             return "no owner of some partitions can be reached".to_owned();

@@ -31,7 +31,7 @@ pub(crate) fn split_into_parts<'a>(
     parts
 }
 
-/// The members of a set or map, with their row values.
+/// Converts a collection into a map from member names to their row values.
 pub(crate) fn into_members(document: Document) -> BTreeMap<Bytes, Document> {
     match document {
         Document::Set(names) => {

@@ -6,7 +6,8 @@ use stator_client::{Expiry, StoredValue};
 
 use crate::files::DEFAULT_CONTENT_TYPE;
 
-/// Expiry times this close count as equal: clocks differ, and Redis reports only a relative TTL.
+/// Expiry times within this tolerance count as equal, because clocks differ and Redis only reports a relative
+/// TTL.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(5);
 
 /// Whether `stored` is equivalent to `incoming`. `has_ttl` is true if the bucket has a default TTL.

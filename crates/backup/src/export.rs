@@ -1,4 +1,4 @@
-//! Writes a bucket's objects as files, with the key as path; [`lines`] writes them as JSON Lines.
+//! Exports a bucket's objects as files, using each key as a path. See [`lines`] for JSON Lines exports.
 //!
 //! An export is parallel and resumable: objects that match the last export's manifest are skipped. Keys that
 //! aren't valid paths under the directory are reported and skipped, as are objects with siblings, which only
@@ -43,11 +43,11 @@ pub struct Totals {
     /// Keys with several values.
     pub siblings: u64,
     pub failed: u64,
-    /// Files of the last export whose objects no longer exist.
+    /// Files from the previous export whose objects no longer exist.
     pub deleted: u64,
-    /// Exported objects whose expiry could not be determined, and is missing from the manifest.
+    /// Exported objects whose expiry could not be determined and is therefore missing from the manifest.
     pub unknown_expiry: u64,
-    /// Files from another bucket's export in the same directory that were overwritten.
+    /// Overwritten files that belonged to another bucket's export in the same directory.
     pub overwritten: u64,
     pub seconds: f64,
 }
@@ -80,7 +80,7 @@ struct BucketWriter {
     owners: Arc<Owners>,
     bucket: Bytes,
     dir: ExportDir,
-    /// The manifest of the last export.
+    /// The previous export's manifest.
     previous: Manifest,
 }
 
@@ -91,12 +91,12 @@ pub struct Export {
     /// The default bucket properties.
     pub defaults: BucketDocument,
     pub jobs: usize,
-    /// Receives the name of the first signal.
+    /// Receives the name of the signal that interrupts the export.
     pub stop: oneshot::Receiver<&'static str>,
     pub progress: Box<dyn Progress>,
     pub totals: Totals,
     pub failures: Vec<(String, String)>,
-    /// Remarks for the user.
+    /// Notes to show to the user.
     pub notes: Vec<String>,
     pub is_interrupted: bool,
 }
@@ -108,7 +108,8 @@ pub fn bucket_dir_name(bucket: &[u8]) -> String {
 }
 
 impl Export {
-    /// Writes every object of a bucket under `dir`. Failed keys are reported with `key_prefix`.
+    /// Exports all of a bucket's objects into `dir`. `key_prefix` is prepended to the keys in failure
+    /// reports.
     pub async fn export_bucket(
         &mut self,
         bucket: &Bytes,
@@ -278,8 +279,8 @@ impl BucketWriter {
         Ok(WriteOutcome::Object { bytes, entry, knows_expiry })
     }
 
-    /// Returns an object's expiry in RFC 3339. Replicas report it without resending the value, but they may
-    /// all be unreachable from this machine.
+    /// Fetches an object's expiry in RFC 3339 format. Prefers the replicas, which report it without resending
+    /// the value, and falls back to a full read because they may be unreachable from this machine.
     async fn expiry(
         &self,
         name: ObjectName<'_>,

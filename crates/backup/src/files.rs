@@ -65,7 +65,8 @@ pub(crate) fn content_type(file: &Path, content: &[u8]) -> Option<String> {
     Some(mime.to_string())
 }
 
-/// Reads an object's metadata. A `HEAD` response has no error details, so a refusal is repeated as a `GET`.
+/// Reads an object's metadata. If the `HEAD` request is refused, repeats it as a `GET` to obtain the error
+/// details.
 pub(crate) async fn head(client: &Client, name: ObjectName<'_>) -> Result<Fetched, ClientError> {
     let options = RequestOptions::default();
     match client.head(name, &options).await {

@@ -19,7 +19,7 @@ pub struct Time(u64);
 impl Time {
     /// Clamps times beyond the year 9999, which can only come from a damaged file.
     pub(crate) fn new(seconds: u64) -> Self {
-        // The addition would overflow for far larger numbers.
+        // Cap the value first, so that the addition can't overflow.
         Self::from_system_time(UNIX_EPOCH + Duration::from_secs(seconds.min(1 << 40)))
     }
 
@@ -109,7 +109,7 @@ pub(crate) struct PackedObject {
     pub(crate) bucket: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) key: Bytes,
-    /// The whole state, as nodes encode it.
+    /// The object's full state, in the nodes' encoding.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) state: Bytes,
 }
@@ -122,7 +122,7 @@ pub(crate) struct Leaf {
     pub(crate) pack: u32,
     /// The number of objects that have a value.
     pub(crate) objects: u32,
-    /// The size of all states.
+    /// The total size of the leaf's object states.
     pub(crate) bytes: u64,
 }
 
@@ -153,12 +153,13 @@ pub struct Backup {
     /// The ids of the cluster's members.
     #[prost(fixed64, repeated, tag = "9")]
     pub(crate) members: Vec<u64>,
-    /// The buckets that were ever dropped. Any rows of their other generations in the packs are ignored.
+    /// The drop count of each bucket that has ever been dropped. Packed rows from any other generation of the
+    /// bucket are ignored.
     #[prost(message, repeated, tag = "10")]
     pub(crate) drops: Vec<Drops>,
 }
 
-/// How often a bucket was dropped.
+/// The number of times that a bucket has been dropped.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Drops {
     #[prost(bytes = "bytes", tag = "1")]
@@ -176,7 +177,7 @@ pub(crate) struct PackEntry {
     pub(crate) bytes: u64,
 }
 
-/// The leaves of one partition. The lists have one entry for each leaf.
+/// A partition's leaves, stored as parallel lists with one entry per leaf.
 #[derive(Clone, PartialEq, Message)]
 struct Index {
     #[prost(uint32, tag = "1")]
@@ -248,7 +249,7 @@ impl Backup {
         Time::new(self.began)
     }
 
-    /// Overrides the start time with that in the file's name, since the file may have been renamed.
+    /// Overrides the start time with the time from the file name, since the file may have been renamed.
     pub(crate) fn with_time(self, time: Time) -> Self {
         Self { began: time.0, ..self }
     }
@@ -261,7 +262,7 @@ impl Backup {
         !self.members.is_empty() && !self.members.iter().any(|id| other.members.contains(id))
     }
 
-    /// The number of partitions; none if the file is damaged.
+    /// The number of partitions, or `None` if the file is damaged.
     pub(crate) fn partitions(&self) -> Option<PartitionCount> {
         PartitionCount::new(self.partitions).ok()
     }

@@ -53,13 +53,13 @@ pub enum Stream {
     Text { input: Input, path: PathBuf, encoding: Option<Encoding>, layout: Layout },
     /// An RDB file.
     Rdb { input: Input, path: PathBuf, options: RdbOptions },
-    /// A running Redis.
+    /// A running Redis server.
     Redis(Redis),
 }
 
 /// How a text file describes its objects.
 pub enum Layout {
-    /// The export format. If `bucket` is `None`, each line names its own.
+    /// The export format. If `bucket` is `None`, each line specifies its own bucket.
     Lines { bucket: Option<Bytes> },
     /// Each record is a value, keyed by one of its fields. The syntax is detected if not given.
     Records { bucket: Bytes, key_field: String, syntax: Option<Syntax> },

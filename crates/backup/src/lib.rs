@@ -24,8 +24,8 @@
 //!
 //! Like a replica, a backup has a Merkle tree. The next backup therefore reads only the changed leaves
 //! ([`stator_core::backup`]), and refers to earlier packs for the rest. Backups and packs are compressed, and
-//! encrypted if there is a key. Each file's name is either the hash of its contents or verified together with
-//! them.
+//! encrypted if there is a key. A file's name is either its content hash or is verified along with its
+//! contents.
 
 mod background;
 mod cluster;

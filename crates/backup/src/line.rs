@@ -1,7 +1,7 @@
 //! The JSON Lines format: one object with all its metadata per line.
 //!
-//! The field names are those of an HTTP batch. The value is in `text`, `json` or `value` (base64), or in
-//! `siblings` if there are several. Only the key and a value are required.
+//! The field names match the HTTP batch API. A single value is in `text`, `json` or `value` (base64), and
+//! multiple values are in `siblings`. Only the key and a value are required.
 
 mod members;
 mod parse;
@@ -20,8 +20,9 @@ pub(crate) use self::parse::{parse_time, read};
 use crate::files::DEFAULT_CONTENT_TYPE;
 use stator_tool::keys::format_key;
 
-/// The default content types for `text` and `json`.
+/// The default content type for `text`.
 const TEXT: &str = "text/plain; charset=utf-8";
+/// The default content type for `json`.
 pub(crate) const JSON: &str = "application/json";
 
 /// The `expires_at` of a value that never expires although its bucket has a TTL.
@@ -37,11 +38,11 @@ pub(crate) struct Line {
     pub(crate) warnings: Vec<Warning>,
 }
 
-/// Flags input that was stored but is probably a mistake.
+/// A warning about input that was stored but is probably a mistake.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Warning {
     pub(crate) finding: String,
-    /// Identical for all warnings of one kind.
+    /// The suggested fix. Also identifies the kind of warning.
     pub(crate) advice: &'static str,
 }
 
@@ -127,8 +128,8 @@ fn output_value(value: &StoredValue, has_ttl: bool) -> OutputValue<'_> {
     }
 }
 
-/// Returns the value for embedding in a line, if it is single-line JSON with the JSON content type, or an
-/// untyped array or object.
+/// Returns the value as raw JSON if it can be embedded in a line. It must be single-line JSON, and either
+/// have the JSON content type or be an array or object with the default one.
 fn as_json<'a>(value: &'a [u8], content_type: &str) -> Option<&'a RawValue> {
     let is_json = content_type.split(';').next().is_some_and(|kind| kind.trim_end() == JSON);
     let is_collection =
@@ -138,7 +139,7 @@ fn as_json<'a>(value: &'a [u8], content_type: &str) -> Option<&'a RawValue> {
         return None;
     }
     let json: &RawValue = serde_json::from_slice(value).ok()?;
-    // Surrounding whitespace would be lost.
+    // Don't embed JSON with surrounding whitespace, which would be lost.
     (json.get().len() == value.len()).then_some(json)
 }
 

@@ -1,8 +1,8 @@
 //! An exported directory's manifest, which holds the object metadata that plain files can't.
 //!
-//! It has one JSON line per object, with its expiry, its metadata, and its content type unless the file name
-//! implies it. `import` reads the manifest but doesn't store it. The next export uses the ETag and the digest
-//! to skip unchanged objects.
+//! Each object has one JSON line with its expiry, its metadata and, unless implied by the file name, its
+//! content type. `import` reads the manifest but doesn't store it as an object. The next export uses the ETag
+//! and the digest to skip unchanged objects.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -18,7 +18,7 @@ use crate::files::DEFAULT_CONTENT_TYPE;
 
 /// The manifest's file name, in the export's root directory.
 pub(crate) const MANIFEST_FILE: &str = ".stator-manifest.jsonl";
-/// The file with the bucket's properties, beside the manifest.
+/// The file that holds the bucket's properties, next to the manifest.
 pub(crate) const PROPERTIES_FILE: &str = ".stator-bucket.json";
 /// The directory for incomplete files, next to the manifest.
 pub(crate) const PARTIAL_DIR: &str = ".stator-partial";
@@ -52,7 +52,7 @@ pub(crate) struct Entry {
     /// The BLAKE3 digest of the object's file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) blake3: Option<String>,
-    /// The object's bucket, unless it was the first one exported into this directory.
+    /// The object's bucket, or `None` for the first bucket that was exported into this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) bucket: Option<String>,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A notification about a delay.
+/// A notification that a backup is delayed or has resumed.
 pub enum Outage<'a> {
     /// The backup is waiting for the given reason.
     Waiting(&'a str),
@@ -14,8 +14,8 @@ pub enum Outage<'a> {
     Conflict(&'a str),
 }
 
-/// One timeout shared by all partitions, since a missing node affects many of them. It runs from the start of
-/// the outage rather than of the backup, which may take hours.
+/// Times out an outage. All partitions share one timer, since a missing node affects many of them. It starts
+/// when the outage does, because the backup as a whole may take hours.
 pub(crate) struct OutageTimer {
     timeout: Duration,
     since: Option<Instant>,

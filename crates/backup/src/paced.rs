@@ -1,6 +1,7 @@
 //! Writes files at an even rate and in small steps, to avoid stalling a node on the same disk.
 //!
-//! A disk with a throughput limit, such as a cloud volume, throttles all its users after a burst.
+//! Bursts must be avoided because a throughput-limited disk, such as a cloud volume, responds by throttling
+//! all its users.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};
@@ -36,7 +37,7 @@ impl WriteRate {
     }
 }
 
-/// Writes a file of the target at `root` atomically and durably.
+/// Writes `file` atomically and durably. `root` is the backup target's root directory.
 pub(crate) fn write_file(
     root: &Path,
     file: &Path,
@@ -67,7 +68,7 @@ pub(crate) fn create_file(root: &Path, file: &Path, bytes: &[u8]) -> io::Result<
     }
 }
 
-/// Writes a temporary file among the packs, where `stator backup prune` cleans up after a killed process.
+/// Writes a temporary file in `packs/`, so that `stator backup prune` removes it if this process is killed.
 fn write_partial(root: &Path, bytes: &[u8], rate: WriteRate) -> io::Result<PathBuf> {
     let packs = root.join("packs");
     create_dir_synced(&packs)?;
@@ -97,8 +98,8 @@ pub(crate) fn is_partial(name: &str) -> bool {
     number.is_some_and(|number| number.len() == 16 && u64::from_str_radix(number, 16).is_ok())
 }
 
-/// Syncs often, since a node's sync on the same disk waits for all pending writes. The slower the disk's
-/// syncs, the more bytes are written per sync.
+/// Writes `bytes` with frequent syncs, because a node's sync on the same disk has to wait for all pending
+/// writes. Disks with slower syncs get more bytes per sync.
 fn write_synced(mut file: File, bytes: &[u8], rate: WriteRate) -> io::Result<()> {
     let (mut unsynced, mut fastest_millis, mut step_start) = (0, None, Instant::now());
     for chunk in bytes.chunks(CHUNK_BYTES) {
@@ -111,7 +112,7 @@ fn write_synced(mut file: File, bytes: &[u8], rate: WriteRate) -> io::Result<()>
         file.sync_data()?;
         let millis = sync_start.elapsed().as_millis() as usize;
         fastest_millis = Some(millis.min(fastest_millis.unwrap_or(millis)));
-        // Best effort: leave the page cache to the node.
+        // Best effort: drop the written pages, so that they don't displace the node's page cache.
         #[cfg(target_os = "linux")]
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         // Pace each step separately, since catching up after a stall would cause a burst.

@@ -5,7 +5,7 @@ pub trait Progress {
     /// Counts processed objects, whether copied or skipped.
     fn advance(&self, objects: u64);
 
-    /// Reports an object that could not be copied, except for failures that are returned with the totals.
+    /// Reports an object that could not be copied. Not called for failures that are returned with the totals.
     fn failed(&self, name: &str, reason: &str);
 
     /// Reports something that may surprise the user but isn't a failure.

@@ -1,5 +1,5 @@
-//! The properties of an exported bucket, in a file beside the manifest. `import` creates the bucket with them,
-//! since some of them can't be changed later.
+//! Saves an exported bucket's properties in a file next to the manifest. `import` applies them when it
+//! creates the bucket, since some can't be changed later.
 //!
 //! The file holds only the properties that differ from the defaults. For the rest, the restored bucket
 //! follows its own cluster's defaults, so most buckets can be restored without admin permissions.
@@ -13,7 +13,7 @@ use stator_tool::failure::Failure;
 use crate::files;
 use crate::manifest::PROPERTIES_FILE;
 
-/// No bucket has this name, so a node describes it with the defaults.
+/// An unused bucket name, for which a node reports the default properties.
 const UNUSED_BUCKET: &[u8] = b".stator-export";
 /// These properties depend on each other, so they are saved together or not at all.
 pub(crate) const QUORUM_FIELDS: [&str; 7] = ["n", "r", "w", "dw", "pr", "pw", "node_confirms"];
@@ -50,7 +50,7 @@ pub fn settings(bucket: &BucketDocument, defaults: &BucketDocument) -> String {
     let mut overrides = overrides(bucket, defaults);
     let bucket_name = bucket.get(NAME_FIELD).and_then(Value::as_str).unwrap_or_default();
     if ["strong.", "redis."].iter().any(|prefix| bucket_name.starts_with(prefix)) {
-        // The name of such a bucket determines its conflict rule.
+        // Strong and Redis buckets get their conflict rule from their name.
         overrides.remove("conflicts");
     }
     let settings = overrides.into_iter().map(|(name, value)| match value {
@@ -72,8 +72,8 @@ pub(crate) fn overrides(bucket: &BucketDocument, defaults: &BucketDocument) -> B
     overrides.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// Removes the properties that can't be set on a strong bucket. One with legacy objects may still report
-/// them.
+/// If `bucket` is strong, removes the properties that can't be set on it. A strong bucket with legacy objects
+/// may still report them.
 pub(crate) fn drop_inapplicable(bucket: &[u8], overrides: &mut BucketSettings) {
     if bucket.starts_with(b"strong.") {
         for name in QUORUM_FIELDS.into_iter().chain(["quorum", "conflicts", "max_siblings"]) {
@@ -82,16 +82,16 @@ pub(crate) fn drop_inapplicable(bucket: &[u8], overrides: &mut BucketSettings) {
     }
 }
 
-/// The name of a different bucket that was exported into `dir` first, if any. The directory keeps that
-/// bucket's properties.
+/// Returns the name of the bucket that was first exported into `dir`, if it isn't `bucket`. The directory
+/// keeps the first bucket's properties.
 pub(crate) fn other_bucket(dir: &Path, bucket: &BucketDocument) -> Result<Option<String>, Failure> {
     let saved = read(dir)?.unwrap_or_default();
     let other = saved.get(NAME_FIELD).filter(|name| bucket.get(NAME_FIELD) != Some(name));
     Ok(other.and_then(Value::as_str).map(str::to_owned))
 }
 
-/// Creates a bucket with the properties saved in `dir`, if any. An existing bucket keeps its own. Clients are
-/// created lazily, since that may prompt for a password.
+/// Creates a bucket with the properties saved in `dir`, if any. An existing bucket is left unchanged. The
+/// clients are created lazily, since creating one may prompt for a password.
 pub async fn restore(
     bucket: &[u8],
     dir: &Path,
@@ -113,7 +113,8 @@ pub async fn restore(
     result.map(drop).map_err(|error| restore_error(error, dir))
 }
 
-/// The import must stop here, since its first object would create the bucket with the defaults.
+/// The error for a bucket that couldn't be created. It aborts the import, because the first write would
+/// otherwise create the bucket with default properties.
 fn restore_error(error: ClientError, dir: &Path) -> Failure {
     let advice = match &error {
         ClientError::Problem(problem) if matches!(problem.status, 401 | 403) => {

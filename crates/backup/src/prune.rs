@@ -11,7 +11,8 @@ use crate::format::{Backup, Time};
 use crate::store::Entry;
 use crate::target::{ReadError, Target};
 
-/// Younger packs may belong to a running backup, which would have to copy them again.
+/// The minimum age for deleting an unused pack. Younger packs may belong to a running backup, which would
+/// have to copy them again.
 const MIN_PACK_AGE: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Default, Serialize)]
@@ -53,7 +54,7 @@ pub async fn prune(
     let retained: Vec<Time> = backups.iter().copied().filter(|time| !has_expired(time)).collect();
     // Read the retained backups before deleting anything.
     let mut needed = referenced_packs(target, &retained).await?;
-    // A backup that a newer one overtook may still be running.
+    // Keep the unfinished backup's packs: it may still be running even if a newer backup has completed.
     needed.extend(target.unfinished(None).await.iter().flat_map(Backup::pack_names));
     for claim in target.claims().await? {
         if has_expired(&claim.time) {
@@ -92,7 +93,7 @@ async fn delete_unless_needed(target: &Target, packs: Vec<Entry>) -> Result<u64,
     Ok(freed)
 }
 
-/// The packs used by these backups, skipping backups that another prune has deleted.
+/// Collects the packs used by the given backups, skipping any backup that another prune has deleted.
 async fn referenced_packs(target: &Target, times: &[Time]) -> Result<BTreeSet<String>, Failure> {
     let mut packs = BTreeSet::new();
     for &time in times {

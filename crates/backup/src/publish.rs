@@ -27,11 +27,12 @@ const MAX_AHEAD_SECONDS: u64 = 600;
 pub(crate) struct Draft {
     pub(crate) backup: Backup,
     pub(crate) contents: Contents,
-    /// Gives new packs different names from any that a prune may delete. Empty if there are no such packs.
+    /// Ensures that new packs don't share a name with packs that a prune may delete. Empty if there is no
+    /// such risk.
     pub(crate) salt: Bytes,
 }
 
-/// Why a backup must restart. It reuses the still valid parts of its draft.
+/// Why a backup must restart. The next attempt reuses the parts of the draft that are still valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Conflict {
     NameTaken,
@@ -56,8 +57,8 @@ pub(crate) struct Source {
     pub(crate) members: Vec<u64>,
 }
 
-/// Starts a backup based on a conflicted attempt, an interrupted backup, or the last complete one. Also
-/// returns warnings for the user.
+/// Starts a draft. Its base is, in order of preference, the attempt that just hit a conflict, an interrupted
+/// backup, or the last complete backup. Also returns warnings for the user.
 pub(crate) async fn start_draft(
     target: &Target,
     source: Source,
@@ -123,7 +124,8 @@ pub(crate) async fn publish(
     let claim = target.claim(backup.started_at(), &backup.pack_names()).await?;
     // Keep the claim after an error, since the manifest write may still take effect.
     let result = publish_claimed(target, backup).await?;
-    // The credentials may not allow deletes. Leaving either file behind only retains packs for longer.
+    // Ignore errors, since the credentials may not allow deletes. A leftover claim or `unfinished` file only
+    // delays the pruning of packs.
     let _ = target.withdraw(claim).await;
     if result.is_ok() {
         let _ = target.delete_unfinished().await;
@@ -166,7 +168,7 @@ impl Packs {
     }
 }
 
-/// The leaves of an earlier backup whose packs are usable and worth keeping.
+/// Selects the leaves of `base` to reuse: those in packs that are usable and still hold enough live data.
 fn shared_contents(base: &Backup, packs: &Packs) -> Contents {
     let mut contents = base.contents().unwrap_or_default();
     let mut live_bytes = vec![0_u64; base.packs.len()];

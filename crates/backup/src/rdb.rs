@@ -27,9 +27,9 @@ use self::value::ValueReader;
 const REDIS_MAGIC: &[u8] = b"REDIS";
 /// The magic bytes since Valkey 9, followed by a three-digit format version.
 const VALKEY_MAGIC: &[u8] = b"VALKEY";
-/// Versions from this one on are Valkey's own formats.
+/// The first format version that is specific to Valkey.
 const FIRST_VALKEY_VERSION: u32 = 80;
-/// Earlier versions have no checksum.
+/// The first format version with a checksum.
 const FIRST_CHECKSUM_VERSION: u32 = 5;
 /// The length of the hexadecimal replication end mark that `redis-cli --rdb -` appends to the file.
 const END_MARK_BYTES: usize = 40;
@@ -42,7 +42,7 @@ pub(crate) struct Rdb<R> {
     origin: Origin,
 }
 
-/// Signs, in the part read so far, that a file holds only some of the data.
+/// Evidence found so far that a file holds only part of a dataset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) aof: Option<AofPart>,
@@ -106,7 +106,7 @@ impl<R: Read> Rdb<R> {
         })
     }
 
-    /// The next key; none at the end of the file.
+    /// Reads the next entry, or returns `None` at the end of the file.
     pub(crate) fn next(&mut self) -> Result<Option<Entry>, RdbError> {
         self.read_entry().map_err(|reason| self.reader.input.error(reason))
     }

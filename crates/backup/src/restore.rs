@@ -36,8 +36,8 @@ use crate::{files, properties};
 pub use self::newer::{BackupKeys, delete_newer};
 pub use self::store::{Action, Restore};
 
-/// An upper bound on the versions that a strong key can have used since the backup. A node that has lost its
-/// store skips ahead by the same amount (rule 21).
+/// An upper bound on how far a strong key's version can have advanced since the backup. A node that has lost
+/// its store skips ahead by the same amount (safety rule 21).
 const VERSION_MARGIN: u64 = 1 << 40;
 
 /// Counts of a backup's objects, by outcome.
@@ -53,7 +53,7 @@ pub struct Totals {
     /// Objects reduced to their newest value, because their bucket keeps only one.
     pub newest_only: u64,
     pub failed: u64,
-    /// Objects in files that can't be read, whether or not they were to be restored.
+    /// Objects in unreadable packs, whether or not they were selected for the restore.
     pub damaged: u64,
     /// The error for a file that could not be fetched but may be intact.
     #[serde(skip)]
@@ -101,7 +101,7 @@ impl Selector {
     }
 }
 
-/// Returns whether to restore an object, and marks every selector that matches it, since they may overlap.
+/// Returns whether to restore an object. Marks every matching selector, since selectors may overlap.
 fn select(selectors: &[Selector], name: &ObjectKey) -> bool {
     let mut is_selected = selectors.is_empty();
     for selector in selectors.iter().filter(|selector| selector.matches(name)) {
@@ -126,8 +126,8 @@ fn bucket_names(backup: &Backup) -> Vec<Bytes> {
     backup.buckets.iter().filter_map(name).collect()
 }
 
-/// Refuses an unknown bucket after the first selector. For example, `carts eu/` probably means `carts/eu/`,
-/// and would otherwise restore all of `carts`.
+/// Fails if any selector but the first names a bucket that isn't in the backup. For example, `carts eu/`
+/// probably means `carts/eu/`, and would otherwise restore all of `carts`.
 pub fn check_buckets(backup: &Backup, selectors: &[Selector]) -> Result<(), Failure> {
     let buckets = bucket_names(backup);
     let Some(selector) =
@@ -156,7 +156,8 @@ pub fn describe_buckets(backup: &Backup) -> String {
     }
 }
 
-/// Maps each Redis database that was made strong since the backup from its old bucket to its current one.
+/// Finds the Redis databases that were made strong since the backup, and maps their old bucket names to the
+/// current ones.
 pub async fn strong_replacements(
     client: &Client,
     backup: &Backup,
@@ -270,7 +271,7 @@ pub async fn restore_objects<P: Progress>(
                 continue;
             }
         };
-        // A head and its members are in one leaf, and so in one pack.
+        // A head and its members share a Merkle leaf, so they are always in the same pack.
         let (mut members, mut heads) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for row in rows {
             match row.name() {

@@ -1,4 +1,4 @@
-//! A target in an S3-compatible store.
+//! A backup target in an S3-compatible store.
 //!
 //! ```text
 //! environment, profile   variables, and the files in ~/.aws
@@ -57,7 +57,7 @@ impl S3 {
         let credentials: AwsCredentialProvider =
             Arc::new(Credentials::new(config.source, &config.options)?);
         let signer = Signer { credentials: Arc::clone(&credentials), region: config.region };
-        // Without explicit credentials, the library would query the instance metadata service.
+        // Without explicit credentials, `object_store` would query the instance metadata service.
         let builder = config.builder.with_credentials(credentials);
         let builder = builder.with_client_options(config.options);
         let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
@@ -139,7 +139,8 @@ impl Store for S3 {
         let delete =
             |timeout| async move { Ok(with_timeout(timeout, self.client.delete(key)).await??) };
         let Err(error) = self.retries.run(0, delete).await else { return Ok(()) };
-        // Stores differ in how they report a missing file here: Garage 2.2 has an error of its own.
+        // Check whether the file is already gone, since stores report that differently. Garage 2.2, for
+        // example, returns a non-standard error.
         let head =
             |timeout| async move { Ok(with_timeout(timeout, self.client.head(key)).await??) };
         match self.retries.run(0, head).await {

@@ -36,7 +36,8 @@ const CONCURRENCY_BOUNDS: (usize, usize) = (8, 128);
 const PACK_BYTES: u64 = 16 << 20;
 /// The limit on concurrent pack writes to the target.
 const MAX_PACKS_IN_FLIGHT: usize = 3;
-/// How many replicas may be unavailable: an acknowledged write is on W nodes, 2 by default.
+/// The maximum number of unavailable replicas. Skipping one is safe because an acknowledged write is on W
+/// nodes, 2 by default.
 const MAX_MISSING_REPLICAS: usize = 1;
 /// How long to wait for pending hints to be delivered before reading the first partition.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +48,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(1);
 /// The maximum number of restarts caused by concurrent backups and prunes.
 const MAX_CONFLICTS: u32 = 30;
-/// How long a failed or stopped backup waits for its last packs, and again for its checkpoint.
+/// How long a failed or stopped backup waits for its last packs to be written. The final checkpoint gets the
+/// same timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A backup in progress.
@@ -113,8 +115,8 @@ pub async fn save(
         // Jitter keeps backups that started together from colliding again.
         let [seconds] = random().map_err(Failure::new)?;
         sleep(Duration::from_secs((u32::from(seconds) % (conflicts + 1)).into())).await;
-        // The next attempt is named after a later time, so it needs a fresh view that includes the writes up
-        // to then.
+        // The next attempt gets a later timestamp as its name, so it needs a fresh view that includes all
+        // writes up to that time.
         job.cluster.invalidate().await;
         (previous_attempt, conflicts) = (Some(backup), conflicts + 1);
     }
@@ -359,7 +361,7 @@ impl BackupJob {
     async fn record_completion(&self) {
         let warning = match self.cluster.record_backup().await {
             Ok(()) => return,
-            // Older versions have no such route, and no metric that could go stale.
+            // Older versions lack this route, but they also lack the metric, so no warning is needed.
             Err(ClientError::Problem(problem)) if problem.status == 405 => return,
             Err(error) => format!("the backup is complete, but no node's metrics show it: {error}"),
         };
@@ -454,8 +456,8 @@ impl State {
         Ok(())
     }
 
-    /// Records the packs written so far, so that the next backup can resume. If there are none, the previous
-    /// starting point is kept.
+    /// Records the packs written so far, so that the next backup can resume from them. Does nothing if no
+    /// pack was written, which preserves the previous starting point.
     async fn checkpoint(&self, target: &Target) -> Result<(), Failure> {
         if self.copied_bytes == 0 {
             return Ok(());

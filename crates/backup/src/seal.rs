@@ -7,7 +7,8 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 
-/// Argon2's memory in KiB and number of passes. Minimal in unit tests, which derive thousands of keys.
+/// The Argon2 cost: memory in KiB and number of passes. Minimal in unit tests, which derive thousands of
+/// keys.
 const KDF_COST: (u32, u32) = if cfg!(test) { (8, 1) } else { (64 << 10, 3) };
 /// Higher zstd levels take much longer and save little space.
 const COMPRESSION_LEVEL: i32 = 1;
@@ -15,7 +16,7 @@ const COMPRESSION_LEVEL: i32 = 1;
 /// The length of a salt.
 pub(crate) const SALT_LEN: usize = 16;
 
-/// Bytes from the system's random source.
+/// Reads `N` bytes from the OS random number generator.
 pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     OsRng.try_fill_bytes(&mut bytes).map_err(io::Error::other)?;

@@ -41,7 +41,8 @@ pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
         }
         settings.buckets.push(properties::encode(bucket, &defaults));
     }
-    // A majority knows all properties that were ever set.
+    // The list is complete only if a majority responded, since any majority knows every property that was
+    // set.
     let members = client.members().await?.len();
     if list.not_asked.len() * 2 >= members.max(1) {
         let nodes = name_list(&list.not_asked);

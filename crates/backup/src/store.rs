@@ -21,7 +21,7 @@ pub(crate) struct Entry {
 /// The result of a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CreateOutcome {
-    /// The file was written, possibly because the store ignored the condition.
+    /// The file was written. It may have existed already if the store ignores the condition.
     Written,
     Exists,
     /// The store has no conditional writes, and nothing was written.
@@ -66,7 +66,7 @@ pub(crate) async fn create_once(
     }
     match store.create(name, bytes.clone()).await? {
         CreateOutcome::Written => Ok(true),
-        // The write may have been repeated because its response was lost.
+        // The file may be ours, if the write was retried after a lost response.
         CreateOutcome::Exists => Ok(store.read(name).await? == Some(bytes)),
         CreateOutcome::Unsupported => store.write(name, bytes).await.map(|()| true),
     }

@@ -27,9 +27,9 @@ const UNFINISHED: &str = "unfinished";
 
 /// Options for connecting to a target and decrypting its backups.
 pub struct TargetOptions<'a> {
-    /// The file with the key, if the backups are encrypted.
+    /// The key file, if the backups are encrypted.
     pub key_file: Option<&'a Path>,
-    /// A file with more CAs to trust for an S3 store.
+    /// A file of additional CA certificates to trust when connecting to S3.
     pub ca_file: Option<&'a Path>,
     /// Receives notes for the user, such as why a request is retried.
     pub notify: Box<dyn Fn(&str) + Send + Sync>,
@@ -59,13 +59,13 @@ impl From<ReadError> for Failure {
 }
 
 impl Target {
-    /// Opens a target that has backups.
+    /// Opens an existing target.
     pub async fn open(location: &str, options: TargetOptions<'_>) -> Result<Self, Failure> {
         let key = options.key_file.map(Key::read).transpose()?;
         Self::open_in(open_store(location, options)?, location, key.as_ref()).await
     }
 
-    /// Opens a target, or prepares a new one. Its backups will be encrypted if there is a key.
+    /// Opens a target, creating it if necessary. A new target is encrypted if `options` has a key file.
     pub async fn create(location: &str, options: TargetOptions<'_>) -> Result<Self, Failure> {
         let key = options.key_file.map(Key::read).transpose()?;
         if !location.contains("://") {
@@ -222,7 +222,7 @@ impl Target {
         Ok(Some(backup))
     }
 
-    /// Writes the manifest of a complete backup. Returns false if another backup has its name.
+    /// Writes the manifest of a complete backup. Returns `false` if another backup already has the same name.
     pub(crate) async fn create_backup(&self, backup: &Backup) -> Result<bool, Failure> {
         let name = format!("backups/{}", backup.started_at());
         let bytes = self.seal.seal(&name, &backup.encode_to_vec()).map_err(Failure::new)?;
@@ -244,7 +244,8 @@ impl Target {
         write.await.map(drop)
     }
 
-    /// The running or interrupted backup, unless the `last` complete backup supersedes it.
+    /// Reads the checkpoint of a running or interrupted backup. Returns `None` if it is superseded by `last`,
+    /// the latest complete backup.
     pub async fn unfinished(&self, last: Option<Time>) -> Option<Backup> {
         // A checkpoint is only an optimisation. If it is damaged, the next backup copies more.
         let manifest = self.read_manifest(UNFINISHED).await.ok().flatten();
@@ -260,12 +261,12 @@ impl Target {
         Ok(files.iter().filter_map(|file| Time::from_file_name(&file.name)).collect())
     }
 
-    /// The times of all manifests, including those of revoked backups.
+    /// Lists the timestamps of all manifests, including those of revoked backups.
     pub(crate) async fn manifests(&self) -> Result<BTreeSet<Time>, Failure> {
         self.list_times("backups").await
     }
 
-    /// The start times of all backups, oldest first.
+    /// Lists the start times of all backups, oldest first.
     pub async fn backups(&self) -> Result<Vec<Time>, Failure> {
         // List manifests before revocations, because a manifest may be written after its revocation.
         let manifests = self.manifests().await?;
@@ -277,12 +278,12 @@ impl Target {
         Ok(manifest.map(|backup| backup.with_time(time)))
     }
 
-    /// The complete backup taken at `time`, or `None` if it doesn't exist or was pruned.
+    /// Reads the complete backup taken at `time`. Returns `None` if it doesn't exist or was pruned.
     pub async fn find(&self, time: Time) -> Result<Option<Backup>, Failure> {
         Ok(self.read_backup(time).await?)
     }
 
-    /// The latest backup that started at or before `time`, or the latest overall if `time` is `None`.
+    /// Reads the latest backup that started at or before `time`, or the latest overall if `time` is `None`.
     pub async fn backup(&self, time: Option<Time>) -> Result<Backup, Failure> {
         let times = self.backups().await?;
         let manifest =

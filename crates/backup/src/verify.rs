@@ -68,7 +68,7 @@ impl<'a> PackIndex<'a> {
     }
 }
 
-/// Leaves whose objects in an intact pack don't add up to their sums.
+/// A checksum mismatch in an intact pack: the objects of some leaves don't match the recorded Merkle sums.
 pub(crate) struct Mismatch {
     /// The number of objects that the leaves should have.
     pub(crate) objects: u64,
@@ -102,7 +102,7 @@ pub enum Verdict {
     Pruned,
 }
 
-/// Reads all objects of a backup, and compares them with the sums that the nodes had.
+/// Reads every object in a backup and checks it against the Merkle sums that the nodes reported.
 pub async fn verify(target: &Target, time: Time) -> Result<Verdict, Failure> {
     let mut damage = Damage::default();
     match target.read_backup(time).await {

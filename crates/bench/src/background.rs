@@ -122,12 +122,12 @@ pub struct BackgroundLoad {
 }
 
 impl BackgroundLoad {
-    /// Returns the operations that have completed since the previous call.
+    /// Returns the measurements collected since the previous call.
     pub fn take_tally(&self) -> Tally {
         std::mem::take(&mut self.tally.lock())
     }
 
-    /// Waits for the requests in flight, and returns the operations that have not been taken yet.
+    /// Stops the load, waits for in-flight requests, and returns the remaining measurements.
     pub async fn stop(self) -> Result<Tally, Failure> {
         drop(self.keep_running);
         self.thread.await.map_err(Failure::new)?;

@@ -28,7 +28,7 @@ pub(crate) struct Shared {
 
 /// A thread that is waiting for the load to start.
 pub(crate) struct ClientThread {
-    /// The keys that the thread could not store before the load.
+    /// Receives the number of keys that the thread failed to store during the fill phase.
     pub(crate) missing: oneshot::Receiver<MissingKeys>,
     start_tx: oneshot::Sender<Arc<Pacer>>,
     thread: JoinHandle<Result<Tally, Failure>>,
@@ -54,7 +54,7 @@ impl ClientThread {
 
     /// Starts the thread's part of the load.
     pub(crate) fn start(self, pacer: Arc<Pacer>) -> RunningThread {
-        // If the thread has ended early, joining it reports that.
+        // If the thread has already exited, `join` reports the error.
         let _ = self.start_tx.send(pacer);
         RunningThread(self.thread)
     }
@@ -135,7 +135,7 @@ impl Shared {
         if self.fill(&mut workers, missing_tx).await.is_break() {
             return Tally::default();
         }
-        // The load was never started, because of an error that is reported elsewhere.
+        // The sender is dropped if setup fails. That error is reported elsewhere.
         let Ok(pacer) = start_rx.await else { return Tally::default() };
         let tasks = workers.into_iter().map(|(_, worker)| worker.run(pacer.clone()));
         let tallies = tokio::select! {

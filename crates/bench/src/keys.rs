@@ -1,4 +1,4 @@
-//! Chooses keys and names them.
+//! Key selection and naming.
 
 use std::fmt::Write;
 use std::num::NonZeroU32;
@@ -61,8 +61,8 @@ impl KeyGenerator {
         }
     }
 
-    /// The key with this rank of popularity. Each rank has its own key, and keys with neighbouring ranks
-    /// are not neighbours in the key space, as in YCSB's scrambled zipfian.
+    /// Maps a popularity rank to a key. The mapping is one-to-one and scatters adjacent ranks across the key
+    /// space, as in YCSB's scrambled zipfian.
     fn key_for_rank(&self, rank: u32) -> u32 {
         (u64::from(rank) * (SCRAMBLE_PRIME % u64::from(self.count.get()))
             % u64::from(self.count.get())) as u32

@@ -1,7 +1,7 @@
 //! Tracks the latest context of each key, for protocols whose puts carry a causal context.
 //!
-//! Invariant: only one connection at a time puts a key, with the context of the previous put. So the
-//! measured puts replace values and create no siblings, however popular a key is.
+//! Invariant: only one connection at a time writes a key, and it passes the context of the previous put. The
+//! measured puts therefore never create siblings, even on hot keys.
 
 use std::collections::HashMap;
 
@@ -31,8 +31,9 @@ impl Ledger {
         Self { key_count, stripes: (0..STRIPES).map(|_| Mutex::default()).collect() }
     }
 
-    /// Claims a key, or the next one that is free, with the context of its last put. There are always
-    /// more keys than claims. Keys beyond the ledger's range wrap around.
+    /// Claims `key`, or the next free key if it is taken. The claim carries the context of the key's last
+    /// put. A free key always exists, because keys outnumber claims. Keys beyond the ledger's range wrap
+    /// around.
     pub(crate) fn claim(&self, key: u32) -> Claim<'_> {
         let key = key % self.key_count;
         let candidates = (key..self.key_count).chain(0..key);
@@ -65,7 +66,7 @@ impl Ledger {
 pub(crate) struct Claim<'a> {
     ledger: &'a Ledger,
     pub(crate) key: u32,
-    /// The context for the next put, and afterwards the one that the put returned.
+    /// The context for the next put. The holder replaces it with the context that the put returns.
     pub(crate) context: Option<Context>,
 }
 

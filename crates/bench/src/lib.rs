@@ -1,5 +1,5 @@
-//! The load generator behind `stator bench`: sends loads, measures latencies, and reads how much processor time, disk
-//! traffic and memory the servers used. It is a client, and needs no code of the server.
+//! The load generator behind `stator bench`. It measures request latency and the servers' CPU time, disk I/O
+//! and memory usage. It is purely a client and doesn't depend on server code.
 //!
 //! ```text
 //! plan     what to send, where and how fast  mix      which operations, and how large

@@ -1,4 +1,4 @@
-//! When each request is due.
+//! Request pacing, which determines when each request is due.
 //!
 //! ```text
 //! closed loop   when the previous request was answered
@@ -44,7 +44,8 @@ pub(crate) enum Pacer {
 }
 
 impl Pacer {
-    /// An open loop with `rate` requests per second from `start` on, or a closed loop if there is no rate.
+    /// Creates an open-loop pacer that issues `rate` requests per second from `start`, or a closed-loop pacer
+    /// if `rate` is `None`.
     pub(crate) const fn new(start: Instant, window: Window, rate: Option<NonZeroU32>) -> Self {
         match rate {
             Some(rate) => Self::Open(window, Arrivals::new(start, rate)),
@@ -82,8 +83,8 @@ impl Pacer {
         }
     }
 
-    /// Whether a request is measured: in the open loop if it was due in the window, in the closed loop
-    /// if it was answered in it.
+    /// Whether a request falls within the measurement window. The open loop uses the due time, and the closed
+    /// loop the completion time.
     pub(crate) fn is_measured(&self, due: Instant, completed_at: Instant) -> bool {
         match self {
             Self::Closed(window) => window.contains(completed_at),

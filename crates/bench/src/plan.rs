@@ -1,4 +1,4 @@
-//! What to send, where, how fast and for how long.
+//! Load configuration.
 
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use stator_client::{ClientKey, Credentials, Endpoint, Tls};
 use crate::keys::Distribution;
 use crate::mix::{Mix, ValueSize};
 
-/// The protocol and addresses that the load uses; each list has at least one entry.
+/// The protocol and server addresses to use. The address list is never empty.
 #[derive(Clone, Debug)]
 pub enum Targets {
     /// The nodes' HTTP APIs.
@@ -40,7 +40,7 @@ pub struct LoadPlan {
     pub targets: Targets,
     /// The bucket for all objects, if the protocol has buckets.
     pub bucket: String,
-    /// The number of connections, each with one batch at a time.
+    /// The number of connections. Each has one batch in flight at a time.
     pub conns: NonZeroUsize,
     /// The number of requests in a batch.
     pub pipeline: NonZeroUsize,

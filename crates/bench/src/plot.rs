@@ -15,7 +15,7 @@ const MARGIN_RIGHT: f64 = 44.0;
 const PANEL_HEIGHT: f64 = 190.0;
 const TITLE_HEIGHT: f64 = 44.0;
 const PANEL_GAP: f64 = 62.0;
-/// Colours that colour-blind people can tell apart (Okabe and Ito).
+/// A colour from the Okabe-Ito palette, which is colour-blind safe.
 const BLUE: &str = "#0072b2";
 const ORANGE: &str = "#d55e00";
 const GREEN: &str = "#009e73";
@@ -41,19 +41,19 @@ struct Panel {
 enum Scale {
     /// From zero to this value.
     Linear(f64),
-    /// Powers of ten in microseconds, from the first to the second exponent.
+    /// A logarithmic scale in microseconds, given by its lowest and highest base-10 exponents.
     Log(i32, i32),
 }
 
 impl Scale {
-    /// An axis from zero to a round number.
+    /// Creates a linear scale from zero to a round number no less than `max`.
     fn up_to(max: f64) -> Self {
         let power = 10_f64.powf(max.max(1.0).log10().floor());
         let steps = (max.max(1.0) / power * 2.0).ceil() / 2.0;
         Self::Linear(steps * power)
     }
 
-    /// An axis of powers of ten around the measured values.
+    /// Creates a logarithmic scale that covers `min..=max`.
     fn around(min: u64, max: u64) -> Self {
         let low = (min.max(1) as f64).log10().floor() as i32;
         let high = (max.max(1) as f64).log10().ceil() as i32;
@@ -70,7 +70,7 @@ impl Scale {
         }
     }
 
-    /// The labels of the axis, with their values.
+    /// Returns the value and label of each tick.
     fn ticks(self) -> Vec<(f64, String)> {
         match self {
             Self::Linear(max) => {
@@ -85,7 +85,7 @@ impl Scale {
     }
 }
 
-/// Formats a power of ten of microseconds.
+/// Formats a tick value, given in microseconds, with a suitable unit.
 fn format_micros(micros: f64) -> String {
     match micros {
         ..1e3 => format!("{micros:.0} µs"),
@@ -109,7 +109,7 @@ impl Panel {
         }
     }
 
-    /// Draws a line through points, each given by its horizontal position from 0 to 1 and its value.
+    /// Draws a line through `(x, value)` points, where `x` ranges from 0 to 1.
     fn draw_curve(&self, out: &mut String, colour: &str, points: impl Iterator<Item = (f64, f64)>) {
         let points: Vec<String> = points
             .map(|(fraction, value)| format!("{:.1},{:.1}", x_position(fraction), self.y(value)))
@@ -172,7 +172,7 @@ fn text(out: &mut String, x: f64, y: f64, anchor: &str, colour: &str, content: &
     );
 }
 
-/// The figure as an SVG document.
+/// Renders the figure as an SVG document.
 pub fn svg(figure: &Figure<'_>) -> String {
     let height = TITLE_HEIGHT + 3.0 * (PANEL_HEIGHT + PANEL_GAP);
     let mut out = String::new();

@@ -15,7 +15,7 @@ pub struct LoadProgress {
     pub stage: &'static str,
 }
 
-/// Reports the progress while waiting for the work.
+/// Runs `work` to completion, reporting progress periodically.
 pub(crate) async fn with_progress<T>(
     report: impl Fn(LoadProgress),
     poll: impl Fn() -> LoadProgress,

@@ -32,7 +32,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 pub(crate) enum Task {
     Put(Bytes),
     Get,
-    /// Reads, and then stores this value with the context of the read.
+    /// Reads the key, then writes this value with the returned context.
     Modify(Bytes),
     /// Checks whether the key exists, and records its context.
     Probe,

@@ -29,9 +29,9 @@ pub(crate) struct UsageSnapshot {
 /// The resource usage between two snapshots.
 #[derive(Clone, Debug, Default)]
 pub struct ResourceUsage {
-    /// None if no processes were given.
+    /// `None` if no PIDs were given.
     pub processes: Option<ProcessUsage>,
-    /// None if a node did not report its syncs.
+    /// `None` if any node did not report its sync count.
     pub syncs: Option<u64>,
 }
 

@@ -129,7 +129,7 @@ impl<D: Protocol, C: Clock> Worker<D, C> {
         self.batch.extend(absent.into_iter().filter(|operation| !succeeded(operation)));
     }
 
-    /// Sends one batch after the other as long as requests are due.
+    /// Sends batches until the pacer runs out of requests.
     pub(crate) async fn run(mut self, pacer: Arc<Pacer>) -> Tally {
         let mut tally = Tally::default();
         while let Some(due) = pacer.next(self.clock.now()) {

@@ -22,7 +22,7 @@ pub struct BackupSettings {
     /// Users and bucket limits, in the node's encoding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<String>,
-    /// For restores only: strong keys get versions above this one.
+    /// The version that all restored strong keys must exceed. Only set for restores.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub versions_above: Option<u64>,
 }
@@ -33,8 +33,8 @@ impl Client {
         self.fetch_json(Call::get("/v1/backup".to_owned())).await
     }
 
-    /// The drop count of each bucket that was ever dropped. Nodes may still hold objects of its earlier
-    /// generations.
+    /// Fetches how many times each bucket has been dropped, omitting buckets that never were. Nodes may still
+    /// hold objects from a bucket's earlier generations.
     pub async fn bucket_drops(&self) -> Result<BTreeMap<Bytes, u64>, ClientError> {
         #[derive(Deserialize)]
         struct Document {

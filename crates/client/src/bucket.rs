@@ -1,4 +1,4 @@
-//! A bucket's properties: `n`, quorums, how conflicts are resolved, and others.
+//! Bucket properties, such as `n`, quorums and the conflict rule.
 //!
 //! The client passes them on unchecked. Only the server knows which properties exist and which values
 //! they may have, so an older client can set the properties of a newer server.
@@ -16,7 +16,8 @@ use crate::transport::{Call, Client};
 /// The timeout for listing all buckets.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Exceeds the time that a node waits for the other members.
+/// The timeout for requests that need the members' agreement. Exceeds the time that the node itself waits for
+/// them.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// All properties of a bucket, by name.
@@ -39,11 +40,11 @@ pub type BucketSettings = Map<String, Value>;
 impl Client {
     /// Lists all buckets that have been written to or configured.
     pub async fn buckets(&self) -> Result<BucketList, ClientError> {
-        // The server waits for unresponsive members.
+        // Allow extra time, because the server waits for unresponsive members.
         self.fetch_json(Call::get("/v1/buckets".to_owned()).with_timeout(LIST_TIMEOUT)).await
     }
 
-    /// The properties of a bucket.
+    /// Fetches a bucket's properties.
     pub async fn bucket(&self, bucket: &[u8]) -> Result<BucketDocument, ClientError> {
         self.fetch_json(Call::get(bucket_path(bucket))).await
     }

@@ -1,4 +1,4 @@
-//! Follows the changes of a bucket, and continues on another node if one fails.
+//! A bucket's change feed, with failover between nodes.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub enum Since {
     Position(String),
 }
 
-/// One event of a change feed. Events may be repeated; the last one for a key counts.
+/// A change feed event. Events may be delivered more than once; the last event for a key wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeEvent {
     /// A key was written.
@@ -66,14 +66,15 @@ pub enum ChangeEvent {
         /// The key.
         key: Bytes,
     },
-    /// Save this once all earlier events are processed, to continue from it with [`Since::Position`].
+    /// A checkpoint. Save it after processing all earlier events, and resume from it with
+    /// [`Since::Position`].
     Position {
-        /// Opaque text.
+        /// The position, as an opaque string.
         position: String,
         /// Whether all changes made before the stream connected have been delivered, except those of
         /// unreachable members.
         caught_up: bool,
-        /// The members whose changes can't be read now. They follow later.
+        /// The members that are currently unreachable. Their changes are delivered later.
         unreachable: Vec<String>,
     },
 }
@@ -82,9 +83,9 @@ pub enum ChangeEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemberEvent {
-    /// An event as in a [`ChangeStream`].
+    /// A regular [`ChangeStream`] event.
     Change(ChangeEvent),
-    /// The key now holds a collection, whose members all follow. Discard its previous members.
+    /// The key now holds a collection. Discard its previous members: subsequent events list all current ones.
     Collection {
         /// The key.
         key: Bytes,
@@ -134,7 +135,7 @@ enum Line {
     Unknown,
 }
 
-/// The changes of a bucket.
+/// A stream of a bucket's changes.
 ///
 /// ```no_run
 /// use stator_client::{ChangeEvent, ChangesQuery, ClientError, RingClient};
@@ -183,14 +184,15 @@ impl MemberStream {
 }
 
 impl Client {
-    /// Follows the changes of a bucket. Nothing is sent before the first [`ChangeStream::next`].
+    /// Follows a bucket's changes. No request is sent until the first call to [`ChangeStream::next`].
     pub fn changes(&self, bucket: &[u8], query: ChangesQuery) -> ChangeStream {
         ChangeStream::new(std::slice::from_ref(self), bucket, query)
     }
 }
 
 impl RingClient {
-    /// Follows the changes of a bucket, over HTTP. Nothing is sent before the first [`ChangeStream::next`].
+    /// Follows a bucket's changes over HTTP. No request is sent until the first call to
+    /// [`ChangeStream::next`].
     pub fn changes(&self, bucket: &[u8], query: ChangesQuery) -> ChangeStream {
         ChangeStream::new(self.endpoints(), bucket, query)
     }

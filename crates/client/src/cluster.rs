@@ -1,5 +1,5 @@
-//! The members of a cluster and staged changes of its ring. Only an operator's explicit commit
-//! changes the ring (the paper, 4.8.1).
+//! Cluster membership and staged ring changes. The ring only changes when an operator explicitly commits
+//! (section 4.8.1 of the paper).
 
 mod attention;
 mod health;
@@ -16,13 +16,13 @@ use crate::transport::{Call, Client, SERVER_TIMEOUT};
 pub use attention::needing_attention;
 pub use health::{Health, HealthState};
 
-/// A commit needs a majority of the members and every node whose data would move.
+/// The timeout for a commit, which must reach a majority of the members and every node whose data would move.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClusterDocument {
-    /// The newest ring that the node knows; 0 if none.
+    /// The newest ring version known to the node, or 0 if it has no ring.
     #[serde(default)]
     pub ring_version: u64,
     /// Members, and nodes that want to join.
@@ -33,7 +33,7 @@ pub struct ClusterDocument {
     /// The ring change in progress, if any.
     #[serde(default)]
     pub transition: Option<TransitionDocument>,
-    /// The losses that the cluster can survive; none if the node does not report them.
+    /// The losses that the cluster can survive, or `None` if the node doesn't report them.
     #[serde(default)]
     pub endures: Option<EnduresDocument>,
 }
@@ -200,7 +200,7 @@ pub struct PlanMove {
     pub partition: u32,
     /// The node that gains the replica.
     pub to: String,
-    /// The node that gives it up; none if the partition gains a replica.
+    /// The node that loses the replica, or `None` if the partition gains an additional one.
     #[serde(default)]
     pub from: Option<String>,
     /// Any other fields in the response.
@@ -265,13 +265,13 @@ pub struct Committed {
 }
 
 impl Client {
-    /// The cluster as this node sees it.
+    /// Fetches this node's view of the cluster.
     pub async fn cluster(&self) -> Result<ClusterDocument, ClientError> {
         self.fetch_json(Call::get("/v1/cluster".to_owned())).await
     }
 
-    /// The members as this node sees them. Users who may not see the state of the cluster get only their names, ids, states
-    /// and addresses.
+    /// Fetches the members known to this node. Users without permission to view the cluster state get only
+    /// each member's name, id, state and addresses.
     pub async fn members(&self) -> Result<Vec<MemberDocument>, ClientError> {
         let cluster = match self.cluster().await {
             // Any node that returns 403 here also serves `/v1/members`.
@@ -296,7 +296,7 @@ impl Client {
         self.post_action("stage", &body, SERVER_TIMEOUT).await.map(drop)
     }
 
-    /// Stages a ring that balances the members' work, even if replicas have to move for that.
+    /// Stages a ring that balances the load across members, moving replicas if necessary.
     pub async fn stage_rebalance(&self) -> Result<(), ClientError> {
         self.post_action("stage", &json!({ "kind": "rebalance" }), SERVER_TIMEOUT).await.map(drop)
     }
@@ -321,8 +321,8 @@ impl Client {
         self.post_action("commit", &body, COMMIT_TIMEOUT).await
     }
 
-    /// Commits the staged changes if they are still those of the plan with this version and digest.
-    /// `give_up` are the nodes whose data may be lost.
+    /// Commits the staged changes if the plan still matches `version` and `digest`. `give_up` lists the nodes
+    /// whose data may be lost.
     pub async fn commit_reviewed(
         &self,
         version: u64,
@@ -333,8 +333,8 @@ impl Client {
         self.post_action("commit", &body, COMMIT_TIMEOUT).await
     }
 
-    /// Stages the removal of a dead node. If the node is already leaving, the cluster stops waiting
-    /// for it, even though data is lost with it.
+    /// Stages the removal of a dead node. If the node is already leaving, the cluster stops waiting for it,
+    /// even if that loses data.
     pub async fn give_up(&self, node: &str) -> Result<(), ClientError> {
         let body = json!({ "kind": "remove-dead", "node": node, "give_up": [node] });
         self.post_action("stage", &body, SERVER_TIMEOUT).await.map(drop)

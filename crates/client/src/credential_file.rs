@@ -1,13 +1,14 @@
 //! Reads password, token, key and certificate files in the encodings that editors commonly use.
 //!
-//! A file is UTF-8, or UTF-16 with a byte-order mark, and its lines end with LF, CRLF or CR. Neither the
-//! mark nor the kind of line end changes the credential.
+//! Files may be UTF-8, or UTF-16 with a byte-order mark, and may have LF, CRLF or CR line endings. Neither
+//! the encoding nor the line endings affect the credential.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-/// Far above the largest CA bundle. A larger file, or an endless device, means that the path is wrong.
+/// The file size limit, far above the largest CA bundle. Exceeding it indicates a wrong path, such as
+/// `/dev/zero`.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -27,7 +28,7 @@ pub fn read_pem(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(decode_pem(&read_bounded(File::open(path)?)?))
 }
 
-/// Decodes the bytes of a file: drops byte-order marks, and turns each line end into LF.
+/// Decodes a file's contents, stripping byte-order marks and converting line endings to LF.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = from_utf16(bytes).or_else(|| String::from_utf8(bytes.to_vec()).ok());
     let invalid =
@@ -35,15 +36,14 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     Ok(normalize(&text.ok_or_else(invalid)?))
 }
 
-/// Like [`decode`], and also removes the spaces around each line. Comments between the PEM sections may
-/// be in any encoding.
+/// Like [`decode`], but also trims each line. Comments between the PEM sections may be in any encoding.
 pub fn decode_pem(bytes: &[u8]) -> String {
     let text = from_utf16(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned());
     normalize(&text).lines().flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
-/// The password or token in a decoded file: its first line that is not blank. Spaces are kept, since a
-/// password may begin or end with one.
+/// Returns the first non-blank line, which holds the password or token. The line isn't trimmed, since a
+/// password may begin or end with a space.
 pub fn first_line(text: &str) -> io::Result<&str> {
     let line = text.lines().find(|line| !line.trim().is_empty());
     line.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is empty"))

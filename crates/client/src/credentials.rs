@@ -11,7 +11,7 @@ use crate::error::ClientError;
 /// A user's password, or a token.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// The name of a user, and one of its passwords.
+    /// A user name and one of that user's passwords.
     Password {
         /// The user.
         user: String,
@@ -23,7 +23,7 @@ pub enum Credentials {
 }
 
 impl Credentials {
-    /// The value of `Authorization`.
+    /// Builds the `Authorization` header value.
     pub fn header(&self) -> Result<HeaderValue, ClientError> {
         let text = match self {
             Self::Password { user, password } => {

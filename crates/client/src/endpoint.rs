@@ -1,4 +1,5 @@
-//! The address of a node's HTTP API: `http://host:port`, or `https://host:port`. It may name a user: `http://user:password@host:port`.
+//! The address of a node's HTTP API: `http://host:port` or `https://host:port`. It may include credentials,
+//! as in `http://user:password@host:port`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -14,7 +15,8 @@ use crate::tls::Tls;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     authority: Authority,
-    /// Pins one of the host's addresses. If `None`, the first address that accepts is used.
+    /// Pins the endpoint to one of the host's addresses. If `None`, the first address to accept a connection
+    /// is used.
     address: Option<SocketAddr>,
     /// `None` for unencrypted connections.
     tls: Option<Tls>,
@@ -23,7 +25,7 @@ pub struct Endpoint {
     fallback_token: Option<String>,
 }
 
-/// Text that is not a valid endpoint.
+/// An error from parsing an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an endpoint ({why}): use http://HOST:PORT, such as http://127.0.0.1:7411")]
 pub struct InvalidEndpoint {
@@ -34,7 +36,7 @@ pub struct InvalidEndpoint {
 }
 
 impl Endpoint {
-    /// `host:port`, as in the `Host` header and for opening a socket.
+    /// The `host:port` pair, used to connect and as the `Host` header.
     pub fn authority(&self) -> &str {
         self.authority.as_str()
     }
@@ -80,7 +82,7 @@ impl Endpoint {
         Self { fallback_token: Some(token), ..self }
     }
 
-    /// The client's credentials, if it has signed in.
+    /// The credentials to authenticate with, if any.
     pub fn credentials(&self) -> Option<&Credentials> {
         self.credentials.as_ref()
     }
@@ -106,7 +108,7 @@ impl FromStr for Endpoint {
         let redacted = text.rsplit_once('@').map_or(text, |(_, host)| host);
         let invalid =
             |reason: &str| InvalidEndpoint { text: redacted.to_owned(), why: reason.to_owned() };
-        // As in `curl :7411`: a port on this machine.
+        // A bare port such as `:7411` refers to this machine.
         let local = text.strip_prefix(':').map(|port| format!("127.0.0.1:{port}"));
         let text = local.as_deref().unwrap_or(text);
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
@@ -140,7 +142,7 @@ impl FromStr for Endpoint {
     }
 }
 
-/// The credentials before the `@` of a URL: `user:password`, or `:token`.
+/// Parses the credentials before a URL's `@`: either `user:password` or `:token`.
 fn parse_userinfo(text: &str) -> Credentials {
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     match text.split_once(':') {

@@ -12,7 +12,7 @@ use stator_wire::secret::{ClientKey, InvalidClientKey};
 /// The HTTP endpoint of a demo's first node, and of a node with default settings.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7411";
 
-/// Why the environment variables can't be used.
+/// An error from reading options from the environment.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EnvironmentError {
@@ -25,7 +25,7 @@ pub enum EnvironmentError {
     /// A client key is invalid.
     #[error("{variable}: {source}")]
     Key {
-        /// The variable that has the key or names its file.
+        /// The variable that holds the key or the path to its file.
         variable: &'static str,
         /// The parse error.
         source: InvalidClientKey,
@@ -35,7 +35,7 @@ pub enum EnvironmentError {
     File {
         /// The file.
         path: String,
-        /// The system's error.
+        /// The underlying I/O error.
         cause: String,
     },
 }
@@ -84,7 +84,7 @@ impl Credentials {
     }
 }
 
-/// The password in `STATOR_PASSWORD`, or in the file that `STATOR_PASSWORD_FILE` names.
+/// Reads the password from `STATOR_PASSWORD`, or else from the file named by `STATOR_PASSWORD_FILE`.
 pub fn password_of_environment() -> Result<Option<String>, EnvironmentError> {
     secret("STATOR_PASSWORD")
 }
@@ -102,7 +102,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
-/// The first line of a file.
+/// Reads a file's first non-blank line.
 fn read_first_line(path: &str) -> Result<String, EnvironmentError> {
     credential_file::read(path)
         .and_then(|text| credential_file::first_line(&text).map(str::to_owned))

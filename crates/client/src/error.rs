@@ -14,7 +14,7 @@ pub enum ClientError {
     Unreachable {
         /// The node's address.
         endpoint: String,
-        /// The system's error.
+        /// The underlying error.
         cause: String,
     },
     /// The node is reachable, but the TLS handshake failed. Nothing was written.
@@ -35,12 +35,12 @@ pub enum ClientError {
         /// The reason, as given by the node if available.
         cause: String,
     },
-    /// The connection broke after at least a part of the request was sent.
+    /// The connection broke after some or all of the request was sent.
     #[error("the connection to {endpoint} was lost before the answer arrived: {cause}")]
     Broken {
         /// The node's address.
         endpoint: String,
-        /// The system's error.
+        /// The underlying error.
         cause: String,
         /// The outcome, if the request was a write.
         outcome: Outcome,
@@ -68,7 +68,8 @@ pub enum ClientError {
         /// The outcome, if the request was a write.
         outcome: Outcome,
     },
-    /// The response came from some other server, or through a proxy that drops the node's headers.
+    /// The response came from a server that isn't a Stator node, or through a proxy that strips the node's
+    /// headers.
     #[error("{endpoint} is not a Stator node: its answer lacks the headers of one")]
     NotANode {
         /// The address.
@@ -97,7 +98,7 @@ impl ClientError {
         }
     }
 
-    /// Whether a retry may soon succeed, with no risk of a duplicate write.
+    /// Whether the error is transient and the request can be retried without risking a duplicate write.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,

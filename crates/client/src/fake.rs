@@ -52,7 +52,7 @@ pub(crate) struct FakeNode {
 }
 
 struct Script {
-    /// The requests that were received, except those for the ring.
+    /// The requests received so far, excluding ring fetches.
     requests: Mutex<Vec<CallRequest>>,
     topology: Mutex<RingSnapshot>,
     handler: Mutex<Handler>,
@@ -109,7 +109,8 @@ impl FakeNode {
     }
 }
 
-/// Fake nodes that form one cluster. All are replicas of every key, in this order.
+/// Starts a cluster of fake nodes. Every key's preference list consists of all of them, in the returned
+/// order.
 pub(crate) async fn cluster(count: u64) -> Vec<FakeNode> {
     let mut fakes = Vec::new();
     for number in 1..=count {
@@ -119,7 +120,7 @@ pub(crate) async fn cluster(count: u64) -> Vec<FakeNode> {
     fakes
 }
 
-/// A ring of these members, whose one partition has these owners.
+/// Builds a ring whose only partition is owned by `owners`.
 pub(crate) fn ring(version: u64, members: &[NodeId], owners: Vec<NodeId>) -> Ring {
     let member = |node: NodeId| Member {
         name: format!("n{}", node.get()),
@@ -137,7 +138,7 @@ pub(crate) fn ring(version: u64, members: &[NodeId], owners: Vec<NodeId>) -> Rin
     }
 }
 
-/// Makes every fake report a ring of this version that contains all of them.
+/// Makes every fake report a ring with the given version and all the fakes as members.
 pub(crate) fn publish_ring(fakes: &[FakeNode], version: u64) {
     let nodes: Vec<NodeId> = fakes.iter().map(|fake| fake.node).collect();
     let ring = ring(version, &nodes, nodes.clone());

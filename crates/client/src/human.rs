@@ -24,8 +24,8 @@ fn parse_fractional(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(number.parse::<f64>().ok()? * one_unit.as_secs_f64()).ok()
 }
 
-/// Clamps a time to the years 1970 to 9999. Formatting panics outside that range, and Redis allows expiries
-/// far beyond it.
+/// Clamps a time to the years 1970 to 9999, because formatting panics outside that range and Redis allows
+/// much later expiries.
 pub fn clamp_time(at: SystemTime) -> SystemTime {
     at.clamp(UNIX_EPOCH, UNIX_EPOCH + MAX_SINCE_EPOCH)
 }
@@ -36,7 +36,7 @@ pub fn clamp_duration(duration: Duration) -> Duration {
     duration.min(MAX_SINCE_EPOCH)
 }
 
-/// Formats a time in RFC 3339, in UTC and with milliseconds, after [`clamp_time`].
+/// Formats a time as RFC 3339 in UTC, with millisecond precision. Applies [`clamp_time`] first.
 pub fn rfc3339(at: SystemTime) -> String {
     humantime::format_rfc3339_millis(clamp_time(at)).to_string()
 }
@@ -63,17 +63,17 @@ pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
         .map(|(_, known)| known)
 }
 
-/// ` (did you mean NAME?)`, or nothing where no known name is close.
+/// Returns ` (did you mean NAME?)`, or an empty string if no known name is close enough.
 pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     closest(name, known).map_or_else(String::new, |known| format!(" (did you mean {known}?)"))
 }
 
-/// `1 partition`, `2 partitions`.
+/// Formats a count and pluralises its noun: `1 partition`, `2 partitions`.
 pub fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Compares names as people do, with numbers by their value: `n2` comes before `n10`.
+/// Compares names, ordering embedded numbers by value, so that `n2` comes before `n10`.
 pub fn natural_order(a: &str, b: &str) -> Ordering {
     natural_key(a).cmp(natural_key(b)).then_with(|| a.cmp(b))
 }
@@ -91,7 +91,7 @@ fn natural_key(name: &str) -> impl Iterator<Item = (u8, usize, &[u8])> {
     })
 }
 
-/// Names in [natural order](natural_order), separated by commas.
+/// Sorts names in [natural order](natural_order) and joins them with commas.
 pub fn name_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let names: Vec<_> = names.into_iter().collect();
     let mut names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();

@@ -1,4 +1,4 @@
-//! Lists a bucket's keys: NDJSON, read line by line as it arrives, page after page.
+//! Lists a bucket's keys page by page. Each page is streamed as NDJSON.
 //!
 //! A listing is in token order or key order. It can resume after any key's cursor, so even a long listing
 //! needs no long-lived request.
@@ -19,18 +19,18 @@ use http::Method;
 
 /// Keys per page.
 const PAGE_SIZE: u32 = 1000;
-/// Longer lines are invalid: a key has at most 64 KiB.
+/// The maximum length of a line without values. Keys are at most 64 KiB, so a longer line is invalid.
 const MAX_KEY_LINE_BYTES: usize = 512 * 1024;
 
 /// Which keys to list.
 #[derive(Clone, Debug, Default)]
 pub struct KeysQuery {
-    /// The maximum number of keys; all keys if absent.
+    /// The maximum number of keys to list, or `None` for no limit.
     pub limit: Option<u64>,
     /// The cursor after which to resume.
     pub after: Option<String>,
-    /// Which keys to list: `live`, `tombstone`, `conflict`, separated by commas; the server's default
-    /// if absent.
+    /// A comma-separated list of the states to include: `live`, `tombstone` or `conflict`. If `None`, the
+    /// server's default applies.
     pub include: Option<String>,
 }
 
@@ -87,7 +87,7 @@ pub struct ObjectStream(KeyStream);
 #[derive(Debug)]
 struct ListItem {
     entry: KeyEntry,
-    /// None for a collection that is too large for a line.
+    /// `None` for a collection that is too large to be sent inline.
     object: Option<StoredObject>,
 }
 
@@ -99,7 +99,7 @@ struct Page {
 }
 
 impl Client {
-    /// Lists a bucket's keys. Nothing is sent before the first [`KeyStream::next`].
+    /// Lists a bucket's keys. No request is sent until the first call to [`KeyStream::next`].
     pub fn keys(&self, bucket: &[u8], query: KeysQuery) -> KeyStream {
         KeyStream {
             client: self.clone(),
@@ -113,8 +113,8 @@ impl Client {
         }
     }
 
-    /// Deletes all keys with a non-empty `prefix` and returns their count. `progress` receives the running
-    /// count. After an error, call this again to delete the remaining keys.
+    /// Deletes all keys that start with `prefix`, which must not be empty, and returns how many were deleted.
+    /// `progress` receives the running count. After an error, call this again to delete the remaining keys.
     pub async fn delete_prefix(
         &self,
         bucket: &[u8],
@@ -229,7 +229,7 @@ impl KeyStream {
             }
             self.page = None;
             if let Err(error) = result {
-                // Return the keys received before the error first.
+                // Defer the error until the keys already received have been returned.
                 self.pending_error = Some(error);
                 continue;
             }

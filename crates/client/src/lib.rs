@@ -1,11 +1,14 @@
-//! Rust clients of Stator.
+//! Rust clients for Stator.
 //!
-//! [`RingClient`] is the client for applications. With a client key it learns the ring and sends each
-//! request straight to a replica of the key (the paper, 5: client-driven coordination). Without a
-//! client key, or if no node can be reached natively, it uses HTTP. Three types build on it: a
-//! [`Bucket`] has values of one type, whose siblings are merged by [`Merge`], a [`Session`] reads its
-//! own writes, and a [`StrongBucket`] has locks, counters and conditions. [`types`] has
-//! counters, sets and maps that merge themselves. [`Client`] is the HTTP client of one node; it also covers what operators need.
+//! [`RingClient`] is the client for applications. Given a client key, it fetches the ring and sends each
+//! request directly to one of the object's replicas (client-driven coordination, section 5 of the paper). It
+//! falls back to HTTP if it has no client key or can't reach any node over the native protocol.
+//!
+//! Three types build on it: [`Bucket`] stores values of one type and resolves their siblings with [`Merge`],
+//! [`Session`] guarantees read-your-writes, and [`StrongBucket`] provides locks, counters and conditional
+//! writes. The [`types`] module provides counters, sets and maps that merge automatically.
+//!
+//! [`Client`] talks to a single node over HTTP, and also exposes the admin API.
 //!
 //! Buckets and keys are byte strings. Over HTTP they are percent-encoded byte for byte; dots, slashes
 //! and UTF-8 are not normalised.
@@ -14,8 +17,8 @@
 //! [`ClientError::outcome`] tells the last two apart. If the connection breaks after a write was
 //! sent, the write is indeterminate, never "failed", and the client never resends it on its own.
 //!
-//! The shopping cart, whose siblings merge by union so that nothing is lost, is explained at
-//! [`Bucket`] and runs as the example `cart`.
+//! For an introduction, see [`Bucket`] or run the `cart` example: a shopping cart whose siblings are merged
+//! by union, so that no item is lost.
 
 #![warn(missing_docs)]
 

@@ -31,7 +31,7 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// Sends a request. Lines of more than `max_line_bytes` bytes are invalid.
+    /// Sends a request and starts streaming its response. A line longer than `max_line_bytes` is an error.
     pub(crate) async fn open(
         client: Client,
         mut call: Call,
@@ -58,7 +58,7 @@ impl Lines {
             .into())
     }
 
-    /// The next line that has arrived, if any.
+    /// Takes the next complete line from the buffer, if any.
     pub(crate) fn take(&mut self) -> Option<BytesMut> {
         while let Some(end) = self.unread[self.scanned_len..].iter().position(|&byte| byte == b'\n')
         {
@@ -73,7 +73,8 @@ impl Lines {
         None
     }
 
-    /// Waits for more data after all buffered lines are consumed. Returns `false` at the end.
+    /// Waits for more data, and returns `false` at the end of the stream. Call this only after taking all
+    /// buffered lines.
     pub(crate) async fn receive(&mut self) -> Result<bool, ClientError> {
         if self.unread.len() > self.max_line_bytes {
             return Err(self
@@ -96,7 +97,7 @@ impl Lines {
     }
 }
 
-/// Exceeds the base64 size of the largest object.
+/// The maximum length of a line that carries an object. Fits the largest object in base64.
 pub(crate) const MAX_OBJECT_LINE_BYTES: usize = 128 << 20;
 
 /// Decodes a percent-encoded key from a line.

@@ -1,4 +1,4 @@
-//! Where an object is stored: its token, its partition, its preference list (the paper, 4.3).
+//! Looks up an object's token, partition and preference list (section 4.3 of the paper).
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub struct LocatedNode {
 }
 
 impl Client {
-    /// Where an object is stored, or would be.
+    /// Looks up the nodes responsible for an object, whether or not it exists.
     pub async fn locate(&self, name: ObjectName<'_>) -> Result<LocateDocument, ClientError> {
         self.fetch_json(Call::get(locate_path(name.bucket, name.key))).await
     }

@@ -1,4 +1,4 @@
-//! Parts of a large collection: pages of members, and ranges of a sorted set by score.
+//! Partial reads of large collections: member pages and score ranges of sorted sets.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -22,11 +22,11 @@ pub(crate) const MAX_PAGE_SIZE: u32 = 4096;
 pub struct MemberPage {
     /// The members. May be empty even if more pages follow.
     pub members: Document,
-    /// The cursor of the next page; none after the last one.
+    /// The cursor for the next page, or `None` if this is the last page.
     pub next: Option<String>,
 }
 
-/// A range of a sorted set. The default is the hundred lowest scores.
+/// A range query on a sorted set. By default, it selects the 100 lowest-scoring members.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ScoreQuery {
@@ -42,13 +42,13 @@ pub struct ScoreQuery {
     pub after: Option<String>,
 }
 
-/// Members of a sorted set, in the order of their scores.
+/// A page of a sorted set's members, in score order.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct ScorePage {
     /// The members' names and scores.
     pub members: Vec<(Bytes, f64)>,
-    /// The cursor of the next page; none after the last one.
+    /// The cursor for the next page, or `None` if this is the last page.
     pub next: Option<String>,
 }
 
@@ -71,7 +71,7 @@ impl Default for ScoreQuery {
 }
 
 impl ScoreQuery {
-    /// The lowest scores in a range such as `5.0..10.0`.
+    /// Selects members by a score range such as `5.0..10.0`, lowest first.
     pub fn between(scores: impl RangeBounds<f64>) -> Self {
         Self {
             min: scores.start_bound().cloned(),
@@ -80,7 +80,7 @@ impl ScoreQuery {
         }
     }
 
-    /// The members with the highest scores.
+    /// Selects the `limit` highest-scoring members.
     pub fn top(limit: u32) -> Self {
         Self { is_descending: true, limit, ..Self::default() }
     }

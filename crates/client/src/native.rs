@@ -1,4 +1,4 @@
-//! The native client, which knows the ring (the paper, 5: client-driven coordination).
+//! The ring-aware native client (client-driven coordination, section 5 of the paper).
 //!
 //! ```text
 //! link       one connection to one node, with concurrent calls matched to responses by id

@@ -116,8 +116,8 @@ pub struct NodeReport {
     /// Whether the node's disk has been unresponsive for several seconds.
     #[serde(default)]
     pub disk_stalled: bool,
-    /// Members whose clocks are slow or not yet measured. The node frees no expired data in their partitions
-    /// until that changes.
+    /// Members whose clocks are behind or haven't been measured yet. The node doesn't reclaim expired data in
+    /// a member's partitions while it is listed here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging_clocks: Vec<String>,
 }
@@ -129,7 +129,7 @@ pub struct NodeCapacity {
     /// The node's status.
     #[serde(flatten)]
     pub node: NodeDocument,
-    /// None if the node stores in memory, or is too old to report it.
+    /// The node's disk space, or `None` if its store is in memory or its version doesn't report it.
     #[serde(default)]
     pub disk: Option<DiskDocument>,
 }
@@ -185,7 +185,7 @@ pub struct HintsDocument {
 pub struct SinceStartDocument {
     /// Hints delivered to their owners.
     pub hints_delivered: u64,
-    /// States sent to replicas that a read found to be outdated.
+    /// Read repairs sent to stale replicas.
     pub read_repairs: u64,
     /// Exchanges that ended with both replicas equal.
     pub exchanges: u64,
@@ -195,9 +195,9 @@ pub struct SinceStartDocument {
     pub exchanged_bytes: u64,
     /// Objects found damaged.
     pub damaged: u64,
-    /// Damaged objects that were replaced by peers' states.
+    /// Damaged objects that were healed from other replicas.
     pub healed: u64,
-    /// Other counters of the node.
+    /// Any other counters in the response.
     #[serde(flatten)]
     pub more: BTreeMap<String, u64>,
 }

@@ -1,4 +1,4 @@
-//! Get, put and delete of one object (the paper, 4.1), with typed responses.
+//! Single-object get, put and delete (section 4.1 of the paper), with typed responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +21,11 @@ const REPLICAS: HeaderName = HeaderName::from_static("stator-replicas");
 const VERSIONS: HeaderName = HeaderName::from_static("stator-versions");
 const TTL: HeaderName = HeaderName::from_static("stator-ttl");
 const META_PREFIX: &str = "stator-meta-";
-/// More entries can't fit in a node's 16 KiB limit, and would make `HeaderMap` panic.
+/// The maximum number of metadata entries. Any more would exceed a node's 16 KiB limit and could make
+/// `HeaderMap` panic.
 const MAX_META_ENTRIES: usize = 16_384;
 
-/// The name of an object: any bytes, within the server's limits.
+/// An object's bucket and key. Both are arbitrary bytes, subject to the server's length limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectName<'a> {
     /// The bucket.
@@ -38,12 +39,12 @@ pub struct ObjectName<'a> {
 #[serde(transparent)]
 pub struct Context(pub String);
 
-/// Options of a request.
+/// Per-request options.
 #[derive(Clone, Debug, Default)]
 pub struct RequestOptions {
     /// Quorums that override the bucket's.
     pub quorum: QuorumOptions,
-    /// How long the server may take, up to 10 s; 2 s (the server's default) if absent.
+    /// The server-side timeout, at most 10 s. If `None`, the server's default of 2 s applies.
     pub timeout: Option<Duration>,
 }
 
@@ -79,7 +80,7 @@ pub struct Head {
     pub content_type: Option<String>,
     /// The digest of the object's state.
     pub etag: Option<String>,
-    /// When it was written, in the server's format.
+    /// The time of the write, as formatted by the server.
     pub written_at: Option<String>,
     /// `Stator-Meta-*` headers: lower-case names without the prefix.
     pub meta: Vec<(String, String)>,
@@ -87,7 +88,7 @@ pub struct Head {
     pub deletions: u32,
 }
 
-/// How many versions of an object there are.
+/// An object's version counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Versions {
     /// Distinct values.
@@ -121,9 +122,9 @@ pub struct Sibling {
     pub value: Bytes,
     /// The content type set by the writer.
     pub content_type: Option<String>,
-    /// The version's own digest.
+    /// The entity tag of this version.
     pub etag: Option<String>,
-    /// When it was written, in the server's format.
+    /// The time of the write, as formatted by the server.
     pub written_at: Option<String>,
     /// Whether it is a deletion that was concurrent with a write.
     pub deleted: bool,
@@ -147,9 +148,9 @@ pub struct NewObject {
 /// The result of a put or a delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// Covers the new version; absent if there was nothing to delete.
+    /// The context that covers the new version, or `None` if there was nothing to delete.
     pub context: Option<Context>,
-    /// The replicas that acknowledged it.
+    /// The replicas that acknowledged the write.
     pub replicas: ReplicaCounts,
 }
 
@@ -236,8 +237,8 @@ impl Client {
         }
     }
 
-    /// Stores an object. It replaces the versions covered by the context; without one it replaces
-    /// none and may become a sibling.
+    /// Stores an object, replacing the versions covered by `context`. Without a context, nothing is replaced
+    /// and the value may become a sibling.
     pub async fn put(
         &self,
         name: ObjectName<'_>,
@@ -248,8 +249,8 @@ impl Client {
         Ok(self.write(name, Change::Put(object), context, options).await?.0)
     }
 
-    /// Deletes the versions covered by the context; without one, those that the coordinator reads
-    /// first.
+    /// Deletes the versions covered by `context`. Without a context, the coordinator reads the object and
+    /// deletes the versions it finds.
     pub async fn delete(
         &self,
         name: ObjectName<'_>,
@@ -259,8 +260,8 @@ impl Client {
         Ok(self.write(name, Change::Delete, context, options).await?.0)
     }
 
-    /// Stores or deletes an object. If several versions remain because the context did not cover the
-    /// others, their number is returned as well.
+    /// Stores or deletes an object. Also returns the version counts if the write leaves siblings that
+    /// `context` didn't cover.
     pub async fn write(
         &self,
         name: ObjectName<'_>,
@@ -367,7 +368,7 @@ fn parse_versions(headers: &HeaderMap) -> Option<Versions> {
 }
 
 /// Collapses equal values, and treats a single value with concurrent deletions as a plain object. Needed
-/// because nodes of the first release send all versions.
+/// because 0.1.0 nodes return every version.
 fn dedup_siblings(raw: Siblings, etag: Option<String>) -> Fetched {
     let Siblings { context, siblings } = raw;
     let mut visible: Vec<Sibling> = Vec::with_capacity(siblings.len());
@@ -432,7 +433,7 @@ fn server_timeout(options: &RequestOptions) -> Duration {
     options.timeout.unwrap_or(SERVER_TIMEOUT)
 }
 
-/// The headers that describe a new object.
+/// Builds the content type, TTL and metadata headers for a put.
 pub(crate) fn put_headers(object: &NewObject) -> Result<HeaderMap, ClientError> {
     let mut headers = HeaderMap::new();
     if let Some(content_type) = &object.content_type {

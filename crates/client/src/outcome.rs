@@ -1,6 +1,6 @@
 //! Outcomes of requests that were not acknowledged.
 
-/// The outcome of a request that was not acknowledged (rule 9, three outcomes).
+/// The outcome of a request that was not acknowledged (safety rule 9, three outcomes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// Nothing was written and nothing will be: a retry is safe.
@@ -9,7 +9,7 @@ pub enum Outcome {
     Indeterminate,
 }
 
-/// Whether a request writes. If it does, an unknown outcome is indeterminate.
+/// Whether a request reads or writes. Only writes can have an indeterminate outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// Changes nothing.

@@ -11,8 +11,8 @@ pub(crate) fn encode(bytes: &[u8]) -> String {
     percent_encode(bytes, ENCODE_SET).to_string()
 }
 
-/// The path of an object, for use in any program: `/v1/kv/{bucket}/{key}`. The keys `.` and `..`,
-/// which most programs remove from a path, get `/v1/kv/{bucket}?key={key}`.
+/// Returns an object path that works with any HTTP client: `/v1/kv/{bucket}/{key}`. The keys `.` and `..` use
+/// `/v1/kv/{bucket}?key={key}` instead, because most clients strip dot segments.
 pub fn object_path(bucket: &[u8], key: &[u8]) -> String {
     match key {
         b"." => format!("/v1/kv/{}?key=%2E", encode(bucket)),
@@ -21,8 +21,8 @@ pub fn object_path(bucket: &[u8], key: &[u8]) -> String {
     }
 }
 
-/// The path of an object as this client sends it. The client doesn't normalise paths, so it avoids the
-/// special form for `.` and `..`, which nodes of the first release don't support.
+/// Like `object_path`, but without the `?key=` form, which 0.1.0 nodes don't support. This client doesn't
+/// need that form, because it never normalises paths.
 pub(crate) fn direct_path(bucket: &[u8], key: &[u8]) -> String {
     format!("/v1/kv/{}/{}", encode(bucket), encode(key))
 }
@@ -57,7 +57,7 @@ pub(crate) fn replica_path(bucket: &[u8], key: &[u8]) -> String {
     format!("/v1/replica/{}/{}", encode(bucket), encode(key))
 }
 
-/// A query string, built parameter by parameter.
+/// A query string builder.
 #[derive(Default)]
 pub(crate) struct Query(String);
 
@@ -76,7 +76,7 @@ impl Query {
         self
     }
 
-    /// The path followed by the query.
+    /// Appends the query string to `path`.
     pub(crate) fn append_to(self, path: &str) -> String {
         format!("{path}{}", self.0)
     }

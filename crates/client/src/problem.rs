@@ -13,7 +13,8 @@ use crate::outcome::{Effect, Outcome};
 pub struct Problem {
     /// The HTTP status.
     pub status: u16,
-    /// The last part of its `type`, such as `context-invalid`; empty if the server named none.
+    /// The last segment of the problem's `type` URI, such as `context-invalid`. Empty if the response has no
+    /// `type`.
     pub slug: String,
     /// A short summary of the problem type.
     pub title: String,
@@ -69,13 +70,13 @@ impl Problem {
         }
     }
 
-    /// Whether the object has as many siblings as its bucket allows. The same write is refused until
-    /// they are merged.
+    /// Whether the object has reached its bucket's sibling limit. Retries will fail until the siblings are
+    /// merged.
     pub(crate) fn needs_merge(&self) -> bool {
         self.slug == "too-many-siblings"
     }
 
-    /// Suggests a next step for problems whose detail doesn't.
+    /// Suggests a next step, unless the problem's detail already includes one.
     pub(crate) fn advice(&self) -> Option<String> {
         let advice = match (self.status, self.slug.as_str()) {
             (_, "context-invalid") => "get the object again and use its new context".to_owned(),
@@ -116,8 +117,8 @@ impl Problem {
     }
 }
 
-/// The API's contract: every 4xx and 503 means that nothing was written. After any other failure, the
-/// outcome of a write is unknown.
+/// Infers the outcome from the status. The API guarantees that nothing was written after a 4xx, 501 or 503.
+/// Any other failed write is indeterminate.
 fn outcome_for_status(status: StatusCode, effect: Effect) -> Outcome {
     let is_refused = status.is_client_error()
         || matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_IMPLEMENTED);

@@ -100,7 +100,7 @@ pub struct HintDocument {
 }
 
 impl Client {
-    /// This node's own copy of an object.
+    /// Fetches this node's local copy of an object.
     pub async fn replica(&self, name: ObjectName<'_>) -> Result<ReplicaDocument, ClientError> {
         self.fetch_json(Call::get(replica_path(name.bucket, name.key))).await
     }

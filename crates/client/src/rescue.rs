@@ -11,7 +11,7 @@ use stator_core::types::Seen;
 use crate::error::ClientError;
 use crate::transport::Client;
 
-/// One row of a typed object, as a removed node has stored it.
+/// One row of a typed object, recovered from a removed node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -20,7 +20,7 @@ pub struct RescueRequest {
     pub name: [String; 2],
     /// The encoded state, in base64.
     pub state: String,
-    /// The collection round that the row's partition had reached on that node.
+    /// The collection round that the row's partition had reached on the removed node.
     pub round: u64,
     /// Whether to merge the row even if the cluster may have deleted it since.
     #[serde(default)]

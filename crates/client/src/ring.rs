@@ -1,12 +1,10 @@
-//! A client that knows the ring: it sends each request to a replica of the key (the paper, 5), and
-//! falls back to other nodes and to HTTP.
+//! The ring-aware client. It sends each request to one of the key's replicas (section 5 of the paper), and
+//! falls back to other nodes and finally to HTTP.
 //!
-//! ```text
-//! with a client key      the native protocol, to the fastest replica of the key; a write to the replica
-//!                        that answered the last read; then to other replicas, then to any node
-//! without, or if no      HTTP, to the endpoints that were given, whose nodes coordinate
-//! node can be reached
-//! ```
+//! With a client key, requests use the native protocol. They go to the key's fastest replica, or for a write,
+//! to the replica that served the last read. The other replicas are tried next, and then any node. Without a
+//! client key, or if no node is reachable, requests go over HTTP to the configured endpoints, which
+//! coordinate them.
 //!
 //! `stator secret --client` prints the client key. It is derived from the cluster's secret by a one-way
 //! function, and authorises only client requests, never node traffic. If a node refuses the key, the client
@@ -37,8 +35,8 @@ use crate::transport::Client;
 pub struct RingOptions {
     /// HTTP endpoints of any nodes, tried in order if no native connection is possible.
     pub endpoints: Vec<Endpoint>,
-    /// Native addresses (`host:port`, as in `--peer`) to start from. Endpoints are asked for nodes
-    /// only if no seed answers.
+    /// Native addresses to bootstrap from (`host:port`, as in `--peer`). If no seed responds, the client
+    /// discovers nodes through `endpoints`.
     pub seeds: Vec<String>,
     /// The client key; without one the client speaks HTTP.
     pub key: Option<ClientKey>,
@@ -47,7 +45,7 @@ pub struct RingOptions {
 }
 
 impl RingOptions {
-    /// Options for the cluster of the node at `endpoint`, over HTTP.
+    /// Creates options for connecting over HTTP through `endpoint`.
     pub fn new(endpoint: Endpoint) -> Self {
         Self {
             endpoints: vec![endpoint],
@@ -82,8 +80,8 @@ pub struct RingClient {
 }
 
 impl RingClient {
-    /// Creates a client. It sends nothing yet and learns the ring with the first request. Needs a
-    /// tokio runtime.
+    /// Creates a client without connecting. The ring is fetched on the first request. Requires a tokio
+    /// runtime.
     ///
     /// # Panics
     /// If no endpoint is given.
@@ -100,7 +98,7 @@ impl RingClient {
         Self { endpoints, native }
     }
 
-    /// The client of the first endpoint, for everything but objects: keys, buckets, the cluster.
+    /// The HTTP client for the first endpoint. Use it to list keys and to manage buckets and the cluster.
     pub fn http(&self) -> &Client {
         &self.endpoints[0]
     }
@@ -139,8 +137,8 @@ impl RingClient {
         }
     }
 
-    /// Stores an object. It replaces the versions covered by the context; without one it replaces
-    /// none and may become a sibling.
+    /// Stores an object, replacing the versions covered by `context`. Without a context, nothing is replaced
+    /// and the value may become a sibling.
     pub async fn put(
         &self,
         name: ObjectName<'_>,
@@ -151,8 +149,8 @@ impl RingClient {
         Ok(self.write(name, Change::Put(object), context, options).await?.0)
     }
 
-    /// Deletes the versions covered by the context; without one, those that the coordinator reads
-    /// first.
+    /// Deletes the versions covered by `context`. Without a context, the coordinator reads the object and
+    /// deletes the versions it finds.
     pub async fn delete(
         &self,
         name: ObjectName<'_>,
@@ -162,8 +160,8 @@ impl RingClient {
         Ok(self.write(name, Change::Delete, context, options).await?.0)
     }
 
-    /// Stores or deletes an object. If several versions remain because the context did not cover the
-    /// others, their number is returned as well.
+    /// Stores or deletes an object. Also returns the version counts if the write leaves siblings that
+    /// `context` didn't cover.
     pub async fn write(
         &self,
         name: ObjectName<'_>,
@@ -235,7 +233,7 @@ impl RingClient {
     }
 }
 
-/// Picks the error to report when both transports failed: the HTTP error, unless HTTP reached no node either.
+/// Picks the error to report when both transports failed. Prefers the HTTP error unless it is `Unreachable`.
 fn pick_error(failure: Failure, http_error: ClientError) -> ClientError {
     match http_error {
         ClientError::Unreachable { .. } => failure.error,

@@ -14,7 +14,7 @@ use crate::error::ClientError;
 use crate::object::{Context, Fetched, NewObject, ObjectName, RequestOptions, Written};
 use crate::ring::RingClient;
 
-/// The contexts of all objects that one user of a client has read or written.
+/// A client session, which tracks the context of every object that it has read or written.
 #[derive(Clone, Debug)]
 pub struct Session {
     client: RingClient,
@@ -57,8 +57,8 @@ impl Session {
         Ok(written)
     }
 
-    /// Deletes the versions that this session has seen. If there are none, deletes those that the coordinator
-    /// reads.
+    /// Deletes the versions that this session has seen. If it hasn't seen the object, the coordinator reads
+    /// it and deletes the versions it finds.
     pub async fn delete(
         &mut self,
         name: ObjectName<'_>,
@@ -87,7 +87,7 @@ impl Session {
 }
 
 impl RingClient {
-    /// Starts a session, which reads its own writes.
+    /// Starts a read-your-writes session.
     pub fn session(&self) -> Session {
         Session { client: self.clone(), seen: HashMap::new() }
     }

@@ -92,9 +92,9 @@ pub struct StalenessQuery {
     pub n: Option<u8>,
     /// The number of replicas that a read queries.
     pub r: Option<u8>,
-    /// Replicas that a write waits for.
+    /// The number of replicas that a write waits for.
     pub w: Option<u8>,
-    /// Replicas that must have the write on disk.
+    /// The number of replicas that must have the write on disk.
     pub dw: Option<u8>,
     /// Delays between the write's acknowledgement and the read, in milliseconds. Defaults apply if empty.
     pub after_ms: Vec<f64>,
@@ -117,8 +117,8 @@ impl StalenessQuery {
 }
 
 impl EstimateDocument {
-    /// Combines several nodes' estimates for each setting. Probabilities are averaged, since a write is
-    /// equally likely to go through any node. Times take the maximum.
+    /// Combines several nodes' estimates for each quorum setting. Probabilities are averaged, since a write
+    /// is equally likely to go through any node. For visibility delays, the maximum is used.
     pub fn together<'a>(documents: impl IntoIterator<Item = &'a StalenessDocument>) -> Vec<Self> {
         let mut sums: Vec<(Self, u32)> = Vec::new();
         for estimate in documents.into_iter().flat_map(|document| &document.estimates) {

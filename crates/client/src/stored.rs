@@ -161,8 +161,8 @@ impl Client {
         .await
     }
 
-    /// Fetches this node's share of the usage counts, assuming that the node ids in `without` contribute
-    /// nothing.
+    /// Fetches this node's share of the usage counts. The shares are computed as if the nodes whose ids are
+    /// in `without` contribute nothing.
     pub async fn stored_part(&self, without: &[String]) -> Result<StoredPartDocument, ClientError> {
         self.stored_part_report(without).await.map(|report| report.part)
     }

@@ -29,7 +29,7 @@ const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 pub struct StoredObject {
     /// Covers all values. Pass it to the next put.
     pub context: Option<Context>,
-    /// The object's entity tag, which is the version of a strong key.
+    /// The object's entity tag. For a strong key, this is its version.
     pub etag: Option<String>,
     /// The concurrent values, which only the application can merge. Empty if the object doesn't exist.
     pub values: Vec<StoredValue>,
@@ -44,7 +44,7 @@ pub struct StoredValue {
     pub content_type: Option<String>,
     /// `Stator-Meta-*` headers: names without the prefix.
     pub meta: BTreeMap<String, String>,
-    /// When it was written, in RFC 3339. A put does not store it.
+    /// The time of the write, in RFC 3339 format. Ignored when the value is stored.
     pub written_at: Option<String>,
     /// When it expires.
     pub expiry: Expiry,
@@ -60,7 +60,7 @@ pub enum Expiry {
     Never,
     /// This long after the write, in whole seconds.
     After(Duration),
-    /// At this time, or at the end of the year 9999 if that is earlier.
+    /// At the given time, capped at the end of the year 9999.
     At(SystemTime),
 }
 
@@ -87,14 +87,14 @@ struct Version {
     meta: BTreeMap<String, String>,
 }
 
-/// The values of an object in a line of a listing or of the change feed.
+/// The object fields shared by listing lines and change feed lines.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ObjectFields {
     values: Vec<Version>,
     context: Option<Context>,
     etag: Option<String>,
-    /// The type of a collection whose members are left out.
+    /// The collection's type, if its members were omitted and have to be read separately.
     paged: Option<String>,
 }
 
@@ -121,9 +121,10 @@ impl StoredValue {
 }
 
 impl Client {
-    /// Reads an object with all its values. Deletions that are concurrent with them are left out.
+    /// Reads an object with all its values, omitting concurrent deletions.
     pub async fn get_stored(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
-        // Use a batch, since only its response has the same details for one value as for several.
+        // Use the batch API, because a plain get returns different details for a single value than for
+        // siblings.
         let get = json!({ "op": "get", "bucket": encode(name.bucket), "key": encode(name.key) });
         let mut call = Call::get("/v1/batch".to_owned());
         (call.method, call.body) = (Method::POST, get.to_string().into());
@@ -146,7 +147,7 @@ impl Client {
         Ok(StoredObject { context: line.context, etag: line.etag, values })
     }
 
-    /// Reads a set or a map of any size.
+    /// Reads a set or map of any size, one page at a time.
     async fn get_in_pages(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
         let path = direct_path(name.bucket, name.key);
         let read_page =
@@ -161,7 +162,7 @@ impl Client {
         Ok(collection(first_page.headers(), &combined.members))
     }
 
-    /// Converts the object in a line. A paged collection has an empty value.
+    /// Decodes the object in a listing or change feed line. A paged collection gets an empty value.
     pub(crate) fn stored_object(&self, fields: ObjectFields) -> Result<StoredObject, ClientError> {
         let ObjectFields { values, context, etag, .. } = fields;
         let convert = |mut version: Version| {
@@ -193,7 +194,7 @@ impl Client {
         }))
     }
 
-    /// Stores a value with its metadata and its expiry. It replaces the versions covered by the context.
+    /// Stores a value with its metadata and expiry, replacing the versions covered by `context`.
     pub async fn store(
         &self,
         name: ObjectName<'_>,

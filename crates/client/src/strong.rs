@@ -68,7 +68,7 @@ pub struct StrongBucket {
 pub struct Versioned {
     /// The bytes.
     pub value: Bytes,
-    /// Grows with each change of the value, also across deletions.
+    /// The version, which increases with every change and isn't reset by a delete.
     pub version: u64,
 }
 
@@ -117,7 +117,7 @@ impl Conditions {
 }
 
 impl RingClient {
-    /// A strong bucket. Its name must begin with `strong.`.
+    /// Returns a handle to a strong bucket, whose name must start with `strong.`.
     pub fn strong(&self, name: impl Into<Bytes>) -> StrongBucket {
         let route = Arc::new(Route::new(self.endpoints()));
         StrongBucket { client: self.clone(), name: name.into(), timeout: DEFAULT_TIMEOUT, route }
@@ -160,7 +160,7 @@ impl StrongBucket {
         }
     }
 
-    /// Sets a value if the key still has this version; 0 stands for no value.
+    /// Sets a value if the key is still at `version`. Pass 0 to require that the key has no value.
     pub async fn compare_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -237,7 +237,8 @@ impl StrongBucket {
         Ok(matches!(parse_decision(response)?, Decided::Done { .. }))
     }
 
-    /// Sends a write, failing over until a node decides it. An idempotency key lets nodes detect a retry.
+    /// Sends a write, failing over until a node gives a definitive response. An idempotency key lets nodes
+    /// detect retries.
     async fn write(
         &self,
         method: Method,

@@ -15,7 +15,7 @@ use crate::credential_file;
 #[derive(Clone)]
 pub struct Tls(Arc<ClientConfig>);
 
-/// Certificates or keys that can't be used.
+/// An error from loading a certificate or private key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidPem(String);
@@ -121,7 +121,7 @@ impl Tls {
     }
 }
 
-/// Only clones of one value are equal.
+/// Compares by identity, so only clones are equal.
 impl PartialEq for Tls {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -156,8 +156,10 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, InvalidPem> 
         .ok_or_else(|| InvalidPem("it has no certificate in PEM format".to_owned()))
 }
 
-/// Returns the cause of a TLS failure and advice, or `None` for other errors. If `is_connect` is false, a
-/// request was already sent, but a node only reads it after accepting the client.
+/// Returns the cause of a TLS failure and advice, or `None` for other errors.
+///
+/// If `is_connect` is false, the request was already sent, so only a rejected client certificate counts. In
+/// that case, the node never read the request.
 pub(crate) fn diagnose(
     error: &(dyn Error + 'static),
     is_connect: bool,
@@ -203,7 +205,8 @@ pub(crate) fn diagnose(
     })
 }
 
-/// With TLS 1.3, a node may refuse a client's certificate after the client has sent its first request.
+/// Whether the alert rejects the client's certificate. With TLS 1.3, it may arrive after the first request
+/// was sent.
 const fn is_certificate_alert(alert: AlertDescription) -> bool {
     matches!(
         alert,
@@ -215,7 +218,7 @@ const fn is_certificate_alert(alert: AlertDescription) -> bool {
             | AlertDescription::CertificateExpired
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnknownCA
-            // Sent if the wrong CA has the same name as the right one.
+            // Sent if the issuer is an untrusted CA with the same name as a trusted one.
             | AlertDescription::DecryptError
             | AlertDescription::AccessDenied
     )

@@ -1,4 +1,4 @@
-//! Requests over pooled HTTP/1.1 connections, and what a failure means for a write.
+//! Sends requests over pooled HTTP/1.1 connections, and classifies failed writes as refused or indeterminate.
 
 mod failover;
 
@@ -37,10 +37,12 @@ const GRACE_PERIOD: Duration = Duration::from_secs(3);
 const MIN_UPLOAD_RATE: usize = 64 * 1024;
 /// How long opening a connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// TCP keepalive settings. A listing may be silent for a long time, so only keepalives detect that its node's
-/// machine is gone.
+/// The idle time before the first TCP keepalive probe. A listing may be silent for a long time, so only
+/// keepalives can detect that the node's machine has vanished.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
+/// The interval between keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of unanswered probes after which the connection is dropped.
 const KEEPALIVE_RETRIES: u32 = 3;
 /// The server's default time limit for requests.
 pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,7 +60,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// A request that reads.
+    /// Creates a read request.
     pub(crate) fn get(path: String) -> Self {
         Self {
             method: Method::GET,
@@ -70,7 +72,7 @@ impl Call {
         }
     }
 
-    /// A request that writes.
+    /// Creates a write request.
     pub(crate) fn write(method: Method, path: String, body: Bytes) -> Self {
         Self { method, body, effect: Effect::Write, ..Self::get(path) }
     }
@@ -91,19 +93,19 @@ pub(crate) const fn upload_time(bytes: usize) -> Duration {
     Duration::from_secs((bytes / MIN_UPLOAD_RATE) as u64)
 }
 
-/// A client of one node. Cheap to clone: clones share the pool of connections.
+/// An HTTP client for a single node. Cheap to clone: clones share the connection pool.
 #[derive(Clone)]
 pub struct Client {
     http: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     endpoint: Endpoint,
     admin_token: Option<String>,
-    /// Whether a node has responded with 401, so that the token is now sent up front.
+    /// Set after the first 401 response. From then on, the token is sent with every request.
     needs_auth: Arc<AtomicBool>,
     failover: Option<Arc<Failover>>,
 }
 
 impl Client {
-    /// A client of the node at `endpoint`. Nothing is sent yet. Needs a tokio runtime.
+    /// Creates a client for the node at `endpoint`, without connecting. Requires a tokio runtime.
     pub fn new(endpoint: Endpoint) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
@@ -129,9 +131,10 @@ impl Client {
         Self { http, endpoint, admin_token: None, needs_auth: Arc::default(), failover: None }
     }
 
-    /// Adds endpoints that later requests fail over to, in order, when the node is unreachable or silent. The
-    /// failed request is not retried. Set tokens before calling this, and use a plain client to query a
-    /// specific node's state.
+    /// Adds failover endpoints. When the current node is unreachable or unresponsive, subsequent requests go
+    /// to the next endpoint. The failed request is not retried.
+    ///
+    /// Set any tokens before calling this. To query a specific node's state, use a client without failover.
     pub fn with_failover(self, endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
         let others = endpoints.into_iter().filter(|endpoint| *endpoint != self.endpoint);
         let others = others
@@ -156,7 +159,8 @@ impl Client {
         Self { endpoint: self.endpoint.or_token(token), ..self }
     }
 
-    /// An administrative request, with the admin token if there is one.
+    /// Builds an admin request. It carries the admin token, if set, unless the endpoint has its own
+    /// credentials.
     pub(crate) fn admin_call(
         &self,
         method: Method,
@@ -176,7 +180,7 @@ impl Client {
         &self.endpoint
     }
 
-    /// Succeeds if the node is ready to serve; otherwise the error has the node's reason.
+    /// Checks whether the node is ready to serve. If it isn't, the error contains the reason.
     pub async fn ready(&self) -> Result<(), ClientError> {
         self.fetch_ok(Call::get("/readyz".to_owned())).await.map(drop)
     }
@@ -247,7 +251,8 @@ impl Client {
         let effect = call.effect;
         let timeout = call.server_timeout + GRACE_PERIOD;
         let (head, body) = self.send(call).await?.into_parts();
-        // A large value may take longer than the request timeout, so apply it to each chunk.
+        // Apply the timeout per chunk, since downloading a large value may take longer than the request
+        // timeout.
         let mut body = std::pin::pin!(body);
         let mut chunks = Vec::new();
         loop {

@@ -1,8 +1,8 @@
 //! Buckets whose values have an application-defined type that merges its own siblings.
 //!
-//! Stator is always writable. Two writers that don't know of each other both succeed, and a reader
-//! finds both values as siblings. Only the application knows how to combine them (the paper, 4.4). It
-//! defines that once, as [`Merge`], and from then on sees a single value.
+//! Stator is always writable: concurrent writes both succeed, and readers see the two values as siblings.
+//! Only the application knows how to combine them (section 4.4 of the paper). Once it implements [`Merge`],
+//! reads return a single value.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -28,8 +28,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
 
 /// How to merge concurrent versions of a value.
 ///
-/// The result should not depend on their order, and merging a merged value again should change
-/// nothing. Then two readers that merge the same siblings get the same value.
+/// Merging should be idempotent and independent of the siblings' order, so that all readers of the same
+/// siblings get the same value.
 pub trait Merge: Sized {
     /// Merges at least two siblings into one value.
     fn merge(siblings: Vec<Self>) -> Self;
@@ -116,7 +116,7 @@ impl<T> Bucket<T> {
         Self { options, ..self }
     }
 
-    /// The underlying client, for values as bytes.
+    /// The underlying client, for access to raw values.
     pub const fn client(&self) -> &RingClient {
         &self.client
     }
@@ -136,7 +136,7 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         Ok(Found { value: merge_all(values), context, versions })
     }
 
-    /// Reads all siblings unmerged, without deletions.
+    /// Reads all siblings without merging them. Deletions are omitted.
     pub async fn siblings(
         &self,
         key: impl AsRef<[u8]>,
@@ -145,8 +145,8 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         Ok((values, context))
     }
 
-    /// Stores a value that replaces the versions covered by the context. Without a context it
-    /// replaces none and may become a sibling.
+    /// Stores a value, replacing the versions covered by `context`. Without a context, nothing is replaced
+    /// and the value may become a sibling.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -156,8 +156,8 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         self.write(key.as_ref(), value, context, &self.options).await
     }
 
-    /// Deletes the versions covered by the context; without one, those that the coordinator reads
-    /// first.
+    /// Deletes the versions covered by `context`. Without a context, the coordinator reads the object and
+    /// deletes the versions it finds.
     pub async fn delete(
         &self,
         key: impl AsRef<[u8]>,
@@ -167,13 +167,13 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         Ok(self.client.delete(name, context, &self.options).await?)
     }
 
-    /// Reads a value (the type's default if there is none), merges its siblings, changes it, and
-    /// stores it in their place. Values that others store meanwhile remain as siblings, and the next
-    /// read merges them.
+    /// Performs a read-modify-write: merges the key's siblings, applies `change`, and replaces them with the
+    /// result. A missing value starts as `T::default()`. Concurrent writes remain as siblings for the next
+    /// read to merge.
     ///
-    /// If nothing was written, the update is retried with a fresh read, within the deadline. A write
-    /// that may still appear is an error ([`crate::Outcome::Indeterminate`]) and is not retried:
-    /// applying a change twice may be harmful, and only the caller knows.
+    /// A refused update is retried with a fresh read, within the deadline. An
+    /// [indeterminate](crate::Outcome::Indeterminate) write is returned as an error instead, because only the
+    /// caller knows whether `change` is safe to apply twice.
     pub async fn update(
         &self,
         key: impl AsRef<[u8]>,
@@ -290,7 +290,7 @@ impl<T> fmt::Debug for Bucket<T> {
 }
 
 impl RingClient {
-    /// A bucket whose values are of one type.
+    /// Returns a handle to a bucket whose values have type `T`.
     pub fn bucket<T>(&self, name: impl Into<Bytes>) -> Bucket<T> {
         let (client, name, options) = (self.clone(), name.into(), RequestOptions::default());
         Bucket { client, name, options, values: PhantomData }

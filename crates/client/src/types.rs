@@ -57,7 +57,7 @@ pub struct TypedObject {
 pub struct Counter(pub TypedObject);
 
 /// Increments a counter with exactly-once semantics. The counter keeps an entry per writer until that writer
-/// has been idle for some minutes, so reuse one writer for many increments.
+/// has been idle for several minutes, so reuse one writer for many increments.
 #[derive(Debug)]
 pub struct CounterWriter {
     object: TypedObject,
@@ -113,14 +113,14 @@ impl TypedObject {
         self.read(Query::default()).await
     }
 
-    /// One field of a map, or a flag for a member of a set.
+    /// Reads one map field or set member. A set member is returned as a flag.
     pub async fn member(&self, name: impl AsRef<[u8]>) -> Result<Option<Document>, ClientError> {
         let name = encode(json::text(name.as_ref()).as_bytes());
         self.read(Query::default().with("member", Some(name))).await
     }
 
-    /// About `limit` members of a set or a map, in no particular order; none if there is no such object. `after` is the
-    /// cursor from the previous page.
+    /// Reads a page of roughly `limit` set or map members, in no particular order. `after` is the previous
+    /// page's cursor. Returns `None` if the object doesn't exist.
     pub async fn page(
         &self,
         after: Option<String>,
@@ -136,9 +136,9 @@ impl TypedObject {
         response.map_or(Ok(ScorePage::default()), |response| self.node().score_page(&response))
     }
 
-    /// Applies an update and returns the node's resulting value. For a set or map, that includes only the
-    /// updated members. If the response is lost, the update is retried on another node, unless it could count
-    /// twice.
+    /// Applies an update and returns the resulting value as seen by the node. For a set or map, that includes
+    /// only the updated members. If the response is lost, the update is retried on another node, unless it
+    /// contains an increment that could be counted twice.
     pub async fn update(&self, update: &Update) -> Result<Option<Document>, ClientError> {
         let mut call =
             Call::write(Method::POST, self.path.clone(), json::write_update(update).into());
@@ -227,7 +227,7 @@ impl TypedObject {
     }
 }
 
-/// Whether an update would count twice if it were applied twice.
+/// Whether the update contains an increment, which makes it non-idempotent.
 fn has_increment(update: &Update) -> bool {
     match update {
         Update::Add { .. } => true,
@@ -239,7 +239,7 @@ fn has_increment(update: &Update) -> bool {
 }
 
 impl Counter {
-    /// The total; 0 if there is no such object.
+    /// Reads the total, or 0 if the counter doesn't exist.
     pub async fn get(&self) -> Result<i64, ClientError> {
         self.0.counter_value(self.0.get().await?)
     }
@@ -280,7 +280,7 @@ fn new_id() -> u64 {
 }
 
 impl Set {
-    /// All members.
+    /// Reads all members.
     pub async fn members(&self) -> Result<BTreeSet<Bytes>, ClientError> {
         match self.0.get().await? {
             None => Ok(BTreeSet::new()),
@@ -322,7 +322,7 @@ impl Set {
 }
 
 impl Map {
-    /// All fields.
+    /// Reads all fields.
     pub async fn fields(&self) -> Result<BTreeMap<Bytes, Document>, ClientError> {
         match self.0.get().await? {
             None => Ok(BTreeMap::new()),
@@ -331,7 +331,7 @@ impl Map {
         }
     }
 
-    /// One field.
+    /// Reads one field.
     pub async fn get(&self, field: impl AsRef<[u8]>) -> Result<Option<Document>, ClientError> {
         self.0.member(field).await
     }
@@ -345,7 +345,7 @@ impl Map {
         self.update(field, Update::Set(Document::Register(value.into()))).await.map(drop)
     }
 
-    /// Updates a field, and returns the node's resulting value.
+    /// Updates a field, and returns its new value as seen by the node.
     pub async fn update(
         &self,
         field: impl Into<Bytes>,

@@ -86,7 +86,7 @@ pub struct UserChanges {
 }
 
 impl Client {
-    /// All users.
+    /// Lists all users.
     pub async fn users(&self) -> Result<UsersDocument, ClientError> {
         self.fetch_json(Call::get("/v1/users".to_owned())).await
     }

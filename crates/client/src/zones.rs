@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::human::natural_order;
 
-/// Up to this many nodes are listed one by one.
+/// The largest cluster whose nodes are listed individually.
 const MAX_LISTED_NODES: usize = 12;
 
 /// Whether a cluster of this many nodes is shown by zone.
@@ -12,7 +12,7 @@ pub const fn is_large(nodes: usize) -> bool {
     nodes > MAX_LISTED_NODES
 }
 
-/// Groups nodes, each given with its zone. Returns the zones in natural order.
+/// Groups `(zone, node)` pairs by zone, with the zones in natural order.
 pub fn by_zone<'a, T>(nodes: impl IntoIterator<Item = (&'a str, T)>) -> Vec<(&'a str, Vec<T>)> {
     let mut zones: BTreeMap<&str, Vec<T>> = BTreeMap::new();
     for (zone, node) in nodes {

@@ -1,4 +1,4 @@
-//! Programs that were written for a released client still compile.
+//! Checks that programs written against a released version of the client still compile.
 
 #[path = "released/c45f1c99.rs"]
 #[rustfmt::skip]
@@ -16,7 +16,7 @@ fn sources(dir: &Path) -> Vec<String> {
     paths.flat_map(read).collect()
 }
 
-/// A field or a variant that is added to an exhaustive type breaks literals and matches.
+/// Adding a field or variant to an exhaustive type would break downstream struct literals and matches.
 #[test]
 fn new_public_types_are_non_exhaustive() {
     let released = include_str!("released/c45f1c99.rs");

@@ -1,8 +1,8 @@
 //! Users, their credentials and permissions, and how nodes merge them.
 //!
-//! Users spread by gossip. Invariant: a revocation is never undone by a concurrent change on another node. So
-//! a removal overrides everything created before it, a revoked password or token never returns, and for each
-//! permission and scope the latest grant or revocation wins, regardless of other changes.
+//! Users are replicated by gossip. Invariant: a revocation is never undone by a concurrent change on another
+//! node. So a removal overrides everything created before it, a revoked password or token stays revoked, and
+//! for each permission and scope the latest grant or revocation wins, regardless of other changes.
 //!
 //! Without users, all requests are allowed. Once the first user is created, access is *enforced*. It stays
 //! enforced even if all users are removed, until an operator resets access control.
@@ -43,12 +43,12 @@ impl UserName {
         Self("native".into())
     }
 
-    /// Clients that have not signed in.
+    /// The user for clients that have not signed in.
     pub fn anonymous() -> Self {
         Self("anonymous".into())
     }
 
-    /// Clients that have the admin token.
+    /// The user for clients that have the admin token.
     pub fn operator() -> Self {
         Self("operator".into())
     }
@@ -121,7 +121,7 @@ impl FromStr for SecretId {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Secret {
     Password(PasswordHash),
-    /// The digest of a token, which is too random to be guessed.
+    /// The digest of a token. A plain digest is enough, because tokens are too random to guess.
     Token([u8; 32]),
 }
 
@@ -420,7 +420,7 @@ impl Access {
             }
             for (grant, (_, at)) in &user.grants {
                 match grant.permission {
-                    // Older versions know it by this name, and must compute the same digest.
+                    // Older versions store `Backup` as `Monitor`, and must compute the same digest.
                     Permission::Backup => update(Permission::Monitor.name().as_bytes()),
                     _ => update(grant.to_string().as_bytes()),
                 }

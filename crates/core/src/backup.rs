@@ -5,10 +5,11 @@
 //! provided that all their hints were delivered first. An unreachable node counts as missing, and so does an
 //! owner that may still have undelivered hints ([`Survey`]).
 //!
-//! The backup has its own Merkle tree, like another replica (the paper, 4.7). A leaf that is equal on all
+//! The backup has its own Merkle tree, like a replica (section 4.7 of the paper). A leaf that is equal on all
 //! owners is read from one of them, and its objects are verified against its sum. A divergent leaf is read
 //! from all owners and merged. The merged responses must come from the same collection round; otherwise one
-//! owner's old version could outlive a tombstone that another has already dropped (rule 13, collection).
+//! owner's old version could outlive a tombstone that another has already dropped (safety rule 13,
+//! collection).
 
 mod survey;
 
@@ -30,8 +31,8 @@ use crate::protocol::copy::{
 use crate::ring::transfer::Epoch;
 use crate::token::{Partition, PartitionCount};
 
-/// The target size of the objects in a batch. A batch stays in memory until all its sources are read, and is
-/// then hashed in one go, which may take the CPU from a node on the same machine.
+/// The target total size of the objects in a batch. Kept small because a batch stays in memory until all its
+/// sources are read and is then hashed in one go, which could starve a node on the same machine of CPU.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of leaves in the first batch, when leaf sizes are still unknown.
 const INITIAL_BATCH_LEAVES: usize = 8;
@@ -77,7 +78,7 @@ struct Batch {
     leaves: BTreeSet<LeafIndex>,
     /// `leaves`, plus the empty leaves between them.
     requested_leaves: BTreeSet<LeafIndex>,
-    /// Whether all sources are read and merged. Otherwise one is enough.
+    /// Whether the batch is read from all sources and merged, rather than from a single source.
     is_merged: bool,
     /// The sources still to be read. The current one is last.
     remaining_sources: Vec<NodeId>,
@@ -100,17 +101,17 @@ pub struct CopiedLeaf {
 pub enum CopyAction {
     /// Send this request to the node, and pass the response to [`PartitionCopy::on_response`].
     Send(NodeId, CopyRequest),
-    /// Store these leaves in place of those that the backup has. Some may have become empty.
+    /// Replace these leaves in the backup. Some may now be empty.
     Store(Vec<CopiedLeaf>),
-    /// Everything that has changed was copied.
+    /// All changes have been copied.
     Done,
-    /// Too many copies are unavailable, because of these nodes. The copy can be restarted later.
+    /// Too many copies are unavailable because these nodes are missing. The caller can retry later.
     Missing(BTreeSet<NodeId>),
 }
 
 impl PartitionCopy {
-    /// Starts with the nodes that are known to have the partition. `backup_sums` are the leaf sums of the
-    /// existing backup.
+    /// Starts a copy from `nodes`, which are known to have the partition. `backup_sums` are the leaf sums of
+    /// the existing backup.
     pub fn new(
         partitions: PartitionCount,
         partition: Partition,
@@ -193,7 +194,7 @@ impl PartitionCopy {
         self.round
     }
 
-    /// The nodes that may have the only copies of writes that fewer than W nodes have acknowledged.
+    /// The missing nodes. They may hold the only copies of writes acknowledged by fewer than W nodes.
     pub fn missing(&self) -> &BTreeSet<NodeId> {
         &self.missing
     }
@@ -211,8 +212,8 @@ impl PartitionCopy {
         if !self.unqueried.is_empty() {
             return;
         }
-        // An owner that is still on an older ring may acknowledge writes under that ring (rule 17, moving
-        // partitions).
+        // Skip owners that are still on an older ring, since they may acknowledge writes under that ring
+        // (safety rule 17, moving partitions).
         let is_source = |owner: &&NodeId| {
             self.leaves.get(owner).is_some_and(|(owner_epoch, _)| owner_epoch.ring == epoch.ring)
         };

@@ -14,7 +14,8 @@ use crate::time::Stamp;
 /// Properties that are fixed when a bucket is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FixedProperties {
-    /// How many replicas each object has, from 1 to the cluster's `replicas`. It may change with that number (rule 8).
+    /// The number of replicas of each object, from 1 to the cluster's `replicas`. It may change when that
+    /// setting does (safety rule 8).
     pub n: u8,
     /// How concurrent versions are resolved.
     pub conflicts: ConflictRule,
@@ -92,7 +93,7 @@ impl BucketProperties {
         }
     }
 
-    /// The read quorum of a request, if `existing` of the bucket's replicas exist.
+    /// Resolves a request's read quorum. `existing` is the number of replicas that the bucket actually has.
     pub fn read_quorum(
         &self,
         existing: u8,
@@ -102,7 +103,7 @@ impl BucketProperties {
         ReadQuorum::resolve(count, requested, &self.mutable.quorum)
     }
 
-    /// The write quorum of a request, if `existing` of the bucket's replicas exist.
+    /// Resolves a request's write quorum. `existing` is the number of replicas that the bucket actually has.
     pub fn write_quorum(
         &self,
         existing: u8,
@@ -131,7 +132,7 @@ impl LastChanges {
         others.into_iter().fold(first, Moment::max)
     }
 
-    /// The change that all groups have in common, if any.
+    /// The moment of the last change, if it is the same for all groups.
     pub fn common(&self) -> Option<Moment> {
         let [first, others @ ..] = self.0;
         others.iter().all(|&other| other == first).then_some(first)
@@ -143,7 +144,7 @@ impl LastChanges {
 pub struct BucketFact {
     pub fixed: FixedProperties,
     /// The cluster's `replicas` when the bucket was created. `None` if that setting had never been changed,
-    /// as in earlier releases.
+    /// which is always the case for older releases.
     pub cluster_replicas: Option<u8>,
     /// When and by which node the bucket was created.
     pub created_at: Moment,

@@ -13,7 +13,7 @@ pub use node_map::NodeMap;
 pub use node_set::NodeSet;
 pub(crate) use table::{Table, TableKey, hash_store_key};
 
-/// A list of nodes. The three primaries and six fallbacks of a partition need no allocation.
+/// A list of nodes, with inline capacity for a partition's three primaries and six fallbacks.
 pub type Nodes = SmallVec<[NodeId; 9]>;
 
 /// Like [`SmallVec::insert`], but avoids calling `memmove`, which costs more than moving one or two items.

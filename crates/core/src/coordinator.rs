@@ -1,8 +1,8 @@
-//! The coordination of client requests: one state machine for each request in progress.
+//! Client request coordination, with one state machine per in-flight request.
 //!
-//! The paper, 4.5 and 5. A get is coordinated by the node that receives it. A put is coordinated and minted
-//! by a replica of its key; other nodes forward it to one. Each machine counts responses with a pure
-//! [`tally::Tally`], and ends in exactly one of the outcomes of rule 9.
+//! See sections 4.5 and 5 of the paper. A get is coordinated by the node that receives it. A put is
+//! coordinated and minted by a replica of its key, so any other node forwards it. Each machine counts
+//! responses with a pure [`tally::Tally`] and ends in exactly one of the outcomes in safety rule 9.
 //!
 //! ```text
 //! get:  ask R replicas (one state, R-1 digests) -> states that differ -> merge -> reply
@@ -68,7 +68,7 @@ impl RequestInfo {
 pub enum PutOrigin {
     /// A client of this node.
     Client(ClientRequestId),
-    /// The node that received the put from a client, and its id for the request.
+    /// The node that forwarded the put, and that node's id for the request.
     Forwarded {
         node: NodeId,
         request: RequestId,

@@ -15,8 +15,8 @@ pub struct EncodedState {
     manifest: Option<Arc<Manifest>>,
 }
 
-/// Metadata that the writer computes for a state. It is sent with the state, so that replicas don't have to
-/// hash or decode it. Each replica's scrub does both later.
+/// Metadata that the writer computes for a state. It is sent with the state, so that replicas can defer
+/// hashing and decoding to their next scrub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manifest {
     pub digest: ObjectDigest,
@@ -24,7 +24,7 @@ pub struct Manifest {
     pub sum: TreeSum,
     /// The number of distinct values in the state.
     pub values: u32,
-    /// The digest of the writer's previous state, if this one has a single sibling and supersedes it.
+    /// The digest of the writer's previous state, if the new state has a single sibling and supersedes it.
     pub supersedes: Option<ObjectDigest>,
 }
 
@@ -54,7 +54,7 @@ impl EncodedState {
         Self::from_bytes(state.encode())
     }
 
-    /// Bytes from a peer or from disk. They are checked when they are decoded.
+    /// Wraps bytes from a peer or from disk. They are not validated until decoded.
     pub const fn from_bytes(bytes: Bytes) -> Self {
         Self { bytes, manifest: None }
     }
@@ -82,7 +82,7 @@ impl EncodedState {
         StrongState::is_encoded(&self.bytes)
     }
 
-    /// The merged state (rule 5, merging). Strong keys are not merged: the state with the higher ballot is the result.
+    /// Merges two states (safety rule 5). For a strong key, the state with the higher ballot wins instead.
     pub fn merge(&self, other: &Self) -> Result<Self, DecodeError> {
         if !self.is_strong() && !other.is_strong() {
             return Ok(Self::from_state(&self.decode()?.merge(other.decode()?)));

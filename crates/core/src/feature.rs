@@ -1,16 +1,17 @@
-//! The features that nodes on an older release may be missing, during a rolling upgrade.
+//! Features that older nodes may lack during a rolling upgrade.
 //!
-//! A node announces two numbers: its protocol in the handshake, for the features of a connection, and its
-//! feature level in heartbeats, for all others. No other code compares them: it calls [`supports`].
+//! A node announces two numbers. Its protocol version, sent in the handshake, covers connection features. Its
+//! feature level, sent in heartbeats, covers the rest. Other code must call [`supports`] instead of comparing
+//! these numbers.
 //!
 //! To add a feature, add a row with the next number. This build announces the highest numbers in the table.
 
-/// A number that a node has announced.
+/// A version number announced by a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerVersion {
     /// The peer protocol, from a handshake.
     Protocol(u32),
-    /// The feature level, from a heartbeat. The first release sends 0.
+    /// The feature level, from a heartbeat. Version 0.1.0 sends 0.
     Level(u32),
 }
 
@@ -30,7 +31,7 @@ macro_rules! features {
 features! {
     /// Large messages are split into chunks.
     Chunking = Protocol(2),
-    /// Pub/sub has a connection of its own.
+    /// Pub/sub uses a dedicated connection.
     PubSub = Protocol(3),
     /// Reads, writes and their responses are batched in a compact encoding.
     CompactEncoding = Protocol(4),
@@ -87,7 +88,7 @@ const fn highest_numbers() -> (u32, u32) {
 ///
 /// # Panics
 ///
-/// If the caller passes a protocol for a feature that depends on the level, or the reverse.
+/// Panics if `peer` is a protocol version but the feature is gated on a level, or vice versa.
 #[inline]
 pub const fn supports(peer: PeerVersion, feature: Feature) -> bool {
     match (peer, FIRST_VERSIONS[feature as usize]) {

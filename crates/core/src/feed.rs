@@ -124,9 +124,10 @@ pub struct Reader {
     scan: Scan,
     gets: Gets,
     events: VecDeque<FeedEvent>,
-    /// When the client last got a position, and the logs' update count if that position covered all updates.
+    /// When a position was last reported, and the logs' update count at that time (`None` if updates were
+    /// still pending).
     last_report: (Instant, Option<u64>),
-    /// Whether the client has a position. Without one, it could not account for the changes that it gets.
+    /// Whether the client has a position. It needs one as a baseline before it receives any changes.
     has_position: bool,
     /// The last read error. Cleared once no source is stuck.
     last_error: Option<RequestError>,
@@ -252,7 +253,8 @@ impl Reader {
         }
     }
 
-    /// The next event for the client. The caller takes all of them before the next step, which bounds their number.
+    /// Takes the next event for the client. The caller drains all events before each step, which bounds the
+    /// queue.
     pub fn next_event(&mut self) -> Option<FeedEvent> {
         self.events.pop_front()
     }
@@ -265,7 +267,7 @@ impl Reader {
             _ if !self.has_position => Duration::ZERO,
             Some(_) if quiet_count == reported_count => HEARTBEAT_INTERVAL,
             Some(_) => Duration::ZERO,
-            // The first change after a quiet time is usually the only one.
+            // The first change after an idle period is usually the only one, so wait for it to finish.
             None if reported_count.is_some() => return self.last_report = (now, None),
             None => POSITION_INTERVAL,
         };

@@ -1,10 +1,11 @@
-//! Hints: states that this node keeps for a primary that can't be reached (the paper, 4.6; rule 11, hints).
+//! Hinted handoff: stores writes on behalf of unreachable primaries (section 4.6 of the paper; safety rule
+//! 11).
 //!
-//! A hint is the whole state of an object, stored on disk for that primary, the hint's *owner*. It counts
-//! towards W, and readers are served from it while the owner is away. It is delivered when the owner can be
-//! reached. It is deleted only after the owner has acknowledged that the state is on disk, and only if the
-//! hint has not changed since it was sent. If the space for hints is used up, new ones are refused, but none
-//! is dropped, since its write may have been acknowledged.
+//! A hint is the whole state of an object, stored on disk for an unreachable primary, the hint's *owner*. It
+//! counts towards W, and serves reads until the owner is back and the hint can be delivered. It is deleted
+//! only after the owner has acknowledged that the state is on disk, and only if the hint has not changed
+//! since it was sent. When hint storage is full, new hints are refused. Existing hints are never dropped,
+//! since their writes may have been acknowledged.
 //!
 //! If no primary is reachable, a put is minted into a hint. Each hint has its own actor id, which is retired
 //! when the hint is deleted (rule 1, actor ids). A single id for the whole node would outlive a deleted hint
@@ -33,8 +34,8 @@ use crate::replica::{Actors, CommitQueue, Durability, MergeError, Unreadable, Wa
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount};
 
-/// How many hints a shard may keep for other nodes. Beyond these limits new hints are refused, but none is
-/// dropped, since its write may have been acknowledged.
+/// Limits on a shard's hint storage. Beyond them, new hints are refused. Existing hints are never dropped,
+/// since their writes may have been acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HintLimits {
     /// The maximum total size of the states.
@@ -61,7 +62,7 @@ pub struct Hints {
 /// Why a hint was refused. Nothing was stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HintError {
-    /// The space for hints is used up.
+    /// Hint storage is full.
     Full,
     /// The received state or the stored hint can't be read.
     Unmergeable(MergeError),
@@ -103,8 +104,8 @@ impl Hints {
         total.bytes.checked_div(total.objects).unwrap_or(0)
     }
 
-    /// Stores a state for a primary, merging it with any existing hint. `waiter` is notified when the result
-    /// is on disk, unless it already is.
+    /// Stores a hint, merging it with any existing one. If the result is not yet on disk, `waiter` is
+    /// notified once it is.
     pub fn insert(
         &mut self,
         new_hint: &NewHint<'_>,
@@ -124,13 +125,12 @@ impl Hints {
         Ok(Durability::Pending)
     }
 
-    /// Replaces a hint whose owner has left the partition by one hint for each of these nodes (rule 17,
+    /// Replaces a hint whose owner has left the partition with one hint for each of `owners` (safety rule 17,
     /// moving partitions).
     ///
-    /// A single new owner would not be enough. The write may have been acknowledged by this copy and one
-    /// other, and the only node that gets the hint may be the one that already has the other copy. The
-    /// limits do not apply, since the hint was accepted before. The new hints are on disk before the old
-    /// one is deleted.
+    /// A single new owner would not be enough: if the write was acknowledged with this copy and one other,
+    /// both could end up on the same node. The limits do not apply, since the hint was already accepted. The
+    /// new hints reach disk before the old one is deleted.
     pub fn readdress(
         &mut self,
         hint: &Hint,
@@ -213,8 +213,8 @@ impl Hints {
         self.stored.write(&hint_key, None, writer.commits, writer.out);
     }
 
-    /// The merged state of all hints for an object. If any of them is damaged, the result would be
-    /// incomplete, so it is an error (rule 19, lost data).
+    /// Reads and merges all hints for an object. Fails if any of them is damaged, since the result would be
+    /// incomplete (safety rule 19, lost data).
     pub fn read(
         &self,
         key: &ObjectKey,
@@ -266,8 +266,8 @@ impl Hints {
         true
     }
 
-    /// Whether this node may have a hint for the partition. This includes hints that are not on disk yet or
-    /// not counted since the start, and hints whose deletion is not on disk yet.
+    /// Whether this node may have a hint for the partition. This includes unsynced hints, hints whose
+    /// deletion is unsynced, and hints not yet counted after startup.
     pub fn may_hold(&self, partitions: PartitionCount, partition: Partition) -> bool {
         let range = HintKey::range(partitions.range_of(partition), None);
         !self.index.is_counted(partition)

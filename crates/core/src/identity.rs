@@ -14,7 +14,7 @@ macro_rules! hex_id {
         pub struct $name($int);
 
         impl $name {
-            /// The id with these bits.
+            /// Creates an id from its raw bits.
             pub const fn new(bits: $int) -> Self {
                 Self(bits)
             }
@@ -48,7 +48,7 @@ macro_rules! hex_id {
 }
 
 hex_id!(
-    /// Identifies a node. Generated when its `identity/` directory is created, and valid as long as that
+    /// Identifies a node. Generated with the node's `identity/` directory, and valid as long as the directory
     /// exists.
     NodeId, u64, "16"
 );
@@ -62,12 +62,12 @@ hex_id!(
     ClusterId, u128, "32"
 );
 
-/// How often a node has started, counted durably in `identity/`. If peers remember a higher number, the
-/// identity was restored from a copy (rule 19).
+/// The number of times a node has started, persisted in `identity/`. If peers remember a higher number, the
+/// identity was restored from a copy (safety rule 19).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootNumber(pub u64);
 
-/// A random number for one start of a node. Two processes that run on copies of one identity may have the
-/// same boot number, but they have different nonces.
+/// A random number generated on each boot. It distinguishes processes running on copies of the same identity,
+/// whose boot numbers may be equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootNonce(pub u64);

@@ -4,9 +4,9 @@
 //! in ([`protocol::effect::Input`]), and actions are returned as values ([`protocol::effect::Effect`]).
 //! Production and the simulator run the same code.
 //!
-//! Read the modules in this order: each uses only those above it, which a test checks. The numbers are
-//! sections of the Dynamo paper (DeCandia et al., SOSP 2007). Comments cite the rules of `docs/internals/rules.md` and the traps
-//! of `docs/internals/traps.md`.
+//! Read the modules in the order listed: each depends only on those above it, and a test enforces this. The
+//! numbers refer to sections of the Dynamo paper (DeCandia et al., SOSP 2007). Comments cite the safety rules
+//! in `docs/internals/rules.md` and the traps in `docs/internals/traps.md`.
 
 // Basic types: node ids, N, R and W (4.5), clocks, ring positions (4.2), version vectors (4.4).
 pub mod identity;
@@ -25,12 +25,12 @@ pub mod object;
 // Small maps and lists for the request path.
 pub mod collections;
 
-// Settings and lifecycle of a bucket, and the tree by which replicas are compared (4.7).
+// Bucket settings, bucket lifecycle, and the Merkle tree used to compare replicas (4.7).
 pub mod bucket;
 pub mod lifecycle;
 pub mod merkle;
 
-// States as they are sent and stored.
+// Object states in their wire and storage encoding.
 pub mod encoded;
 
 // Beyond the paper: linearizable keys and CRDTs.
@@ -67,10 +67,10 @@ pub mod coordinator;
 // 4.7: anti-entropy, healing and tombstone collection.
 pub mod repair;
 
-// A backup reads the owners as another replica would.
+// Backups, which pull from the owners like an extra replica.
 pub mod backup;
 
-// A reader of the change feed follows the change logs of all nodes.
+// The change feed reader, which follows the change logs of all nodes.
 pub mod feed;
 
 // 5: one shard of a node, which runs all of the above.
@@ -79,7 +79,7 @@ pub mod shard;
 // 4.8: gossip, failure detection and agreement on the ring.
 pub mod membership;
 
-// The unit tests share their driver with the cost tests, so it names this crate as they do.
+// The test driver is shared with the cost tests, so it refers to this crate by its external name.
 #[cfg(test)]
 extern crate self as stator_core;
 #[cfg(test)]

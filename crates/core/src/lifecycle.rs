@@ -8,7 +8,7 @@ use crate::object::{BucketName, Generation, ObjectKey};
 /// The generation of each bucket that was ever dropped.
 pub type Generations = BTreeMap<BucketName, Generation>;
 
-/// A set of the Redis databases 0 to 15, as one bit each.
+/// A bitset of the Redis databases 0 to 15.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Databases(pub u16);
 
@@ -24,11 +24,11 @@ impl Databases {
     }
 }
 
-/// An attempt to make a Redis database strong. While it lasts, the database is closed.
+/// An attempt to make a Redis database strong. The database refuses requests during the attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Conversion {
     pub database: u8,
-    /// Random, so that a verdict counts for one attempt only.
+    /// A random id that ties each verdict to one attempt.
     pub id: u64,
 }
 
@@ -37,7 +37,7 @@ pub struct Conversion {
 pub struct ConversionFact {
     /// The conversion that the node is leading.
     pub leading: Option<Conversion>,
-    /// By conversion id, whether the node found the database empty. Absent until the node has checked.
+    /// Whether the node found the database empty, by conversion id. Absent until the node has checked.
     pub verdicts: BTreeMap<u64, bool>,
 }
 
@@ -48,7 +48,7 @@ pub struct Lifecycles {
     pub conversions: BTreeSet<Conversion>,
 }
 
-/// Why a node neither reads nor writes an object.
+/// Why a node refuses to read or write an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InactiveReason {
     /// Its bucket was dropped.
@@ -110,7 +110,7 @@ impl Lifecycles {
         }
     }
 
-    /// The strong bucket that has taken the place of a Redis database's bucket.
+    /// The name of the strong bucket that replaced `bucket`, if it is a converted Redis database.
     pub fn replacement(&self, bucket: &BucketName) -> Option<String> {
         let database =
             bucket.redis_database().filter(|database| self.strong_databases.contains(*database))?;

@@ -1,8 +1,8 @@
-//! Which nodes are in the cluster, which of them can be reached, and which ring is in use.
+//! Cluster membership: tracks the members, their reachability and the current ring.
 //!
-//! The paper, 4.8 and 4.9. Gossip spreads grow-only facts. Each node runs its own phi accrual failure
-//! detector, which affects only routing (rule 18, failure detection). A majority of the members chooses each
-//! new ring (rule 15, majorities).
+//! See sections 4.8 and 4.9 of the paper. Gossip spreads grow-only facts. Each node runs its own phi accrual
+//! failure detector, which affects only routing (safety rule 18, failure detection). A majority of the
+//! members chooses each new ring (safety rule 15, majorities).
 
 pub mod admin;
 pub mod clocks;

@@ -1,4 +1,4 @@
-//! The Merkle tree of one partition's replica (the paper, 4.7; rule 12, Merkle trees).
+//! The Merkle tree of one partition replica (section 4.7 of the paper; safety rule 12).
 //!
 //! The tree has a fixed shape, determined by token ranges, and is updated in the same step as the objects. A
 //! leaf is the order-independent sum of its objects' digests, and a branch is the sum of its leaves. So a
@@ -8,7 +8,7 @@
 //! root = sum of 64 branches      branch = sum of 64 leaves      leaf = sum of H(key, state)
 //! ```
 //!
-//! The 12 bits of the token after those of the partition choose the leaf.
+//! The leaf is selected by the 12 token bits that follow the partition bits.
 
 use std::fmt;
 
@@ -81,7 +81,7 @@ impl LeafIndex {
         if (index as usize) < LEAVES { Some(Self(index)) } else { None }
     }
 
-    /// The leaf of the objects with this token.
+    /// The leaf that covers this token.
     pub fn for_token(partitions: PartitionCount, token: Token) -> Self {
         let (first, _) = partitions.range_of(partitions.partition_of(token));
         let offset = token.get() - first.get();
@@ -109,7 +109,7 @@ impl LeafIndex {
     }
 }
 
-/// A set of branches, as one bit each.
+/// A bitset of branches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BranchSet(pub u64);
 
@@ -135,7 +135,7 @@ const MAX_SPARSE: usize = LEAVES / 4;
 /// The sums of a tree's leaves.
 #[derive(Clone, Debug)]
 enum Leaves {
-    /// The leaves that ever had objects, ascending, with their sums.
+    /// The leaves that have ever held objects, with their sums, sorted by index.
     Sparse(Vec<(u16, TreeSum)>),
     Dense(Box<[TreeSum]>),
 }
@@ -168,7 +168,7 @@ impl Leaves {
     }
 }
 
-/// The tree of one partition's replica. Until something is added, it allocates nothing.
+/// The Merkle tree of one partition replica. An empty tree does not allocate.
 #[derive(Clone, Debug)]
 pub struct Tree {
     leaves: Leaves,

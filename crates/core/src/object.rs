@@ -1,4 +1,4 @@
-//! An object: its name and its replicated state (the paper, 4.4).
+//! Object names and replicated object state (section 4.4 of the paper).
 //!
 //! The state consists of siblings and a version vector, which records the writes that it has seen. It is
 //! always sent and stored whole (rule 3, whole states).

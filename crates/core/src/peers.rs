@@ -1,5 +1,4 @@
-//! A shard's measurements of its peers, taken from its own traffic, and the limits on background traffic to
-//! them.
+//! Measures a shard's peers from its own traffic, and limits background traffic to them.
 
 pub mod budget;
 pub mod delivery;

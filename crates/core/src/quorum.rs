@@ -1,4 +1,5 @@
-//! Quorums: how many replicas must respond to a request. N, R, W and related options (the paper, 4.5).
+//! N, R, W and related options, which set how many replicas must respond to a request (section 4.5 of the
+//! paper).
 //!
 //! Quorums are validated before a request is sent, so an impossible one can't be constructed (rule 8).
 
@@ -49,7 +50,7 @@ impl std::fmt::Display for Level {
     }
 }
 
-/// A text that is not a [`Level`].
+/// The error for a string that is not a valid [`Level`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a quorum: use a number from 0 to 255, or one, quorum or all")]
 pub struct InvalidLevel(pub String);
@@ -78,14 +79,14 @@ pub struct QuorumOptions {
     pub pw: Option<Level>,
     /// Replicas that must have the write on disk.
     pub dw: Option<Level>,
-    /// How many different nodes must be among those that acknowledge.
+    /// Distinct nodes that must acknowledge a write.
     pub node_confirms: Option<Level>,
     pub mode: Option<QuorumMode>,
 }
 
 impl QuorumOptions {
-    /// Caps the write quorums for a ring that has only `existing` replicas. Use this only if another ring
-    /// gets all copies.
+    /// Caps the write quorums for a ring that has only `existing` replicas. Use this only if the write also
+    /// goes to another ring with the full quorum.
     #[must_use]
     pub fn capped_to(&self, existing: u8) -> Self {
         let cap = |level: Option<Level>| {
@@ -107,7 +108,7 @@ pub enum ImpossibleQuorum {
     /// The request requires more responses than the bucket has replicas.
     #[error("{name}={requested} can't be met: the bucket keeps n={n} replicas")]
     MoreThanReplicas {
-        /// Which of `r`, `w`, `pr`, `pw`, `dw`, `node_confirms`.
+        /// The option: `r`, `w`, `pr`, `pw`, `dw` or `node_confirms`.
         name: &'static str,
         requested: u8,
         n: u8,
@@ -117,7 +118,7 @@ pub enum ImpossibleQuorum {
         "{name}={requested} can't be met: the request waits for only {total_name}={total} answers"
     )]
     MoreThanTotal {
-        /// Which of `pr`, `pw`, `dw`, `node_confirms`.
+        /// The option: `pr`, `pw`, `dw` or `node_confirms`.
         name: &'static str,
         requested: u8,
         /// `r` or `w`.
@@ -132,7 +133,7 @@ pub enum ImpossibleQuorum {
     },
 }
 
-/// How many replicas a bucket keeps, and how many of those the ring has nodes for.
+/// A bucket's configured replica count, and how many replicas the ring can actually provide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaCount {
     /// The bucket's `n`.
@@ -264,7 +265,7 @@ impl WriteQuorum {
         self.dw
     }
 
-    /// Different nodes that must acknowledge.
+    /// Distinct nodes that must acknowledge.
     pub const fn node_confirms(self) -> u8 {
         self.node_confirms
     }

@@ -6,8 +6,8 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 use crate::identity::ActorId;
 
-/// A deterministic generator (ChaCha8). In production its seed comes from the operating system, in the
-/// simulator from the run's one seed.
+/// A deterministic generator (ChaCha8). It is seeded by the operating system in production, and from the
+/// run's seed in the simulator.
 #[derive(Clone, Debug)]
 pub struct Random(ChaCha8Rng);
 
@@ -16,7 +16,8 @@ impl Random {
         Self(ChaCha8Rng::from_seed(seed))
     }
 
-    /// A separate generator for the part called `name`. The same seed and name always give the same one.
+    /// Derives an independent generator for the component `name`. The result depends only on the seed and the
+    /// name.
     pub fn child(&self, name: &str) -> Self {
         Self::from_seed(blake3::derive_key(name, &self.0.get_seed()))
     }
@@ -25,7 +26,7 @@ impl Random {
         self.0.next_u64()
     }
 
-    /// A number below `bound`, uniform but for a bias below 2⁻³²; 0 if `bound` is 0.
+    /// Returns a number below `bound`, or 0 if `bound` is 0. Uniform, with a bias below 2⁻³².
     pub fn below(&mut self, bound: u32) -> u32 {
         ((u64::from(self.0.next_u32()) * u64::from(bound)) >> 32) as u32
     }

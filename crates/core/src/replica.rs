@@ -1,13 +1,13 @@
 //! The replicas of one shard: reading objects, minting and merging writes, listing keys (the paper, 4.4,
 //! 4.5 and 6.1).
 //!
-//! Rules 1 to 7 hold here. A write is minted after its replica has read its own current state of the
-//! object, under an actor id drawn since the node started. A state changes only by a write or a merge.
-//! Until a state is on disk, it is read from the object buffer. Each replica belongs to a single shard, so
-//! all work on one key is serial.
+//! This module enforces safety rules 1 to 7. A replica reads its current state of an object before minting a
+//! write, and mints under an actor id generated since startup. A state changes only through a write or a
+//! merge. Until a state is on disk, it is read from the object buffer. Each replica belongs to a single
+//! shard, so all work on one key is serial.
 //!
-//! [`Replica`] is made of parts that own their state. Its methods are the operations that span several
-//! parts; `write_state` keeps them all in step with a write.
+//! [`Replica`] is composed of parts that each own their state. Its methods implement the operations that span
+//! several parts, and `write_state` updates all of them on every write.
 //!
 //! ```text
 //! operations   read, write, merge, strong, listing, garbage, damage, dropped, maintenance
@@ -230,7 +230,8 @@ impl Replica {
         Members::new(self.rows(store), &self.quarantine, &self.limits)
     }
 
-    /// Whether a partition is known to have no row of a bucket. Damaged rows are not counted.
+    /// Whether a bucket is known to have no rows in a partition. False if the partition has damaged rows,
+    /// because the usage counts omit them.
     pub fn is_bucket_empty(&self, partition: Partition, bucket: &BucketName) -> bool {
         self.trees.bucket_usage(partition, bucket) == Some(StorageUsage::default())
             && self.trees.merkle(partition).is_some()
@@ -243,8 +244,8 @@ impl Replica {
         self.rounds.advance(partition, round, &mut self.commits, out);
     }
 
-    /// Writes the new state of an object, or deletes the object if `after` is `None`. The tree, the
-    /// cache and the change log change in the same step.
+    /// Writes an object's new state, or deletes the object if `after` is `None`. Updates the tree, the cache
+    /// and the change log in the same step.
     fn write_state(
         &mut self,
         key: &ObjectKey,
@@ -347,7 +348,7 @@ impl Replica {
         self.buffer.len()
     }
 
-    /// Panics if the bookkeeping of a part is inconsistent. Too slow for production.
+    /// Panics if any internal bookkeeping is inconsistent. Too slow for production.
     pub(crate) fn check_invariants(&self) {
         self.commits.check_invariants();
         self.buffer.check_invariants(&self.commits);

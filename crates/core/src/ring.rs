@@ -1,5 +1,6 @@
-//! The ring: its members with their zones and weights, and the table that gives each of Q partitions its
-//! ordered list of owners. The paper, 4.2, 4.3 and 6.2 (strategy 3: equal partitions, placed by plan).
+//! The ring: the members with their zones and weights, and a table that maps each of Q partitions to an
+//! ordered list of owners. See sections 4.2, 4.3 and 6.2 of the paper (strategy 3: equal-sized partitions,
+//! placed by a planner).
 //!
 //! The planner never puts two replicas of a partition on one node, spreads them over zones, keeps every
 //! member within one partition of its ideal share, and moves as few replicas as it can. It also balances each
@@ -53,12 +54,12 @@ impl RingVersion {
     }
 }
 
-/// A member's capacity relative to the others'. Its share of the ring is proportional to it.
+/// A member's relative capacity. Each member's share of the ring is proportional to its weight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Weight(u32);
 
 impl Weight {
-    /// The weight of a node unless configured otherwise.
+    /// The default weight of a node.
     pub const DEFAULT: Self = Self(100);
     /// The largest weight.
     pub const MAX: u32 = 10_000;
@@ -97,12 +98,12 @@ pub struct Ring {
     pub members: BTreeMap<NodeId, Member>,
     /// Former members. They may not return under the same id, so that gossip can't bring them back.
     pub removed: BTreeSet<NodeId>,
-    /// Those former members that an operator declared dead. No move waits for them, and nothing is accepted
-    /// from them.
+    /// The former members that an operator declared dead. Moves don't wait for them, and their messages are
+    /// rejected.
     pub dead: BTreeSet<NodeId>,
     /// Versions that an operator forced because there was no majority left to choose them.
     pub forced: BTreeSet<RingVersion>,
-    /// Whether databases 0 to 15 of the Redis protocol are strong. The founder decides, and it never changes.
+    /// Whether Redis databases 0 to 15 are strong. Set by the founder and never changed.
     pub strong_databases: bool,
     /// For each partition, in token order, its owners in order of preference.
     pub table: Vec<Vec<NodeId>>,
@@ -111,7 +112,7 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// The first ring of a new cluster: the founder owns everything.
+    /// Creates the first ring of a new cluster, in which the founder owns every partition.
     pub fn bootstrap(
         cluster: ClusterId,
         partitions: PartitionCount,
@@ -161,8 +162,7 @@ impl Ring {
         self.walks.fallbacks(self, partition, n)
     }
 
-    /// All nodes that may keep hints for an owner of the partition without being owners themselves, in
-    /// buckets with any number of replicas.
+    /// The non-owners that may hold hints for the partition, whatever the bucket's replica count.
     pub fn hint_holders(&self, partition: Partition) -> BTreeSet<NodeId> {
         let owners = &self.table[partition.index()];
         let fallbacks = self.fallbacks(partition, owners.len() as u8).iter();
@@ -176,7 +176,7 @@ impl Ring {
         Some(ReplicaHistory { lowest: history.lowest.min(replicas), ..history })
     }
 
-    /// The fewest replicas that the cluster has ever been set to.
+    /// The lowest replica count that the cluster has ever been configured with.
     pub fn lowest_replicas(&self) -> u8 {
         self.replica_history.map_or(self.replicas, |history| history.lowest)
     }

@@ -1,11 +1,11 @@
 //! One shard of a node, which routes each event to the relevant state machines.
 //!
-//! The paper, 5. A shard owns the replicas of its partitions and coordinates requests for them. The caller
-//! passes [`Shard::step`] one event at a time, with the current time, and executes the resulting effects. A
-//! step never blocks, reads a clock or touches a socket.
+//! A shard owns the replicas of its partitions and coordinates requests for them (section 5 of the paper).
+//! The caller passes [`Shard::step`] one event at a time, with the current time, and executes the resulting
+//! effects. A step never blocks, reads a clock or touches a socket.
 //!
-//! [`Shard`] routes events and serves peers. Each part owns its state, and borrows the rest (`shared`) for
-//! one step.
+//! [`Shard`] routes events and serves peers. Each of its parts owns its own state, and borrows the common
+//! state (`shared`) for the duration of a step.
 //!
 //! ```text
 //! routing   requests, postpone, messages, serve, changes, copying, status, control, background
@@ -90,7 +90,7 @@ pub struct ShardConfig {
     pub me: NodeId,
     /// The index of this shard within the node, from 0.
     pub shard: u8,
-    /// The number of shards of the node. Partition p belongs to shard `p mod shards`.
+    /// The node's shard count. Partition `p` belongs to shard `p mod shards`.
     pub shards: u8,
     pub sealer: Sealer,
     /// The node's boot number, used to check that saved trees are current.
@@ -158,7 +158,7 @@ pub struct Shard {
     requests: Table<RequestId, Machine>,
     /// Requests waiting to be retried.
     postponed: BTreeMap<RequestId, Box<Postponed>>,
-    /// Whether a connection is being made to any node that requests may need.
+    /// Whether this node is still connecting to any peer that requests may need.
     is_connecting: bool,
     forwarded: ForwardedPuts,
     strong: StrongKeys,
@@ -172,11 +172,12 @@ pub struct Shard {
     expirer: Expirer,
     inspections: Inspections,
     lost_rounds: LostRounds,
-    /// The kind of background work that goes first in the next slice of the budget.
+    /// The kind of background work that runs first in the next budget slice.
     first_work: WorkKind,
 }
 
-/// The part of a shard that a request id belongs to. All ids come from one sequence, so there is at most one.
+/// The part of a shard that owns a request id. All ids come from one sequence, so an id has at most one
+/// owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum IdOwner {
     Request,
@@ -318,15 +319,15 @@ impl Shard {
         self.shared.replica.unsynced_count() + self.shared.hints.stored.unsynced.len()
     }
 
-    /// Panics if the shard's bookkeeping is inconsistent, which no input or disk fault may cause. Walks the
-    /// caches and queues, so it is meant for tests and simulation.
+    /// Panics if the shard's bookkeeping is inconsistent, which must never happen regardless of inputs or
+    /// disk faults. Walks the caches and queues, so it is meant for tests and simulation.
     pub fn check_invariants(&self) {
         self.shared.check_invariants();
         self.strong.check_invariants();
         self.tasks.check_invariants();
     }
 
-    /// Runs one step of the strong keys.
+    /// Runs `step` on the shard's strong key state machines.
     fn step_strong(
         &mut self,
         env: &mut Env<'_>,
@@ -391,7 +392,7 @@ impl Shard {
         }
     }
 
-    /// A message could not be sent to a peer.
+    /// Handles a message that could not be sent to a peer.
     fn on_not_sent(&mut self, request: RequestId, to: NodeId, env: &mut Env<'_>) {
         if let Some(delivery) = self.shared.deliveries.end(request, to) {
             return self.on_delivery_finished(&delivery, Err(()), env);
@@ -400,8 +401,8 @@ impl Shard {
         self.dispatch(id, Event::NotSent(to), env);
     }
 
-    /// Applies the result of a machine's step: stores a machine that still waits, and continues a delete
-    /// after its read.
+    /// Applies the result of a machine's step, for example by storing a machine that is still waiting or
+    /// starting a delete's write phase.
     fn apply_step(&mut self, request: RequestId, machine: Machine, step: Step, env: &mut Env<'_>) {
         match step {
             Step::Finished => {}
@@ -452,8 +453,8 @@ impl Shard {
         }
     }
 
-    /// Sends a new mark before the writes that it covers are acknowledged to clients, unless the peers
-    /// received one very recently.
+    /// Sends the new sync mark to peers before the writes that it covers are acknowledged to clients. Skips
+    /// peers that received a mark very recently.
     fn announce_mark(&mut self, env: &mut Env<'_>) {
         for peer in self.witness.overdue_peers(env.now.instant) {
             if self.shared.peers.is_connected(peer) {

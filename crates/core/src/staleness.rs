@@ -1,11 +1,11 @@
 //! Estimates how stale reads are in a running cluster, from the delays of its own writes. This is
 //! probabilistically bounded staleness (PBS; Bailis et al., VLDB 2012).
 //!
-//! The paper (4.5) allows R + W ≤ N for lower latency, at the cost of consistency. This module quantifies
-//! that cost. Each node samples the puts that it coordinates ([`crate::peers::DelaySampler`]), recording when
-//! its own batch is on disk and when each replica's acknowledgement arrives. Each replica reports its sync
-//! time by its own clock; the remainder is the network round trip. From these delays,
-//! [`StalenessModel::estimate`] simulates random writes and reads:
+//! Section 4.5 of the Dynamo paper allows R + W ≤ N for lower latency, at the cost of consistency. This
+//! module quantifies that cost. Each node samples the puts that it coordinates
+//! ([`crate::peers::DelaySampler`]), recording when its own batch is on disk and when each replica's
+//! acknowledgement arrives. Each replica measures and reports its own sync time; the remainder is the network
+//! round trip. From these delays, [`StalenessModel::estimate`] simulates random writes and reads:
 //!
 //! ```text
 //! put   here ────────W────────▶ replica      visible there on arrival (the object buffer), here at once
@@ -17,12 +17,13 @@
 //!
 //! The assumptions:
 //!
-//! - Both directions of a round trip have the same distribution. Clocks of two nodes are never compared, so
-//!   only their sum is measured. [`Distribution::from_round_trips`] derives the most likely one-way
-//!   distribution, which preserves the long tail that halving would shorten.
+//! - Both directions of a round trip have the same distribution. Only the whole round trip is measured,
+//!   because different nodes' clocks are never compared. [`Distribution::from_round_trips`] derives the most
+//!   likely one-way distribution, which preserves the long tail that halving would shorten.
 //! - Delays are independent of each other, and replicas are as far from each other as from this node.
-//! - Replicas are reachable. Fallbacks, repairs, hedged reads, and reads through the node that coordinated
-//!   the write (which has it at once) are left out. All but the first make reads fresher.
+//! - Replicas are reachable. The model ignores fallbacks, repairs, hedged reads, and reads through the
+//!   write's coordinator (which sees the write immediately). Except for fallbacks, these all make reads
+//!   fresher.
 
 mod delays;
 mod distribution;

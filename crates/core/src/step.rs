@@ -36,7 +36,7 @@ pub(crate) struct Env<'a> {
     pub(crate) out: &'a mut Effects,
 }
 
-/// The stage of a shard's life.
+/// A shard's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// The store can't be read yet.
@@ -87,7 +87,7 @@ impl StepContext<'_> {
         self.out.push(Effect::Send { to, message });
     }
 
-    /// This node's state of an object, and the collection round at which it was read. A replica reads its own
+    /// Reads this node's state of an object, along with the current collection round. A replica reads its own
     /// copy; any other node merges its hints for the object.
     pub fn readable_state(
         &mut self,
@@ -96,7 +96,7 @@ impl StepContext<'_> {
         let Some(ring) = &self.view.ring else { return Err(UnknownState) };
         let partition = ring.partition_of(key.token());
         if self.view.is_replica(partition) && !self.readable.contains(partition) {
-            // The object may be among the data lost here (rule 19, lost data).
+            // This node may have lost the object (safety rule 19, lost data).
             return Err(UnknownState);
         }
         self.stored_state(key)
@@ -121,7 +121,7 @@ impl StepContext<'_> {
         (self.view.is_replica(partition) && self.readable.contains(partition)).then_some(partition)
     }
 
-    /// The digest of [`Self::readable_state`], if possible without reading the state.
+    /// Returns the digest of [`Self::readable_state`], without reading the state if possible.
     pub fn readable_digest(
         &mut self,
         key: &ObjectKey,
@@ -135,7 +135,7 @@ impl StepContext<'_> {
         Ok((digest, self.replica.rounds.get(partition)))
     }
 
-    /// Advances to a collection round of the key's partition, if it is later than the current one.
+    /// Advances the key's partition to collection round `round`, if it is behind.
     #[inline]
     pub fn advance_round(&mut self, key: &ObjectKey, round: CollectRound) {
         if let Some(ring) = &self.view.ring {
@@ -161,7 +161,7 @@ impl StepContext<'_> {
             }
             hinted.map(|state| (state, round))
         };
-        // The damage has already been reported, and a replica's damaged object quarantined.
+        // The damage has already been reported. On a replica, the object has also been quarantined.
         result.map_err(|_| UnknownState)
     }
 

@@ -1,8 +1,8 @@
 //! Time as data. The core never reads a clock: each step gets the current time as an argument.
 //!
 //! There are two clocks, and they are never mixed. Timeouts, leases and failure detection use the monotonic
-//! clock ([`Instant`]). Expiry, last-write-wins stamps and times shown to people use the wall clock
-//! ([`WallTime`]). So a wall clock that jumps never fires a timeout early.
+//! clock ([`Instant`]), so a wall-clock jump never fires a timeout early. Expiry, last-write-wins stamps and
+//! displayed times use the wall clock ([`WallTime`]).
 
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ impl WallTime {
         self.0
     }
 
-    /// This time, `duration` later.
+    /// Adds `duration` to this time, saturating on overflow.
     #[inline]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
@@ -119,8 +119,8 @@ pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1);
 /// How long expired data is retained, since clock measurements are imprecise.
 pub const EXPIRY_GRACE: Duration = MAX_CLOCK_SKEW.saturating_mul(2);
 
-/// The wall time of a majority of the members, anchored to this node's monotonic clock (rule 7). So a jump of
-/// the system clock has no effect until a majority has made it too.
+/// The wall time that a majority of members agree on, anchored to this node's monotonic clock (safety rule
+/// 7). A system clock jump therefore has no effect unless a majority of the clocks jump too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterClock {
     /// The cluster's wall time when this node started, or `None` if there is no peer to compare with.
@@ -155,12 +155,12 @@ impl ClusterClock {
     /// The uncorrected system clock.
     pub const SYSTEM: Self = Self { origin: None, is_checked: true };
 
-    /// How many milliseconds the system's clock is ahead of the cluster's; negative if it is behind.
+    /// How many milliseconds the system clock is ahead of the cluster clock; negative if it is behind.
     pub fn offset_millis(self, system: Now) -> i64 {
         self.origin.map_or(0, |origin| ClockOrigin::from_now(system).0.saturating_sub(origin.0))
     }
 
-    /// The time to act on: the system's if it agrees with the cluster's, and the cluster's otherwise.
+    /// Returns the system time if it is within `MAX_CLOCK_SKEW` of cluster time, and cluster time otherwise.
     pub fn correct(self, system: Now) -> Now {
         let offset = self.offset_millis(system);
         if offset.unsigned_abs() <= MAX_CLOCK_SKEW.as_millis() as u64 {
@@ -173,15 +173,15 @@ impl ClusterClock {
     }
 }
 
-/// A reading of a hybrid logical clock: 48 bits of wall-clock milliseconds, then a 16-bit counter. The
-/// counter distinguishes readings within a millisecond and allows a reading above any other one.
+/// A hybrid logical clock reading: 48 bits of wall-clock milliseconds, then a 16-bit counter. The counter
+/// distinguishes stamps within a millisecond, and lets a new stamp exceed any stamp seen so far.
 ///
 /// Source: Kulkarni et al., "Logical Physical Clocks" (2014).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(u64);
 
 impl Stamp {
-    /// A stamp from its 64 bits, as stored and sent.
+    /// Creates a stamp from its 64-bit storage and wire representation.
     pub const fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
@@ -205,26 +205,27 @@ impl Stamp {
         Self(self.0.saturating_add(1))
     }
 
-    /// The stamp of an event at `wall` that follows everything in `seen`. For a write, `seen` holds the
-    /// shard's own last stamp, the stored version's and that of the writer's context (rule 7).
+    /// Mints a stamp for an event at `wall`, greater than every stamp in `seen`. For a write, `seen` holds
+    /// the shard's last stamp, the stored version's stamp and the stamp in the writer's context (safety rule
+    /// 7).
     pub fn mint(wall: WallTime, seen: impl IntoIterator<Item = Stamp>) -> Self {
         seen.into_iter().map(Stamp::next).fold(Self::at(wall), Stamp::max)
     }
 }
 
-/// A rate of bytes per second, never 0.
+/// A non-zero rate in bytes per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BytesPerSecond(pub(crate) u64);
 
 impl BytesPerSecond {
-    /// The highest rate of one shard's background work in tests and in the simulator: 64 MiB/s. A real node
-    /// divides its configured rate among its shards.
+    /// The per-shard limit on background work in tests and in the simulator: 64 MiB/s. A real node divides
+    /// its configured rate among its shards.
     pub const DEFAULT_CEILING: Self = Self(64 << 20);
     /// The rate that a shard may always use, unless its ceiling is lower: 256 KiB/s. It is low enough not to
     /// distort the baseline request latency, even on a node that must refill all its data.
     pub const FLOOR: Self = Self(256 << 10);
 
-    /// A rate of `bytes` per second; none if that is 0.
+    /// Creates a rate of `bytes` per second, or returns `None` if `bytes` is 0.
     pub const fn new(bytes: u64) -> Option<Self> {
         if bytes == 0 { None } else { Some(Self(bytes)) }
     }
@@ -233,7 +234,7 @@ impl BytesPerSecond {
         self.0
     }
 
-    /// One shard's part of a node's rate.
+    /// Divides a node's rate evenly among its shards.
     pub fn per_shard(self, shards: u8) -> Self {
         Self((self.0 / u64::from(shards.max(1))).max(1))
     }

@@ -1,5 +1,5 @@
-//! Where a key is stored. MD5 maps each key to a 128-bit token on the ring, and the ring is cut into Q
-//! equal partitions (the paper, 4.1 to 4.3 and 6.2, strategy 3).
+//! Key placement. MD5 maps each key to a 128-bit token on the ring, and the ring is divided into Q equal
+//! partitions (sections 4.1 to 4.3 and 6.2 of the paper, strategy 3).
 //!
 //! An object's token is the MD5 of `bucket "/" key`, read as a big-endian number, so that anyone can check a
 //! placement with `printf carts/alice | md5sum`. Two objects whose joined names are equal share a token but
@@ -14,7 +14,7 @@ use md5::{Digest, Md5};
 pub struct Token(u128);
 
 impl Token {
-    /// The token of the object `key` of `bucket`.
+    /// Computes the token for `key` in `bucket`.
     pub fn for_key(bucket: &[u8], key: &[u8]) -> Self {
         let mut md5 = Md5::new();
         md5.update(bucket);
@@ -23,8 +23,8 @@ impl Token {
         Self(u128::from_be_bytes(md5.finalize().into()))
     }
 
-    /// The token of one of this object's members. It shares the object's upper 64 bits, so all members form
-    /// one range in its partition.
+    /// Computes the token for a member of this object. It shares the upper 64 bits of the object's token, so
+    /// all members form a contiguous range in the object's partition.
     pub fn for_member(self, member: &[u8]) -> Self {
         Self(self.member_range().0.0 | Self::for_key(b"", member).0 & u128::from(u64::MAX))
     }
@@ -43,7 +43,7 @@ impl Token {
         self.0
     }
 
-    /// The 16 bytes, most significant first. Stored keys begin with them, so a store's order is the ring's
+    /// The token as big-endian bytes. Stored keys begin with these bytes, so the store is sorted in ring
     /// order.
     pub const fn to_be_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()

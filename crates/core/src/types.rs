@@ -1,9 +1,10 @@
-//! Typed objects: counters, sets, maps and other values that merge themselves (rule 24, types; Shapiro et al.,
-//! "Conflict-free Replicated Data Types", 2011).
+//! Typed objects: counters, sets, maps and other values that merge automatically (safety rule 24, types;
+//! Shapiro et al., "Conflict-free Replicated Data Types", 2011).
 //!
 //! A typed object is stored in **rows**, each an ordinary state with [entries](crate::object::Entry). The
-//! **head** is the row under the object's key. It holds the value, or marks the object as a set or map. In
-//! that case each member has its own row next to the head, which is stored, hashed and sent independently.
+//! **head** is the row under the object's key. It either holds the value or marks the object as a set or map.
+//! Each member of a set or map has its own row next to the head, and these rows are stored, hashed and sent
+//! independently.
 //!
 //! ```text
 //! document   values and updates as clients see them, and what an update means without concurrency

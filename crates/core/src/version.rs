@@ -1,15 +1,15 @@
-//! Dots and version vectors: which writes a replica or a client has seen (the paper, 4.4; rules 1 to 3).
+//! Dots and version vectors, which track the writes that a replica or client has seen (section 4.4 of the
+//! paper; safety rules 1 to 3).
 //!
-//! These are dotted version vectors (Preguiça et al., 2010) instead of plain vector clocks. They keep a
-//! write's own event, its dot, apart from what its writer had seen, its context. So two clients that write
-//! through one coordinator with the same old context create two siblings, and neither silently overwrites
-//! the other.
+//! These are dotted version vectors (Preguiça et al., 2010) instead of plain vector clocks. They separate a
+//! write's own event (the dot) from what the writer had seen (the context). So two clients that write through
+//! one coordinator with the same old context create two siblings, and neither silently overwrites the other.
 
 use smallvec::SmallVec;
 
 use crate::identity::ActorId;
 
-/// The permanent id of a write: the `counter`-th that `actor` minted, across all keys.
+/// The permanent id of a write: the actor that minted it, and that actor's sequence number across all keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
     pub actor: ActorId,
@@ -21,11 +21,11 @@ pub struct Dot {
 /// sequence for all keys; the vector says nothing about dots minted for other keys.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct VersionVector {
-    /// Sorted by actor, each actor once, without zero counters, so that equal vectors have equal bytes.
+    /// Sorted by actor, with no duplicate actors or zero counters, so that equal vectors encode identically.
     entries: Entries,
 }
 
-/// A key usually has one actor for each of its three replicas, which needs no allocation.
+/// Stores three entries inline, since a key usually has one actor for each of its three replicas.
 pub(crate) type Entries = SmallVec<[(ActorId, u64); 3]>;
 
 impl Clone for VersionVector {
@@ -40,7 +40,7 @@ impl VersionVector {
         Self { entries: Entries::new_const() }
     }
 
-    /// A vector from entries in any order. If an actor occurs twice, its higher counter is used.
+    /// Builds a vector from entries in any order. If an actor occurs twice, the higher counter wins.
     pub fn from_entries(entries: impl IntoIterator<Item = (ActorId, u64)>) -> Self {
         let mut vector = Self::new();
         for (actor, counter) in entries {
@@ -49,7 +49,7 @@ impl VersionVector {
         vector
     }
 
-    /// A vector from entries that are sorted by actor, without duplicates and zeros.
+    /// Builds a vector from entries that are sorted by actor and have no duplicates or zero counters.
     pub(crate) fn from_sorted(entries: Entries) -> Self {
         debug_assert!(entries.is_sorted_by(|a, b| a.0 < b.0));
         Self { entries }

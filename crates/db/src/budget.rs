@@ -1,8 +1,8 @@
 //! Per-request resource accounting. A request reserves memory before using it, and periodically yields its
 //! thread.
 //!
-//! Work is counted in steps. A step is about one byte that is built or compared, so building a value counts as both memory
-//! and work.
+//! Work is counted in steps. A step is roughly one byte produced or compared, so building a value counts as
+//! both memory and work.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -25,7 +25,7 @@ pub const UNRESERVED_BYTES: usize = 4096;
 
 /// Grants memory and CPU time to one request. Granted memory is held until the response is sent.
 pub trait Resources: Send + Sync {
-    /// Lets the request use `total` bytes, if they are free now.
+    /// Grows the request's reservation to `total` bytes, if the memory is available immediately.
     fn try_grow(&self, total: usize) -> bool;
 
     /// Like [`Self::try_grow`], but waits for the memory.
@@ -88,7 +88,7 @@ impl RequestBudget {
         Meter::new(resources).budget()
     }
 
-    /// A budget for intermediate results, whose memory the request can use again once it is dropped.
+    /// Creates a child budget for intermediate results. Dropping it returns its memory to the request.
     #[inline]
     pub fn scope(&self) -> Self {
         Self { meter: self.meter.clone(), held_bytes: AtomicUsize::new(0) }

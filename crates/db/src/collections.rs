@@ -1,5 +1,5 @@
-//! Sets, maps and other typed values in any bucket (rule 24). A strong key stores the whole value as JSON; other buckets
-//! store rows that merge ([`crate::typed`]).
+//! Sets, maps and other typed values in any bucket (safety rule 24). Strong buckets store the whole value as
+//! JSON; other buckets store mergeable rows ([`crate::typed`]).
 
 use bytes::Bytes;
 use stator_core::object::{Container, Metadata, ObjectKey, Value};
@@ -136,7 +136,7 @@ impl Db<'_> {
         TypedObject::read(self, key).await?.require_kind(kind).await?.count(usize::MAX).await
     }
 
-    /// The first `limit` members of a sorted set in a range of scores.
+    /// Returns the first `limit` members of a sorted set whose scores are in `range`.
     pub async fn range_by_score(
         &self,
         key: &ObjectKey,
@@ -211,7 +211,7 @@ impl Db<'_> {
         TypedObject::new(self, key, head).is_empty_collection().await
     }
 
-    /// Parses JSON with [`json::read`] or [`json::read_update`], once there is memory for the result.
+    /// Reserves memory for the result, then parses JSON with [`json::read`] or [`json::read_update`].
     pub async fn parse<T>(
         &self,
         text: &[u8],
@@ -234,7 +234,7 @@ impl Db<'_> {
     }
 
     /// Encodes a typed value for a strong key. A counter is stored as plain digits, so that the owners can
-    /// add to it.
+    /// increment it.
     pub(crate) async fn strong_value(
         &self,
         document: &Document,
@@ -263,7 +263,7 @@ impl Db<'_> {
         }
     }
 
-    /// Updates the value of a draft.
+    /// Applies `update` to a strong key's value within a `Draft`.
     async fn update_value(
         &self,
         key: &ObjectKey,
@@ -286,7 +286,7 @@ impl Db<'_> {
             Some(document) => {
                 let expires_at = old.map_or(expires_at, |old| old.metadata.expires_at);
                 let value = self.strong_value(document, expires_at).await?;
-                // A value that is above the limit may still shrink.
+                // Check the size only if the value grows, so that an oversized value can still shrink.
                 if value.bytes.len() > state.bytes() {
                     self.check_size(value.bytes.len())?;
                 }

@@ -1,4 +1,4 @@
-//! Contexts as text: base64url, written without padding and read with or without it.
+//! The text encoding of contexts: base64url. Padding is omitted on output and optional on input.
 
 use base64::Engine;
 use base64::alphabet::URL_SAFE;

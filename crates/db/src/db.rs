@@ -56,7 +56,8 @@ impl From<Option<WallTime>> for Expiry {
 }
 
 impl<'a> Db<'a> {
-    /// Each operation of a call gets `timeout`, so that a large set can be read or written in many steps.
+    /// Creates a handle. `timeout` applies to each operation rather than to a whole call, so that a large set
+    /// can be read or written in many steps.
     #[inline]
     pub fn new(node: &'a dyn Node, timeout: Duration, max_value_bytes: usize) -> Self {
         let quorum = QuorumOptions::default();
@@ -89,13 +90,13 @@ impl<'a> Db<'a> {
         self.node
     }
 
-    /// The cluster's time.
+    /// The current cluster time.
     #[inline]
     pub fn now(&self) -> WallTime {
         self.node.wall_time()
     }
 
-    /// The size limit for one value. A single node sends nothing to peers, so only its own setting applies.
+    /// The size limit for one value. The peer frame limit applies only if the cluster has more than one node.
     pub fn size_limit(&self) -> SizeLimit {
         let member_count = || self.node.view().ring.as_ref().map_or(0, |ring| ring.members.len());
         if self.max_value_bytes > SizeLimit::PEER_FRAME.bytes && member_count() > 1 {
@@ -136,7 +137,8 @@ impl<'a> Db<'a> {
         })
     }
 
-    /// Returns a handle for a first attempt, which leaves half of any shared deadline for a retry.
+    /// Returns a handle for a first attempt. If there is a shared deadline, half of the remaining time is
+    /// saved for a retry.
     pub(crate) fn first_attempt(&self) -> Self {
         if self.deadline.is_some() {
             self.clone().with_total_timeout(self.remaining() / 2)
@@ -157,8 +159,8 @@ impl<'a> Db<'a> {
         Ok(self.node.view().ring.as_ref().ok_or(RequestError::NotMember)?.partitions)
     }
 
-    /// Ensures that all members support typed objects. Retries briefly, since members that just started may
-    /// not have reported yet.
+    /// Enables typed objects, which requires that all members support them. Retries briefly, since members
+    /// that just started may not have reported their versions yet.
     pub(crate) async fn enable_types(&self) -> Result<(), Error> {
         if self.node.view().uses_types {
             return Ok(());
@@ -213,7 +215,8 @@ impl<'a> Db<'a> {
         }
     }
 
-    // These return a future that holds no copy of the request, which keeps the futures of all callers small.
+    // The following methods are not `async`, so that their futures hold no copy of the request. This keeps
+    // their callers' futures small.
 
     /// Writes a row or tombstone directly, without applying limits or a default expiry.
     pub fn put_row(

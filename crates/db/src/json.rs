@@ -1,7 +1,7 @@
-//! Typed values and their updates as JSON, defined once for nodes and clients.
+//! The JSON encoding of typed values and their updates, shared by nodes and clients.
 //!
-//! Bytes that are not UTF-8 are written as `base64:…`. So is text that begins with `base64:`, and a field that has the name
-//! of a type's marker, such as `$min`. That keeps every name and value unambiguous.
+//! Bytes that are not valid UTF-8 are written as `base64:…`. To avoid ambiguity, the same encoding is used
+//! for text that begins with `base64:` and for field names that match a type marker, such as `$min`.
 
 mod parsed;
 mod size;
@@ -118,7 +118,7 @@ fn write_to(out: &mut String, document: &Document) {
     out.push_str(&text);
 }
 
-/// Writes a score as a JSON number, or as a string if it has no such form (`-inf`, for example).
+/// Writes a score as a JSON number, or as a string if JSON can't represent it (`-inf`, for example).
 fn write_score(text: &Bytes) -> String {
     let number = serde_json::from_slice::<serde_json::Number>(text);
     number.map_or_else(|_| quote(text), |_| String::from_utf8_lossy(text).into_owned())

@@ -1,7 +1,7 @@
-//! A scan of a bucket's keys in key order, with a prefix (rule 26, indexes).
+//! Scans a bucket in key order, filtered by prefix (safety rule 26, indexes).
 //!
-//! For each page, all shards of all nodes are queried concurrently for their next keys. The page is complete
-//! once every partition has a read quorum, and it ends where the shortest response ends.
+//! For each page, every shard of every node is queried concurrently for its next keys. The page is complete
+//! once every partition has a read quorum. It is cut off at the lowest end key among the responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,10 +23,11 @@ use stator_core::types::TypeError;
 use crate::scan::resolve;
 use crate::{Db, Error};
 
-/// The delay before polling a shard that is building its index, which leaves time for other requests.
+/// The polling interval for a shard that is building its index. The pause lets the shard serve other
+/// requests.
 const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The delay before retrying a page. A new ring or connection may be about to arrive.
+/// The delay before retrying a page, which gives a ring change or a reconnect time to complete.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]

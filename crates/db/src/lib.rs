@@ -1,4 +1,5 @@
-//! The database behind all APIs. An API parses a request, makes one call of [`Db`], and encodes the result.
+//! The database layer shared by all APIs. An API parses a request, makes one call to [`Db`], and encodes the
+//! result.
 //!
 //! Only this crate turns requests into shard operations, distinguishes strong buckets from others, and
 //! applies size limits and default expiries. Its futures await only their [`Node`], so the simulator runs the

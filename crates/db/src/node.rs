@@ -25,7 +25,8 @@ pub trait Node: Sync {
         None
     }
 
-    /// Refuses a value that is too large for this client or this bucket, so that a call can fail before its first write.
+    /// Checks a value's size against the client's and the bucket's limits, so that a call can fail before its
+    /// first write.
     fn check_value(&self, _bucket: &BucketName, _bytes: usize) -> Result<(), Denied> {
         Ok(())
     }
@@ -41,7 +42,7 @@ pub trait Node: Sync {
 
     fn view(&self) -> Arc<View>;
 
-    /// The cluster's time.
+    /// The current cluster time.
     fn wall_time(&self) -> WallTime;
 
     /// The monotonic time.

@@ -13,7 +13,7 @@ use stator_core::types::{Document, Kind, Tally, Update};
 use crate::typed::{self, TypedObject};
 use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, UpdateOutcome, json};
 
-/// A value to store. `expiry` replaces the one in its metadata.
+/// A request to store a value. `expiry` overrides the expiry in the value's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
     pub key: ObjectKey,
@@ -35,12 +35,12 @@ impl Put {
     }
 }
 
-/// A change of one object, for [`Db::write`].
+/// A change to one object, passed to [`Db::write`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mutation {
     Put(Value, Expiry),
     Delete,
-    /// The expiry applies if this creates the counter.
+    /// Increments a counter. The expiry applies only if the counter is new.
     Add(Amount, Expiry),
     /// Sets when a typed object or a strong key expires.
     Renew(Option<WallTime>),
@@ -108,7 +108,7 @@ impl Db<'_> {
         Ok(GetResponse { digest: EncodedState::from_state(&state).digest(), state, ..object.reply })
     }
 
-    /// Stores a value in place of the versions that the context covers.
+    /// Stores a value, replacing the versions that the context covers.
     pub async fn put(&self, put: Put) -> Result<PutResponse, Error> {
         let Put { key, context, mut value, expiry, precedence } = put;
         self.check_size(value.bytes.len())?;
@@ -167,7 +167,7 @@ impl Db<'_> {
         };
         let update = make_idempotent(update, idempotency)?;
         let mut outcome = Box::pin(self.update(&key, &update, expiry)).await?;
-        // If this increment is a retry, the counter may have been deleted since.
+        // A retried increment may find that the counter has since been deleted. Report zero in that case.
         if update.kind() == Kind::Counter {
             outcome.after.get_or_insert(Document::Counter(Amount::default()));
         }

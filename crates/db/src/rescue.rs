@@ -1,12 +1,12 @@
-//! Decides which of a removed node's data may return to the cluster, for `stator cluster rescue`.
+//! Decides which data from a removed node can safely be restored, for `stator cluster rescue`.
 //!
-//! Invariant: deleted data is never resurrected. Replicas remember which writes they have seen, and forget them
-//! only in collection rounds (rule 13, collection). So an unseen write may return if its partition has had no
-//! round since the node was removed, and is doubtful otherwise.
+//! Invariant: deleted data is never resurrected. Replicas remember which writes they have seen, and forget
+//! them only in collection rounds (safety rule 13, collection). An unseen write can therefore be restored if
+//! its partition has had no round since the node was removed. Otherwise, it is doubtful.
 //!
-//! A plain version returns as a new write ([`classify_version`]). A row of a typed object keeps its dots, as if the
-//! node had returned from a network partition ([`Db::rescue`]). So an increment counts once however often it is
-//! rescued, and a member that the cluster has removed stays removed.
+//! A plain version is restored as a new write ([`classify_version`]). A typed object's row keeps its dots, as
+//! if the node had rejoined after a network partition ([`Db::rescue`]). As a result, an increment counts only
+//! once even if it is rescued repeatedly, and a member that the cluster has removed stays removed.
 
 use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Writer};
 use stator_core::protocol::collect::CollectRound;
@@ -25,7 +25,7 @@ pub enum RescueOutcome {
     Known,
     /// The cluster may have deleted the row and since collected the tombstone.
     Doubtful,
-    /// The counter may already include the row's increments in its folded total of finished runs.
+    /// The row's increments may already have been folded into the counter's total for finished runs.
     MayBeCounted,
     Merged,
 }
@@ -48,7 +48,7 @@ pub struct ReplicaSummary {
     pub last_written_at: Option<WallTime>,
 }
 
-/// Whether a removed node's version of a plain object may return.
+/// Whether a plain object's version from a removed node can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionVerdict {
     /// The cluster has seen the version, or has superseded it.
@@ -78,7 +78,8 @@ pub fn classify_version(
 }
 
 impl Db<'_> {
-    /// Merges a row into the cluster's. The head of a set or a map must be rescued before its members.
+    /// Merges a rescued row into the cluster's copy. The head of a set or map must be rescued before its
+    /// members.
     pub async fn rescue(
         &self,
         key: &ObjectKey,

@@ -16,8 +16,9 @@ use stator_core::token::{Partition, PartitionCount, Token};
 pub(crate) use self::resolve::resolve;
 use crate::{Db, Error};
 
-/// The maximum number of partitions queried for one page, and the maximum growth factor from page to page.
+/// The maximum number of partitions queried for one page.
 const MAX_FANOUT: u32 = 32;
+/// The maximum factor by which the fanout grows from one page to the next.
 const FANOUT_GROWTH: u32 = 4;
 
 #[derive(Clone, Debug)]
@@ -31,7 +32,8 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// Starts at the first key, or after a position, whose token determines the partition.
+    /// Creates a scan that starts after `from`, or at the first key. The token in `from` selects the
+    /// partition.
     pub fn new(ring: &Ring, bucket: BucketName, from: Option<(Token, ListPosition)>) -> Self {
         let partition = from.as_ref().map_or(0, |(token, _)| ring.partition_of(*token).get());
         let after = from.map(|(_, position)| position);
@@ -82,7 +84,7 @@ impl Scan {
         Ok(page)
     }
 
-    /// The next page, and its disputed keys.
+    /// Fetches the next page, and returns it with the keys on which the replicas disagree.
     async fn merged_page(
         &mut self,
         db: &Db<'_>,
@@ -137,10 +139,10 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Keys requested from a partition at a time. A replica does nothing else while it reads them.
+    /// The number of keys requested from a partition at a time. Reading them blocks the replica's other work.
     pub const PAGE_SIZE: u32 = 256;
-    /// The scan sleeps this long after working this long. It never sleeps longer, since a page that takes
-    /// more time was delayed by something other than the scan.
+    /// How long the scan works between sleeps, and how long it sleeps. A slow page doesn't lengthen the
+    /// sleep, since its delay has some cause other than the scan.
     const TIME_SLICE: Duration = Duration::from_millis(5);
 
     /// Awaits `page`, sleeping first if the time slice is used up.

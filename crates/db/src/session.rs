@@ -1,9 +1,8 @@
 //! Session guarantees: read-your-writes and monotonic reads (the paper, section 5).
 //!
-//! A context is a version vector that only nodes can open. The reader sends its last context of the
-//! object, and the result must include everything that this context covers. If it does not, all
-//! replicas are read. If that is not enough either, the call fails instead of returning a stale
-//! answer.
+//! A context is a sealed version vector that only nodes can open. The client sends its latest context for the
+//! object, and the result must include every write that the context covers. If it doesn't, the read is
+//! repeated on all replicas. If the result is still stale, the call fails.
 //!
 //! Once all primaries have responded, the result is final regardless of the context. Anything they are
 //! missing was garbage-collected (rule 13, collection), which removes tombstones and version vector entries.

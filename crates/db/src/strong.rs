@@ -1,7 +1,8 @@
 //! Read-modify-write of a strong key (rule 21).
 //!
-//! The caller works on a [`Draft`], a private copy of the key behind a [`Db`] of its own. So any sequence of calls can be one
-//! atomic step: a command, a transaction or a script. The result is written if the key has not changed; otherwise the caller runs again.
+//! The caller edits a [`Draft`], a private copy of the key with its own [`Db`], so that any sequence of calls
+//! (a command, a transaction or a script) can be applied atomically. The result is written only if the key is
+//! unchanged. Otherwise, the edit is retried.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -36,8 +37,10 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// A key that was never written is indistinguishable from one whose tombstone was collected. Collection
-    /// takes longer than [`RETRY_WINDOW`], so a watch on an absent key is valid only that long.
+    /// Whether the key is known to be unchanged.
+    ///
+    /// A key that was never written is indistinguishable from one whose tombstone was collected. A watch on
+    /// an absent key therefore expires after [`RETRY_WINDOW`], which is less time than collection takes.
     fn is_valid(self, revision: Revision, now: Instant) -> bool {
         self.revision == revision && (revision.version > 0 || now.since(self.since) < RETRY_WINDOW)
     }
@@ -106,7 +109,7 @@ impl Db<'_> {
         Err(Error::UnexpectedResponse)
     }
 
-    /// Changes a strong key if a condition holds, and returns whether it did.
+    /// Applies `change` to a strong key if `condition` holds. Returns whether it was applied.
     pub(crate) async fn write_if(
         &self,
         key: &ObjectKey,
@@ -184,8 +187,8 @@ enum ChangeKind {
 
 impl Draft {
     fn new(db: &Db<'_>, key: Option<ObjectKey>, content: Content) -> Self {
-        // The proposer saw the value as live. Clamp the time, so that a fast local clock can't turn a write
-        // that keeps the expiry into a delete.
+        // The proposer saw the value as live, so clamp the time to just before its expiry. Otherwise, a fast
+        // local clock could turn a write that preserves the expiry into a delete.
         let expiry = content.clone().into_value().and_then(|value| value.metadata.expires_at);
         let wall_time =
             expiry.map_or(db.now(), |at| db.now().min(at.before(Duration::from_millis(1))));
@@ -199,7 +202,7 @@ impl Draft {
         }))
     }
 
-    /// Creates a draft that allows access to no key.
+    /// Creates a draft that rejects all key access.
     pub fn without_key(db: &Db<'_>) -> Self {
         Self::new(db, None, Content::Tombstone)
     }
@@ -209,7 +212,7 @@ impl Draft {
         Db::new(self, Duration::ZERO, self.0.max_value_bytes).with_budget(&self.0.budget)
     }
 
-    /// Undoes the writes of a step if it fails.
+    /// Runs `step`, and rolls back its writes if it fails.
     pub async fn undo_on_error<T, E>(
         &self,
         step: impl Future<Output = Result<T, E>>,

@@ -29,8 +29,9 @@ use crate::{Db, Error, MEMBER_BYTES, json};
 const BATCH_SIZE: usize = 64;
 /// The budget cost of reading or writing a row.
 const ROW_STEPS: usize = 2048;
-/// Rows per page of members. An emptiness check starts with the smaller size.
+/// The number of rows in the first page of an emptiness check.
 const PROBE_PAGE_SIZE: u32 = 4;
+/// The number of rows in a regular page of members.
 const PAGE_SIZE: u32 = 1024;
 /// The maximum number of attempts for a request that keeps racing with collection rounds.
 const MAX_ATTEMPTS: usize = 4;
@@ -64,7 +65,7 @@ impl<'a> TypedObject<'a> {
         Ok(Self::new(db, key, db.get_row(key.clone()).await?))
     }
 
-    /// Reads the head together with some members, and returns those that exist.
+    /// Reads the head and the members in `names`. Missing members are omitted from the result.
     pub(crate) async fn read_with_members(
         db: &'a Db<'a>,
         key: &'a ObjectKey,
@@ -168,7 +169,7 @@ impl<'a> TypedObject<'a> {
                 other => row.bytes as usize + rendered_bytes(other),
             };
             self.db.budget.reserve(MEMBER_BYTES + name.len() + value_bytes).await?;
-            // A slice would keep its whole row in memory.
+            // Copy the bytes, because a slice would keep the whole row in memory.
             let value = match value {
                 Document::Register(bytes) => Document::Register(Bytes::copy_from_slice(&bytes)),
                 other => other,
@@ -230,8 +231,8 @@ impl<'a> TypedObject<'a> {
         }
     }
 
-    /// Fallbacks can't serve listings. In sloppy mode, if only one primary is reachable, the listing
-    /// therefore uses that primary alone.
+    /// Executes a listing. Fallbacks can't serve listings, so in sloppy mode a single primary is enough if no
+    /// others are reachable.
     async fn list(&self, db: &Db<'_>, request: ListRequest) -> Result<ListPage, Error> {
         if !db.is_sloppy(self.key.bucket()) {
             return db.list(request).await;
@@ -274,7 +275,7 @@ async fn read_rows(
     container: Container,
     names: &[Bytes],
 ) -> Result<(GetResponse, Vec<GetResponse>), Error> {
-    // The head is last, so that it is at least as new as the members of earlier batches.
+    // Read the head last, so that it is at least as new as the members in earlier batches.
     let key_at = |index: usize| {
         names.get(index).map_or_else(|| key.clone(), |name| key.member_key(container, name))
     };

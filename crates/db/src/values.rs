@@ -1,4 +1,4 @@
-//! Keys with one value, as Redis clients see them: in a strong bucket, or in one where the last write wins (rule 7).
+//! Single-valued keys, as Redis clients see them, in strong or last-write-wins buckets (safety rule 7).
 
 use bytes::Bytes;
 use stator_core::object::context::SealedContext;
@@ -105,7 +105,7 @@ impl Db<'_> {
         Operation::Get { key: key.clone(), quorum: self.quorum, with_context }
     }
 
-    /// Stores a value without a read.
+    /// Stores a value without reading the key first.
     pub async fn set(&self, key: ObjectKey, bytes: Bytes, expiry: Expiry) -> Result<(), Error> {
         let content = self.content(&key, bytes, expiry)?;
         if key.bucket().is_strong() {
@@ -114,7 +114,7 @@ impl Db<'_> {
         self.put_row(key, None, content.into(), Precedence::Newest).await.map(drop)
     }
 
-    /// Stores the value of a strong key if a condition holds, and returns whether it did.
+    /// Sets a strong key if `condition` holds. Returns whether the value was written.
     pub async fn set_if(
         &self,
         key: &ObjectKey,
@@ -171,7 +171,8 @@ impl Db<'_> {
                 .put_row(key, context, NewValue::Tombstone, Precedence::AboveSeen)
                 .await
                 .map(drop),
-            // A context can't record counter progress, so the coordinator reads first.
+            // A context can't record how many increments were seen, so omit it and let the coordinator read
+            // first.
             Seen::Typed(_) => self.delete(key, None).await.map(drop),
         }
     }
@@ -208,8 +209,8 @@ impl Db<'_> {
         }
     }
 
-    /// Increments an integer and returns the new value. Unless the key is strong, that is the total known to
-    /// one replica.
+    /// Increments an integer and returns the new value. For a non-strong key, the result is only the total
+    /// known to one replica.
     pub async fn increment(&self, key: &ObjectKey, delta: i64) -> Result<i64, Error> {
         if !key.bucket().is_strong() {
             let update = Update::Add { amount: delta.into(), is_whole: true };
@@ -235,8 +236,8 @@ impl Db<'_> {
         sum.ok_or(Error::UnexpectedResponse)
     }
 
-    /// Copies the value and expiry in `source`, read from `from`, to `to` in the same bucket. Returns whether
-    /// there was a value.
+    /// Copies a value and its expiry to another key in the same bucket. `source` is the result of looking up
+    /// `from`. Returns whether there was a value to copy.
     pub async fn copy(
         &self,
         from: &ObjectKey,
@@ -276,7 +277,7 @@ impl Db<'_> {
         Ok((value, Seen::Typed(object.reply.context)))
     }
 
-    /// Does nothing if the key has changed since `revision`, so that the later write wins.
+    /// Applies `change` unless the key has changed since `revision`, in which case the other write wins.
     async fn write_unless_changed(
         &self,
         key: &ObjectKey,
@@ -313,8 +314,8 @@ fn is_typed(state: &ObjectState) -> bool {
     !state.entries().is_empty() && Head::from_state(state).value.is_some()
 }
 
-/// The live value, if any. A state has several versions only if it was written before its bucket's rule was known, and the
-/// next merge keeps the newest.
+/// Takes the newest value, unless it is deleted or expired. A state has several versions only if it was
+/// written before its bucket's conflict rule was known, and the next merge would keep the newest anyway.
 fn take_newest(state: &mut ObjectState, now: impl FnOnce() -> WallTime) -> Option<Value> {
     let value = state.take_newest()?.content.into_value()?;
     value.metadata.expires_at.is_none_or(|expiry| now() < expiry).then_some(value)

@@ -114,8 +114,8 @@ impl PageSource<'_> {
 mod tests {
     use super::*;
 
-    /// The start times in milliseconds of three concurrent pages that each take `millis`; `None` for a
-    /// refused page.
+    /// Submits three concurrent pages that each take `millis`. Returns their start times in milliseconds,
+    /// with `None` for a refused page.
     async fn start_times(millis: u64) -> [Option<u128>; 3] {
         let (pacer, arrived_at) = (BackupPacer::default(), Instant::now());
         let page = async || {

@@ -1,7 +1,7 @@
 //! Tracks one shard's client requests from submission until their callers receive the results.
 //!
-//! Requests share one table, so none needs its own channel or timer. The shard dequeues them in batches, and
-//! delivers all results of a loop iteration together.
+//! All requests share one table, which avoids a channel and a timer per request. The shard dequeues requests
+//! in batches, and delivers all results from one loop iteration together.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl Table {
     }
 }
 
-/// A table in which at most `max_queued` requests wait for the shard.
+/// Creates a call table that queues at most `max_queued` requests, and returns its two sides.
 pub(crate) fn calls(max_queued: usize) -> (Arc<Calls>, CallReceiver) {
     let calls = Arc::new(Calls { table: Mutex::default(), max_queued });
     (Arc::clone(&calls), CallReceiver { calls, results: Vec::new(), wakers: Vec::new() })
@@ -129,11 +129,11 @@ impl Calls {
     }
 }
 
-/// A submitted request. Dropping it before the shard dequeues it cancels it.
+/// A submitted request. Dropping the call cancels the request, unless the shard has already dequeued it.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
     calls: &'a Calls,
-    /// None once the outcome was returned.
+    /// `None` once the outcome has been returned.
     id: Option<ClientRequestId>,
 }
 

@@ -34,16 +34,17 @@ pub struct ClientConnection {
     /// The negotiated version of the client protocol.
     pub protocol: u32,
     pub remote_addr: SocketAddr,
-    /// When the node responded to the handshake. No call can be older.
+    /// When the node responded to the handshake. All calls on this connection were sent after this time.
     pub welcomed_at: Instant,
 }
 
-/// Passes clients from the listener to the native API; refuses them while there is none.
+/// Passes clients from the listener to the native API, or refuses them if that API isn't running.
 #[derive(Debug, Default)]
 pub(crate) struct ClientListener(OnceLock<mpsc::Sender<ClientConnection>>);
 
 impl ClientListener {
-    /// Returns the receiver of clients' connections; none if it was taken before.
+    /// Starts accepting clients and returns the receiver for their connections. Returns `None` if called
+    /// again.
     pub(crate) fn open(&self) -> Option<mpsc::Receiver<ClientConnection>> {
         let (sender, receiver) = mpsc::channel(MAX_PENDING_CONNECTIONS);
         self.0.set(sender).ok().map(|()| receiver)

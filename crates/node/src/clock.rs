@@ -6,13 +6,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use stator_core::time::{ClockOrigin, ClusterClock, Instant, Now, WallTime};
 
-/// The cluster's time at the start of [`PROCESS_CLOCK`], or [`UNCORRECTED`]. Process-wide, like the system
+/// The cluster time at which [`PROCESS_CLOCK`] started, or [`UNCORRECTED`]. Process-wide, like the system
 /// clock that it corrects.
 static CLUSTER_ORIGIN: AtomicI64 = AtomicI64::new(UNCORRECTED);
 static PROCESS_CLOCK: LazyLock<Clock> = LazyLock::new(|| Clock { base: std::time::Instant::now() });
 const UNCORRECTED: i64 = i64::MIN;
 
-/// The time for APIs to act on: the system's, unless a majority of the members disagrees with it (rule 7).
+/// The wall time that APIs should use: the system time, corrected if a majority of members disagree with it
+/// (safety rule 7).
 pub fn cluster_time() -> WallTime {
     let origin =
         Some(CLUSTER_ORIGIN.load(Ordering::Relaxed)).filter(|&millis| millis != UNCORRECTED);
@@ -33,7 +34,7 @@ impl Clock {
         Self { base: std::time::Instant::now() }
     }
 
-    /// Makes [`cluster_time`] follow the clock of this node's view.
+    /// Publishes the cluster clock from this node's view, for use by [`cluster_time`].
     pub(crate) fn publish(&self, cluster: ClusterClock) {
         let start_offset_millis = self.base.duration_since(PROCESS_CLOCK.base).as_millis() as u64;
         let origin =
@@ -49,7 +50,7 @@ impl Clock {
         Instant::default().after(self.base.elapsed())
     }
 
-    /// When the runtime must wake a task that waits for `at`.
+    /// Converts `at` to a Tokio instant that a task can sleep until.
     pub(crate) fn wake_at(&self, at: Instant) -> tokio::time::Instant {
         // No node runs for a century: the cap keeps a distant timer from overflowing the platform's clock.
         const MAX_SLEEP: Duration = Duration::from_hours(100 * 365 * 24);

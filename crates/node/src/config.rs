@@ -18,8 +18,8 @@ use crate::span::Traces;
 /// cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FoundingMode {
-    /// The operator asked for it (`--init`). If there are also nodes to join, the node founds a cluster
-    /// only once it has reached each of them and none knows a cluster.
+    /// Founding was requested with `--init`. If join addresses are also given, the node founds a cluster only
+    /// after reaching all of them and finding that none belongs to a cluster.
     Init,
     /// No explicit choice: the node founds a cluster if it has no nodes to join.
     IfEmpty,
@@ -36,15 +36,15 @@ pub enum Engine {
 
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The node's name, unique within a cluster. If empty, the node keeps its stored name. A new node is then
-    /// named `n1` if it founds a cluster, and after part of its id otherwise.
+    /// The node's name, unique within a cluster. If empty, an existing node keeps its stored name, a new
+    /// founder is named `n1`, and any other new node gets a name derived from its id.
     pub name: String,
     /// The data directory, created if missing.
     pub data_dir: PathBuf,
     /// Whether the node may found a cluster.
     pub founding: FoundingMode,
-    /// Peer addresses of nodes to join, as `host:port`. A member also uses them to find the others if
-    /// its own address or theirs have changed.
+    /// Peer addresses of nodes to join, as `host:port`. An existing member also uses them to rediscover the
+    /// cluster after an address change on either side.
     pub join: Vec<String>,
     /// Where the node listens for peers. Port 0 takes any free port.
     pub peer_listen: SocketAddr,
@@ -58,7 +58,7 @@ pub struct NodeConfig {
     pub partitions: PartitionCount,
     /// N, the number of replicas of each partition, if the node founds a cluster.
     pub replicas: u8,
-    /// Whether databases 0 to 15 of the Redis protocol are strong, if the node founds a cluster.
+    /// Whether Redis databases 0 to 15 are strong, if the node founds a cluster.
     pub strong_databases: bool,
     /// The cluster's secret, and any others that are also accepted.
     pub keyring: Keyring,
@@ -80,7 +80,7 @@ pub struct NodeConfig {
     pub change_retention: Duration,
     /// The rate limit for background reads and transfers, across all shards.
     pub background_rate: BytesPerSecond,
-    /// With less free space than this on its file system, the node refuses new values.
+    /// The node refuses new values when free disk space falls below this reserve.
     pub disk_reserve: DiskReserve,
     /// Requests that take at least this long are logged. `None` disables the log.
     pub slow_threshold: Option<Duration>,

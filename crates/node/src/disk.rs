@@ -11,10 +11,12 @@ use stator_store::file_system::{self, FsSpace};
 use crate::config::DiskReserve;
 use crate::stats::DiskSpace;
 
-/// The default reserve, and the divisor that caps it at a fraction of a small disk.
+/// The default size of the reserve.
 const DEFAULT_RESERVE_BYTES: u64 = 2 << 30;
+/// On small disks, the default reserve is capped at the disk size divided by this value.
 const RESERVE_DIVISOR: u64 = 20;
-/// After this many written bytes, free space is measured again. A fast writer fills a small disk within a second.
+/// Free space is measured again each time this many bytes have been written, because a fast writer can fill a
+/// small disk within a second.
 const CHECK_INTERVAL_BYTES: usize = 4 << 20;
 
 /// The size of the reserve on a disk of `total` bytes.
@@ -25,7 +27,7 @@ fn reserve_bytes(reserve: DiskReserve, total: u64) -> u64 {
     }
 }
 
-/// The free space at which a node accepts writes with a safe margin.
+/// The free space that a node needs to accept writes with a safe margin: twice the reserve.
 pub(crate) fn target_free_bytes(path: &Path, reserve: DiskReserve) -> u64 {
     file_system::disk_space(path).map_or(0, |disk| 2 * reserve_bytes(reserve, disk.total_bytes))
 }
@@ -61,8 +63,8 @@ impl DiskGauge {
         self.written >= CHECK_INTERVAL_BYTES
     }
 
-    /// Measures free space. Returns the new state if it has changed. On a nearly full disk, also lets the
-    /// store free what it can.
+    /// Measures free space, and returns the new level if it has changed. If the disk is nearly full, also
+    /// asks the store to reclaim space.
     pub(crate) fn check(&mut self, store: &dyn Store) -> Option<DiskLevel> {
         self.written = 0;
         let new_level = match file_system::disk_space(&self.path) {

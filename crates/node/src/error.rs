@@ -65,7 +65,7 @@ pub enum StartError {
     /// The data directory is empty, and the operator specified no cluster.
     #[error("{} is empty and no cluster is given: create a new one with --init, or name members of an existing one with --join", path.display())]
     NoCluster { path: PathBuf },
-    /// The node was started to join a cluster, has not joined it, and is now started without --join.
+    /// An earlier attempt to join a cluster never completed, and the node was restarted without `--join`.
     #[error("the node in {} was to join a cluster through {seeds} and has not joined it yet: start it with --join and the address of a member, or with --init to create a new cluster", path.display())]
     NeverJoined {
         path: PathBuf,
@@ -78,7 +78,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// A path that can't be written.
+    /// Creates the error for a failed write to `path`.
     pub(crate) fn unwritable(path: &Path, source: io::Error) -> Self {
         Self::Unwritable { path: path.to_owned(), source }
     }

@@ -1,8 +1,8 @@
-//! Signals a fatal error to the whole node: a failed sync, a failed check of rule 19 (lost data), or a thread
-//! that died.
+//! Signals a fatal error to the whole node: a failed sync, detected data loss (safety rule 19), or a dead
+//! thread.
 //!
-//! Only the first reason is kept. Any thread that sees one stops acknowledging, and the process is
-//! expected to end.
+//! Only the first reason is kept. Threads stop acknowledging writes once they see the failure, and the
+//! process is expected to exit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,8 +71,8 @@ impl Failure {
             if let Some(reason) = watch.borrow_and_update().clone() {
                 return reason;
             }
-            // The sender lives as long as `self`, so this error can't happen; waiting is the safe
-            // response.
+            // The sender lives as long as `self`, so this can't fail. If it did, waiting forever would be the
+            // safe response.
             if watch.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }

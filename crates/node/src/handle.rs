@@ -1,5 +1,5 @@
-//! The entry point for client APIs: requests go to the shard of their key, operators' requests to
-//! membership.
+//! The entry point for client APIs. Routes client requests to the shard that owns their key, and admin
+//! requests to membership.
 
 mod request;
 
@@ -54,7 +54,7 @@ pub enum Readiness {
     NotReady(String),
 }
 
-/// A node, as client APIs see it. Cheap to clone.
+/// A handle through which client APIs access the node. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeHandle {
     shared: Arc<Shared>,
@@ -111,13 +111,13 @@ impl NodeHandle {
         Self { shared: Arc::clone(&self.shared), api }
     }
 
-    /// Starts to exchange published messages with the other nodes. Call it once.
+    /// Starts exchanging pub/sub messages with the other nodes. Must be called only once.
     pub fn start_pubsub(&self, subscribers: Arc<dyn Subscribers>) -> io::Result<PubSub> {
         PubSub::start(&self.shared.me, &self.shared.pubsub_peers, subscribers)
     }
 
-    /// Submits a request to its shard immediately. It completes within `timeout`, capped at
-    /// [`Deadline::MAX_TIMEOUT`]. A write has one of the three outcomes of rule 9.
+    /// Submits a request to its shard immediately. The request completes within `timeout`, capped at
+    /// [`Deadline::MAX_TIMEOUT`]. A write is either acknowledged, refused or indeterminate (safety rule 9).
     pub fn request(&self, operation: Operation, timeout: Duration) -> ResponseFuture<'_> {
         ResponseFuture::submit(self, operation, timeout)
     }
@@ -128,10 +128,10 @@ impl NodeHandle {
         self.shared.me.is_restricted.load(Ordering::SeqCst)
     }
 
-    /// Whether a client may write to a bucket, which creates the bucket if it is new.
+    /// Checks a client's write against the bucket limit, since writing to a new bucket creates it.
     pub fn admit_bucket(&self, bucket: &BucketName) -> Result<(), Denied> {
         let Shared { me, bucket_limit, .. } = &*self.shared;
-        // The view is loaded under the lock, so that the limit never sees an older one than before.
+        // Load the view under the lock, so that the limit never sees views out of order.
         let mut limit = bucket_limit.lock();
         limit.admit(bucket, &me.view.load(), me.clock.instant())
     }
@@ -183,10 +183,11 @@ impl NodeHandle {
         }
     }
 
-    /// A shard thread's runtime, chosen round-robin. Returns `None` before shards are running, and while the
-    /// disk is stalled, since they may be blocked on it. A connection served there reaches that shard without
-    /// waking another thread. Its tasks block the shard while they run, so long computations belong
-    /// elsewhere.
+    /// Picks a shard thread's runtime, round-robin. Returns `None` before the shards are running, and during
+    /// a disk stall, which may block them.
+    ///
+    /// A connection served on this runtime reaches that shard without waking another thread. Tasks block the
+    /// shard while they run, so long computations belong elsewhere.
     pub fn shard_runtime(&self) -> Option<Handle> {
         if self.shared.me.watchdog.is_stalled() {
             return None;
@@ -236,14 +237,14 @@ impl NodeHandle {
         Some(QueryResponse::Copy(Box::new(pacer.serve(*request, source, load).await?)))
     }
 
-    /// The cluster as this node sees it now. Never waits.
+    /// This node's current view of the cluster. Never blocks.
     pub fn view(&self) -> Arc<View> {
         self.shared.me.view()
     }
 
-    /// Whether the node serves: it is a member of the ring, its store is open, and it has once reached
-    /// enough members for a put and a get with default settings. Members that fail later don't change
-    /// that.
+    /// Whether the node is ready to serve: it is a ring member, its store is open, and at some point it could
+    /// reach enough members for a put and a get with default settings. Later peer failures don't affect
+    /// readiness.
     pub fn readiness(&self) -> Readiness {
         let shared = &self.shared;
         let not_ready = |reason: &str| Readiness::NotReady(reason.to_owned());
@@ -293,7 +294,7 @@ impl NodeHandle {
         &self.shared.me.name
     }
 
-    /// The node's statistics. The store's are zero once the node has stopped.
+    /// Collects the node's statistics. Store statistics are zero once the node has stopped.
     pub fn stats(&self) -> NodeStats {
         let shared = &self.shared;
         let mut stats = NodeStats {
@@ -338,7 +339,7 @@ fn queue_len<T>(channel: &mpsc::Sender<T>) -> usize {
     channel.max_capacity() - channel.capacity()
 }
 
-/// Client requests in progress, so that a stopping node can let them finish.
+/// Tracks in-flight client requests, so that a stopping node can let them finish.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     count: AtomicUsize,
@@ -348,7 +349,7 @@ pub(crate) struct InFlight {
 }
 
 impl InFlight {
-    /// Admits a request; none once closed.
+    /// Admits a request, or returns `None` after `Self::close`.
     fn enter(&self) -> Option<InFlightGuard<'_>> {
         self.count.fetch_add(1, Ordering::SeqCst);
         let guard = InFlightGuard(self);
@@ -364,7 +365,7 @@ impl InFlight {
         self.draining.load(Ordering::SeqCst)
     }
 
-    /// Refuses new requests and waits until all others have finished.
+    /// Refuses new requests and waits for in-flight requests to finish.
     pub(crate) async fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
         loop {

@@ -42,8 +42,9 @@ use crate::error::StartError;
 const LOCK_FILE: &str = "lock";
 const IDENTITY_DIR: &str = "identity";
 const STORE_DIR: &str = "store";
-/// The copy of a damaged store's readable part, while in progress and once complete.
+/// The directory into which a damaged store's readable data is copied.
 const SALVAGE_DIR: &str = "store.salvage";
+/// The name that [`SALVAGE_DIR`] gets once the copy is complete.
 const SALVAGED_DIR: &str = "store.salvaged";
 
 /// A data directory, locked for this process for as long as this value lives.
@@ -94,12 +95,12 @@ impl DataDir {
         &self.root
     }
 
-    /// The directory of the node's own small files.
+    /// The path of the `identity/` directory.
     pub(crate) fn identity(&self) -> PathBuf {
         self.root.join(IDENTITY_DIR)
     }
 
-    /// The directory of the engine's files.
+    /// The path of the storage engine's directory.
     pub(crate) fn store(&self) -> PathBuf {
         self.root.join(STORE_DIR)
     }
@@ -108,8 +109,8 @@ impl DataDir {
         file_system::exists(&self.store())
     }
 
-    /// Fails if there is a store on disk. A boot that didn't use it would make it look like a stale copy, and
-    /// the next boot would quarantine it.
+    /// Fails if there is a store on disk. Booting without that store would make it look like a stale copy,
+    /// which the next boot would quarantine.
     pub(crate) fn check_no_store(&self) -> Result<(), StartError> {
         if self.has_store() || file_system::exists(&self.root.join(SALVAGED_DIR)) {
             return Err(StartError::StoreOnDisk { path: self.root.clone() });
@@ -117,7 +118,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Quarantines the store by renaming it after the last boot that used it. Nothing is deleted.
+    /// Quarantines the store by renaming it. The new name includes `boot`, the last boot that used the store.
+    /// Nothing is deleted.
     pub(crate) fn quarantine_store(&self, boot: BootNumber) -> Result<PathBuf, StartError> {
         let quarantine_path = self.unused_quarantine_path(boot);
         self.rename(&self.store(), &quarantine_path)?;
@@ -147,8 +149,8 @@ impl DataDir {
         }
     }
 
-    /// Quarantines the store and replaces it with the complete, synced copy. A crash leaves either the store,
-    /// or the copy for [`Self::resume_salvage`].
+    /// Quarantines the store and replaces it with the complete, synced copy. After a crash, either the old
+    /// store is still in place, or [`Self::resume_salvage`] can install the copy.
     pub(crate) fn finish_salvage(&self, boot: BootNumber) -> Result<PathBuf, StartError> {
         self.rename(&self.root.join(SALVAGE_DIR), &self.root.join(SALVAGED_DIR))?;
         let quarantine_path = self.quarantine_store(boot)?;
@@ -225,8 +227,8 @@ impl Identity {
         self.ring()?.members.get(&self.node)
     }
 
-    /// The name to use if none is configured: the node's previous name. A new node is named `n1` if it founds
-    /// a cluster, and after part of its id otherwise.
+    /// The name to use if none is configured. An existing node keeps its previous name, a new founder is
+    /// named `n1`, and any other new node gets a name derived from its id.
     pub(crate) fn default_name(&self, is_founder: bool) -> String {
         if let Some((_, facts)) = &self.cluster {
             let gossiped_name = facts.nodes.get(&self.node).map(|fact| &fact.name);
@@ -261,8 +263,8 @@ impl Identity {
         self.write_node()
     }
 
-    /// Advances the boot number and vote sequence beyond any that peers in a restored cluster remember, since
-    /// their snapshots may be newer.
+    /// Advances the boot number and vote sequence after a cluster restore. Peers may have been restored from
+    /// newer snapshots, so both numbers must exceed anything that they remember.
     pub(crate) fn skip_ahead(&mut self) -> Result<(), StartError> {
         let mut votes = self.votes.take().unwrap_or_default();
         votes.sequence += SKIPPED_VOTES;
@@ -317,8 +319,9 @@ impl Identity {
     }
 }
 
-/// The maximum number of boots and votes by which a restored cluster's snapshots may differ.
+/// The maximum number of boots by which a restored cluster's snapshots may differ.
 const SKIPPED_BOOTS: u64 = 64;
+/// The maximum number of votes by which a restored cluster's snapshots may differ.
 const SKIPPED_VOTES: u64 = 1 << 16;
 
 const NODE_LEN: usize = 24;

@@ -24,12 +24,12 @@ pub(crate) struct Inbox<T> {
 #[derive(Debug)]
 struct Queue<T> {
     inputs: VecDeque<T>,
-    /// The thread's task, while it waits for an input.
+    /// The consumer's waker, set while it is waiting for input.
     waker: Option<Waker>,
 }
 
 impl<T> Inbox<T> {
-    /// An empty inbox that is full at `limit` inputs.
+    /// Creates an empty inbox that counts as full at `limit` inputs.
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             queue: Mutex::new(Queue { inputs: VecDeque::new(), waker: None }),
@@ -95,7 +95,7 @@ impl<T> Inbox<T> {
         })
     }
 
-    /// Waits until more may be read.
+    /// Waits until the inbox has room and the disk has caught up.
     pub(crate) async fn wait_for_capacity(&self) {
         while self.is_full() {
             self.capacity_available.notified().await;

@@ -7,11 +7,11 @@ use parking_lot::{Mutex, MutexGuard};
 use stator_core::object::ObjectKey;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-/// Has an entry only for keys that are locked or awaited.
+/// Per-key locks. The map has entries only for keys that are locked or being waited for.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyLocks(Arc<Mutex<HashMap<ObjectKey, Arc<AsyncMutex<()>>>>>);
 
-/// Holds a key until it is dropped.
+/// A lock on a key, released on drop.
 #[derive(Debug)]
 pub struct KeyGuard {
     // Dropped first, so that `_ticket` counts only other tasks' references.

@@ -1,6 +1,7 @@
 //! A node: threads, sockets, timers and files around the pure core.
 //!
-//! The core decides; this shell moves bytes (the paper, 5; ARCHITECTURE.md, "How a node runs"):
+//! The core makes all decisions, and this shell performs the I/O (section 5 of the paper; ARCHITECTURE.md,
+//! "How a node runs"):
 //!
 //! ```text
 //! client APIs ──> NodeHandle ──> shard threads ──> store writer ──> store

@@ -1,10 +1,12 @@
 //! Connections between nodes. Each serves one lane, and only the side that dialled sends on it.
 //!
-//! A node dials each peer for membership, for pub/sub and for its first shard. Other shards share the first
-//! shard's connection ([`trunk`]) until they have more than probes to send, and then dial their own. Incoming
-//! messages arrive on connections that the peers dialled ([`crate::listener`]). So two nodes never have to
-//! agree on which of two connections to keep, and the two directions fail independently, as the failure
-//! detector assumes (the paper, 4.8).
+//! A node opens three connections to each peer: for membership, for pub/sub and for its first shard. Other
+//! shards share the first shard's connection ([`trunk`]) until they need to send something other than probes,
+//! and then dial their own. Incoming messages arrive on connections that the peers dialled
+//! ([`crate::listener`]).
+//!
+//! Because connections are one-way, two nodes never have to agree on which of two connections to keep, and
+//! the two directions fail independently, as the failure detector assumes (section 4.8 of the paper).
 
 mod backoff;
 mod dialer;
@@ -39,7 +41,7 @@ use self::outbound::Outbound;
 use self::trunk::{TRUNK_LANE, Trunk};
 use crate::me::Me;
 
-/// The links of one lane to all peers. Used by a single thread.
+/// One lane's links to all peers. Used by a single thread.
 pub(crate) struct Links {
     me: Arc<Me>,
     lane: Lane,
@@ -56,7 +58,7 @@ struct Peer {
     outbound: Arc<Outbound>,
     peer_seen: Arc<Notify>,
     task: JoinHandle<()>,
-    /// Set until this link has its own connection.
+    /// The trunk that this link uses until it has its own connection.
     shared: Option<SharedTrunk>,
     /// Notifies the link's owner, and the shards that share the link.
     on_event: OnEvent,
@@ -69,7 +71,8 @@ struct SharedTrunk {
 }
 
 impl Peer {
-    /// The queue for the next message. `needs_connection` is false for messages that an idle node sends.
+    /// Picks the queue for the next message. If the link is still on the trunk, `needs_connection` makes it
+    /// dial its own connection. Pass false for messages that even an idle node sends.
     #[inline]
     fn queue(&mut self, needs_connection: bool) -> &Outbound {
         if let Some(shared) = self.shared.take_if(|_| self.outbound.is_connected()) {
@@ -91,7 +94,7 @@ impl Peer {
 impl Drop for Peer {
     fn drop(&mut self) {
         self.task.abort();
-        // Other shards may keep the queue alive.
+        // Disconnect explicitly, since other shards may keep the queue alive.
         self.outbound.disconnect();
     }
 }
@@ -101,7 +104,7 @@ impl Links {
         Self { me, lane, on_event, peers: NodeMap::default(), dirty: Vec::new(), trunks: None }
     }
 
-    /// The links of a shard, which shares `trunks` with the node's other shards.
+    /// Creates the links for a shard. All of the node's shards share `trunks`.
     pub(crate) fn for_shard(
         me: Arc<Me>,
         shard: u8,
@@ -139,8 +142,7 @@ impl Links {
         }
     }
 
-    /// Takes over a connection to a peer that was reached through a seed's address, unless the peer has
-    /// a link already.
+    /// Adopts a connection to a seed as the link to that peer, unless the peer is already connected.
     pub(crate) fn adopt(&mut self, address: &str, dialled: DialledConnection) {
         let node = dialled.hello.node;
         let existing = self.peers.get(node);

@@ -1,5 +1,5 @@
-//! The listener for peers and native clients. After the handshake, it passes each connection to its lane, or
-//! to the native API if it used the client key.
+//! The listener for peers and native clients. After the handshake, peer connections go to their lane, and
+//! connections that used the client key go to the native API.
 //!
 //! Invariant: unauthenticated connections cause only bounded work. Handshakes are limited in number and
 //! duration; failed ones are closed, and logged at most once a minute per address. Peer connections are

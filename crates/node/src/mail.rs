@@ -93,10 +93,10 @@ pub(crate) fn mailbox(max_calls: usize) -> (ShardMailbox, ShardReceiver) {
 
 /// How many messages may wait for membership.
 const MEMBERSHIP_QUEUE_CAPACITY: usize = 4096;
-/// The maximum number of client requests per class that membership handles at a time. Others wait outside its
-/// queue, which bounds the delay for an operator's change.
+/// The maximum number of client requests per class that membership handles at a time. Excess requests wait
+/// outside membership's queue, which bounds how long an operator's change can be delayed.
 const MAX_IN_FLIGHT: usize = 16;
-/// The limit for plans, which are slow in a large cluster.
+/// A lower in-flight limit for plan requests, which are slow in a large cluster.
 const MAX_PLANS_IN_FLIGHT: usize = 2;
 
 /// A message from another thread to membership.
@@ -222,8 +222,8 @@ impl MembershipMailbox {
         pending.insert((bucket, generation));
     }
 
-    /// Reports a shard's progress with a change of the ring. The shard repeats this until the change is
-    /// over.
+    /// Reports a shard's progress in a ring change. The shard repeats the report until the change is
+    /// complete.
     pub(crate) fn report_move_progress(&self, shard: u8, progress: MoveReport) {
         self.deliver(MembershipEvent::Input(MembershipInput::ShardMoved { shard, progress }));
     }

@@ -41,11 +41,11 @@ pub(crate) struct Me {
     pub(crate) shards: u8,
     pub(crate) keyring: Keyring,
     pub(crate) clock: Clock,
-    /// The node's cluster once it has one; it never changes.
+    /// The cluster id, set once the node has founded or joined a cluster.
     pub(crate) cluster: OnceLock<ClusterId>,
     /// The newest view of the cluster that membership published.
     pub(crate) view: ArcSwap<View>,
-    /// Whether that view has users or limits. Cached, since each request checks it several times.
+    /// Whether `view` has users or limits. Cached, since each request checks it several times.
     pub(crate) is_restricted: AtomicBool,
     /// Why the node is not participating in its cluster, if applicable.
     pub(crate) join_status: JoinStatus,
@@ -71,7 +71,7 @@ pub(crate) struct KnownPeer {
     /// The highest boot number seen.
     boot: BootNumber,
     nonce: BootNonce,
-    /// Held by each connection to that process.
+    /// Held by each connection to this boot of the peer.
     token: LivenessToken,
 }
 
@@ -92,12 +92,12 @@ impl Me {
         self.is_restricted.store(is_restricted, Ordering::SeqCst);
     }
 
-    /// One shard's share of a limit on the memory of the whole node, in bytes.
+    /// One shard's share of a node-wide memory limit, in bytes.
     pub(crate) fn per_shard_limit(&self, limit: usize) -> usize {
         (limit / usize::from(self.shards.max(1))).max(MIN_SHARE_BYTES)
     }
 
-    /// The greeting for a peer on this lane.
+    /// Builds the hello to send to a peer on `lane`.
     pub(crate) fn hello(&self, lane: Lane) -> Hello {
         let view = self.view.load();
         Hello {
@@ -120,7 +120,7 @@ impl Me {
         Welcome { protocols: CLIENT_PROTOCOLS, node, name, cluster, ring, cipher }
     }
 
-    /// Whether a hello comes from this process, which has dialled its own address.
+    /// Whether a hello comes from this process, which happens when it dials its own address.
     pub(crate) fn is_me(&self, hello: &Hello) -> bool {
         hello.node == self.node && hello.nonce == self.nonce
     }
@@ -175,8 +175,8 @@ impl Me {
         Some(LivenessToken::clone(&peer.token))
     }
 
-    /// Whether a previous boot of the same node is still up, which means that the sender runs on a copy of
-    /// its data directory.
+    /// Whether an earlier boot of the sender is still up, which means that the sender is running on a copied
+    /// data directory.
     pub(crate) fn is_previous_boot_up(&self, hello: &Hello) -> bool {
         if hello.node == self.node {
             return hello.boot > self.boot;
@@ -201,9 +201,9 @@ impl Me {
         known_peers.get(&node).map_or_else(|| format!("node {node}"), |peer| peer.name.clone())
     }
 
-    /// The earliest check of rule 19: if two processes run on copies of one identity, both dial the same
-    /// peers, which refuse the later one. This check uses only memory; membership persists the state that
-    /// must survive the peers' restarts.
+    /// Refuses duplicated or outdated identities, as the first line of defence for safety rule 19. If two
+    /// processes run on copies of one identity, both dial the same peers, which refuse the later process.
+    /// This check uses only in-memory state; membership persists whatever must survive a restart.
     fn check_boot(&self, hello: &Hello) -> Result<(), Refusal> {
         if self.is_previous_boot_up(hello) {
             return Err(refusal(

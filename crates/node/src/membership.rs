@@ -1,6 +1,6 @@
-//! Membership's thread: gossip, failure detection and the choice of rings (the paper, 4.8), driven by
-//! the state machine of [`stator_core::membership`], and the listener for peers. Both need little time
-//! but must not wait for a shard's work.
+//! The membership thread. It runs the peer listener and the [`stator_core::membership`] state machine, which
+//! handles gossip, failure detection and ring agreement (section 4.8 of the paper). Neither needs much CPU,
+//! but they get their own thread so that they never wait for a busy shard.
 
 mod actor;
 mod gate;

@@ -34,7 +34,7 @@ pub struct Node {
 impl Node {
     /// Starts a node. It serves once it is a member of a ring ([`NodeHandle::readiness`]).
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
-        // Opening a store may take long, and the caller's runtime has other work.
+        // Opening a store can be slow, so don't block the caller's runtime.
         match tokio::task::spawn_blocking(move || start::start(&config)).await {
             Ok(result) => result,
             Err(error) => Err(StartError::Config(format!("the start failed: {error}"))),
@@ -46,8 +46,8 @@ impl Node {
         self.handle.clone()
     }
 
-    /// Starts to accept native clients and returns the receiver of their connections, or none if that
-    /// was done before. Before this call, and once the receiver is dropped, native clients are refused.
+    /// Starts accepting native clients and returns the receiver for their connections, or `None` if called
+    /// again. Native clients are refused before this call and after the receiver is dropped.
     pub fn clients(&self) -> Option<mpsc::Receiver<ClientConnection>> {
         self.handle.shared().me.clients.open()
     }
@@ -75,7 +75,8 @@ impl Node {
         self.handle.shared().in_flight.start_draining();
     }
 
-    /// Refuses new requests, lets those in progress finish (10 s at most), syncs and closes the store.
+    /// Stops the node gracefully: refuses new requests, waits up to 10 s for in-flight requests, then syncs
+    /// and closes the store.
     pub async fn stop(mut self) {
         if timeout(DRAIN_TIMEOUT, self.handle.shared().in_flight.close()).await.is_err() {
             tracing::warn!(

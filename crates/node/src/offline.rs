@@ -1,5 +1,5 @@
-//! Reads the data directory of a stopped node without changing it, so that data which only a removed
-//! node has can be copied back to its cluster.
+//! Reads a stopped node's data directory without modifying it. Used to copy data that exists only on a
+//! removed node back to the cluster.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub struct OfflineStore {
     pub name: String,
     /// The number of objects and hints skipped so far because even their keys are unreadable.
     pub unreadable: u64,
-    /// A gap in the store's log: the writes in it are neither read nor counted.
+    /// A gap in the store's log, if any. Writes in the gap are neither returned nor counted in `unreadable`.
     pub gap: Option<Gap>,
     node: NodeId,
     store: Arc<dyn Store>,
@@ -44,7 +44,7 @@ struct Scan {
     is_member_pass: bool,
 }
 
-/// An object of a stopped node, or a member of a set or a map.
+/// An object, or a member of a set or map, read from a stopped node.
 #[derive(Debug)]
 pub struct OfflineObject {
     pub key: ObjectKey,
@@ -53,7 +53,7 @@ pub struct OfflineObject {
     /// The collection round that the object's partition had reached. If the cluster has no record of the
     /// object and is at a later round, the object may have been deleted.
     pub round: u64,
-    /// For a member, its object's head, if the node has a readable one.
+    /// For a member, the head of its object, if readable on this node.
     pub head: Option<Head>,
 }
 
@@ -67,7 +67,7 @@ impl OfflineStore {
             let message = format!("the node of {} has never stored anything", path.display());
             return Err(StartError::Config(message));
         };
-        // Prevents a store of the old engine from being migrated to the new one.
+        // Request the old engine, so that opening an old store doesn't migrate it.
         let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
         let OpenedStore { store, gap, .. } = open_on_disk(&data_dir.store(), &settings)?;
         let mut rounds = Rounds::default();
@@ -123,7 +123,7 @@ impl OfflineStore {
         Ok(Vec::new())
     }
 
-    /// Looks up a member's head among the hints for `owner`, or without one among the node's own objects.
+    /// Looks up a member's head in the hints for `owner`, or in the node's own objects if `owner` is `None`.
     fn head(&self, member: &ObjectKey, owner: Option<NodeId>) -> Option<Head> {
         let (keyspace, key) = match owner {
             Some(owner) => {
@@ -136,7 +136,8 @@ impl OfflineStore {
         Some(Head::from_state(&head.state.ok()?))
     }
 
-    /// Decodes one row, with its owner if it is a hint; none if not even the object's name can be read.
+    /// Decodes one row. For a hint, also returns the hint's owner. Returns `None` if even the object's name
+    /// is unreadable.
     fn decode_row(
         &self,
         keyspace: Keyspace,
@@ -156,7 +157,7 @@ impl OfflineStore {
             }
             (Keyspace::Hints, Err(_)) => return None,
             (_, Err(reason)) => {
-                // The name is in the store's key, unless it is too long for that.
+                // Recover the name from the store key, which contains it unless the name is too long.
                 let (key, _) = decode_record(&StoreKey::from_bytes(row.key), &Bytes::new()).ok()?;
                 (key, Err(reason))
             }

@@ -1,5 +1,5 @@
-//! Budgets the process's file descriptors. Each connection needs one, and so does each table and journal of
-//! the store, which fails permanently if it can't open one.
+//! Budgets the process's file descriptors. Each connection, table and journal needs a descriptor, and the
+//! store fails permanently if it can't open a file.
 //!
 //! Invariant: clients leave half of the descriptors to peers and the store, and peers leave a quarter to the
 //! store. The kernel always assigns the lowest free descriptor, so a new connection's descriptor shows how
@@ -17,7 +17,7 @@ const MAX_STORE_RESERVE: u64 = 2048;
 /// The bounds on the number of tables that the store keeps open.
 const OPEN_TABLES_RANGE: std::ops::RangeInclusive<u64> = 16..=900;
 
-/// How many files this process may open; none if there is no limit.
+/// The process's open file limit, or `None` if it is unlimited.
 fn limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }

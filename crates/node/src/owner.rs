@@ -1,8 +1,8 @@
 //! The owner record: the node and cluster that a store belongs to, and the last boot that used it (rule 19,
 //! lost data). It prevents a store from running under another identity.
 //!
-//! The identity also stores the last boot that wrote the record. If the record's boot is earlier, the store
-//! is a stale copy. If it is later, the identity is.
+//! The identity also stores the last boot that wrote the record. If the record is behind, the store is a
+//! stale copy. If the record is ahead, the identity is a stale copy.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ const RECORD_LEN: usize = 1 + 8 + 16 + 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OwnerRecord {
     pub(crate) node: NodeId,
-    /// The node's cluster; none before it has one (0 on disk).
+    /// The node's cluster, or `None` (stored as 0) if it hasn't founded or joined one yet.
     pub(crate) cluster: Option<ClusterId>,
     /// The last boot that used the store.
     pub(crate) boot: BootNumber,
@@ -60,9 +60,9 @@ impl OwnerRecord {
 pub(crate) enum ClaimOutcome {
     /// The store that this node used before.
     Existing,
-    /// An empty store, for a node that never had another.
+    /// The node's first store, which is empty.
     New,
-    /// An empty store, for a node that had one before and has lost it.
+    /// An empty store that replaces a lost one.
     Lost,
 }
 
@@ -99,8 +99,8 @@ pub(crate) fn claim(
         && let Some(ring) = &facts.ring
     {
         let old_ring = facts.active_change().map(|(_, old_ring)| old_ring.as_ref());
-        // Use the owner record's batch. Otherwise a crash between the two writes would make the store look
-        // complete.
+        // Mark the loss in the same batch as the owner record. Otherwise a crash between the two writes would
+        // make the store look complete.
         readable::mark_lost(&mut batch, ring, old_ring, identity.node);
     }
     store.write(&[batch]).map_err(store_error)?;
@@ -109,8 +109,8 @@ pub(crate) fn claim(
     Ok(outcome)
 }
 
-/// Rewrites the record of a store whose data loss an operator has accepted. The latest record may be among
-/// the lost writes, which would get the store quarantined as a stale copy.
+/// Rewrites the owner record after an operator has accepted data loss. The latest record may be among the
+/// lost writes, in which case the store would otherwise be quarantined as a stale copy.
 pub(crate) fn renew(store: &dyn Store, identity: &Identity) -> Result<Batch, StoreError> {
     let cluster = identity.cluster.as_ref().map(|(cluster, _)| *cluster);
     let expected = OwnerRecord { node: identity.node, cluster, boot: identity.store_boot };
@@ -151,7 +151,7 @@ fn check(data_dir: &DataDir, identity: &Identity, owner: OwnerRecord) -> Result<
         let (actual, expected) = (owner.boot, identity.store_boot);
         return Err(StartError::OlderStore { store, actual, expected });
     }
-    // The identity already counts this boot, so the store can have seen at most the previous one.
+    // The identity's boot number has already been incremented, so the store's must be strictly lower.
     if owner.boot >= identity.boot {
         let actual = BootNumber(identity.boot.0 - 1);
         let identity = data_dir.identity();

@@ -24,7 +24,7 @@ use crate::pubsub_peers::PubSubPeers;
 /// The capacity of the thread's request queue. Publishers wait while it is full.
 const MAX_QUEUED: usize = 64;
 
-/// The subscribers of this node.
+/// This node's local subscribers.
 pub trait Subscribers: Send + Sync {
     /// Queues a message without waiting. Returns the number of subscriptions that match.
     fn deliver(&self, channel: &[u8], payload: &[u8]) -> usize;
@@ -68,7 +68,7 @@ impl PubSub {
     pub async fn publish(&self, channel: &[u8], payload: &[u8]) {
         // This fails only while the node stops.
         let Ok(slot) = self.0.reserve().await else { return };
-        // A slice would keep the client's whole buffer in memory.
+        // Copy the bytes, since a slice would keep the client's whole buffer in memory.
         let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
         slot.send(Request::Publish { channel, payload });
     }

@@ -1,6 +1,7 @@
 //! Passes peer information from the membership thread to the [`crate::pubsub`] thread.
 //!
-//! Only the newest state is kept, so that membership never waits, and nothing grows on a node without pub/sub.
+//! Only the newest state is kept, so membership never blocks, and memory stays bounded even if pub/sub isn't
+//! running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

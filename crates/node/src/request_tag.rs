@@ -1,8 +1,8 @@
 //! Request ids, which let a client and an operator refer to the same request. They appear in responses,
 //! problem documents and the node's log.
 //!
-//! Each API handles a request within [`RequestTag::scope`], so that logging code finds the tag without
-//! having it passed along. The tag is for people only; nothing depends on it.
+//! Each API handles a request within [`RequestTag::scope`], so that logging code can get the tag without an
+//! extra parameter. Tags are purely diagnostic and never affect behaviour.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ tokio::task_local! {
     static CURRENT: RequestTag;
 }
 
-/// A request's id: 1 to 64 letters, digits, dots, dashes and underscores. Needs no heap memory.
+/// A request id of 1 to 64 letters, digits, dots, dashes and underscores, stored inline.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct RequestTag {
     bytes: [u8; MAX_LEN],

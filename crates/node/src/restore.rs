@@ -17,11 +17,11 @@ use crate::salvage::{Loss, ownership, salvage};
 /// The scope of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreScope {
-    /// This node alone. The other replicas have the newer data.
+    /// Only this node was restored, so the other replicas have the newer data.
     Node,
-    /// Every node, so that no newer data exists.
+    /// Every node was restored, so no newer data exists.
     Cluster {
-        /// The highest version of a strong key that clients are known to have seen, or 0.
+        /// The highest strong key version that any client is known to have seen, or 0.
         highest_version: u64,
     },
 }
@@ -31,7 +31,8 @@ pub enum RestoreScope {
 pub enum RestoreOutcome {
     /// The store is used unchanged.
     Accepted,
-    /// The store was moved to this path, and the other replicas refill an empty one.
+    /// The store was moved to this path. The node starts with an empty store, which the other replicas
+    /// refill.
     Quarantined(PathBuf),
 }
 
@@ -58,15 +59,15 @@ pub fn declare_restore(path: &Path, scope: RestoreScope) -> Result<RestoreOutcom
         DiskSettings { engine: DiskEngine::detect(&data_dir.store()), ..DiskSettings::default() };
     let opened = open_on_disk(&data_dir.store(), &settings)?;
     let (store, _) = salvage(opened, Loss::NotAccepted, &settings, &data_dir, &identity)?;
-    // The identity comes first: a store that is newer than its identity is refused.
+    // Update the identity first, because a store that is newer than its identity would be refused.
     identity.skip_ahead()?;
     accept(&*store, &identity, highest_version)
         .map_err(|source| StartError::Store { path: data_dir.store(), source })?;
     Ok(RestoreOutcome::Accepted)
 }
 
-/// Invalidates the marks that peers hold for this store, and makes strong keys continue above all lost
-/// versions.
+/// Accepts a restored store. Invalidates the sync marks that peers hold for it, and ensures that new versions
+/// of strong keys exceed all versions lost in the restore.
 fn accept(store: &dyn Store, identity: &Identity, highest_version: u64) -> Result<(), StoreError> {
     let Some(mut batch) = owner::adopt(store, identity)? else { return Ok(()) };
     RunHistory::load(store)?.clear(&mut batch);

@@ -1,10 +1,10 @@
 //! Salvages the readable part of a damaged store before a node starts on it (rule 19, lost data).
 //!
-//! If any part of a partition is unreadable, its other owners refill all of it, as after the loss of a whole
-//! store. The readable states can't be trusted: one may be older than an unreadable one, with versions minted
-//! or tombstones collected since. A sole owner keeps the readable data ([`stator_core::replica::salvage`]).
-//! Readable hints are kept, since they are independent of each other. After a gap in the log, or the loss of
-//! the node's metadata, any partition may be missing data.
+//! If any part of a partition is unreadable, the other owners refill the entire partition, as they would
+//! after the loss of a whole store. The readable states can't be trusted, because they may predate unreadable
+//! writes that minted versions or collected tombstones. A sole owner keeps the readable data
+//! ([`stator_core::replica::salvage`]). Readable hints are kept, since they are independent of each other.
+//! After a gap in the log, or the loss of the node's metadata, any partition may be missing data.
 //!
 //! ```text
 //! DATA/store            the damaged store, until the copy is complete and on disk
@@ -41,7 +41,8 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum depth to which a range with unreadable keys is bisected to find its readable parts.
 const MAX_BISECT_DEPTH: u32 = 12;
 
-/// Whether an operator has accepted the loss of unknown keys that no other replica has.
+/// Whether an operator has accepted losing data that no other replica has, without knowing which keys are
+/// affected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Loss {
     NotAccepted,
@@ -53,7 +54,7 @@ pub(crate) enum Loss {
 struct DamageReport {
     /// The key ranges of fully readable partitions.
     intact: Vec<KeyRange>,
-    /// All other partitions.
+    /// The damaged partitions, and how each is handled.
     damaged: Vec<(Partition, SalvageAction)>,
     /// The retained ranges of damaged partitions. Some of their values may be unreadable.
     partial: Vec<KeyRange>,
@@ -81,8 +82,8 @@ impl DamageReport {
     }
 }
 
-/// Returns a store that the node can start on: the opened one if it is intact, otherwise a copy of its
-/// readable part or an empty store. Also returns the quarantine path of a damaged store.
+/// Returns a store that the node can start on: `opened` if it is intact, otherwise a copy of its readable
+/// part or an empty store. If a damaged store was quarantined, also returns its new path.
 pub(crate) fn salvage(
     opened: OpenedStore,
     loss: Loss,
@@ -176,7 +177,7 @@ fn create_salvage_copy(
     result
 }
 
-/// None for a node that knows no ring, and so has stored no objects.
+/// The node's partition ownership, or `None` if it has no ring yet and so stores no objects.
 pub(crate) fn ownership(identity: &Identity) -> Option<Ownership<'_>> {
     let (_, facts) = identity.cluster.as_ref()?;
     let previous = facts.active_change().map(|(_, previous)| previous.as_ref());
@@ -221,7 +222,7 @@ fn scan_partitions(
     Ok(())
 }
 
-/// Collects the usable parts of a range of tokens by halving it. Returns whether all of it is usable.
+/// Bisects a token range to collect its usable parts. Returns whether the whole range is usable.
 fn find_usable(
     first: Token,
     last: Token,
@@ -243,8 +244,8 @@ fn find_usable(
     Ok(find_usable(upper_start, last, depth - 1, is_usable, usable)? && is_lower_usable)
 }
 
-/// Finds the readable metadata records, grouped by their first byte. Saved Merkle trees and change logs can
-/// be rebuilt.
+/// Finds the readable metadata records, checking each one-byte key prefix separately. Damage to saved Merkle
+/// trees, change logs or key indexes doesn't count as a loss, because they can be rebuilt.
 fn readable_records(store: &dyn Store) -> Result<MetaRecords, StoreError> {
     if is_readable(store, Keyspace::Meta, &full_range())? {
         return Ok(MetaRecords { readable: vec![full_range()], is_intact: true, is_lost: false });
@@ -274,7 +275,7 @@ fn copy_ranges(
     for range in &report.records.readable {
         copy_range(store, copy, Keyspace::Meta, range)?;
     }
-    // Drop these entirely: a reader detects a missing change log, but not a missing entry.
+    // Drop change logs and key indexes entirely: a reader can detect a missing log, but not a missing entry.
     copy.drop_range(Keyspace::Meta, &change_log_rows())?;
     copy.drop_range(Keyspace::Meta, &key_index_rows())?;
     for range in &report.hints {
@@ -305,7 +306,7 @@ fn copy_ranges(
     Ok(())
 }
 
-/// Records each damaged partition's treatment in the copy, and syncs it.
+/// Records each damaged partition's `SalvageAction` in the copy, and syncs the copy.
 fn record_losses(
     copy: &dyn Store,
     report: &DamageReport,

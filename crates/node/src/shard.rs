@@ -1,5 +1,5 @@
-//! Shards: one thread each, which reads and writes its own sockets and steps its own
-//! [`stator_core::shard::Shard`] (the paper, 5; architecture, "How a node runs").
+//! Shard threads. Each reads and writes its own sockets and steps its own [`stator_core::shard::Shard`]
+//! (section 5 of the paper; ARCHITECTURE.md, "How a node runs").
 //!
 //! Invariant: only a shard's own thread touches its state. Other threads communicate with it only through its
 //! [`ShardMailbox`].
@@ -38,7 +38,7 @@ use crate::store_writer::{ShardIndex, WriteQueue};
 
 pub(crate) use route::{RouteTarget, resolve_route, shard_for_partition};
 
-/// How long past its deadline a call is expired. Together with the check interval, a caller waits at most one
+/// How long after its deadline a call is abandoned. Adding `EXPIRY_INTERVAL`, a caller waits at most one
 /// extra second.
 const EXPIRY_GRACE_MICROS: u64 = 750_000;
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,14 +53,15 @@ pub(crate) struct ShardParts {
     pub(crate) membership: MembershipMailbox,
     /// One for each shard.
     pub(crate) counters: Arc<[Arc<Counters>]>,
-    /// The root of the shards' randomness.
+    /// The generator from which each shard's random generator is derived.
     pub(crate) random: Random,
     pub(crate) store_dir: PathBuf,
     /// Whether the store has survived since the node last ran.
     pub(crate) standing: StoreCondition,
 }
 
-/// All shards of a node. None run before the node's cluster is known, since contexts are sealed for it.
+/// All shards of a node. They don't start until the cluster id is known, because they need it to seal
+/// contexts.
 pub(crate) struct Shards {
     /// Taken when the shards start or the node stops, so that it doesn't keep the store open.
     parts: Mutex<Option<ShardParts>>,
@@ -77,7 +78,7 @@ impl Shards {
         Self { parts: Mutex::new(Some(parts)), me, mailboxes, runtimes, threads }
     }
 
-    /// Starts the shards unless they run already.
+    /// Starts the shards, unless they are already running.
     pub(crate) fn start(&self, cluster: ClusterId) {
         let Some(parts) = self.parts.lock().take().map(Arc::new) else { return };
         let (mailboxes, receivers): (Vec<_>, Vec<_>) =
@@ -102,19 +103,19 @@ impl Shards {
         let _ = self.runtimes.set(runtimes.into());
     }
 
-    /// The shards' mailboxes; none before they run.
+    /// The shards' mailboxes. Empty until the shards have started.
     pub(crate) fn mailboxes(&self) -> &[ShardMailbox] {
         self.mailboxes.get().map_or(&[], |mailboxes| mailboxes)
     }
 
-    /// The runtimes of the shards' threads; none before they run. Tasks spawned there end with the
-    /// shard.
+    /// The shard threads' runtimes. Empty until the shards have started. Tasks spawned on a runtime end when
+    /// its shard does.
     pub(crate) fn runtimes(&self) -> &[Handle] {
         self.runtimes.get().map_or(&[], |runtimes| runtimes)
     }
 
-    /// Periodically abandons overdue requests. The core always responds by the deadline, so only a hung shard
-    /// has any. Never returns, and runs on a thread that does no disk I/O.
+    /// Periodically abandons overdue requests. The core always responds by the deadline, so requests become
+    /// overdue only if a shard hangs. Never returns, and runs on a thread that does no disk I/O.
     pub(crate) async fn expire_calls(&self) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
@@ -130,7 +131,7 @@ impl Shards {
         self.mailboxes().iter().for_each(|mailbox| mailbox.calls.close());
     }
 
-    /// Waits until all shards have ended. None can start afterwards.
+    /// Waits for all shard threads to exit, and prevents shards from starting later.
     pub(crate) fn join(&self) {
         drop(self.parts.lock().take());
         for thread in std::mem::take(&mut *self.threads.lock()) {
@@ -140,7 +141,8 @@ impl Shards {
     }
 }
 
-/// Seals contexts with a key derived from the current secret, and also opens contexts of older secrets.
+/// Builds a sealer that seals contexts with the current secret, and can also open contexts sealed with older
+/// secrets.
 pub(crate) fn sealer(keyring: &Keyring, cluster: ClusterId) -> Sealer {
     let mut keys = keyring.secrets().map(|secret| ContextKey::derive(secret.expose(), cluster));
     let current = keys.next().expect("a keyring has a current secret");

@@ -16,7 +16,7 @@ impl Shutdown {
 
     /// Waits until shutdown is triggered.
     pub(crate) async fn wait(&self) {
-        // It can't fail, since `self` keeps the sender.
+        // This can't fail, since `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|stopping| *stopping).await;
     }
 }

@@ -1,5 +1,5 @@
-//! The slow log: one line for each request that took longer than a threshold, with the time spent in
-//! each stage. Lines per second are limited, and so is the length of a key in a line.
+//! The slow log: one line for each request that exceeds a latency threshold, with the time spent in each
+//! stage. Lines are rate-limited, and long keys are truncated.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(crate) struct FinishedRequest {
 }
 
 impl SlowLog {
-    /// A log of requests that take at least this long; without a threshold, nothing is logged.
+    /// Creates a log of requests that take at least `threshold`. `None` disables the log.
     pub(crate) fn new(threshold: Option<Duration>) -> Self {
         Self { threshold, rate_limit: LogLimit::new(MAX_LINES_PER_SECOND) }
     }
@@ -43,7 +43,7 @@ impl SlowLog {
         self.threshold.is_some_and(|threshold| elapsed >= threshold)
     }
 
-    /// Writes a line unless there were too many within this second.
+    /// Logs a request, subject to the rate limit.
     pub(crate) fn log(&self, request: &FinishedRequest, key: Option<&ObjectKey>) {
         let Some(suppressed) = self.rate_limit.try_acquire(std::time::Instant::now()) else {
             return;

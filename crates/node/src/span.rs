@@ -51,7 +51,7 @@ pub enum Attribute {
     Number(i64),
 }
 
-/// Receives finished spans. Called on the threads that serve requests, so it must not wait.
+/// Receives finished spans. Called on the threads that serve requests, so it must not block.
 pub trait SpanSink: Send + Sync {
     fn on_end(&self, span: Span);
 }

@@ -1,5 +1,5 @@
-//! A node's counters. Those for the core's work derive only from its observations, so that logs and metrics
-//! never disagree. The shell's (APIs, store writer, queues) are updated where the work is done.
+//! A node's counters. Core counters are derived solely from the core's observations, so that logs and metrics
+//! never disagree. Shell counters (APIs, store writer, queues) are updated where the work is done.
 //!
 //! Invariant: counting neither locks nor allocates. Each shard has its own counters on separate cache lines,
 //! and the reader sums them ([`NodeStats`]). The exception is the per-bucket counts, which take a per-shard
@@ -38,7 +38,7 @@ use histogram::{LatencyHistogram, SiblingHistogram};
 pub struct NodeStats {
     pub store: StoreStats,
     pub uptime: Duration,
-    /// How far the system's clock is ahead of the cluster's time; negative if it is behind.
+    /// How far the system clock is ahead of cluster time; negative if it is behind.
     pub clock_offset_millis: i64,
     /// Whether the disk has been unresponsive for several seconds.
     pub is_disk_stalled: bool,
@@ -50,7 +50,7 @@ pub struct NodeStats {
     pub buckets: BucketStats,
     pub in_flight: u64,
     pub queues: Vec<QueueStats>,
-    /// Jobs from shards that wait for the store writer.
+    /// Jobs queued for the store writer.
     pub writes_queued: u64,
     pub writer: WriterStats,
     /// Successful gets that this node coordinated.
@@ -66,9 +66,9 @@ pub struct NodeStats {
     pub puts_indeterminate: u64,
     /// The duration of all puts, whatever their outcome, in microseconds.
     pub put_micros: Distribution,
-    /// Siblings of the objects that gets returned.
+    /// Sibling counts of the objects returned by gets.
     pub get_siblings: Distribution,
-    /// Siblings of objects after a write was minted here.
+    /// Sibling counts of objects just after a write was minted here.
     pub put_siblings: Distribution,
     /// Requests that reached fewer replicas than they should.
     pub shortfalls: ShortfallStats,
@@ -76,7 +76,7 @@ pub struct NodeStats {
     pub minted: u64,
     /// Peers' states that were merged here.
     pub merged: u64,
-    /// How often a request suspected an unresponsive peer.
+    /// How often a peer was suspected because it didn't respond to a request.
     pub suspicions: u64,
     /// Reads that queried an extra replica because another was slow.
     pub hedged: u64,
@@ -90,12 +90,12 @@ pub struct NodeStats {
     pub peers_up: u64,
 }
 
-/// The file system of the store.
+/// Space on the store's file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
     pub free_bytes: u64,
     pub total_bytes: u64,
-    /// With less free space, new values are refused.
+    /// New values are refused when free space falls below this.
     pub reserve_bytes: u64,
 }
 
@@ -162,7 +162,7 @@ pub(crate) struct Counters {
     links: AtomicU64,
     disk_free_bytes: AtomicU64,
     disk_reserve_bytes: AtomicU64,
-    /// 0 until the disk was measured.
+    /// 0 until the disk has been measured.
     disk_total_bytes: AtomicU64,
     /// When the shard last served a client, as seconds of uptime plus one; 0 means never.
     last_served_secs: AtomicU64,
@@ -223,7 +223,8 @@ impl Counters {
                 add(&self.damaged, 1);
                 tracing::error!(what = %description, "damaged data was found and was not returned to any client");
             }
-            // The HTTP API's history logs one line for all refilled partitions together.
+            // Debug level only, because the HTTP API's history logs a single line for all refilled
+            // partitions.
             Observation::Refilled(partition) => {
                 tracing::debug!(partition = partition.get(), "refilled: it counts in reads again");
             }
@@ -315,7 +316,7 @@ impl Counters {
         add(&self.send_failures, 1);
     }
 
-    /// Updates the queue lengths and the number of connections, as of the shard's status.
+    /// Updates the queue and connection gauges. Called on each status query.
     pub(crate) fn set_queue_gauges(&self, messages: usize, unsynced_bytes: usize, links: usize) {
         let set = |gauge: &AtomicU64, value: usize| gauge.store(value as u64, Ordering::Relaxed);
         set(&self.messages, messages);

@@ -29,9 +29,9 @@ pub(crate) struct ShardIndex(pub(crate) u8);
 /// The batches from one iteration of a shard's loop.
 #[derive(Debug)]
 pub(crate) struct Job {
-    /// The shard to notify and the job's last ticket; none for the node's own records.
+    /// The shard to notify and the job's last ticket, or `None` for the node's own records.
     pub(crate) waiter: Option<(ShardIndex, Ticket)>,
-    /// In the order of their tickets.
+    /// The batches, in ticket order.
     pub(crate) batches: Vec<Batch>,
 }
 
@@ -81,7 +81,7 @@ impl WriteQueue {
         self.shared.state.lock().closed
     }
 
-    /// Waits for jobs; none once the queue is closed and empty.
+    /// Waits for jobs and takes them all. Returns `None` once the queue is closed and empty.
     fn take(&self) -> Option<Vec<Job>> {
         let mut state = self.shared.state.lock();
         while state.jobs.is_empty() {
@@ -98,7 +98,7 @@ impl WriteQueue {
 pub(crate) struct Writer {
     pub(crate) queue: WriteQueue,
     pub(crate) store: Arc<dyn Store>,
-    /// The store's sync position, written with each group (rule 19, lost data).
+    /// The store's sync mark, written with each group to detect lost data (safety rule 19).
     pub(crate) mark: Mark,
     pub(crate) counters: Arc<WriterCounters>,
     pub(crate) pulse: Arc<Pulse>,
@@ -113,7 +113,8 @@ impl Writer {
             while let Some(jobs) = self.queue.take() {
                 match self.write(jobs) {
                     Ok(()) => {}
-                    // The queue was closed on a full disk. The remaining writes were never acknowledged.
+                    // The queue was closed while the disk was full. The remaining writes were never
+                    // acknowledged, so they can be dropped.
                     Err(StoreError::Full(_)) => return,
                     Err(error) => {
                         failure.fail_store(&error);

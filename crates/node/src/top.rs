@@ -24,23 +24,23 @@ const WINDOW: Duration = Duration::from_mins(10);
 
 /// The number of requests per window that a shard counts exactly.
 const MAX_EXACT_REQUESTS: u64 = 4096;
-/// After that, one in this many requests is sampled, and counted with this weight.
+/// Beyond `MAX_EXACT_REQUESTS`, one in this many requests is sampled and counted with this weight.
 const SAMPLING_INTERVAL: u64 = 16;
 
 /// The length to which bucket names and keys are truncated.
 const MAX_NAME_BYTES: usize = 256;
 
-/// The busiest keys. Each list starts with the busiest.
+/// The busiest keys. Each list is sorted in descending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopKeys {
     /// The time that the counts cover.
     pub period: Duration,
     pub reads: Vec<TopKey>,
-    /// By writes, including deletes.
+    /// The keys with the most writes, including deletes.
     pub writes: Vec<TopKey>,
-    /// By bytes of values, read and written.
+    /// The keys with the most value bytes read and written.
     pub bytes: Vec<TopKey>,
-    /// By sibling count at the last read.
+    /// The keys that had the most siblings when last read.
     pub siblings: Vec<TopKey>,
 }
 
@@ -53,7 +53,8 @@ pub struct TopKey {
     pub key: Bytes,
     /// Whether the bucket's name or the key was truncated.
     pub is_truncated: bool,
-    /// The count: never too low, unless the shard had more than 4,096 requests and counted a sample.
+    /// The estimated count. It is an upper bound, unless the shard exceeded 4,096 requests and began
+    /// sampling.
     pub count: u64,
     /// How much of the count may belong to other keys.
     pub error: u64,
@@ -98,12 +99,12 @@ impl LazyKey<'_> {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyAccess {
     key: ObjectKey,
-    /// The bytes that the request writes; none for a read.
+    /// The number of bytes written, or `None` for a read.
     write_bytes: Option<u64>,
 }
 
 impl KeyAccess {
-    /// None for a listing, which has no single object.
+    /// Returns `None` for a listing, which has no single key.
     pub(crate) fn from_operation(operation: &Operation) -> Option<Self> {
         Some(Self { key: operation.key()?.clone(), write_bytes: operation.written_bytes() })
     }
@@ -141,7 +142,7 @@ struct Counts {
 }
 
 impl Counts {
-    /// The weight of the next request, or 0 if it is not sampled.
+    /// Counts a request and returns its weight, or 0 if it is not sampled.
     const fn next_weight(&mut self) -> u64 {
         self.requests += 1;
         // Multiples of the golden ratio are evenly distributed, so sampling doesn't alias with a periodic

@@ -51,7 +51,7 @@ impl Watchdog {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Runs for ever, on a thread that never uses the disk.
+    /// Checks the pulses forever. Must run on a thread that never uses the disk.
     pub(crate) async fn run(&self) {
         let mut history = vec![(0, 0); self.shards.len() + 1];
         loop {
@@ -60,7 +60,8 @@ impl Watchdog {
         }
     }
 
-    /// `history` holds each pulse's last count, and for how many checks it has been stuck.
+    /// Updates the stall flag. `history` holds each pulse's last count and the number of checks it has been
+    /// stuck for.
     fn check(&self, history: &mut [(u64, u32)]) {
         for (pulse, (last, stalled_checks)) in
             self.shards.iter().chain([&*self.writer]).zip(&mut *history)

@@ -32,7 +32,7 @@ pub trait Host: Sync {
 
     fn find_script(&self, digest: &[u8]) -> Option<Bytes>;
 
-    /// Runs a script, whose commands go to `commands`.
+    /// Runs a script, executing its Redis calls through `commands`.
     fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, CommandResult>;
 }
 
@@ -116,7 +116,7 @@ impl<'a> Call<'a> {
         self.db.now()
     }
 
-    /// An argument, or an empty one if it is missing.
+    /// Returns the argument at `index`, or empty bytes if there is none.
     pub(crate) fn arg(&self, index: usize) -> &'a Bytes {
         static EMPTY: Bytes = Bytes::new();
         self.arguments.get(index).unwrap_or(&EMPTY)
@@ -131,7 +131,7 @@ impl<'a> Call<'a> {
         parse_integer(self.arg(index)).ok_or(Failure::NotAnInteger)
     }
 
-    /// The key in the first argument, for a write.
+    /// Builds a key for a write from the first argument.
     pub(crate) fn key(&self) -> Result<ObjectKey, Failure> {
         self.client.key(self.arg(1))
     }
@@ -209,7 +209,7 @@ pub fn object_key(
     Ok(ObjectKey::new(bucket, Key::new(name.clone())?))
 }
 
-/// Parses a decimal integer as Redis does: no sign but a minus, no leading zeros, no spaces.
+/// Parses a decimal integer as Redis does, rejecting plus signs, leading zeros and spaces.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let is_canonical = matches!(digits, [b'0'] | [b'1'..=b'9', ..]) && text != b"-0";

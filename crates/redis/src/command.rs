@@ -1,4 +1,4 @@
-//! An entry in the command table, which describes a command.
+//! Command table entries.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -21,11 +21,12 @@ pub struct Command {
     pub permissions: RequiredPermissions,
     pub handler: Handler,
     is_strong_only: bool,
-    /// Whether these arguments need a draft in a strong database, since the command reads before it writes.
+    /// Returns whether the command reads before it writes when given these arguments, and so needs a draft in
+    /// a strong database.
     pub(crate) needs_draft: fn(&[Bytes]) -> bool,
 }
 
-/// The number of arguments of a command, its name included, as in Redis.
+/// A command's argument count. As in Redis, it includes the command name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arity {
     Exactly(usize),
@@ -40,9 +41,9 @@ pub enum KeySpec {
     /// The first two arguments.
     Two,
     All,
-    /// Every second argument, from the first.
+    /// Every other argument, starting with the first.
     Pairs,
-    /// The argument at this index counts the keys that follow it.
+    /// The argument at this index is the number of keys that follow it.
     Counted(usize),
     /// A destination, a count, and that many sources.
     DestinationAndCounted,
@@ -182,7 +183,7 @@ impl Command {
         }
     }
 
-    /// Sets the key positions. Also disables the draft, since such a command processes its keys one at a
+    /// Sets the key positions. Also disables the draft, since a multi-key command processes its keys one at a
     /// time.
     pub(crate) const fn keys(self, keys: KeySpec) -> Self {
         Self { keys, ..self.without_draft() }
@@ -214,7 +215,7 @@ impl Command {
         if let Handler::Session(session) = self.handler { Some(session) } else { None }
     }
 
-    /// Refuses the command if a database doesn't support it.
+    /// Returns an error if `database` doesn't support the command.
     #[inline]
     pub fn check_supported(&self, database: u8) -> Result<(), Failure> {
         let reason = match self.handler {
@@ -260,7 +261,7 @@ impl KeySpec {
     /// The first key, last key and step, as reported by `COMMAND`.
     pub const fn positions(self) -> (i64, i64, i64) {
         match self {
-            // Clients can't tell where counted keys end.
+            // Fixed positions can't describe a variable number of keys.
             Self::None | Self::Counted(_) => (0, 0, 0),
             Self::First | Self::DestinationAndCounted => (1, 1, 1),
             Self::Two => (1, 2, 1),

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use stator_core::object::BucketName;
 
-/// The first of the databases whose keys are strong.
+/// The number of the first strong database.
 pub const FIRST_STRONG: u8 = 16;
 pub const DATABASE_COUNT: u8 = 2 * FIRST_STRONG;
 
 const STRONG_PREFIX: &str = "strong.";
-/// Static, so that no command allocates a name.
+/// The bucket names, spelled out so that commands don't have to allocate them.
 const STRONG_BUCKETS: [&str; FIRST_STRONG as usize] = [
     "strong.redis.0",
     "strong.redis.1",

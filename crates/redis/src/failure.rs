@@ -40,7 +40,7 @@ pub enum Failure {
     /// Nothing was written, or nothing could be read. A retry is safe.
     #[error("{0}")]
     Refused(String),
-    /// Something was written, or may still be.
+    /// The write was partly applied, or may still take effect.
     #[error("{0}")]
     Indeterminate(String),
     /// An error with a custom prefix.

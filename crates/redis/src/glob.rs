@@ -1,14 +1,14 @@
-//! Patterns of `SCAN MATCH` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a literal
+//! Glob patterns for `SCAN MATCH` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]`, and `\` as the escape
 //! character.
 //!
-//! Patterns come from clients, so matching uses no recursion and takes at most pattern length times text
-//! length steps, regardless of the number of stars.
+//! Patterns come from clients, so matching is iterative and takes at most `pattern.len() * text.len()` steps,
+//! however many stars there are.
 
 use crate::Failure;
 
 const MAX_PATTERN_BYTES: usize = 1024;
 
-/// Refuses a pattern that is too long to be matched in a bounded time.
+/// Rejects overlong patterns, to bound the matching time.
 pub fn check(pattern: &[u8]) -> Result<(), Failure> {
     if pattern.len() <= MAX_PATTERN_BYTES {
         return Ok(());

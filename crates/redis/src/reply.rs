@@ -46,7 +46,7 @@ pub enum Reply {
     Sequence(Vec<Reply>),
     /// An array header. The following replies are its elements.
     ArrayHeader(usize),
-    /// Pairs; in RESP2 an array in which keys and values alternate.
+    /// A map in RESP3, and an array of alternating keys and values in RESP2.
     Map(Vec<(Reply, Reply)>),
     /// Pairs whose keys may repeat. Encoded like [`Self::Map`] in RESP2.
     Pairs(Vec<(Reply, Reply)>),
@@ -122,7 +122,8 @@ impl Reply {
         }
     }
 
-    /// Writes a reply without its elements and returns them, so that a large reply can be sent in chunks.
+    /// Writes a reply's header, or all of a scalar reply. Returns any unwritten elements, so that a large
+    /// reply can be sent in chunks.
     pub fn write_header(self, protocol: Protocol, out: &mut BytesMut) -> Option<Elements> {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {

@@ -34,7 +34,7 @@ pub fn commands() -> impl Iterator<Item = (&'static str, &'static Command)> {
         .flat_map(|(group, commands)| commands.iter().map(move |command| (*group, command)))
 }
 
-/// Finds a command by its name, in upper or lower case.
+/// Finds a command by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Command> {
     let matches_name = |command: &&Command| command.name.as_bytes().eq_ignore_ascii_case(name);
     GROUPS.iter().find_map(|(_, commands)| commands.iter().find(matches_name))
@@ -52,7 +52,8 @@ impl Command {
     }
 }
 
-/// How much of the command name, and of all arguments together, an error message echoes.
+/// The maximum number of bytes echoed in an error message. Applies separately to the command name and to the
+/// combined arguments.
 const MAX_ECHO_BYTES: usize = 128;
 
 /// Builds the "unknown command" error as Redis 7 words it.

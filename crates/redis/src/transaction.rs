@@ -30,21 +30,21 @@ const ABORT_WATCH_REFUSED: &str = "Transaction discarded because WATCH was refus
 const ABORT_UNWATCHED_KEY: &str =
     "Transaction discarded: after WATCH, all its commands must be about the watched key";
 
-/// A command that waits for `EXEC`.
+/// A command queued until `EXEC`.
 #[derive(Clone, Debug)]
 pub struct QueuedCommand {
     pub command: &'static Command,
     pub arguments: Vec<Bytes>,
 }
 
-/// The transaction of one connection, and the key that it watches.
+/// A connection's transaction state, including its watched key.
 #[derive(Debug, Default)]
 pub struct Transaction {
     is_open: bool,
     commands: Vec<QueuedCommand>,
     /// The memory used by the queued commands.
     bytes: usize,
-    /// The database that a queued `SELECT` has chosen.
+    /// The database chosen by the last queued `SELECT`, if any.
     database: Option<u8>,
     /// The reason that `EXEC` must abort, if any.
     abort_reason: Option<&'static str>,
@@ -111,12 +111,12 @@ impl Transaction {
         &self.commands
     }
 
-    /// The memory that the queued commands take.
+    /// The memory used by the queued commands.
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The database that a queued `SELECT` has chosen.
+    /// The database chosen by the last queued `SELECT`, if any.
     pub const fn database(&self) -> Option<u8> {
         self.database
     }
@@ -162,8 +162,8 @@ impl Transaction {
         }
     }
 
-    /// `WATCH key …`. Fails in databases 0 to 15 and for a second key, which also aborts the following
-    /// transaction.
+    /// `WATCH key …`. Fails in databases 0 to 15, or if more than one key would be watched. Either failure
+    /// also aborts the next transaction.
     pub fn watch(&mut self, database: u8, names: &[Bytes]) -> Result<AtomicStep, Failure> {
         if self.is_open {
             return Err(Failure::err("WATCH inside MULTI is not allowed"));
@@ -241,7 +241,7 @@ impl QueuedCommand {
         self.command.keys.extract(&self.arguments)
     }
 
-    /// The database number that a valid `SELECT` chooses.
+    /// Returns the database number if this command is a valid `SELECT`.
     pub fn selected_database(&self) -> Option<u8> {
         let text = self
             .arguments
@@ -274,7 +274,8 @@ impl QueuedCommand {
 
     /// Executes the command as a part of an atomic step.
     async fn run(&self, client: Client<'_>, draft: Option<&Draft>) -> CommandResult {
-        // An `EVALSHA` in this step needs the script now. Any error is reported after the commit.
+        // Cache the script now, because a later `EVALSHA` in this step may need it. The deferred
+        // `SCRIPT LOAD` reports any error after the commit.
         if let (Some(SessionCommand::Script), [_, subcommand, source]) =
             (self.command.session(), &self.arguments[..])
             && subcommand.eq_ignore_ascii_case(b"LOAD")
@@ -297,7 +298,8 @@ fn abort_error(reason: &str) -> Failure {
     Failure::other("EXECABORT", reason)
 }
 
-/// A single command on the key is already atomic, and may need neither a read nor read permission.
+/// Whether more than one command uses the key. A single command is already atomic, and running it without a
+/// draft may avoid a read and the need for read permission.
 fn needs_draft(commands: &[(u8, QueuedCommand)]) -> bool {
     commands.iter().filter(|(_, queued)| queued.uses_key()).count() > 1
 }
@@ -394,7 +396,8 @@ async fn run_direct(client: Client<'_>, commands: &[(u8, QueuedCommand)]) -> Com
     Ok(Reply::Array(replies))
 }
 
-/// As in Redis, a command's own error, such as `WRONGTYPE`, doesn't stop the others.
+/// Whether `failure` fails the whole transaction. As in Redis, a command's own error, such as `WRONGTYPE`,
+/// doesn't stop the other commands.
 fn is_failed_commit(failure: &Failure) -> bool {
     matches!(
         failure,

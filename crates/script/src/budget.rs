@@ -14,8 +14,8 @@ use crate::message::out_of_memory;
 
 /// The maximum number of instructions between two deadline checks.
 const MAX_CHECK_INTERVAL: usize = 200;
-/// One instruction can read all of the interpreter's memory, as in comparing two strings. This bounds how much all
-/// instructions between two checks can read.
+/// The maximum number of bytes that a script may read between two deadline checks. A single instruction, such
+/// as a string comparison, can read all of the interpreter's memory.
 const MAX_UNCHECKED_BYTES: usize = 128 << 20;
 /// The estimated allocator overhead per allocation.
 const ALLOCATION_OVERHEAD: usize = 16;

@@ -37,7 +37,8 @@ pub(crate) fn with_location(lua: &Lua, error: Error) -> Error {
     full_message.map_or(error, Error::runtime)
 }
 
-/// Rewrites the error of a library function that the prelude has called for a script, as if the script had called it.
+/// Rewrites an error from a library function that the prelude called on the script's behalf, so that it
+/// appears to come from a direct call.
 pub(crate) fn attribute_error(lua: &Lua, error_value: Value, name: String) -> Result<Value, Error> {
     let mut message = match &error_value {
         Value::String(text) if *text != OUT_OF_MEMORY => to_message(&text.as_bytes()),
@@ -88,7 +89,8 @@ pub(crate) fn message_function(lua: &Lua, budget: Rc<ScriptBudget>) -> Result<Fu
             Error::CallbackError { traceback, .. } => traceback.len(),
             _ => 0,
         };
-        // The garbage collector sees only a small handle, so it would collect the error too late.
+        // Track the error's size here: the garbage collector sees only a small handle, and would free it too
+        // late.
         uncollected_bytes
             .set(uncollected_bytes.get() + size_of::<Error>() + text.len() + traceback_len);
         if uncollected_bytes.get() > MAX_UNCOLLECTED_BYTES {

@@ -44,7 +44,7 @@ pub(crate) fn module(lua: &Lua, budget: &Rc<ScriptBudget>) -> Result<Table, Erro
     Ok(module)
 }
 
-/// A call of one of the module's functions.
+/// A call to a `cjson` function.
 struct Call<'a> {
     lua: &'a Lua,
     name: &'static str,

@@ -41,7 +41,7 @@ struct Limits {
     /// The limit in bytes for the interpreter. It also applies separately to data built outside it: the
     /// reply, command arguments, JSON and patterns.
     memory: usize,
-    /// The combined limit in bytes for both, plus the command in flight.
+    /// The combined limit in bytes for the interpreter, data built outside it, and the command in flight.
     total_memory: usize,
     /// Whether a script may catch an out-of-memory error and continue.
     may_catch_out_of_memory: bool,
@@ -89,7 +89,8 @@ pub fn check(script: &[u8], timeout: Duration) -> Result<(), ScriptError> {
 
 /// Executes a script on the calling thread.
 ///
-/// A script may return an error, as a [`Reply::Error`]. One that it raises and does not catch is [`Failure::Raised`].
+/// An error that the script returns becomes a [`Reply::Error`]. An uncaught error becomes
+/// [`Failure::Raised`].
 pub fn execute(script: &Script, mut commands: ScriptCommands, timeout: Duration) -> CommandResult {
     let memory = commands.memory();
     let limits = Limits {
@@ -148,7 +149,8 @@ fn run(
         budget.enforce(&lua)?;
         lua.scope(|scope| {
             let strings = |texts: &[Bytes]| {
-                // Strings whose hashes collide take quadratic time.
+                // Check the deadline for each string, because interning takes quadratic time if hashes
+                // collide.
                 let string = |text| budget.check_time().and_then(|()| lua.create_string(text));
                 reply::sequence(&lua, texts.iter().cloned().map(string))
             };
@@ -178,7 +180,7 @@ fn run(
     }
 }
 
-/// Bytecode could break the interpreter, so only text is accepted.
+/// Compiles Lua source. Bytecode is rejected, because it could corrupt the interpreter.
 fn compile(lua: &Lua, script: &[u8]) -> Result<Function, ScriptError> {
     let script = lua.load(script).set_name(SCRIPT_NAME).set_mode(ChunkMode::Text);
     script.into_function().map_err(|error| match error {

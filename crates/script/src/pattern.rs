@@ -114,7 +114,7 @@ enum Capture {
 }
 
 impl Pattern {
-    /// `parts` must be empty, with capacity for one part per pattern byte.
+    /// Parses `pattern` into `parts`, which must be empty and have capacity for one part per pattern byte.
     fn parse(pattern: &[u8], mut parts: Vec<Part>) -> Result<Self, &'static str> {
         let is_anchored = pattern.first() == Some(&b'^');
         let mut rest = &pattern[usize::from(is_anchored)..];

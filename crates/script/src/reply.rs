@@ -17,7 +17,8 @@ pub(crate) fn to_lua(
     protocol: Protocol,
     budget: &ScriptBudget,
 ) -> Result<Value, Error> {
-    // A reply can repeat a long string, which takes time but no memory.
+    // Check the deadline, because a reply that repeats a long string takes time to convert without ever
+    // hitting the memory limit.
     budget.check_time()?;
     let convert = |reply| to_lua(lua, reply, protocol, budget);
     match (reply, protocol) {
@@ -53,7 +54,7 @@ pub(crate) fn to_lua(
             let pairs = pairs.into_iter().map(|(key, value)| Reply::Array(vec![key, value]));
             sequence(lua, pairs.map(convert))
         }
-        // Only nulls remain: drafts give no other replies.
+        // The only other replies that a command on a draft can produce are nulls.
         (_, Protocol::Resp2) => Ok(Value::Boolean(false)),
         (_, Protocol::Resp3) => Ok(Value::Nil),
     }
@@ -176,7 +177,7 @@ impl Converter<'_> {
         }
         match table.raw_get("double") {
             Ok(Value::Integer(number)) => return Ok(Some(Reply::Score(number as f64))),
-            // A score is never NaN.
+            // `Reply::Score` must not be NaN, so send it as a string.
             Ok(Value::Number(number)) if number.is_nan() => {
                 return Ok(Some(Reply::Bulk(Bytes::from_static(b"nan"))));
             }

@@ -14,7 +14,7 @@ use crate::{MAX_SOURCE_BYTES, digest, error, json, pattern};
 static PRELUDE: Chunk = Chunk::new(include_str!("prelude.lua"));
 static LIBRARY: Chunk = Chunk::new(include_str!("library.lua"));
 
-/// Built-in Lua code. It is compiled only once, since compiling takes longer than most scripts run.
+/// Built-in Lua code. It is compiled only once, since that takes longer than running most scripts.
 struct Chunk {
     source: &'static str,
     bytecode: OnceLock<Vec<u8>>,
@@ -71,8 +71,8 @@ pub(crate) fn prepare(
     Ok(run)
 }
 
-/// Wraps a Lua function with `pcall`-style results in a native one. A tail call to a native function keeps
-/// its caller on the stack, unlike one to a Lua function.
+/// Wraps a Lua function that returns `pcall`-style results in a native function. This keeps the caller's
+/// frame on the stack during a tail call, which a Lua function would not.
 fn wrap_native(lua: &Lua, name: String, body: Function) -> Result<Function, Error> {
     lua.create_function(move |lua, arguments: (Value, Value)| {
         let mut results: MultiValue = body.call(arguments)?;

@@ -53,7 +53,7 @@ use self::sign_outs::SignOutLimiter;
 use self::sizes::BucketSizeCache;
 use crate::backend::Backend;
 
-/// How long a sign-out waits for membership.
+/// How long a sign-out waits for the membership service to record it.
 const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The authentication state and limits shared by a node's APIs.
@@ -79,7 +79,7 @@ struct Inner {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Credentials<'a> {
     Token(&'a [u8]),
-    /// A user's name with a password, or with one of its tokens.
+    /// A user name, and either a password or one of the user's tokens.
     Password(&'a str, &'a [u8]),
 }
 
@@ -167,7 +167,8 @@ impl AccessControl {
         if matches_any(&self.0.native_tokens) {
             return Some(Caller::User(UserName::native(), None));
         }
-        // Sessions are not accepted as tokens, since each could then start a new one and never expire.
+        // Don't accept session cookies as tokens. Otherwise, a session could be renewed forever by using it
+        // to sign in again.
         if let Some((Claims::Node(scope), _)) = self.0.signer.verify(access, token) {
             return Some(Caller::Node(scope));
         }
@@ -182,7 +183,8 @@ impl AccessControl {
         password: &[u8],
         client_ip: Option<IpAddr>,
     ) -> Option<Caller> {
-        // Some programs can only send a name and a password, or a password for `default`.
+        // Accept a token as the password, because some clients can send only a name and password, or only a
+        // password for `default`.
         let matches_name = |caller: &Caller| ["", "default", caller.name()].contains(&name);
         if let Some(caller) = self.verify_token(access, password).filter(matches_name) {
             return Some(caller);
@@ -241,7 +243,7 @@ pub(crate) fn token_digest(token: &[u8]) -> [u8; 32] {
     blake3::derive_key("stator 2026-12-23 token of a user", token)
 }
 
-/// Compares in constant time, so that the duration reveals nothing of a secret.
+/// Compares in constant time, to avoid leaking the secret through timing.
 pub(crate) fn constant_time_eq(candidate: &[u8], secret: &[u8]) -> bool {
     let diff = candidate.iter().zip(secret).fold(0, |acc, (a, b)| acc | (a ^ b));
     candidate.len() == secret.len() && std::hint::black_box(diff) == 0

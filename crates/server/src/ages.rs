@@ -1,5 +1,5 @@
-//! The time since a node's replicas were last compared with other owners, and last scrubbed. If that hasn't
-//! happened since startup, the node's uptime is used.
+//! The time since a node's replicas were last compared with other owners, and since they were last scrubbed.
+//! For a check that hasn't run since startup, the age is the node's uptime.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use stator_core::token::Partition;
 /// The maximum time since each kind of check, over all of a node's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CheckAges {
-    /// The time since the last comparison, among those that this node initiates.
+    /// The time since the last comparison. Only comparisons that this node initiates count.
     pub(crate) comparison: Duration,
-    /// Partitions that the node must compare with another owner and has not compared yet.
+    /// The number of partitions that this node has yet to compare with another owner.
     pub(crate) outstanding: usize,
     /// The time since the last scrub.
     pub(crate) scrub: Duration,
@@ -34,7 +34,7 @@ impl CheckAges {
         ages
     }
 
-    /// The age of a replica's least recent comparison, among those that this node initiates.
+    /// The age of a replica's least recent comparison. Only comparisons that this node initiates count.
     pub(crate) fn comparison_age(replica: &PartitionStatus, uptime: Duration) -> Duration {
         match replica.last_comparison {
             LastComparison::ByPeers => Duration::ZERO,

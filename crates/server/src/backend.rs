@@ -38,7 +38,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Sends an operation to its key's shard, which responds within `timeout`.
     fn request(&self, operation: Operation, timeout: Duration) -> OperationFuture<'_>;
 
-    /// Waits until no other client of this node holds the key. A node without clients of its own need not lock.
+    /// Locks `key` against this node's other clients, waiting if necessary. The default does nothing, which
+    /// suits a backend without clients of its own.
     fn lock(&self, _key: ObjectKey) -> BackendFuture<'_, KeyLock> {
         Box::pin(std::future::ready(Box::new(()) as KeyLock))
     }
@@ -70,7 +71,7 @@ pub trait Backend: Send + Sync + 'static {
         NodeStats::default()
     }
 
-    /// Records durably that a complete backup has just ended.
+    /// Durably records that a backup has just completed.
     fn record_backup(&self) -> BackendFuture<'_, io::Result<()>> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -85,7 +86,7 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// The cluster as the node sees it now.
+    /// The node's current view of the cluster.
     fn view(&self) -> Arc<View>;
 
     /// Whether the cluster has users or limits.

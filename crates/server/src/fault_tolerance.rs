@@ -8,13 +8,13 @@ use stator_core::ring::view::View;
 use stator_core::ring::{Copies, Ring, Tolerance, tolerance};
 use stator_core::token::Partition;
 
-/// The failures after which every partition would still have enough in-sync replicas.
+/// How many failures the cluster can tolerate while every partition keeps enough in-sync replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FaultTolerance {
-    /// The failures that leave at least one replica.
+    /// How many failures can be tolerated without losing a partition's last replica.
     pub(crate) data: Tolerance,
-    /// The failures that leave a majority, so that reads and writes with the default quorum need no
-    /// fallbacks.
+    /// How many failures can be tolerated without losing a majority, which requests with the default quorum
+    /// need in order to avoid fallbacks.
     pub(crate) quorum: Tolerance,
     /// The number of this node's partitions with too few in-sync replicas.
     pub(crate) under_replicated: usize,

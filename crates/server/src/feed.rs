@@ -47,7 +47,8 @@ impl Feed {
         self.reader.next_event()
     }
 
-    /// Waits for the next event. Nothing new is read between two calls, so a slow client only falls behind.
+    /// Waits for the next event. No reads are issued between calls, so a slow client falls behind rather than
+    /// causing events to pile up.
     pub(crate) async fn next(&mut self) -> Result<FeedEvent, FeedError> {
         loop {
             if let Some(event) = self.try_next() {
@@ -74,7 +75,7 @@ impl Feed {
 
     fn step(&mut self) -> Result<(), FeedError> {
         let view = self.backend.view();
-        // A node that has left does not learn of later members.
+        // Fail if this node has left the cluster, because it no longer learns of new members.
         let ring = view.ring_as_member().ok_or(FeedError::Unreadable(RequestError::NotMember))?;
         self.reader.check_generation(&view.lifecycles)?;
         for (tag, operation) in self.reader.step(self.now(), ring)? {

@@ -4,8 +4,9 @@
 //! a stopped process. By the time it resumes, those clients may have given up and stored newer values through
 //! other nodes.
 //!
-//! Freezes are numbered. After each one, every socket and listener is woken to check its queue. Input counts as older than
-//! the freeze until that queue has been seen empty, so idle connections are unaffected.
+//! Freezes are numbered. After each one, every socket and listener is woken to check its kernel queue. Input
+//! is assumed to predate the freeze until the queue is found empty, which happens immediately for idle
+//! connections.
 
 mod socket;
 
@@ -32,13 +33,14 @@ const CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const CLOCK: ClockId = ClockId::Monotonic;
 
-/// Tracks the freezes of this process. The default instance does not detect any by itself.
+/// Tracks when this process was frozen. The default instance detects nothing, and knows only of freezes
+/// passed to `Self::record`.
 #[derive(Clone, Debug, Default)]
 pub struct FreezeDetector(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// When the process was last seen running, if freezes are detected.
+    /// When the process was last seen running, or `None` if detection is disabled.
     heartbeat_ms: Option<AtomicU64>,
     count: AtomicU64,
     next_watcher_id: AtomicU64,
@@ -47,7 +49,8 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Oldest first. A freeze replaces all shorter ones, since a request that waited through those waited through it too.
+    /// Past freezes, oldest first. A new freeze replaces all shorter ones, since any request still pending
+    /// from before those has also waited through the new one.
     history: Vec<Freeze>,
     watchers: HashMap<u64, Waker>,
 }
@@ -174,7 +177,7 @@ impl Arrival {
 pub(crate) struct Backlog {
     arrival: Arrival,
     watcher_id: u64,
-    /// A copy of the registered waker, which saves the lock on most reads.
+    /// A copy of the registered waker, which avoids taking the lock on most reads.
     waker: Option<Waker>,
 }
 
@@ -188,7 +191,7 @@ impl Backlog {
         self.arrival.clone()
     }
 
-    /// Wakes the task after every freeze, so that it can call [`Self::refresh`].
+    /// Registers the task to be woken after every freeze, so that it can call [`Self::refresh`].
     pub(crate) fn watch(&mut self, context: &Context<'_>) {
         if !self.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             let waker = self.waker.insert(context.waker().clone());
@@ -196,7 +199,8 @@ impl Backlog {
         }
     }
 
-    /// After a freeze, checks the queue: once it is empty, all further input is newer.
+    /// Checks the queue after a freeze. Once the queue is empty, all further input is known to have arrived
+    /// after the freeze.
     pub(crate) fn refresh(&mut self, is_empty: impl FnOnce() -> bool) {
         // Read the count first, since another freeze may follow the check.
         let count = self.arrival.freezes.count();

@@ -67,7 +67,7 @@ use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
 use crate::tls::Tls;
 
-/// Limits of the HTTP API, and who may administer the cluster through it.
+/// Limits and access control settings of the HTTP API.
 #[derive(Clone, Debug)]
 pub struct HttpConfig {
     /// The longest accepted key, in bytes. Values above [`stator_core::object::Key::MAX_LEN`] have no
@@ -76,12 +76,12 @@ pub struct HttpConfig {
     pub max_object_bytes: usize,
     /// The timeout for data requests that don't specify one.
     pub request_timeout: Duration,
-    /// The memory for requests, which the node's other APIs share.
+    /// The request memory pool, shared with the node's other APIs.
     pub memory: Memory,
-    /// Used to refuse writes that waited through a process freeze.
+    /// Detects process freezes, so that writes delayed by a freeze can be refused.
     pub freezes: FreezeDetector,
-    /// The bearer token required for administration on a non-loopback listener, derived from the cluster's
-    /// secret. Without it, such a listener allows no administration.
+    /// The bearer token required for administration on a non-loopback listener, derived from the cluster
+    /// secret. If `None`, administration is disabled on non-loopback listeners.
     pub admin_token: Option<String>,
     /// Whether the listener is on loopback. If so, requests must name a loopback host and must not come from
     /// a foreign web page.
@@ -96,7 +96,8 @@ pub struct HttpConfig {
 }
 
 impl HttpConfig {
-    /// The maximum size of a batch document: enough for one maximum-size object in base64, plus some others.
+    /// The maximum size of a batch document: enough for one maximum-size object in base64, with room to
+    /// spare.
     const fn max_batch_bytes(&self) -> usize {
         2 * self.max_object_bytes + 16 * 1024 * 1024
     }

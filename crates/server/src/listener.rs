@@ -20,31 +20,33 @@ use crate::tls::AcceptError;
 
 /// The delay after an accept error, such as running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// How long connections are still accepted after the server begins to stop.
+/// How long to keep accepting connections after shutdown starts.
 const ACCEPT_GRACE: Duration = Duration::from_millis(50);
-/// Limits on draining a refused client's input.
+/// How long to drain a refused client's input.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of bytes drained from a refused client.
 const MAX_DRAIN_BYTES: u64 = 1024 * 1024;
-/// Refused clients are logged at most this often.
+/// The minimum interval between log messages about refused connections.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// During shutdown, a connection is closed after being idle this long. A recently active client is likely to
-/// send another request, which is served and used to redirect it elsewhere.
+/// send another request, which lets the server both answer it and tell the client to reconnect elsewhere.
 pub(crate) const SHUTDOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
     /// The maximum number of open connections. Further clients get an error and are disconnected.
     pub max_connections: usize,
-    /// HTTP: how long the head of a request may take, and how long a connection may be idle before
-    /// it. Redis and native protocol: how long the next bytes of an incomplete command may take.
+    /// HTTP: the timeout for receiving a request head, and for idling between requests. Redis and native
+    /// protocol: the timeout for the next bytes of an incomplete command.
     pub head_timeout: Duration,
     /// HTTP: the timeout for each chunk of a request body. A minimum upload rate also applies.
     pub body_timeout: Duration,
     /// HTTP: how long a client may stop reading a response before it is disconnected.
     pub write_timeout: Duration,
-    /// Redis and native protocol: how long a connection may be idle between commands. Redis: also how long a
-    /// client may neither read replies nor send. These clients pool connections, so this is much longer.
+    /// Redis and native protocol: how long a connection may be idle between commands. For Redis, also how
+    /// long a client may go without reading replies or sending data. Much longer than the other timeouts,
+    /// because these clients pool connections.
     pub idle_timeout: Duration,
     /// How long in-flight requests may continue after shutdown starts.
     pub drain_timeout: Duration,
@@ -63,8 +65,8 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// Accepts connections until `shutdown` resolves. Each is served by a task of its own, on the runtime
-/// that `runtime` returns; connections above the limit are refused. Returns the tasks that are still running.
+/// Accepts connections until `shutdown` resolves, spawning a task for each on the runtime returned by
+/// `runtime`. Connections beyond the limit are refused. Returns the tasks that are still running.
 pub(crate) async fn accept<F>(
     listener: &TcpListener,
     freezes: &FreezeDetector,
@@ -83,7 +85,8 @@ where
     let mut closes_at = None;
     let mut backlog = Backlog::new(freezes.earliest_arrival());
     loop {
-        // A client that connects before the port closes must not find a broken connection.
+        // Keep accepting briefly after shutdown starts, so that clients that connect before the port closes
+        // aren't reset.
         let grace_period = async {
             match closes_at {
                 Some(at) => tokio::time::sleep_until(at).await,
@@ -131,8 +134,8 @@ where
     }
 }
 
-/// Accepts the next connection. After a freeze, polls the kernel directly to find where the backlog of
-/// delayed connections ends.
+/// Accepts the next connection. After a process freeze, polls the kernel directly to detect when the backlog
+/// of delayed connections has been drained.
 fn poll_accept(
     listener: &TcpListener,
     backlog: &mut Backlog,
@@ -158,7 +161,7 @@ fn try_accept(listener: &TcpListener) -> io::Result<TcpStream> {
     TcpStream::from_std(socket.into())
 }
 
-/// Resolves once the server is shutting down and the client has been idle for a while since `last_seen`.
+/// Resolves once the server is shutting down and `SHUTDOWN_IDLE_TIMEOUT` has passed since `last_seen`.
 pub(crate) async fn closed(closing: &mut watch::Receiver<()>, last_seen: Instant) {
     // Nothing is ever sent here: this resolves when the server drops the sender.
     let _ = closing.changed().await;
@@ -207,7 +210,7 @@ pub(crate) async fn drain(mut connections: JoinSet<()>, limits: ConnectionLimits
     connections.shutdown().await;
 }
 
-/// Refused connections. There may be thousands, so they are logged together.
+/// Aggregates log messages about refused connections, since there may be thousands.
 #[derive(Debug, Default)]
 struct RefusalLog {
     count: u64,

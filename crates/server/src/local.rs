@@ -1,4 +1,4 @@
-//! The real node behind a [`Db`]: a backend, and tokio's clock.
+//! The production `Node` implementation for a [`Db`], built on a backend and tokio's clock.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -19,9 +19,9 @@ use crate::clock;
 
 #[derive(Clone)]
 pub(crate) enum LocalNode {
-    /// For the node's own reads.
+    /// Serves the node's internal reads.
     Internal(Arc<dyn Backend>),
-    /// For one request of a client.
+    /// Serves a single client request.
     Request(Arc<Admission>),
 }
 
@@ -33,7 +33,7 @@ impl LocalNode {
         }
     }
 
-    /// The database for the node's own reads.
+    /// Returns a database handle for the node's internal reads.
     pub(crate) fn reader(&self, timeout: Duration) -> Db<'_> {
         Db::new(self, timeout, 0)
     }

@@ -9,7 +9,7 @@ use stator_core::ring::view::View;
 
 use crate::member_state::state_name;
 
-/// The location of an object as a node with this view sees it; none if it knows no ring.
+/// Locates an object according to `view`. Returns `None` if the view has no ring.
 pub(crate) fn location(view: &View, key: &ObjectKey) -> Option<LocateDocument> {
     let ring = view.ring.as_ref()?;
     let n = view.bucket(key.bucket()).fixed.n;

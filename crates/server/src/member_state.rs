@@ -1,4 +1,4 @@
-//! The names of member states, as all APIs, the console and the metrics report them.
+//! Member state names, shared by all APIs, the console and the metrics.
 
 use stator_core::membership::admin::MemberState;
 

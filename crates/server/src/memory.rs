@@ -1,9 +1,10 @@
 //! The memory shared by all of a node's requests: for incoming data, intermediate results and unsent
 //! responses. When it is exhausted, requests wait or are refused, so the process never runs out.
 //!
-//! A slow or greedy client must harm only itself. Small requests and responses have a separate pool.
-//! Responses leave a quarter of the budget for requests, and each user leaves an eighth for other users. If a
-//! large reservation fails, the client that has been stalled longest while holding memory is disconnected.
+//! A slow or greedy client must not affect other clients. Small requests and responses therefore have a
+//! separate pool, a quarter of the budget is off limits to responses, and no user can take more than seven
+//! eighths. If a large reservation fails, the client that has been stalled longest while holding memory is
+//! disconnected.
 
 mod stall;
 mod throttle;
@@ -26,21 +27,21 @@ pub(crate) use workspace::{IsNext, Workspace};
 const DEFAULT_BUDGET_BYTES: usize = 512 * 1024 * 1024;
 /// Requests and responses up to this size use the small pool.
 const SMALL_BYTES: usize = 16 * 1024;
-/// The small pool's size is the budget divided by this.
+/// The small pool's size is `budget / SMALL_POOL_DIVISOR`.
 const SMALL_POOL_DIVISOR: usize = 8;
-/// How long a client may stall before it can be evicted for its memory.
+/// How long a client may stall before it can be evicted to free its memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a response or a body chunk waits for memory.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a waiting reservation is retried.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Data that waits for a reservation is already buffered, so it is limited to the budget divided by this.
+/// Limits data awaiting a reservation to `budget / WAITING_DIVISOR`, since it already occupies memory.
 const WAITING_DIVISOR: usize = 2;
-/// The budget divided by this is kept for requests; responses can't use it.
+/// Sets aside `budget / REQUEST_RESERVE_DIVISOR` for requests; responses can't use it.
 const REQUEST_RESERVE_DIVISOR: usize = 4;
-/// Large requests share the budget divided by this ([`workspace`]). One user gets half of that.
+/// Large requests share `budget / LARGE_REQUESTS_DIVISOR` ([`workspace`]), of which one user may take half.
 const LARGE_REQUESTS_DIVISOR: usize = 4;
-/// The budget divided by this is kept from any single user.
+/// Each user must leave `budget / OTHER_USERS_DIVISOR` for other users.
 const OTHER_USERS_DIVISOR: usize = 8;
 
 /// A client that holds memory until a transfer completes.
@@ -48,7 +49,7 @@ pub(crate) trait Holder: Send + Sync {
     /// The time of the last [`Progress`], or `None` if the client holds no memory.
     fn stalled_since(&self) -> Option<Instant>;
 
-    /// Disconnects the client. From now on it counts as holding nothing.
+    /// Disconnects the client, which then no longer counts as holding memory.
     fn evict(&self);
 }
 
@@ -111,7 +112,7 @@ fn pool(bytes: usize) -> Semaphore {
     Semaphore::new((bytes / 1024).min(Semaphore::MAX_PERMITS))
 }
 
-/// The same number of permits from up to two pools of the node, and from those of a user.
+/// Permits from up to two node pools and the corresponding user pools, with the same count from each.
 #[derive(Debug, Default)]
 struct Permits([Option<OwnedSemaphorePermit>; 4]);
 
@@ -237,8 +238,8 @@ impl Memory {
         permits
     }
 
-    /// Like [`Self::try_reserve`], but waits for memory, evicting stalled clients. `buffered` of the bytes
-    /// are already in memory; returns `None` if too much buffered data is waiting.
+    /// Like [`Self::try_reserve`], but waits for memory, evicting stalled clients. `buffered` is the number
+    /// of bytes already in memory. Returns `None` if too much buffered data is already waiting.
     pub(crate) async fn reserve(&self, buffered: usize, bytes: usize) -> Option<Reservation> {
         if let Some(reservation) = self.try_reserve(bytes) {
             return Some(reservation);
@@ -269,7 +270,8 @@ impl Memory {
         if let Some(value) = attempt() {
             return Some(value);
         }
-        // This helps the next request, even if this one may not wait.
+        // Evict before checking the waiting limit, so that the next request benefits even if this one is
+        // refused.
         self.evict_slowest();
         let _waiting = self.shared.waiting.try_acquire_many(kib(buffered)).ok()?;
         let deadline = Instant::now() + RESERVE_TIMEOUT;
@@ -327,7 +329,7 @@ impl Reservation {
             self.permits.merge(extra);
             return true;
         }
-        // A reservation that is no longer small is moved to the large budget as a whole.
+        // A reservation that outgrows the small pool moves entirely to the large pool.
         let large = self.is_small.then(|| permits(bytes, false)).flatten();
         large.map(|large| (self.permits, self.is_small) = (large, false)).is_some()
     }
@@ -338,7 +340,7 @@ impl Reservation {
         memory.retry(bytes, || self.grow_to(bytes).then_some(())).await.is_some()
     }
 
-    /// Ties the reservation to `bytes`, releasing it when their last clone is dropped.
+    /// Ties the reservation to `bytes`, releasing it when the last clone of the buffer is dropped.
     pub(crate) fn attach_to(self, bytes: Bytes) -> Bytes {
         with_guard(bytes, self)
     }

@@ -1,4 +1,4 @@
-//! The API of native clients, which know the ring and send requests straight to a replica of their
+//! The native protocol API. Native clients know the ring and send each request directly to a replica of its
 //! key (the paper, 5: client-driven coordination).
 //!
 //! ```text
@@ -7,11 +7,11 @@
 //! topology    the ring, as clients receive it
 //! ```
 //!
-//! A client is the user `native` until it signs in as another.
+//! A client acts as the `native` user until it signs in.
 //!
-//! A client can send only a [`stator_wire::client::CallRequest`]. Anything else closes its connection with an
-//! explanation. Calls are limited per connection, in total, and by memory; at a limit, the node stops
-//! reading.
+//! A client can only send a [`stator_wire::client::CallRequest`]. Anything else closes its connection with an
+//! explanation. Concurrent calls are limited per connection, per node and by memory. When a limit is reached,
+//! the node stops reading from the connection.
 //!
 //! The node performs the handshake and then passes clients to this API ([`stator_node::Node::clients`]).
 
@@ -35,7 +35,7 @@ pub struct NativeConfig {
     pub max_object_bytes: usize,
     /// The maximum number of operations in flight across all connections. Further ones wait.
     pub max_in_flight: usize,
-    /// The memory for requests, which the node's other APIs share.
+    /// The request memory pool, shared with the node's other APIs.
     pub memory: Memory,
     /// Detects process freezes. Writes that were queued during one are refused.
     pub freezes: FreezeDetector,

@@ -1,4 +1,4 @@
-//! The Redis protocol's API: RESP2 and RESP3, for existing clients.
+//! The Redis API, which speaks RESP2 and RESP3 to existing Redis clients.
 //!
 //! ```text
 //! connection  a TCP connection: input, commands in flight, output
@@ -15,10 +15,10 @@
 //! subscriptions   which messages and notifications one connection gets
 //! ```
 //!
-//! Database `i` is the bucket `redis.i`, which is created as last-write-wins (rule 7). As in every API, an
-//! acknowledged write is on disk on W nodes. Commands that need stronger guarantees (`NX`, scripts) work in
-//! strong databases, from 16 on. Elsewhere they fail with an explanatory error rather than give a wrong
-//! result.
+//! Database `i` is the bucket `redis.i`, which is created as last-write-wins (safety rule 7). As in every
+//! API, an acknowledged write is on disk on W nodes. Commands that need stronger guarantees (`NX`, scripts)
+//! work in strong databases, numbered 16 and up. In other databases they fail with an explanatory error
+//! rather than return a wrong result.
 
 mod api_state;
 mod batch;
@@ -47,7 +47,7 @@ use crate::freeze::FreezeDetector;
 use crate::memory::Memory;
 use crate::tls::Tls;
 
-/// Limits of the Redis protocol's API.
+/// Configuration of the Redis API.
 #[derive(Clone, Debug)]
 pub struct RespConfig {
     /// The longest accepted key, in bytes. Values above [`stator_core::object::Key::MAX_LEN`] have no
@@ -55,16 +55,16 @@ pub struct RespConfig {
     pub max_key_bytes: usize,
     /// The largest accepted value, in bytes.
     pub max_object_bytes: usize,
-    /// The time limit of requests for data.
+    /// The timeout for data requests.
     pub request_timeout: Duration,
     /// The maximum number of operations in flight across all connections. Further ones wait.
     pub max_in_flight: usize,
-    /// The memory for requests, which the node's other APIs share.
+    /// The request memory pool, shared with the node's other APIs.
     pub memory: Memory,
     /// Detects process freezes. Writes that were queued during one are refused.
     pub freezes: FreezeDetector,
-    /// How many reply bytes a client may leave unread before its commands are paused. Up to as many bytes of
-    /// further commands are then buffered until it reads.
+    /// How many reply bytes a client may leave unread before its commands are paused. Also limits the input
+    /// that is buffered while they are paused.
     pub max_unread_bytes: usize,
     pub tls: Tls,
     /// Access control, shared with the node's other APIs.

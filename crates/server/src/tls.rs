@@ -26,12 +26,14 @@ use crate::clock;
 use crate::freeze::TrackedSocket;
 use crate::socket::Socket;
 
-/// The first byte of a TLS connection: a record with a handshake. No request begins with it.
+/// The TLS handshake record type, which is the first byte of a TLS connection. No plaintext request starts
+/// with it.
 const HANDSHAKE: u8 = 0x16;
 /// How often the files are checked for a renewed certificate.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// How long before a certificate expires to start warning, and how often to repeat the warning.
+/// How long before a certificate expires to start warning.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
+/// How often to repeat the expiry warning.
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_hours(24);
 /// The rate limit for logging failed handshakes.
 const MAX_LOGS_PER_SECOND: u32 = 1;
@@ -57,7 +59,7 @@ pub enum TlsError {
     File {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         cause: io::Error,
     },
     /// A file doesn't contain the expected PEM item.
@@ -71,7 +73,7 @@ pub enum TlsError {
     /// The certificate or key is invalid, or they don't match.
     #[error("the certificate {path} can't be used: {cause}")]
     Unusable {
-        /// The file with the certificate.
+        /// The certificate's path.
         path: PathBuf,
         /// The reason.
         cause: String,
@@ -233,7 +235,7 @@ pub(crate) enum AcceptError {
 }
 
 impl Tls {
-    /// When the certificate expires, in seconds since 1970.
+    /// The certificate's expiry as a Unix timestamp in seconds.
     pub(crate) fn expires(&self) -> Option<i64> {
         match self {
             Self::Off => None,
@@ -243,13 +245,13 @@ impl Tls {
         }
     }
 
-    /// The scheme of links to other nodes, which have the same settings.
+    /// The URL scheme for links to other nodes, which are assumed to have the same TLS settings.
     pub(crate) const fn scheme(&self) -> &'static str {
         if matches!(self, Self::Required(_)) { "https" } else { "http" }
     }
 
-    /// The TLS client configuration for other nodes' HTTP ports, which have the same settings; `None` for
-    /// plaintext.
+    /// The TLS client configuration for other nodes' HTTP ports, or `None` for plaintext. Assumes that all
+    /// nodes have the same TLS settings.
     pub(crate) fn peer_config(&self) -> Option<stator_client::Tls> {
         match self {
             Self::Off | Self::Optional(_) => None,
@@ -257,8 +259,8 @@ impl Tls {
         }
     }
 
-    /// Waits for the client's first byte, and performs the TLS handshake within `handshake_timeout` if it
-    /// starts one.
+    /// Peeks at the client's first byte. If it starts a TLS handshake, completes the handshake within
+    /// `handshake_timeout`.
     pub(crate) async fn accept(
         &self,
         mut stream: TrackedSocket,
@@ -347,7 +349,8 @@ fn peer_config(files: &TlsFiles, contents: &Contents) -> Result<stator_client::T
     };
     let identity_pem = format!("{}{}", contents.certificate, contents.key);
     tls.with_certificate(identity_pem.as_bytes()).map_err(|error| {
-        // A passphrase-protected key isn't missing; keep the error, which explains how to decrypt it.
+        // If a key is present, it may be passphrase-protected. Keep the original error, which explains how to
+        // decrypt it.
         if contents.key.contains("PRIVATE KEY") {
             TlsError::Unusable { path: files.certificate.clone(), cause: error.to_string() }
         } else {

@@ -1,6 +1,6 @@
-//! Worker threads for long computations. Connections run on the shards' threads, where long work would delay
-//! every key of the shard. A future that exhausts its budget moves here, where it competes only with other
-//! long work.
+//! Worker threads for expensive computations. Connections run on the shards' threads, where expensive work
+//! would delay requests for all of the shard's keys. A future that exhausts its budget moves to a worker,
+//! where it only competes with other expensive work.
 
 use std::future::poll_fn;
 use std::num::NonZeroUsize;
@@ -13,8 +13,9 @@ use stator_node::RequestTag;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 
-/// One thread per two CPUs, and at least two, so that one long computation doesn't delay all others. `None`
-/// if the threads can't be spawned; long work then only yields.
+/// The worker runtime. It has one thread per two CPUs, and at least two, so that one long computation doesn't
+/// delay all others. `None` if the threads can't be spawned, in which case expensive work stays on its thread
+/// and just yields.
 static WORKERS: LazyLock<Option<Runtime>> = LazyLock::new(|| {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let mut builder = Builder::new_multi_thread();
@@ -28,13 +29,13 @@ fn lower_priority() {
     let _ = rustix::process::nice(5);
 }
 
-/// Outside [`Placement::run`].
+/// The future can't move, for example because it isn't running inside [`Placement::run`].
 const FIXED: u8 = 0;
 const LOCAL: u8 = 1;
 const MOVING: u8 = 2;
 const ON_WORKER: u8 = 3;
 
-/// Where a future runs: on its own thread, or on a worker.
+/// Controls whether a future runs on its original thread or on a worker.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Placement(Arc<AtomicU8>);
 
@@ -87,7 +88,8 @@ impl Placement {
             self.set(MOVING);
         }
         tokio::task::yield_now().await;
-        // A combinator may poll its parts again before the whole future has moved.
+        // Keep yielding, since a combinator may poll its inner futures again before the outer future has
+        // moved.
         while self.get() == MOVING {
             tokio::task::yield_now().await;
         }

@@ -29,7 +29,7 @@ use crate::types::ValueHistory;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub checker: &'static str,
-    /// The index of the key concerned.
+    /// The index of the affected key.
     pub key: Option<usize>,
     /// A description of the violation.
     pub message: String,
@@ -80,7 +80,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// The stamps and dots of deletes whose tombstones were collected.
+/// Returns the stamps and dots of the deletes whose tombstones were collected.
 fn collected_stamps(
     key: &KeyHistory,
     until: Option<Instant>,

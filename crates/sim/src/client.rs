@@ -13,7 +13,7 @@ use crate::history::Seen;
 use crate::layout::Layout;
 use crate::rng::{Chance, Rng};
 
-/// The quorum of the final reads, which ask all replicas.
+/// Returns the quorum for the final reads, which query all replicas.
 pub(crate) fn read_all_quorum() -> QuorumOptions {
     let (all, mode) = (Some(Level::All), Some(QuorumMode::Strict));
     QuorumOptions { r: all, pr: all, mode, ..QuorumOptions::default() }
@@ -30,7 +30,7 @@ pub enum Behavior {
     Stale,
     /// Writes repeatedly, each time with the context of its previous write.
     Chained,
-    /// Reads, deletes with or without a context, and creates again.
+    /// Reads, deletes (with or without a context) and recreates keys.
     Deleter,
     /// Only reads.
     Reader,
@@ -101,9 +101,9 @@ pub struct Client {
     contexts: BTreeMap<usize, SavedContext>,
     /// The key that the client has just read and will write next.
     last_read: Option<usize>,
-    /// The cart that did not exist when the shopper read it, and that it will create.
+    /// The cart that the shopper has just found missing and will create next.
     new_cart: Option<usize>,
-    /// The failed call that the client will repeat through another node.
+    /// The failed call that the client will retry through a random node.
     retry: Option<PlannedCall>,
     current: Option<PlannedCall>,
     think_time: Duration,
@@ -141,7 +141,7 @@ impl Client {
         self.rng.exponential(self.think_time)
     }
 
-    /// The client's next call.
+    /// Plans the client's next call.
     pub fn next(&mut self, layout: &Layout) -> PlannedCall {
         let call = match self.retry.take() {
             Some(call) => {
@@ -266,8 +266,7 @@ impl Client {
         self.current = None;
     }
 
-    /// Records a call that failed or has an unknown outcome. The client may repeat it through another
-    /// node.
+    /// Records a failed or indeterminate call, which the client may retry through another node.
     pub fn on_failure(&mut self) {
         let current = self.current.take();
         if self.rng.roll(Chance::percent(50)) {

@@ -1,4 +1,4 @@
-//! The true time of a run. The nodes' clocks deviate from it.
+//! The true simulated time, from which the nodes' clocks deviate.
 
 use stator_core::time::{Instant, WallTime};
 

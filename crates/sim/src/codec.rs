@@ -16,10 +16,10 @@ use stator_wire::proto::{ShardEncoder, decode_membership, decode_shard_frame, en
 
 use crate::network::Direction;
 
-/// A message shares a batch with the previous one on its link if it follows within this time.
+/// A message is batched with the previous one on its link if it is sent within this window.
 const BATCH_WINDOW: Duration = Duration::from_micros(200);
 
-/// Describes a message that did not survive its encoding.
+/// Describes a message that did not survive an encoding round trip.
 pub(crate) type CodecError = Box<dyn std::error::Error>;
 
 #[derive(Debug)]
@@ -38,8 +38,8 @@ impl ShardCodec {
         }
     }
 
-    /// Encodes and decodes a message. The network delays each message separately, so a batch is formed by
-    /// encoding the previous message again. That exercises the fields that a batch's messages share.
+    /// Encodes and decodes a message. The simulated network delivers messages individually, so this emulates
+    /// a batch by re-encoding the previous message first, which exercises the fields shared within a batch.
     pub(crate) fn round_trip(
         &mut self,
         now: Instant,
@@ -76,7 +76,8 @@ impl ShardCodec {
     }
 }
 
-/// Clears the fields that are deliberately not sent. Only the first shard checks a read's generation.
+/// Clears the fields that are deliberately not sent, such as a read's generation, which only the forwarding
+/// shard checks.
 fn clear_local_fields(message: &mut ShardMessage) {
     if let ShardMessage::ForwardPut { body, .. } = message
         && let NewValue::Typed(change) = &mut body.value

@@ -2,12 +2,12 @@
 //!
 //! # Fault model
 //!
-//! - Batches wait in memory, in the order in which the shards hand them over. When the writer is idle,
-//!   it takes all waiting batches, commits them (which makes them visible to reads) and syncs them.
-//! - A **crash** loses everything that waits. Of the committed and unsynced batches a prefix survives,
-//!   whose length the seed determines: the engine has one journal, so only its tail can be lost. If the
-//!   cut falls inside a batch, the batch is **torn**: its checksum does not match at recovery, and it is
-//!   dropped completely, since a batch is atomic.
+//! - Batches are queued in memory in submission order. When the writer is idle, it takes all queued batches,
+//!   commits them (which makes them visible to reads) and syncs them.
+//! - A **crash** loses all queued batches. A random prefix of the committed but unsynced batches survives,
+//!   because the engine has a single journal and can lose only its tail. If the cut falls inside a batch, the
+//!   batch is **torn**: it fails its checksum during recovery and is dropped entirely, since batches are
+//!   atomic.
 //! - Synced data survives every crash.
 //! - A **slow** disk takes longer for commits and syncs; nothing else changes.
 //! - A **wipe** empties the disk. A **rollback** restores an earlier synced state. A **corrupt**
@@ -37,14 +37,14 @@ pub struct Disk {
     pending: VecDeque<PendingBatch>,
     unsynced: Vec<UnsyncedBatch>,
     writer: WriterState,
-    /// The mark of the last commit; none if the disk keeps no marks.
+    /// The sync mark of the last commit, or `None` if the disk doesn't track marks.
     mark: Option<Mark>,
 }
 
 /// The state of the store writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WriterState {
-    /// Idle: takes the next batches at once.
+    /// Ready to take the next batches immediately.
     #[default]
     Idle,
     Committing,
@@ -88,7 +88,7 @@ const fn keyspace_index(keyspace: Keyspace) -> usize {
 }
 
 impl Disk {
-    /// Records a start of the node, as production does when it claims its store.
+    /// Records a boot, as a production node does when it claims its store.
     pub fn record_boot(&mut self, boot: BootNumber) {
         let mut batch = Batch::new();
         RunHistory::load(self).expect("only objects are damaged").start_run(boot, &mut batch);
@@ -142,7 +142,7 @@ impl Disk {
         self.writer = WriterState::Syncing;
     }
 
-    /// Ends the sync: everything committed is durable. Returns the newest ticket of each shard.
+    /// Completes the sync, making all committed batches durable. Returns each shard's newest ticket.
     pub fn sync(&mut self) -> BTreeMap<u8, Ticket> {
         self.writer = WriterState::Idle;
         let mut newest = BTreeMap::new();
@@ -168,7 +168,7 @@ impl Disk {
         self.unsynced.len()
     }
 
-    /// Simulates the death of the process. Returns how many batches are lost, including waiting ones.
+    /// Simulates a process crash. Returns the number of batches lost, including queued ones.
     pub fn crash(&mut self, point: CrashPoint) -> usize {
         let lost = self.pending.len() + self.unsynced.len().saturating_sub(point.survivors);
         self.pending.clear();
@@ -227,30 +227,30 @@ impl Disk {
             || puts.any(|(space, key)| space == keyspace && range.contains(key))
     }
 
-    /// The keys of all rows that reads see.
+    /// Returns the keys of all rows visible to reads.
     pub fn keys(&self, keyspace: Keyspace) -> impl Iterator<Item = &Bytes> {
         self.visible[keyspace_index(keyspace)].keys()
     }
 
-    /// A copy of what would survive a crash that loses all unsynced batches.
+    /// Copies the disk's durable data, leaving out all unsynced batches.
     pub fn backup(&self) -> Backup {
         let mut durable = self.clone();
         durable.crash(CrashPoint { survivors: 0, torn: false });
         Backup(durable.visible)
     }
 
-    /// Restores an earlier state; only while the node is down.
+    /// Restores an earlier state. The node must be down.
     pub fn restore(&mut self, backup: Backup) {
         *self = Self { visible: backup.0, ..Self::default() };
     }
 
-    /// Empties the disk; only while the node is down.
+    /// Empties the disk. The node must be down.
     pub fn wipe(&mut self) {
         *self = Self::default();
     }
 
-    /// Removes all objects in a range, including damaged ones; only while the node is down. Like a salvage, it also
-    /// removes the indexes of keys.
+    /// Removes all objects in a range, including damaged ones. Like a salvage, this also removes the key
+    /// indexes. The node must be down.
     pub fn drop_objects(&mut self, range: &KeyRange) {
         self.visible[keyspace_index(Keyspace::Objects)].retain(|key, _| !range.contains(key));
         self.visible[keyspace_index(Keyspace::Meta)]
@@ -258,16 +258,16 @@ impl Disk {
         self.damaged.retain(|(space, key)| *space != Keyspace::Objects || !range.contains(key));
     }
 
-    /// Damages the stored bytes of the `nth` object, counted cyclically.
+    /// Corrupts the `nth` object, modulo the number of objects.
     ///
-    /// Returns the object's key in the store; none if there is no object, or if it is damaged already.
+    /// Returns its store key, or `None` if there are no objects or it is already damaged.
     pub fn corrupt(&mut self, nth: usize) -> Option<Bytes> {
         let objects = &self.visible[keyspace_index(Keyspace::Objects)];
         let key = objects.keys().nth(nth.checked_rem(objects.len())?)?.clone();
         self.damaged.insert((Keyspace::Objects, key.clone())).then_some(key)
     }
 
-    /// Damages the stored bytes of this object, if it exists undamaged.
+    /// Corrupts the object at `key`. Returns `false` if it is missing or already damaged.
     pub fn corrupt_key(&mut self, key: &Bytes) -> bool {
         let exists = self.visible[keyspace_index(Keyspace::Objects)].contains_key(key);
         exists && self.damaged.insert((Keyspace::Objects, key.clone()))

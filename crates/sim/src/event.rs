@@ -19,7 +19,7 @@ use crate::payload::CallId;
 use stator_core::identity::NodeId;
 use stator_core::ring::StagedChange;
 
-/// One incarnation of a node. Events for a process never reach a later one.
+/// One incarnation of a node. Events addressed to it never reach a later incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
     /// The index of the node.
@@ -108,13 +108,13 @@ pub enum Event {
     Detect(Direction),
     /// A recurring fault is injected.
     InjectFault(FaultKind),
-    /// A direction of the network is cut.
+    /// A link is cut in one direction until the given time.
     Cut(Direction, Instant),
-    /// A suspended process continues, or a slow one recovers its speed.
+    /// A suspended process resumes, or a slow one returns to normal speed.
     Recover(usize),
     /// A process dies, and its store is rolled back to a snapshot taken while it ran.
     RollBack(Process),
-    /// A node stops cleanly, once it has nothing unsynced.
+    /// A node stops cleanly once all its writes are synced.
     Stop(Process),
     /// An operator upgrades a node to the current release.
     Upgrade(usize),
@@ -438,8 +438,7 @@ impl fmt::Display for DisplayStrong<'_> {
     }
 }
 
-/// Displays the fingerprint of an encoded state: its length, and a hash of it, or of both ends if it is
-/// long.
+/// Displays an encoded state as its length and hash. For a long state, only the start and end are hashed.
 struct DisplayFingerprint<'a>(&'a [u8]);
 
 impl fmt::Display for DisplayFingerprint<'_> {

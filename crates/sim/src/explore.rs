@@ -10,7 +10,7 @@
 //!
 //! # What is enumerated, and what is not
 //!
-//! - Frames arrive in every order, even on one connection, which is more than TCP would do.
+//! - Frames arrive in every possible order, even within a connection, which TCP would not allow.
 //! - A crash loses the store writer's queue and any suffix of the committed but unsynced batches. Frames from
 //!   a dead process may arrive at any time, or never. This covers crashes in the middle of a step.
 //! - Clocks are frozen. A timer fires when nothing else can happen or, if the scenario allows it, at any
@@ -18,13 +18,12 @@
 //!   suspects peers that time out.
 //! - A response to a finished request is assumed to arrive immediately, since it could only change how long a
 //!   suspicion lasts.
-//! - Two nodes exchange their probes at the moment when they connect. Background work, such as anti-entropy,
-//!   never starts.
+//! - Two nodes exchange probes as soon as they connect. Background work, such as anti-entropy, never starts.
 //! - A response reaches its client immediately. This is the strictest case, since fewer calls would start
 //!   after a delayed response.
-//! - States are compared by 128-bit hashes of everything in them. Symmetric nodes are not merged: a
-//!   preference list orders them, reads ask its first node first, and the scripts name their
-//!   coordinators. Exchanging two nodes would not keep those orders.
+//! - States are compared by a 128-bit hash of their entire contents. There is no symmetry reduction, because
+//!   nodes are not interchangeable: the preference list orders them, reads start with its first node, and the
+//!   scripts name their coordinators.
 
 pub mod choice;
 mod cluster;
@@ -39,7 +38,7 @@ mod step;
 /// The hash that identifies states and parts of states.
 type Fingerprint = u128;
 
-/// The hash of a part of a state, computed from its `Debug` text.
+/// Hashes part of a state, using its `Debug` output.
 fn fingerprint_of(part: &impl std::fmt::Debug) -> Fingerprint {
     let hash = blake3::hash(format!("{part:?}").as_bytes());
     let (first, _) = hash.as_bytes().split_first_chunk().expect("a hash has 32 bytes");

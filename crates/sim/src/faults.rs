@@ -1,9 +1,10 @@
 //! The faults of a run: which are enabled, at what rates, and how often each was injected.
 //!
-//! Swarm testing: every seed draws its own subset of the faults and the strength of each, so that some
-//! runs have a single fault and others many together. The adversary has a limit: between two times at
-//! which all primaries have a write, faults destroy at most dw - 1 of its durable copies. A crash loses
-//! only unsynced data, and `world/destroy.rs` prevents faults that would destroy more.
+//! Each seed picks its own subset of the faults and the intensity of each (swarm testing), so some runs have
+//! a single fault and others have many.
+//!
+//! Faults destroy at most dw - 1 durable copies of a write before all its primaries have it again. A crash
+//! loses only unsynced data, and `world/destroy.rs` blocks faults that would exceed the limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use clap::ValueEnum;
 use crate::rng::{Chance, Rng};
 use crate::tuning::RoundFaults;
 
-/// Returns the name of an enum value, such as a fault, on the command line and in reports.
+/// Returns the name used for an enum value, such as a fault, on the command line and in reports.
 pub fn name_of(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("no value is hidden").get_name().to_owned()
 }
@@ -104,13 +105,14 @@ impl FaultKind {
         matches!(self, Self::DamagedBlock | Self::Rollback | Self::HungDisk | Self::WrongClock)
     }
 
-    /// Whether the fault damages a part of the stored data. Only the life `all` has such faults while rings change.
+    /// Whether the fault damages part of the stored data. Only the `all` life combines these faults with ring
+    /// changes.
     pub const fn damages_data(self) -> bool {
         matches!(self, Self::OldBackup | Self::CorruptObject | Self::DamagedBlock | Self::Rollback)
     }
 
-    /// Whether the fault targets collection rounds. The run's tuning enables such faults, not an individual
-    /// draw.
+    /// Whether the fault targets collection rounds. These faults are enabled by the run's tuning instead of
+    /// being drawn individually.
     const fn targets_rounds(self) -> bool {
         matches!(self, Self::LateDouble | Self::CrashInRound)
     }
@@ -141,11 +143,11 @@ impl FaultKind {
 /// The delays and fault probabilities of frames.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkFaults {
-    /// The shortest delay of a frame.
+    /// The minimum delay of a frame.
     pub min_delay: Duration,
     /// The maximum delay of a frame without faults.
     pub max_delay: Duration,
-    /// The chance that a frame is far slower.
+    /// The chance that a frame is delayed far longer than usual.
     pub heavy_tail: Chance,
     /// The chance that a frame is lost.
     pub loss: Chance,
@@ -153,7 +155,7 @@ pub struct NetworkFaults {
     pub duplication: Chance,
     /// The chance that later frames overtake a frame.
     pub reordering: Chance,
-    /// The chance that a frame with a state arrives a second time long afterwards.
+    /// The chance that a frame carrying a state is delivered again much later.
     pub late_duplicate: Chance,
 }
 
@@ -182,7 +184,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Draws the faults of a seed.
+    /// Draws a random set of faults.
     pub fn random(rng: &mut Rng) -> Self {
         let mut separate_rng = rng.child("faults added later");
         let share = Chance::percent(*rng.pick(&[0, 15, 35, 60, 100]));
@@ -319,12 +321,12 @@ impl Faults {
         self.max_cut
     }
 
-    /// The shortest and the longest time until a dead node is restarted.
+    /// The minimum and maximum downtime of a crashed node.
     pub const fn outage(&self) -> (Duration, Duration) {
         self.outage
     }
 
-    /// Whether this run has the fault.
+    /// Whether the fault is enabled in this run.
     pub fn is_enabled(&self, kind: FaultKind) -> bool {
         self.enabled.contains_key(&kind)
     }

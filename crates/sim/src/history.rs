@@ -6,10 +6,10 @@
 //! The ground truth is tracked separately from the core's version vectors. Each write has two sets of earlier
 //! writes to its key:
 //!
-//! - `must_supersede`: the writes returned by the get that supplied its context, and transitively all that
-//!   they had seen. A context from a put's response also covers that put. But if the put left siblings, the
-//!   context holds it only as a single dot, which a replica that never had the put can't cover. In that case
-//!   the put is only in `may_supersede`.
+//! - `must_supersede`: the writes returned by the get that supplied its context and, transitively, all writes
+//!   that those had seen. A context from a put's response also covers the put itself, unless the put left
+//!   siblings. In that case the context records the put only as a single dot, which a replica that never
+//!   received it can't cover, so the put is only in `may_supersede`.
 //! - `may_supersede`: all of the above and, for a delete without a context (whose coordinator reads first),
 //!   every write minted before it.
 
@@ -54,7 +54,7 @@ impl CallOutcome {
         }
     }
 
-    /// The name in summaries.
+    /// The outcome's name in summaries.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Pending => "open",
@@ -72,7 +72,7 @@ pub enum CallKind {
     Get {
         /// The number of responses needed.
         r: u8,
-        /// How many of those must come from primaries.
+        /// The number of responses that must come from primaries.
         pr: u8,
         mode: QuorumMode,
     },
@@ -113,9 +113,9 @@ pub enum WriteKind {
 pub struct RequiredAcks {
     /// The number of acknowledgements.
     pub w: u8,
-    /// How many of those must be durable.
+    /// The number of durable acknowledgements.
     pub dw: u8,
-    /// How many of those must come from primaries.
+    /// The number of acknowledgements from primaries.
     pub pw: u8,
     pub mode: QuorumMode,
 }
@@ -123,7 +123,7 @@ pub struct RequiredAcks {
 /// A write that was minted by a replica.
 #[derive(Clone, Debug)]
 pub struct Mint {
-    /// The write's dot, which identifies it for ever.
+    /// The dot that permanently identifies the write.
     pub dot: Dot,
     /// The node that minted it.
     pub node: NodeId,
@@ -141,23 +141,23 @@ pub struct Write {
     pub must_supersede: BitSet,
     /// Writes that this one may supersede.
     pub may_supersede: BitSet,
-    /// Each time that a replica minted the write. More than one is a violation.
+    /// One entry for each time the write was minted. More than one is a violation.
     pub mints: Vec<Mint>,
-    /// The siblings in the state in which the write was minted, including itself.
+    /// The object's siblings right after the write was minted, including the write itself.
     pub siblings: BitSet,
     /// How many disks held the write, or a later one that superseded it, when the coordinator
     /// acknowledged it.
     pub durable_at_ack: Option<u8>,
     /// The number of responses that the coordinator reported when it acknowledged the write.
     pub responses_at_ack: Option<u8>,
-    /// How many of those were primaries.
+    /// The number of primaries among `responses_at_ack`.
     pub primaries_at_ack: Option<u8>,
     /// The lowest replica count of any ring in use before the acknowledgement.
     pub replicas_at_ack: u8,
     /// Whether a fault has destroyed the only durable copy, which voids all guarantees for the write.
     pub destroyed: bool,
-    /// When a replica first dropped the write's tombstone, if it was a delete. From then on the
-    /// tombstone may exist or not, but what it superseded must not.
+    /// For a delete, when its tombstone was first collected by any replica. From then on the tombstone may or
+    /// may not exist, but the versions that it superseded must not.
     pub collected_at: Option<Instant>,
 }
 
@@ -207,9 +207,9 @@ pub struct History {
     pub unattributed_mints: u64,
     /// Frames still in flight after the run, when the cluster should be idle.
     pub stray_frames: u64,
-    /// Calls to healthy nodes that had no answer long after their deadline.
+    /// Calls to healthy nodes that were still unanswered long after their deadline.
     pub unanswered: Vec<CallId>,
-    /// The final gets, from all replicas, after everything had healed.
+    /// The gets that read from all replicas after all faults had healed.
     pub final_reads: Vec<CallId>,
     pub duplicate_responses: Vec<CallId>,
     /// Puts that were refused for lack of replicas although enough had long been reachable.
@@ -218,7 +218,7 @@ pub struct History {
     pub collections: CollectionStats,
     /// The calls on strong keys.
     pub strong: StrongHistory,
-    /// The calls on each value of the typed objects.
+    /// The call history of each typed value.
     pub typed: Vec<ValueHistory>,
     /// The Redis commands on each key.
     pub commands: Vec<CommandHistory>,
@@ -226,7 +226,7 @@ pub struct History {
     pub violations: Vec<String>,
     /// Differences between the buckets and the copies built by change feed consumers.
     pub feed: Vec<String>,
-    /// Messages that their receiver would not understand as they were sent.
+    /// Messages that the receiver would reject or misread.
     pub wire: Vec<String>,
     /// Sessions that were lost, or never freed.
     pub expiry: Vec<String>,
@@ -236,7 +236,7 @@ pub struct History {
     pub converged_after: Option<Duration>,
 }
 
-/// The results of collection over all replicas.
+/// Collection statistics, summed over all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CollectionStats {
     pub rounds: u64,
@@ -257,7 +257,7 @@ pub struct CallStart {
 }
 
 impl KeyHistory {
-    /// A key without any history.
+    /// Creates an empty history for a key.
     pub fn new(name: ObjectKey, rule: ConflictRule, replicas: u8) -> Self {
         Self {
             name,
@@ -332,14 +332,15 @@ impl History {
         call
     }
 
-    /// Records the replica count of a call's key in a ring that is in use. This caps the call's quorum.
+    /// Records the key's replica count in one of the rings used during a call. The count caps the call's
+    /// quorum.
     pub fn record_replicas(&mut self, call: CallId, replicas: u8) {
         let call = &mut self.calls[call.0 as usize];
         (call.min_replicas, call.max_replicas) =
             (call.min_replicas.min(replicas), call.max_replicas.max(replicas));
     }
 
-    /// Lowers a call's quorum to a majority of the smallest ring that was in use during it.
+    /// Caps a call's quorum at a majority of the lowest replica count in use during the call.
     pub fn require_majority(&mut self, call: CallId) {
         let majority = self.call(call).min_replicas / 2 + 1;
         if let Some((key, index)) = self.write_of(call) {
@@ -370,7 +371,7 @@ impl History {
         &self.calls[call.0 as usize]
     }
 
-    /// The key and index of a call's write; none if the call is a get.
+    /// Returns the key index and write index of a call, or `None` if it is a get.
     pub fn write_of(&self, call: CallId) -> Option<(usize, usize)> {
         let call = self.calls.get(usize::try_from(call.0).ok()?)?;
         match call.kind {

@@ -1,5 +1,5 @@
-//! Inspects effects and disks from outside the nodes: which writes a step minted, in which state, and what
-//! each disk holds.
+//! Inspects effects and disks from outside the nodes, to find the writes that a step minted, the resulting
+//! states, and the contents of each disk.
 
 use bytes::Bytes;
 use stator_core::encoded::EncodedState;
@@ -23,7 +23,7 @@ use crate::history::{BitSet, KeyHistory, Mint};
 pub(crate) struct MintedWrite {
     pub(crate) key: ObjectKey,
     pub(crate) mint: Mint,
-    /// The dots of all siblings in the state in which the write was minted.
+    /// The dots of the object's siblings right after the write was minted.
     pub(crate) siblings: Vec<Dot>,
 }
 
@@ -56,7 +56,8 @@ pub(crate) fn collected_objects(effects: &[Effect], disk: &Disk) -> Vec<(ObjectK
     dropped.collect()
 }
 
-/// Finds the full state in which `dot` was minted. The same step writes it to disk.
+/// Finds the full state in which `dot` was minted. It is among `effects`, because the minting step also
+/// writes it to disk.
 fn minted_state(effects: &[Effect], key: &ObjectKey, dot: Dot) -> Option<ObjectState> {
     let replicated =
         effects.iter().filter_map(|effect| match effect {
@@ -80,8 +81,7 @@ fn minted_state(effects: &[Effect], key: &ObjectKey, dot: Dot) -> Option<ObjectS
     replicated.chain(stored).find(has_dot)
 }
 
-/// Whether a state that has seen `dot` would survive a crash of this disk's node, as a replica's state
-/// or as a hint.
+/// Whether the disk durably stores a replica state or hint that covers `dot`.
 pub(crate) fn is_durable(disk: &Disk, key: &ObjectKey, dot: Dot, owners: &[NodeId]) -> bool {
     durable_states(disk, key, owners).iter().any(|state| state.vector().covers(dot))
 }

@@ -43,7 +43,7 @@ impl Layout {
         Self::with_replicas(nodes, DEFAULT_REPLICAS, rng)
     }
 
-    /// Like [`Self::random`], with this many replicas if there are enough nodes.
+    /// Like [`Self::random`], but with the given replica count, capped at the number of nodes.
     pub fn with_replicas(nodes: usize, replicas: u8, rng: &mut Rng) -> Self {
         let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::new(rng.bits())).collect();
         let shards = (0..nodes).map(|_| *rng.pick(&[1, 1, 2, 4])).collect();
@@ -73,7 +73,7 @@ impl Layout {
         self
     }
 
-    /// A cluster of `nodes` nodes that stores shopping carts, in a bucket with default properties.
+    /// Generates a cluster of `nodes` nodes that stores shopping carts in a bucket with default properties.
     pub fn for_service(nodes: usize, rng: &mut Rng) -> Self {
         let base = Self::random(nodes, rng);
         let cart = |index| {
@@ -131,7 +131,7 @@ impl Layout {
         self.primaries_in(&self.ring, key).len() as u8
     }
 
-    /// Empty histories of all keys.
+    /// Creates an empty history for each key.
     pub fn histories(&self) -> Vec<KeyHistory> {
         let keys = self.keys.iter().enumerate().map(|(index, name)| {
             let rule = self.properties(index).fixed.conflicts;
@@ -140,7 +140,7 @@ impl Layout {
         keys.collect()
     }
 
-    /// The shard of a node that serves a key.
+    /// Returns the shard that serves `key` on `node`.
     pub fn shard_of(&self, node: usize, key: &ObjectKey) -> u8 {
         self.shard_at(node, self.ring.partition_of(key.token()))
     }
@@ -150,7 +150,7 @@ impl Layout {
     }
 }
 
-/// The number of shopping carts of a service.
+/// The number of shopping carts in the `service` life.
 const CARTS: usize = 200;
 
 /// The initial N, if there are enough nodes.

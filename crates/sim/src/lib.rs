@@ -2,11 +2,13 @@
 //! ([`stator_core::shard::Shard`]) with virtual time, simulated networks, disks and clients, and seeded
 //! faults. Checkers then verify the history of client calls.
 //!
-//! One seed determines everything, including which faults exist (swarm testing). A world has no threads,
-//! reads no clock and keeps everything in ordered collections, so that one seed always gives the same
-//! trace, byte for byte. Start reading in [`world`]; [`faults`], [`disk`] and [`network`] say what may
-//! go wrong, and [`checkers`] what must hold. [`explore`] runs small worlds instead, with every possible
-//! order of their events. The crate `stator-studies` measures with the same parts.
+//! The seed determines everything, including which faults are enabled (swarm testing). A world uses no
+//! threads, no real clock and only ordered collections, so a seed always produces the same trace, byte for
+//! byte.
+//!
+//! Start reading in [`world`]. [`faults`], [`disk`] and [`network`] define what may go wrong, and
+//! [`checkers`] defines what must hold. [`explore`] runs every interleaving of small worlds instead of
+//! sampling. The `stator-studies` crate reuses these components for measurements.
 
 pub mod checkers;
 pub mod client;

@@ -1,5 +1,5 @@
-//! A model of what listings may return for a bucket that is dropped and recreated (rules 26 to 28). It uses
-//! each call's start and end times and the bucket generations that its node knew in between.
+//! A model of what listings may return for a bucket that is dropped and recreated (safety rules 26 to 28). It
+//! uses each call's start and end times and the bucket generations known to the node during the call.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -28,7 +28,7 @@ pub struct KeyRecord {
 pub struct Listing {
     pub generations: Generations,
     pub started_at: Instant,
-    /// Set if the listing is in key order.
+    /// The key prefix for an ordered listing, or `None` for an unordered one.
     pub prefix: Option<String>,
     pub keys: Vec<String>,
 }
@@ -93,12 +93,12 @@ impl Listing {
     }
 }
 
-/// The acknowledged versions of a strong key, as the lowest and the highest in each generation.
+/// The lowest and highest acknowledged version of a strong key in each generation.
 #[derive(Clone, Debug, Default)]
 pub struct Versions(BTreeMap<u64, (u64, u64)>);
 
 impl Versions {
-    /// The highest version of all generations before this one.
+    /// Returns the highest version in any generation before `generation`.
     pub fn highest_before(&self, generation: u64) -> u64 {
         self.0.range(..generation).map(|(_, (_, highest))| *highest).max().unwrap_or(0)
     }

@@ -1,7 +1,7 @@
 //! A simulated node's membership: the production state machine and its persistent state.
 //!
-//! Only clusters whose rings change have it ([`crate::world::Life::Elastic`]). In other clusters, every
-//! node knows the only ring from the start.
+//! Membership runs only in clusters whose rings change ([`crate::world::Life::Elastic`]). Other clusters have
+//! a fixed ring that every node knows from the start.
 
 use std::sync::Arc;
 
@@ -36,18 +36,18 @@ pub struct Member {
     me: NodeId,
     machine: Option<Membership>,
     identity: Identity,
-    /// The view that the shards received last.
+    /// The view most recently published to the shards.
     view: Arc<View>,
     /// When the state machine wants to be woken.
     pub timer: Option<Instant>,
     is_copy: bool,
     release: Release,
-    /// All nodes of the world.
+    /// The ids of all simulated nodes.
     nodes: Vec<NodeId>,
 }
 
 impl Member {
-    /// A node that knows the first ring, as a member or as a node that may join.
+    /// Creates the membership state of a member or spare node, which starts out knowing the initial ring.
     pub fn new(me: NodeId, layout: &Layout) -> Self {
         let facts = Facts {
             ring: Some(Arc::clone(&layout.ring)),
@@ -75,7 +75,7 @@ impl Member {
         Self { is_copy: true, ..Self::new(me, layout) }
     }
 
-    /// Starts the state machine with the content of the disk.
+    /// Starts the state machine from its saved state.
     pub fn start(
         &mut self,
         boot: u64,
@@ -140,7 +140,7 @@ impl Member {
         }
     }
 
-    /// Records that all saves up to this one are on disk.
+    /// Records that all saves up to and including `id` are durable.
     pub fn on_synced(&mut self, id: SaveId) {
         for (_, save) in self.identity.unsynced.extract_if(.., |(save, _)| *save <= id) {
             match save {
@@ -180,7 +180,8 @@ impl Member {
         &self.identity.votes
     }
 
-    /// Returns the saved fact about a peer, or `None` during a save, when the node may know more.
+    /// Returns the saved fact about a peer. Returns `None` while a save is pending, because the node may then
+    /// know more than it has saved.
     pub fn saved_fact(&self, peer: NodeId) -> Option<&NodeFact> {
         self.identity.facts.nodes.get(&peer).filter(|_| self.identity.unsynced.is_empty())
     }
@@ -217,7 +218,7 @@ impl Member {
         lines.join("; ")
     }
 
-    /// The node's identity, as its handshakes would give it.
+    /// Returns the identity that the node presents in handshakes.
     pub fn introduction(&self, index: usize, boot: u64) -> Introduction {
         Introduction {
             node: self.me,

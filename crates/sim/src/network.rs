@@ -2,10 +2,10 @@
 //!
 //! # Fault model
 //!
-//! Each frame has its own delay. Frames may be lost, duplicated, delayed for seconds and overtaken, even
-//! on healthy connections, which is more than TCP would do. A cut direction loses its frames, or holds
-//! them until it heals (as TCP does with unacknowledged bytes). A frame reaches only the process that it
-//! was sent to, never one that was started later. Zones may be far apart.
+//! Each frame has its own delay. Unlike in TCP, frames may be lost, duplicated, delayed for seconds or
+//! reordered even on healthy connections. A cut link either drops a frame or holds it until the link heals,
+//! as TCP does with unacknowledged bytes. A frame reaches only the process that it was sent to, never a later
+//! incarnation. Frames between zones may have extra latency.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub const ZONES: usize = 3;
 /// The maximum delay of a late duplicate.
 const MAX_DUPLICATE_DELAY: Duration = Duration::from_secs(30);
 
-/// A direction between two nodes, given by index.
+/// One direction of the link between two nodes, which are given by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Direction {
     pub from: usize,
@@ -54,13 +54,13 @@ impl Network {
         Self { zone_delay: Duration::from_millis(millis), ..Self::new(rng) }
     }
 
-    /// Cuts a direction until the given time.
+    /// Cuts one direction of a link until the given time.
     pub fn cut(&mut self, now: Instant, direction: Direction, until: Instant) {
         self.cuts.retain(|cut| cut.until > now);
         self.cuts.push(Cut { direction, until });
     }
 
-    /// The time at which a cut ends; none if the direction is not cut.
+    /// Returns when the cut in `direction` ends, or `None` if there is no cut.
     pub fn cut_until(&self, now: Instant, direction: Direction) -> Option<Instant> {
         let cuts = self.cuts.iter().filter(|cut| cut.direction == direction && cut.until > now);
         cuts.map(|cut| cut.until).max()
@@ -77,8 +77,9 @@ impl Network {
         self.cuts.clear();
     }
 
-    /// Decides whether a frame with a state is duplicated, and returns the duplicate's arrival time. It is
-    /// long after the original, as after a resend on a new connection or by a peer that was suspended.
+    /// Decides whether a frame carrying a state is duplicated, and returns the duplicate's arrival time. The
+    /// duplicate arrives long after the original, as if resent on a new connection or by a peer that was
+    /// suspended.
     pub fn late_duplicate(&mut self, now: Instant, faults: &mut Faults) -> Option<Instant> {
         let chance = faults.network.late_duplicate;
         if chance == Chance::NEVER || !self.rng.roll(chance) {
@@ -99,7 +100,8 @@ impl Network {
         self.rng.duration(Duration::from_millis(200), Duration::from_secs(5))
     }
 
-    /// The times at which a frame sent now arrives: none, one or two.
+    /// Samples the arrival times of a frame sent now: usually one, none if it is lost, or two if it is
+    /// duplicated.
     pub fn arrivals(
         &mut self,
         now: Instant,

@@ -45,9 +45,9 @@ pub enum StopState {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
-    /// Requests in progress in one shard.
+    /// The maximum number of requests in progress per shard.
     pub requests: usize,
-    /// Hints stored by one shard.
+    /// The limits on the hints stored per shard.
     pub hints: HintLimits,
     pub replica: ReplicaLimits,
     /// Whether the shard count is randomized at each start.
@@ -78,20 +78,21 @@ impl Limits {
 #[expect(clippy::struct_excessive_bools, reason = "each is a fault of its own")]
 pub struct Node {
     pub index: usize,
-    /// The number of starts.
+    /// How many times the node has been started.
     pub boot: u64,
-    /// The node's shards; none while it is down.
+    /// The node's shards. Empty while it is down.
     pub shards: Vec<Shard>,
     pub disk: Disk,
     /// The bucket drops known to the node. Used only if it has no membership.
     pub lifecycles: Arc<Lifecycles>,
-    /// When the node continues, if it is suspended.
+    /// When the node resumes, if it is suspended.
     pub paused_until: Option<Instant>,
-    /// When the node's disk and shards continue, if the disk hangs. Its connections and heartbeats work meanwhile.
+    /// If the disk is hung, when it and the shards resume. Connections and heartbeats keep working in the
+    /// meantime.
     pub hung_until: Option<Instant>,
-    /// The additional delay of everything that the node sends.
+    /// Extra latency added to everything that the node sends.
     pub send_delay: Duration,
-    /// The additional delay of the node's disk.
+    /// Extra latency added to disk operations.
     pub disk_delay: Duration,
     /// How far the wall clock is ahead, in milliseconds.
     pub clock_skew_ms: i64,
@@ -111,14 +112,15 @@ pub struct Node {
     pub stop: StopState,
     /// Whether the store was lost or quarantined since the node last ran.
     pub store_lost: bool,
-    /// Whether only the disk's reserve is left.
+    /// Whether the disk is down to its reserved space.
     pub disk_reserved: bool,
     /// The node's membership, if rings change.
     pub member: Option<Member>,
     /// Whether the node has not joined yet, or will never return.
     pub is_absent: bool,
-    /// The release of the latest process, and that of the next one.
+    /// The release of the current or most recent process.
     pub release: Release,
+    /// The release that the node will run after its next start.
     pub installed_release: Release,
     started_at: Instant,
     rng: Rng,
@@ -215,8 +217,8 @@ impl Node {
         effects.unwrap_or_default()
     }
 
-    /// Claims the store as production does: a lost store is marked as such, together with the partitions
-    /// that can't be read yet.
+    /// Claims the store as a production node does. If the store was lost, records the loss and marks the
+    /// node's partitions as not yet readable.
     fn claim_store(&mut self, layout: &Layout) -> StoreCondition {
         if !std::mem::take(&mut self.store_lost) {
             return StoreCondition::Intact;
@@ -229,8 +231,7 @@ impl Node {
         StoreCondition::Lost
     }
 
-    /// Simulates the death of the process, which loses everything that is not on disk. Returns the calls
-    /// that the node has not answered.
+    /// Simulates a process crash, which loses all in-memory state. Returns the node's unanswered calls.
     pub fn crash(&mut self, at: Instant) -> BTreeSet<CallId> {
         self.shards.clear();
         self.paused_until = None;
@@ -259,7 +260,7 @@ impl Node {
         }
     }
 
-    /// The node's clocks.
+    /// Reads the node's monotonic and wall clocks.
     pub fn now(&self, at: Instant) -> Now {
         let error = if self.is_clock_wrong { YEAR } else { Duration::ZERO };
         let wall = true_time(at).after(error).as_millis();
@@ -269,7 +270,8 @@ impl Node {
         }
     }
 
-    /// The wall time that the node and its APIs act on: the cluster's, if its own clock is wrong.
+    /// Returns the wall time used by the node and its APIs. If the local clock is wrong, this is the cluster
+    /// time.
     pub fn wall(&self, at: Instant) -> WallTime {
         let now = self.now(at);
         self.member
@@ -279,12 +281,12 @@ impl Node {
             .wall
     }
 
-    /// The simulated time at which the node's own clock shows `instant`.
+    /// Converts an instant on the node's monotonic clock to simulated time.
     pub fn world_time(&self, instant: Instant) -> Instant {
         self.started_at.after(Duration::from_micros(instant.as_micros()))
     }
 
-    /// The shard that a frame is for.
+    /// Returns the shard that a message is routed to.
     pub fn shard_for(&self, layout: &Layout, message: &ShardMessage) -> u8 {
         let shard = match message.route() {
             Route::Key(key) => layout.shard_of(self.index, key),

@@ -11,7 +11,7 @@ const LENGTH_KEY: &[u8] = b"length";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(pub u64);
 
-/// The value of the write `call`, with `len` bytes.
+/// Builds the `len`-byte value that `call` writes.
 pub fn payload(call: CallId, len: usize) -> NewValue {
     let mut bytes = BytesMut::with_capacity(len + 8);
     while bytes.len() < len {

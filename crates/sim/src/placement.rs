@@ -1,4 +1,4 @@
-//! Checks a planned ring's owner table (rule 14), independently of the planner's arithmetic.
+//! Checks a planned ring's owner table (safety rule 14) without reusing the planner's arithmetic.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,8 @@ pub(crate) fn check(ring: &Ring) -> Vec<&'static str> {
     violations
 }
 
-/// Whether the member's count at some position of the owner lists differs from its mean by one or more.
+/// Whether the number of times a member holds some position in the owner lists differs by one or more from
+/// its average over all positions.
 fn has_uneven_positions(ring: &Ring, member: NodeId, positions: usize) -> bool {
     let count =
         |position: usize| ring.table.iter().filter(|owners| owners[position] == member).count();
@@ -49,8 +50,8 @@ struct Load<'a> {
     owned: usize,
 }
 
-/// Whether one member owns more per unit of weight than another, beyond rounding, and could give it a
-/// partition.
+/// Whether a partition could be moved from one member to another that owns fewer per unit of weight, even
+/// allowing for rounding.
 fn is_unbalanced(ring: &Ring, has_enough_zones: bool) -> bool {
     let partitions = ring.table.len();
     let loads = ring.members.iter().map(|(node, member)| Load {

@@ -66,7 +66,7 @@ impl<E> PartialOrd for Entry<E> {
 }
 
 impl<E> Ord for Entry<E> {
-    /// A heap returns its greatest entry first, so the earliest entry must be the greatest.
+    /// Reverses the order, because `BinaryHeap` is a max-heap and the earliest entry must come first.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }

@@ -18,9 +18,10 @@ use stator_redis::{
 pub use self::history::{CommandCall, CommandHistory, Completion};
 pub use self::model::{Model, replies_match};
 
-/// A host without limits or users. `scripts` is its interpreter.
+/// A host without limits or users.
 #[derive(Clone, Copy, Debug)]
 pub struct PlainHost {
+    /// The script interpreter.
     pub scripts: fn(Script, ScriptCommands) -> CommandResult,
 }
 

@@ -1,8 +1,8 @@
 //! The releases that a simulated node may run, and the messages and fields that each of them knows.
 //!
-//! An old node runs the current core with its later features switched off, so it has none of its release's
-//! bugs. The lists here come from the releases' schemas. They don't use the table in
-//! [`stator_core::feature`], so that they can expose a wrong row in it.
+//! An old node runs the current core with newer features disabled, so it has none of its release's bugs. The
+//! lists here come from the releases' schemas instead of the table in [`stator_core::feature`], so that they
+//! can expose mistakes in that table.
 
 use std::sync::Arc;
 
@@ -60,7 +60,8 @@ impl Release {
         self >= Self::Third
     }
 
-    /// Switches off the later features of a node on this release, by showing it all `nodes` at its own level.
+    /// Disables features newer than this release, by making all `nodes` appear in `view` at this release's
+    /// feature level.
     pub fn restrict(self, view: &mut Arc<View>, nodes: &[NodeId]) {
         if self.feature_level() < FEATURE_LEVEL {
             let levels = nodes.iter().map(|&node| (node, self.feature_level()));
@@ -73,7 +74,7 @@ impl Release {
         }
     }
 
-    /// Whether the release knows the kind of the message, and all fields that are unsafe to skip.
+    /// Whether the release knows the message type and every field in the message that is unsafe to skip.
     pub fn understands(self, message: &ShardMessage) -> bool {
         let has_later_field = match message {
             ShardMessage::List { body, .. } => body.members.as_ref().is_some_and(|members| {
@@ -88,7 +89,7 @@ impl Release {
         self.decodes(message) && !has_later_field
     }
 
-    /// Whether the release knows the kind of the message. Otherwise it ignores the message.
+    /// Whether the release knows the message type. A node ignores messages of unknown types.
     pub fn decodes(self, message: &ShardMessage) -> bool {
         let first_release = match message {
             ShardMessage::Probe { .. }
@@ -155,7 +156,7 @@ impl Release {
         }
     }
 
-    /// Names a fact in the message that the release would reject or lose.
+    /// Returns the name of a fact in the message that the release would reject or lose, if there is one.
     pub fn unknown_fact(self, message: &MembershipMessage) -> Option<&'static str> {
         let facts: &Facts = match message {
             MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. } => facts,
@@ -178,8 +179,8 @@ impl Release {
         })
     }
 
-    /// Like [`Self::strip`], but for membership. An old node also sees its peers at its own feature level,
-    /// so it refuses operators' requests for later features.
+    /// Like [`Self::strip`], but for membership messages. Also caps the peers' feature levels at the
+    /// release's own, so that an old node refuses operator requests for newer features.
     pub fn strip_gossip(self, message: &mut MembershipMessage) {
         match message {
             MembershipMessage::Heartbeat { feature_level, clock, .. } => {

@@ -21,7 +21,7 @@ pub struct Report {
     pub faults: BTreeMap<String, u64>,
     /// Operations by kind and outcome, such as `get_done`.
     pub operations: BTreeMap<String, u64>,
-    /// Reads by the number of versions returned, without the final reads.
+    /// Read counts by number of versions returned, excluding the final reads.
     pub reads_by_versions: BTreeMap<usize, u64>,
     /// The number of collection rounds, dropped tombstones and pruned vectors.
     pub collections: BTreeMap<&'static str, u64>,
@@ -194,7 +194,7 @@ pub struct Totals {
 const MIN_RUNS_FOR_FAULT_COVERAGE: u64 = 50;
 
 impl Totals {
-    /// Totals without any runs yet.
+    /// Creates empty totals.
     pub fn new(life: Life) -> Self {
         Self { life, ..Self::default() }
     }
@@ -214,14 +214,14 @@ impl Totals {
         add_counts(&mut self.ring_changes, &report.ring_changes);
     }
 
-    /// Faults that belong to this life but were never injected, which is a gap in the sweep.
+    /// Returns the faults that this life supports but that no run injected.
     pub fn never_injected(&self) -> Vec<String> {
         let enabled =
             FaultKind::all().filter(|kind| self.life.has_fault(*kind)).map(|kind| name_of(&kind));
         enabled.filter(|name| self.faults.get(name).is_none_or(|&n| n == 0)).collect()
     }
 
-    /// Whether there was a violation, or a gap in a large sweep.
+    /// Whether there was a violation, or a large sweep never injected one of its life's faults.
     pub fn is_failure(&self) -> bool {
         let has_gaps =
             self.runs >= MIN_RUNS_FOR_FAULT_COVERAGE && !self.never_injected().is_empty();

@@ -25,7 +25,7 @@ impl Chance {
 pub struct Rng(Random);
 
 impl Rng {
-    /// The generator of a run. All others of the run are named children of this one.
+    /// Creates a run's root generator. All other generators in the run are derived from it by name.
     pub fn from_seed(seed: u64) -> Self {
         Self(Random::from_seed(blake3::derive_key("stator-sim run", &seed.to_le_bytes())))
     }
@@ -35,7 +35,7 @@ impl Rng {
         Self(self.0.child(name))
     }
 
-    /// Passes the generator to a state machine of the core.
+    /// Converts this into the generator type that the core's state machines use.
     pub fn into_random(self) -> Random {
         self.0
     }
@@ -44,27 +44,27 @@ impl Rng {
         self.0.bits()
     }
 
-    /// A number below `bound`; 0 if the bound is 0.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.0.bits()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// A number from `low` to `high`, inclusive.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// A number from -`max` to `max`, inclusive.
+    /// Returns a number in `-max..=max`.
     pub fn plus_minus(&mut self, max: u32) -> i64 {
         i64::from(max) - self.below(2 * u64::from(max) + 1).cast_signed()
     }
 
-    /// An index into a list of length `len`.
+    /// Returns an index in `0..len`.
     pub fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
 
-    /// One of `choices`, which must not be empty.
+    /// Picks one of `choices`, which must not be empty.
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         &choices[self.index(choices.len())]
     }
@@ -74,7 +74,7 @@ impl Rng {
         self.below(1_000_000) < u64::from(chance.0)
     }
 
-    /// A duration from `low` to `high`, to the microsecond.
+    /// Returns a duration in `low..=high`, with microsecond resolution.
     pub fn duration(&mut self, low: Duration, high: Duration) -> Duration {
         Duration::from_micros(self.between(low.as_micros() as u64, high.as_micros() as u64))
     }
@@ -90,7 +90,7 @@ impl Rng {
         Duration::from_secs_f64((min.as_secs_f64() * factor).min(max.as_secs_f64()))
     }
 
-    /// A number in (0, 1].
+    /// Returns a number in (0, 1].
     pub fn fraction(&mut self) -> f64 {
         ((self.0.bits() >> 11) + 1) as f64 / (1u64 << 53) as f64
     }

@@ -51,7 +51,7 @@ impl ObservedOutcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub version: u64,
-    /// The writes in the value; none if the key has no value.
+    /// The writes appended to the value, or `None` if the key has no value.
     pub value: Option<Vec<usize>>,
 }
 
@@ -69,7 +69,7 @@ pub struct StrongCall {
 #[derive(Clone, Debug, Default)]
 pub struct StrongHistory {
     pub calls: Vec<StrongCall>,
-    /// Whether each key is only appended to.
+    /// For each key, whether it is append-only.
     pub append_only: Vec<bool>,
     /// Final reads that got no response although everything had healed.
     pub unanswered: Vec<usize>,
@@ -188,7 +188,7 @@ impl StrongHistory {
         })
     }
 
-    /// The calls that may have set the expiry of a key before `to`, each with that expiry.
+    /// Returns the calls that may have set the key's expiry before `to`, each with the expiry it requested.
     fn expiries(&self, key: usize, to: Instant) -> impl Iterator<Item = (&StrongCall, Instant)> {
         self.calls.iter().filter_map(move |call| {
             let StrongOp::Expire(at) = call.op else { return None };
@@ -200,7 +200,7 @@ impl StrongHistory {
         })
     }
 
-    /// Whether a value may have been deleted, or have expired by some clock, before a later call ended.
+    /// Whether `value` may have been deleted, or may have expired on any node's clock, before `later` ended.
     fn may_be_gone(&self, key: usize, value: &Observation<'_>, later: &Observation<'_>) -> bool {
         let (from, to) = (value.call.started_at, later.call.ended_at);
         let was_for_other_value = |call: &StrongCall| {
@@ -212,7 +212,8 @@ impl StrongHistory {
                 .any(|(call, at)| at <= to.after(self.max_skew) && !was_for_other_value(call))
     }
 
-    /// Checks that no call returns a value that has expired by every clock, even after further appends.
+    /// Checks that no call returns a value once it has expired on every clock, even if it was appended to
+    /// after the expiry was set.
     fn check_expiry(&self, key: usize, observations: &[Observation<'_>]) -> Vec<String> {
         let sets_expiry = |seen: &&Observation<'_>| {
             matches!(

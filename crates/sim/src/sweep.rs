@@ -1,4 +1,4 @@
-//! Many runs, reported in the order of their seeds.
+//! Runs a range of seeds and reports the results in seed order.
 
 use std::ops::Range;
 
@@ -30,7 +30,7 @@ impl Sweep {
         }
     }
 
-    /// Runs every seed and reports the results in the order of the seeds.
+    /// Runs every seed and reports the results in seed order.
     pub fn run(&self, mut on_report: impl FnMut(&Report)) -> Totals {
         let mut totals = Totals::new(self.life);
         let report = |seed| Report::new(seed, &run(self.run_config(seed)));

@@ -25,7 +25,7 @@ pub enum Subject {
     Key(usize),
     /// A whole node, or the network.
     Node,
-    /// Neither.
+    /// Anything else.
     Other,
 }
 

@@ -32,8 +32,8 @@ pub struct Tuning {
     pub read_ahead: Option<Duration>,
     /// A shard's cache size. A smaller cache sends more reads to the disk, which may be damaged.
     pub cache_bytes: u64,
-    /// A shard's rate limit for background work. No run has enough data to reach the default, so some lower
-    /// it.
+    /// A shard's rate limit for background work. Some runs lower it, because no run has enough data to reach
+    /// the default.
     pub background: BytesPerSecond,
     /// The faults that target collection rounds, if any.
     pub round_faults: Option<RoundFaults>,
@@ -42,7 +42,7 @@ pub struct Tuning {
 /// Faults that target collection rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoundFaults {
-    /// The chance that a frame with a state arrives a second time, long afterwards.
+    /// The chance that a frame carrying a state is delivered again much later.
     pub late_duplicate: Chance,
     /// The mean time between mid-round crashes.
     pub crash_interval: Duration,

@@ -1,4 +1,4 @@
-//! A model of the semantics of typed objects (rule 24, types), based only on each call's start and end times.
+//! A model of the semantics of typed objects (safety rule 24), based only on each call's start and end times.
 //!
 //! Every write has a number that a read can recognize. Each increment adds a distinct power of four, so a
 //! counter's base-4 digits show how often each one was applied.
@@ -11,7 +11,7 @@ use crate::event::{DisplayKey, DisplayTime};
 /// The number of increments that one counter can distinguish.
 pub const MAX_INCREMENTS: u32 = 30;
 
-/// How the writes of one value merge.
+/// How writes to the same value are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Semantics {
     /// Each increment counts once.
@@ -38,8 +38,8 @@ pub struct TypedCall {
     pub started_at: Instant,
     /// When the call was acknowledged.
     pub acked_at: Option<Instant>,
-    /// The time after which none of the call's requests can take effect, or `None` if one never got a
-    /// response.
+    /// The time after which none of the call's requests can take effect, or `None` if any of them went
+    /// unanswered.
     pub finished_at: Option<Instant>,
     pub is_refused: bool,
 }
@@ -54,7 +54,7 @@ pub struct TypedRead {
     pub is_complete: bool,
 }
 
-/// The calls that concern one value: a whole object, or a member of one.
+/// The calls on one value, which is either a whole object or one of its members.
 #[derive(Clone, Debug)]
 pub struct ValueHistory {
     pub key: ObjectKey,
@@ -127,7 +127,8 @@ impl ValueHistory {
                 && is_before(write.finished_at, call.started_at)
                 && is_before(call.acked_at, read.started_at)
         };
-        // A write to a maximum that races with a removal preserves the value that it has seen.
+        // Maximums are exempt, because a write that races with a removal preserves the value that it has
+        // seen.
         let is_undone = self.is_strict
             && self.semantics != Semantics::Maximum
             && self.conflicting_calls(write).any(has_undone);

@@ -120,12 +120,12 @@ pub enum Life {
 }
 
 impl Life {
-    /// Whether this life has the clients and operators of another.
+    /// Whether this life includes the clients and operators of `other`.
     fn includes(self, other: Self) -> bool {
         self == other || self == Self::All
     }
 
-    /// The life to which this one adds its clients.
+    /// Returns the base life that this life extends with its own clients.
     const fn base(self, seed: u64) -> Self {
         match self {
             Self::Swarm | Self::Service | Self::TwoLosses => self,
@@ -169,12 +169,12 @@ pub struct RunConfig {
     pub trace_mode: TraceMode,
 }
 
-/// Nodes that may join later.
+/// The number of spare nodes that may join during a run.
 const SPARE_NODES: usize = 4;
 /// The minimum time to quiesce, on top of the longest network cut. It exceeds the slowest frame, its
 /// duplicate and the longest deadline combined.
 const QUIESCE_TIME: Duration = Duration::from_secs(45);
-/// How often the final idle check is repeated while collection is still sending frames.
+/// The maximum number of final idle checks. The check is repeated while collection is still sending frames.
 const MAX_IDLE_CHECKS: usize = 30;
 /// How long replicas may take to converge after healing: a full round of exchanges, a refill with its delay,
 /// and the next scrub.
@@ -207,28 +207,28 @@ pub struct World {
     frames: u64,
     /// The node that has lost durable copies to faults since the replicas last converged.
     data_loss_node: Option<usize>,
-    /// Nodes that are exempt from the limit on destroying copies. Usually empty.
+    /// Nodes on which faults may destroy copies without the usual one-node limit. Empty in most lives.
     victims: BTreeSet<usize>,
     /// Partitions of lost stores that have not been refilled.
     lost_partitions: BTreeMap<(usize, Partition), Loss>,
     /// Damaged objects by node and key.
     damaged: BTreeMap<(usize, usize), Loss>,
-    /// Maps a write (key and index) to a node that acknowledged it, lost it from its disk, and serves reads
-    /// again without it.
+    /// Maps a write (key and index) to a node that acknowledged it, then lost it, and has resumed serving
+    /// reads without it.
     forgotten_writes: BTreeMap<(usize, usize), usize>,
     /// Pending calls that need a majority, whose size depends on the ring.
     majority_calls: BTreeSet<CallId>,
-    /// Calls that their node has forwarded to another.
+    /// Calls that were forwarded to another node.
     forwarded: BTreeSet<CallId>,
     /// For each pending get, the writes that all primaries had when it started.
     expected_reads: BTreeMap<CallId, Vec<usize>>,
-    /// The deadline of each call, in the world's time.
+    /// The deadline of each call, in simulated time.
     deadlines: BTreeMap<CallId, Instant>,
     /// The last stamp that each shard has minted.
     stamps: BTreeMap<(Process, u8), Stamp>,
     /// The highest stamp that was minted for each key.
     key_stamps: BTreeMap<usize, Stamp>,
-    /// The latest wall time at which each shard has minted, for keys of any workload.
+    /// The latest wall time at which each shard minted a write, across all workloads.
     mint_times: BTreeMap<(Process, u8), WallTime>,
     /// The snapshots for pending and past rollbacks, by node.
     snapshots: BTreeMap<usize, Snapshot>,
@@ -242,7 +242,7 @@ pub struct World {
     armed_faults: BTreeSet<FaultKind>,
     tuning: Tuning,
     rounds: Rounds,
-    /// Every ring that was ever in use, if rings change; otherwise empty.
+    /// Every ring used so far. Empty if the ring is fixed.
     rings: BTreeMap<RingVersion, Arc<Ring>>,
     stats: RunStats,
     strong: StrongClients,
@@ -625,8 +625,8 @@ impl World {
     }
 
     /// Waits for the replicas to converge, and records the time taken or the reasons for failure. A late
-    /// frame, or collection dropping a tombstone, can make them diverge again, so they must agree once no
-    /// earlier frame can still be in flight.
+    /// frame or a collected tombstone can make them diverge again, so they must still agree after all earlier
+    /// frames have arrived.
     fn converge(&mut self, end: Instant) {
         // Typed rows are compacted once their updates can no longer be retried.
         let compaction_delay = if self.has_typed_objects() {
@@ -659,7 +659,8 @@ impl World {
             let (frames, collections) = (self.frames, self.history.collections);
             self.run_until(self.now.after(Duration::from_secs(10)));
             self.history.stray_frames = self.frames - frames;
-            // The sum that a round's leader has folded reaches the other owners with the next exchange.
+            // Expect more traffic after a round, because the other owners receive the leader's folded counter
+            // sums only in the next exchange.
             let spreads_sums = self.has_typed_objects() && self.history.stray_frames > 0;
             if collections == self.history.collections && !spreads_sums {
                 break;

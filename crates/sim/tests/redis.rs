@@ -56,7 +56,7 @@ struct State {
     should_fail: fn(&Operation) -> bool,
     /// A concurrent command to inject: after how many operations, in which database, and its text.
     interruption: Option<(usize, u8, &'static str)>,
-    /// The time that passes before that command.
+    /// How far the clock advances before the injected command runs.
     interruption_millis: u64,
 }
 
@@ -93,7 +93,7 @@ impl SingleNode {
         Self::seeded(0)
     }
 
-    /// Nodes with different seeds mint under different actors.
+    /// Creates a node from a seed. Nodes with different seeds mint under different actor ids.
     fn seeded(seed: u64) -> Self {
         let layout = Layout::minimal(1);
         let view = Arc::new(View { ring: Some(layout.ring), ..View::alone(layout.nodes[0]) });
@@ -149,7 +149,8 @@ impl Node for SingleNode {
             return ready(Err(RequestError::ReadTimeout { needed: 2, received: 1 })).boxed();
         }
         let deadline = Deadline::after(state.now().instant, timeout);
-        // Clone on both sides, so that the shard's allocations are not counted against the command.
+        // Clone both the request and the reply, so that the shard's allocations are not counted against the
+        // command.
         let mut reply = None;
         allocation_counter::opt_out(|| {
             let (id, operation) = (ClientRequestId(1), operation.clone());
@@ -185,7 +186,8 @@ impl Node for SingleNode {
     }
 }
 
-/// `K` stands for a key, `M` for a member, `V` for a value, `N` for a number, `T` for a lifetime and `?` for a condition.
+/// Command templates, grouped by family. `K` stands for a key, `M` for a member, `V` for a value, `N` for a
+/// number, `T` for a TTL and `?` for a condition.
 const FAMILIES: [&[&str]; 5] = [
     &[
         "SET K V",

@@ -75,7 +75,7 @@ fn ring_changes_lose_nothing_and_settle() {
 }
 
 /// In seed 3, an owner with a fast clock drops rows on its own. In seed 310, a delayed increment races with a
-/// later run.
+/// later run of increments.
 #[test]
 fn typed_objects_match_model() {
     for seed in [3, 310] {
@@ -94,7 +94,8 @@ fn redis_commands_match_model_under_faults() {
     }
 }
 
-/// Rules 26 to 28. In seed 9, the requests of one page overload their own node.
+/// Covers safety rules 26 to 28. In seed 9, the requests for a single page overload the node that issues
+/// them.
 #[test]
 fn listings_are_complete_and_dropped_buckets_stay_empty() {
     let (mut listings, mut drops, mut conversions) = (0, 0, 0);
@@ -119,7 +120,7 @@ fn revoked_tokens_stay_revoked() {
     assert!(changes > 40, "{changes} users were changed");
 }
 
-/// Rule 23, with change feed consumers that are killed repeatedly.
+/// Checks safety rule 23 with change feed consumers that are killed repeatedly.
 #[test]
 fn change_feed_copies_match_buckets() {
     let sweep = Sweep { seeds: 0..4, minutes: 1, nodes: None, life: Life::Feed };
@@ -245,8 +246,8 @@ fn handover_waits_for_durable_copies() {
     assert_eq!(Report::new(58, &output).violations, []);
 }
 
-/// Seed 310: a put that needs all three owners must succeed even if it reaches one of them after it has been
-/// superseded and collected everywhere.
+/// Seed 310: a put that needs all three owners must succeed even if, by the time it reaches one of them, the
+/// write has been superseded and collected everywhere.
 #[test]
 fn put_arriving_after_collection_is_acknowledged() {
     let (life, trace_mode) = (Life::Swarm, TraceMode::Hash);
@@ -288,8 +289,8 @@ fn exchange_does_not_undo_collection() {
     assert_eq!(Report::new(5, &output).violations, []);
 }
 
-/// Seed 174: a node has to pass a hint on, but the bucket's only replica is dead. If it kept the hint
-/// forever, the ring change would never end, and the dead node could not be removed.
+/// Seed 174: a node has to forward a hint, but the bucket's only replica is dead. If the node kept the hint
+/// forever, the ring change would never finish, and the dead node could not be removed.
 #[test]
 fn hint_for_dead_primary_does_not_block_ring_change() {
     let (life, trace_mode) = (Life::Strong, TraceMode::Hash);
@@ -309,9 +310,9 @@ fn refill_does_not_wait_for_own_vote() {
 }
 
 /// Two of three nodes lose their data at once. Seed 31 fails if an owner with a quarantined object counts as
-/// complete. Seeds 23 and 256 (with cached objects) fail if a write assumes that the tree still includes a
-/// damaged object that it has omitted. The others fail if an unreadable replica settles a refill or heals an
-/// object.
+/// complete. Seeds 23 and 256 (with cached objects) fail if a write assumes that a damaged object is still in
+/// the Merkle tree after it has been left out. The other seeds fail if an unreadable replica is trusted to
+/// complete a refill or heal an object.
 #[test]
 fn double_loss_is_not_reported_as_absent() {
     for seed in [4, 5, 23, 31, 256] {

@@ -124,7 +124,7 @@ fn get(store: &dyn Store, objects: u64, value_bytes: usize) -> BenchResult<()> {
     Ok(())
 }
 
-/// Keys begin with a hash, as the core's do.
+/// Builds a key that starts with a hash, like the core's keys.
 fn key(number: u64) -> Bytes {
     let hash = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31);
     Bytes::from(format!("{hash:016x}/bucket/{number:08}"))

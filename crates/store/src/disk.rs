@@ -22,8 +22,8 @@ pub(crate) trait Disk: Send + Sync {
     /// Opens an existing file for writing, without truncating it.
     fn open(&self, name: &str) -> io::Result<Box<dyn WriteFile>>;
 
-    /// Returns a reader that opens the file lazily. Once the file is renamed or removed, reads may fail, and
-    /// its name must not be reused.
+    /// Returns a reader that opens the file lazily. If the file is later renamed or removed, reads may fail,
+    /// and the old name must not be reused.
     fn reader(&self, name: &str) -> Arc<dyn ReadFile>;
 
     fn remove(&self, name: &str) -> io::Result<()>;

@@ -135,8 +135,8 @@ impl View {
 }
 
 impl Engine {
-    /// Atomically makes `batches` durable and visible. Returns `false` if the disk is full. In that case they
-    /// may still take effect once space is available, ahead of any later change.
+    /// Atomically makes `batches` durable and visible. Returns `false` if the disk is full, in which case the
+    /// batches may still be applied once space is available, before any later change.
     pub(crate) fn commit(&self, batches: &[Batch]) -> Result<bool, StoreError> {
         limits::check_batches(batches)?;
         let mut writer = self.writer()?;
@@ -328,7 +328,7 @@ impl Engine {
         Some(ScanItem { value: value.transpose()?, key: Bytes::copy_from_slice(key) })
     }
 
-    /// The first keys of a range and their newest entries, without deletions.
+    /// Returns the first `limit` live keys in `range`, each with its newest entry.
     fn live_entries(
         &self,
         keyspace: Keyspace,
@@ -355,7 +355,8 @@ impl Engine {
         }))
     }
 
-    /// The first keys of a range. Values are not read, so that damaged ones can be removed too.
+    /// Returns the first `limit` live keys in `range`. Does not read values, so that keys with damaged values
+    /// can still be listed and removed.
     pub(crate) fn keys(
         &self,
         keyspace: Keyspace,
@@ -400,7 +401,7 @@ impl Engine {
         self.log.needs_spares()
     }
 
-    /// Whether writers should wait, since the background work is far behind.
+    /// Whether writers should wait because background work is far behind.
     pub(crate) fn should_stall_writes(&self) -> bool {
         let view = self.view();
         view.sealed.len() >= MAX_SEALED_MEMTABLES || view.tables.level0_count() >= MAX_L0_TABLES
@@ -452,7 +453,7 @@ impl Engine {
         self.writer.as_ref().err().copied()
     }
 
-    /// Records where the log ends, for a clean stop.
+    /// Records where the log ends. Called on a clean shutdown.
     pub(crate) fn mark_end(&self) -> Result<(), StoreError> {
         self.poison.check()?;
         self.writer()?

@@ -48,7 +48,8 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     retry(|| fs::rename(from, to))
 }
 
-/// Swaps two files atomically. Returns false if one is missing, or if the file system can't do that.
+/// Swaps two files atomically. Returns `false` if either is missing, or if the file system doesn't support
+/// swapping.
 pub fn exchange(first: &Path, second: &Path) -> io::Result<bool> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     use rustix::io::Errno;
@@ -84,7 +85,7 @@ pub struct FsSpace {
     pub total_bytes: u64,
 }
 
-/// Measures the file system of `path`.
+/// Returns the free and total space of the file system that contains `path`.
 pub fn disk_space(path: &Path) -> io::Result<FsSpace> {
     let stats = retry(|| rustix::fs::statvfs(path))?;
     Ok(FsSpace {

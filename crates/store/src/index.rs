@@ -1,5 +1,4 @@
-//! The index, which maps each key to its value if that is small, and otherwise to the value's location in the
-//! log.
+//! The index, which maps each key to its value or, for a large value, to its location in the log.
 //!
 //! ```text
 //! newest   memtable           in memory; takes new entries

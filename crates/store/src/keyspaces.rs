@@ -11,7 +11,7 @@ impl<T> PerKeyspace<T> {
         Self(Keyspace::ALL.map(make))
     }
 
-    /// Creates each value, or stops at the first error.
+    /// Creates a value for each keyspace, stopping at the first error.
     pub(crate) fn try_make<E>(mut make: impl FnMut(Keyspace) -> Result<T, E>) -> Result<Self, E> {
         let [first, second, third] = Keyspace::ALL;
         Ok(Self([make(first)?, make(second)?, make(third)?]))

@@ -4,8 +4,7 @@
 //! Three engines implement the same contract, which a shared conformance suite (`tests/conformance`) checks:
 //!
 //! - [`LogStore`]: the default disk engine, a value log with an index of sorted tables;
-//! - [`FjallStore`]: an LSM tree, for stores created by earlier versions, which migrate online to a
-//!   [`LogStore`];
+//! - [`FjallStore`]: an LSM tree used by earlier versions, whose stores migrate online to a [`LogStore`];
 //! - [`MemoryStore`]: ordered maps in memory, for tests, caches and the simulator. Its [`MemoryDisk`]
 //!   outlives a simulated crash, and loses, keeps or damages data on request.
 //!

@@ -1,5 +1,5 @@
-//! Limits for keys and values, checked before anything is written, since each engine would fail
-//! differently.
+//! Size limits for keys and values. They are checked before anything is written, because each engine would
+//! otherwise fail in a different way.
 
 use stator_core::protocol::store::{Batch, KeyRange, MAX_STORE_KEY, StoreError, WriteOp};
 

@@ -13,7 +13,7 @@
 //! The [`end_mark`] records a lower bound for the end of the log. A log that is missing synced frames has a
 //! [`Gap`] and is read-only.
 //!
-//! One thread commits. Another one may prepare segments meanwhile, and any thread may read.
+//! A single thread commits. A second thread may prepare segments concurrently, and any thread may read.
 
 mod end_mark;
 mod format;
@@ -70,7 +70,8 @@ pub struct Gap {
 /// The result of opening and replaying a log.
 pub(crate) struct OpenedLog {
     pub(crate) log: Arc<Log>,
-    /// A log with a gap gets no writer, so that the next start finds the gap too.
+    /// The writer, or the gap if the log has one. A log with a gap is left unmodified, so that the next start
+    /// also detects the gap.
     pub(crate) writer: Result<LogWriter, Gap>,
     /// The size of the torn frame that was discarded, if any.
     pub(crate) torn_bytes: Option<u64>,
@@ -110,8 +111,8 @@ impl Log {
     /// Opens the log and passes each change after `from` to `apply`, oldest first. `id` must be stable and
     /// unique to this log.
     ///
-    /// Segments hold up to `segment_bytes`; a larger frame gets a segment of its own size. Segments with
-    /// nothing to replay are freed unless they are `in_use`. A log with a gap is left unmodified.
+    /// Segments hold up to `segment_bytes`, but are extended to fit a larger frame. Segments with nothing to
+    /// replay are freed unless they are `in_use`. A log with a gap is left unmodified.
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         id: u64,
@@ -146,7 +147,7 @@ impl Log {
         }
         let unused = [segments.numbers(..from.segment), segments.numbers(first_unused..)].concat();
         for segment in unused.into_iter().filter(|segment| !in_use(*segment)) {
-            // Freed segments are recycled, so that starting needs no free space.
+            // Freed segments are recycled, so that startup needs no free disk space.
             segments.free(segment)?;
         }
         let (segment, offset) = match tail {
@@ -248,7 +249,7 @@ impl Log {
         self.segments.free(segment)
     }
 
-    /// How many bytes of the disk the log uses.
+    /// The log's disk usage in bytes, excluding spare segments.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.segments.used_bytes()
     }
@@ -315,8 +316,8 @@ impl LogWriter {
             "space is reserved before a frame is written"
         );
         if self.offset == 0 {
-            // The end mark records the segment's length, which a failed sync in an earlier run may have lost.
-            // Writing the last byte restores it.
+            // The end mark will record the segment's length, but a failed sync in an earlier run may have
+            // left the file shorter on disk. Writing the last byte makes the full length durable.
             self.segment.file.write_at(&[0], self.segment.capacity - 1)?;
         }
         self.segment.file.write_at(&self.buffer, self.offset)?;

@@ -97,7 +97,8 @@ impl LogStore {
         let new_id = RandomState::new().build_hasher().finish();
         let result = Engine::open(Arc::new(disk), sizes, new_id);
         let (engine, recovery) = result.map_err(|error| OpenError::from_engine_io(dir, error))?;
-        // Other replicas can heal objects, but hints and the node's own records have no other copy.
+        // Damaged objects can be healed from other replicas, but hints and the node's own records can't, so
+        // losing one makes the store suspect.
         let lost_value = recovery.damaged.iter().find(|value| value.keyspace != Keyspace::Objects);
         let loss_reason =
             lost_value.map(|value| record::corrupt(value.keyspace, &value.key).to_string());
@@ -138,8 +139,8 @@ impl LogStore {
         self.torn_tail
     }
 
-    /// Runs `commit` with backpressure. It must return `false` if the disk is full, and is then retried
-    /// briefly.
+    /// Runs `commit` with backpressure. If `commit` returns `false`, meaning that the disk is full, it is
+    /// retried briefly.
     pub(crate) fn write_with(
         &self,
         commit: impl Fn(&Engine) -> Result<bool, StoreError>,
@@ -152,7 +153,7 @@ impl LogStore {
     }
 
     /// Commits batches in groups. A retry skips the groups that are already committed. Otherwise, a crash
-    /// right after rewriting the first group would leave it on top of the second.
+    /// right after rewriting the first group would leave its older values shadowing those of the second.
     fn write_groups(&self, batches: &[Batch]) -> Result<(), StoreError> {
         let lock_prefix = || self.committed_prefix.lock();
         let prefix = std::mem::take(&mut *lock_prefix());

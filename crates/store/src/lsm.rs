@@ -47,7 +47,7 @@ pub struct FjallStore {
     journal: NewestJournal,
     torn_tail: Option<TornTail>,
     poison: Poison,
-    // Must be dropped after the database, since closing that interrupts a running reclaim.
+    // Must be dropped after the database, because closing the database interrupts a running reclaim.
     reclaim: Reclaimer,
     /// Whether anything was written since the last sync.
     unsynced: AtomicBool,
@@ -103,9 +103,9 @@ impl FjallStore {
         error
     }
 
-    /// Merges `batches` into one atomic fjall batch, which is more than the contract requires. Only the last
-    /// change to each key is kept: they would share a sequence number, so fjall could not order them. This
-    /// also saves compaction work.
+    /// Merges `batches` into one atomic fjall batch, a stronger guarantee than the contract requires. Only
+    /// the last change to each key is kept, because changes in a batch share a sequence number and fjall
+    /// could not order them. This also saves compaction work.
     fn merge(&self, batches: &[Batch]) -> OwnedWriteBatch {
         let ops: Vec<&WriteOp> = batches.iter().flat_map(Batch::ops).collect();
         let mut merged = OwnedWriteBatch::with_capacity(self.database.clone(), ops.len());
@@ -218,7 +218,7 @@ impl Store for FjallStore {
         self.poison.check()
     }
 
-    /// Counts the blocks that the journals really occupy, not their preallocated size.
+    /// Counts the journals by their allocated blocks rather than their preallocated length.
     fn stats(&self) -> StoreStats {
         let tables: u64 = self.keyspaces.iter().map(fjall::Keyspace::disk_space).sum();
         let objects = self.keyspaces.get(Keyspace::Objects).approximate_len();

@@ -23,8 +23,8 @@ pub use self::disk::{MemoryDisk, MemorySnapshot};
 use crate::poison::Poison;
 use crate::{limits, range, record};
 
-/// A store in memory. It is open until its [`MemoryDisk`] crashes, is restored, wiped or opened again.
-/// After that every call is an error, as if the process had died.
+/// An in-memory store. It stays open until its [`MemoryDisk`] is crashed, restored, wiped or reopened. After
+/// that, every call fails, as if the process had died.
 #[derive(Debug)]
 pub struct MemoryStore {
     contents: Arc<RwLock<Contents>>,

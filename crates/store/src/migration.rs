@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Writes go to the new store. Reads try it first, and fall back to the old store only if the new one has no
-//! entry for the key, not even a deletion. A thread copies each old object under the same condition, so the
-//! copy can be interrupted and resumed at any point.
+//! entry for the key, not even a deletion. A background thread copies the old objects, skipping keys that
+//! already have an entry, so the copy can be interrupted and resumed at any point.
 
 mod copy;
 mod directory;
@@ -37,7 +37,7 @@ use crate::{DiskSettings, FjallStore, LogStore, OpenError, TornTail};
 /// The maximum number of keys that a scan reads from each store at a time.
 const MAX_PAGE_KEYS: usize = 256;
 
-/// A store that has two layers until the older one is copied.
+/// A new store layered over an old one that is being copied into it.
 pub(crate) struct MigratingStore {
     stores: Arc<Stores>,
     copy_thread: Option<JoinHandle<()>>,
@@ -50,7 +50,7 @@ struct Stores {
     old: RwLock<Option<Arc<FjallStore>>>,
     /// The disk space that the copy must leave free.
     min_free_bytes: u64,
-    /// How much was copied, in percent.
+    /// The progress of the copy, in percent.
     percent_copied: AtomicU8,
     is_stopping: AtomicBool,
 }

@@ -41,8 +41,8 @@ pub struct DiskSettings {
 /// An open store, and any problems found while opening it.
 pub struct OpenedStore {
     pub store: Arc<dyn Store>,
-    /// The torn end of the log that had to be cut off after a crash. It has no acknowledged write, unless the
-    /// disk lied about a sync.
+    /// The torn log tail that was discarded after a crash, if any. It contains no acknowledged write unless
+    /// the disk lied about a sync.
     pub torn_tail: Option<TornTail>,
     /// Why the store must be checked before use ([`crate::is_readable`]): an earlier run found damage, or the
     /// engine failed in the background.

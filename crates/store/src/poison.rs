@@ -1,7 +1,7 @@
 //! Fail-stop: after a failed write or sync nothing more is written.
 //!
-//! A failed `fsync` may have dropped the dirty pages and marked them as clean, so that the next one
-//! "succeeds" without having saved anything. The only safe way is to stop and recover from the log.
+//! A failed `fsync` may drop the dirty pages and mark them clean, so that the next one "succeeds" without
+//! saving anything. The only safe response is to stop and recover from the log.
 
 use std::fmt::Display;
 use std::sync::OnceLock;

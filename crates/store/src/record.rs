@@ -7,15 +7,14 @@
 //! +-------------------------------------------------------+---------+
 //! ```
 //!
-//! The checksum also covers the keyspace and the key, so that a whole record that turns up under another
-//! key is caught like a flipped bit. The key's length is included so that no byte can move between key
-//! and value.
+//! The checksum also covers the keyspace and the key, so an intact record under the wrong key is detected as
+//! corrupt. Including the key length catches a shifted boundary between key and value.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use stator_core::object::Hex;
 use stator_core::protocol::store::{Keyspace, StoreError};
 
-/// How much longer a record is than its value, in bytes.
+/// The size of a record's checksum, in bytes.
 pub(crate) const CHECKSUM_LEN: usize = 4;
 
 /// A key and its record, ready to be stored.
@@ -24,8 +23,8 @@ pub(crate) struct SealedRecord {
     pub(crate) record: Bytes,
 }
 
-/// Copies a key and its value into a new buffer. The copy is deliberate: data that an engine keeps for
-/// long must not hold on to the much larger network buffer that it arrived in.
+/// Copies a key and its checksummed value into a new buffer. The copy is deliberate: long-lived data must not
+/// pin the much larger network buffer that it arrived in.
 pub(crate) fn seal(keyspace: Keyspace, key: &[u8], value: &[u8]) -> SealedRecord {
     let mut buffer = BytesMut::with_capacity(key.len() + CHECKSUM_LEN + value.len());
     buffer.put_slice(key);

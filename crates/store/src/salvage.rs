@@ -55,7 +55,7 @@ pub fn copy_range(
     damaged_keys.first().map_or(Ok(()), |key| Err(record::corrupt(keyspace, key)))
 }
 
-/// Like [`copy_range`], for a range that may have damaged values. Leaves them out, and returns their keys.
+/// Like [`copy_range`], but skips damaged values and returns their keys.
 pub fn copy_readable(
     from: &dyn ReadStore,
     to: &dyn Store,
@@ -83,7 +83,7 @@ pub fn copy_readable(
     Ok(damaged_keys)
 }
 
-/// The entries of a range, page by page.
+/// Iterates over the entries in `range`, one page at a time.
 fn pages(
     store: &dyn ReadStore,
     keyspace: Keyspace,

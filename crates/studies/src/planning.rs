@@ -69,7 +69,7 @@ impl PlanReport {
 }
 
 impl Config {
-    /// Calls `plan_step` for each step, which must return its plan.
+    /// Passes each step to `plan_step`, which must return the step's plan.
     pub fn run(self, mut plan_step: impl FnMut(&Step) -> Plan) {
         let member = self.member(1);
         let founder = NodeId::new(1);

@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn shares_follow_zipf_and_sum_to_one() {
         let popularity = Popularity::zipf(3, 1.0, &mut Rng::from_seed(1));
-        // 1, 1/2 and 1/3 of 11/6.
+        // The weights are 1, 1/2 and 1/3, which sum to 11/6.
         assert!(is_close(popularity.hottest(), 6.0 / 11.0));
         let shares: Vec<f64> = popularity
             .tokens

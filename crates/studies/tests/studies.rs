@@ -14,7 +14,7 @@ fn detect_is_deterministic_across_processes() {
     };
     let (success, stdout) = detect("0..1");
     assert!(success, "{stdout}");
-    // Two rates of loss, two thresholds.
+    // One line for each combination of two loss rates and two thresholds.
     assert_eq!(stdout.lines().count(), 4, "{stdout}");
     assert!(stdout.lines().all(|line| line.contains("\"mistakes_per_peer_hour\":")), "{stdout}");
     assert_eq!((true, stdout.clone()), detect("0..1"));

@@ -7,7 +7,7 @@ use stator_client::{ClientError, Outcome};
 
 pub type CommandResult = Result<Exit, Failure>;
 
-/// Exit statuses, which are fixed, since scripts depend on them.
+/// A command's exit status. The codes must not change, since scripts depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     Success,
@@ -15,11 +15,11 @@ pub enum Exit {
     Failed,
     /// The command line or the configuration is invalid.
     Usage,
-    /// A write with an unknown outcome: it may appear later.
+    /// The write's outcome is unknown: it may still take effect.
     Indeterminate,
     /// The object does not exist.
     NotFound,
-    /// There are several values although one was requested.
+    /// The object has siblings, but a single value was requested.
     Siblings,
     /// A condition did not hold: nothing was written.
     ConditionFailed,

@@ -79,7 +79,7 @@ pub fn format_key(key: &[u8]) -> String {
         }
         encode(&mut text, chunk.invalid());
     }
-    // A space at the end is lost when the line is copied.
+    // Escape a trailing space, which would be lost when the line is copied.
     if text.ends_with(' ') {
         text.pop();
         text.push_str("%20");

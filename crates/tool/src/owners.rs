@@ -1,4 +1,4 @@
-//! Reads the members' local copies of an object, which have more detail than a get.
+//! Reads each member's local copy of an object, which reveals more detail than a get.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -10,7 +10,7 @@ use stator_client::{
 
 use crate::survey;
 
-/// The members of a cluster that can be reached from here.
+/// Clients for the cluster members that are reachable from this machine.
 pub struct Owners {
     client: Client,
     /// A client for each member, by node id.
@@ -63,8 +63,8 @@ impl Owners {
         name: ObjectName<'_>,
         head: &Head,
     ) -> Result<Option<String>, String> {
-        // The ETag of a single-version object is its state's digest. The first node usually has that state,
-        // which saves querying the others.
+        // The ETag of a single-version object is its state's digest. Try the connected node first, since it
+        // usually has that state.
         let tag = head.etag.as_deref().unwrap_or_default().trim_matches('"');
         let local = self.client.replica(name).await.map_err(|error| error.to_string())?;
         if let Some(state) = local.state.filter(|state| state.digest == tag) {

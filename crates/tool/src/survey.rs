@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The responses of all members.
 pub struct Survey<T = NodeDocument> {
-    /// The cluster as the first node sees it.
+    /// The seed node's view of the cluster.
     pub cluster: ClusterDocument,
     /// All members and joining nodes, in the order of `cluster.members`.
     pub nodes: Vec<SurveyEntry<T>>,

@@ -1,19 +1,19 @@
 //! Negotiates a record cipher that is fast on both sides of a connection.
 //!
-//! ChaCha20-Poly1305, which the handshake uses, is fast on any processor. AES-256-GCM is several times
-//! faster on processors with instructions for it, and several times slower on others. So each side names
-//! its fastest cipher in its hello.
+//! ChaCha20-Poly1305, which the handshake uses, is fast on any processor. AES-256-GCM is several times faster
+//! with hardware support, and several times slower without it. So each side advertises its fastest cipher in
+//! its hello.
 //!
-//! Invariant: both sides derive the same cipher from the two hellos. Those can't be altered without the
+//! Invariant: both sides derive the same cipher from the two hellos. The hellos can't be altered without the
 //! secret, so an attacker can't force a different cipher.
 
-/// The record ciphers, ordered by their wire numbers. A node that offers one also supports all earlier ones,
-/// so that older nodes can connect to newer ones.
+/// The record ciphers, ordered by wire number. A node that offers a cipher also supports all lower-numbered
+/// ciphers, so that older nodes can connect to newer ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cipher {
     /// ChaCha20-Poly1305, which all nodes support.
     ChaChaPoly,
-    /// AES-256-GCM, for processors with instructions for it.
+    /// AES-256-GCM, for processors with AES instructions.
     AesGcm,
 }
 
@@ -23,7 +23,7 @@ impl Cipher {
         if has_aes_instructions() { Self::AesGcm } else { Self::ChaChaPoly }
     }
 
-    /// The cipher that the two sides use.
+    /// Picks the cipher for a connection, given each side's offer.
     pub fn negotiate(self, peer: Self) -> Self {
         self.min(peer)
     }
@@ -35,8 +35,8 @@ impl Cipher {
         }
     }
 
-    /// Releases without cipher negotiation send 0. Future releases may send higher numbers, and support all
-    /// lower ones.
+    /// Decodes a peer's offer. Releases without cipher negotiation send 0. An unknown number maps to the
+    /// highest known cipher, since a future release supports all ciphers below the one it offers.
     pub(crate) const fn from_number(number: u32) -> Self {
         match number {
             0 => Self::ChaChaPoly,
@@ -45,8 +45,8 @@ impl Cipher {
     }
 }
 
-/// Whether the processor has instructions for AES and for GCM's multiplication, which is also what the
-/// cryptography library checks.
+/// Whether the processor has AES and carry-less multiplication instructions. Mirrors the cryptography
+/// library's own check.
 fn has_aes_instructions() -> bool {
     #[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
     return std::is_x86_feature_detected!("aes") && std::is_x86_feature_detected!("pclmulqdq");

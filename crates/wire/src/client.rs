@@ -12,7 +12,8 @@
 //! ([`crate::proto::decode_call`]) and share no field numbers with messages between nodes, so the two can
 //! never be confused.
 //!
-//! The paper, 5: a partition-aware client library that sends requests directly to a coordinator.
+//! See section 5 of the paper, in which a partition-aware client library sends requests directly to a
+//! coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,8 +36,8 @@ use crate::hello::ProtocolRange;
 /// completes, which applies backpressure to the client.
 pub const MAX_CALLS: usize = 256;
 
-/// The versions of the client protocol that this build supports. It is numbered separately from the
-/// protocol between nodes, since clients are upgraded by other people at other times.
+/// The client protocol versions that this build supports. The client and peer protocols are versioned
+/// separately, because clients are upgraded independently of the cluster.
 ///
 /// | version | change |
 /// | --- | --- |
@@ -92,7 +93,7 @@ pub enum CallRequest {
         /// The versions that the client has already seen, which the response must include or supersede.
         seen: Option<SealedContext>,
     },
-    /// Stores a value, or a tombstone if there is a context.
+    /// Stores a value or a tombstone. A tombstone requires a context.
     Put {
         /// The object, its new content and the context.
         request: PutRequest,
@@ -110,7 +111,7 @@ pub enum CallRequest {
     Ring,
     /// Authenticates the connection as a user.
     SignIn {
-        /// The user's name; empty with a token.
+        /// The user name, or empty when signing in with a token.
         name: String,
         /// A password or a token.
         secret: Bytes,
@@ -120,7 +121,7 @@ pub enum CallRequest {
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeResponse {
     pub id: u64,
-    /// The newest ring that the node knows. A client with an older one fetches it.
+    /// The newest ring version that the node knows. A client that is behind fetches the new ring.
     pub ring: RingVersion,
     pub outcome: Result<CallResponse, CallError>,
 }
@@ -154,7 +155,7 @@ pub struct ObjectResponse {
 pub struct ResponseSibling {
     /// The version's permanent id.
     pub dot: Dot,
-    /// The time of the write, by the minting node's clock.
+    /// The time of the write, according to the minting node's clock.
     pub written_at: WallTime,
     pub content: Content,
 }
@@ -162,7 +163,7 @@ pub struct ResponseSibling {
 /// The part of a node's cluster view that clients need.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RingSnapshot {
-    /// The newest ring; none before the node has joined or founded a cluster.
+    /// The newest ring, or `None` until the node has joined or founded a cluster.
     pub ring: Option<Ring>,
     /// The addresses of members, and of former members that still serve requests.
     pub nodes: BTreeMap<NodeId, NodeAddresses>,

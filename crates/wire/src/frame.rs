@@ -5,15 +5,15 @@
 //! the length mark a chunk and the last chunk. Unchunked messages may be interleaved with the chunks, but
 //! chunks of another message may not.
 //!
-//! Invariant: a declared length allocates nothing. The reader's memory grows only with the bytes received,
-//! and a length above the limit is an error as soon as it is read.
+//! Invariant: the reader never allocates based on a declared length. Its memory grows only with the bytes
+//! received, and a length above the limit is an error as soon as it is read.
 
 pub mod queue;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The maximum frame payload: 64 MiB. It must fit a whole object state (rule 3), which is eight values of the
-/// maximum size.
+/// The maximum frame payload: 64 MiB. A frame must hold a whole object state (safety rule 3), and this allows
+/// for eight maximum-size values.
 pub const MAX_FRAME: usize = 64 * 1024 * 1024;
 
 /// The length of a frame's header in bytes.
@@ -109,7 +109,7 @@ impl FrameReader {
         &mut self.buffer
     }
 
-    /// The payload of the next complete message; none until more has arrived.
+    /// Returns the payload of the next complete message, or `None` if more input is needed.
     ///
     /// After an error the rest of the stream is meaningless, and every later call returns the error
     /// again.

@@ -14,9 +14,9 @@
 //! the key that decrypts its first message ([`accept_any`]), not on anything that it claims.
 //!
 //! Invariant: a peer is trusted only once it has proved that it knows the secret. The dialler has that proof
-//! when the response decrypts. The accepter doesn't after the first message, which may be a replay: it may
-//! respond, but must not act on the hello until the connection's first record has been decrypted
-//! ([`Opener::has_opened`](crate::transport::Opener::has_opened)).
+//! when the response decrypts. For the accepter, the first message proves nothing, because it may be a
+//! replay. The accepter may respond, but must not act on the hello until the connection's first record has
+//! been decrypted ([`Opener::has_opened`](crate::transport::Opener::has_opened)).
 
 pub mod client;
 
@@ -31,8 +31,8 @@ use crate::proto::hello::{Greeting, decode_greeting, encode_greeting};
 use crate::secret::Keyring;
 use crate::transport::Transport;
 
-/// The maximum size of a handshake message. It is far above what a hello needs, but below the value of the
-/// first two bytes of HTTP, TLS or SSH, so those protocols are rejected immediately.
+/// The maximum size of a handshake message, far more than a hello needs. The first two bytes of HTTP, TLS or
+/// SSH parse as a larger length, so those protocols are rejected immediately.
 pub const MAX_MESSAGE: usize = 4096;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
@@ -78,7 +78,7 @@ pub enum HandshakeError {
         /// The hello's length in bytes.
         len: usize,
     },
-    /// The system provides no random numbers.
+    /// The system's random number generator is unavailable.
     #[error("can't generate keys ({0}): does the operating system provide random numbers?")]
     Cryptography(String),
 }
@@ -87,7 +87,7 @@ pub enum HandshakeError {
 pub struct Established {
     pub transport: Transport,
     pub hello: Hello,
-    /// The newest version of the protocol that both support.
+    /// The newest protocol version that both sides support.
     pub protocol: u32,
 }
 
@@ -149,7 +149,7 @@ pub struct HandshakeResponse {
 }
 
 impl Responder {
-    /// Decrypts the first message, from [`take_message`], with any secret of the keyring.
+    /// Decrypts the first message (from [`take_message`]), trying each secret in the keyring.
     pub fn accept(keyring: &Keyring, message: &[u8]) -> Result<Self, HandshakeError> {
         for key in keyring.link_keys() {
             let mut noise = build(key.as_bytes(), Builder::build_responder)?;
@@ -170,7 +170,7 @@ impl Responder {
 
     /// Responds with this node's hello, or with a refusal if the nodes share no protocol version.
     pub fn reply(mut self, local_hello: &Hello) -> Result<HandshakeResponse, HandshakeError> {
-        // The text is for the peer, so its own range comes first.
+        // The peer will display the error, so negotiate from its point of view.
         if let Err(peer_error) = self.peer_hello.protocols.negotiate(local_hello.protocols) {
             let refusal = Refusal { code: RefusalCode::Protocol, text: peer_error.to_string() };
             let message = self.refuse(&refusal)?;
@@ -185,21 +185,21 @@ impl Responder {
         Ok(HandshakeResponse { message, outcome })
     }
 
-    /// Refuses the dialler. Returns the message, including its header; close the connection after it.
+    /// Refuses the dialler. Returns the message, including its header. Close the connection after sending it.
     pub fn refuse(mut self, refusal: &Refusal) -> Result<Bytes, HandshakeError> {
         write(&mut self.noise, &encode_greeting(Greeting::Refusal(refusal)))
     }
 }
 
-/// The kind of dialler, by the key that decrypts its first message.
+/// The kind of dialler, determined by which key decrypts its first message.
 #[derive(Debug)]
 pub enum Incoming {
     Peer(Responder),
-    /// A client, which may do nothing that is reserved for nodes.
+    /// A client, which has none of a node's privileges.
     Client(ClientResponder),
 }
 
-/// Decrypts the first message, from [`take_message`], with any key of the keyring.
+/// Decrypts the first message (from [`take_message`]), trying each node and client key in the keyring.
 pub fn accept_any(keyring: &Keyring, message: &[u8]) -> Result<Incoming, HandshakeError> {
     match Responder::accept(keyring, message) {
         Err(HandshakeError::WrongSecret) => {

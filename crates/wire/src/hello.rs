@@ -1,4 +1,4 @@
-//! The greetings that two nodes exchange when they connect, and refusals.
+//! The greetings and refusals that nodes exchange when they connect.
 //!
 //! Both travel inside the handshake, encrypted. The code that owns the connection acts on them (rules 14
 //! and 19).
@@ -23,7 +23,7 @@ impl ProtocolRange {
     /// The versions that this build supports.
     pub const SUPPORTED: Self = Self { min: 1, max: PROTOCOL };
 
-    /// The newest version that both sides support.
+    /// Picks the newest version that both sides support.
     pub fn negotiate(self, theirs: Self) -> Result<u32, ProtocolMismatch> {
         let version = self.max.min(theirs.max);
         if version < self.min || version < theirs.min {
@@ -57,13 +57,14 @@ pub enum Lane {
     /// Requests and responses for the accepter's shard with this index.
     Shard(u8),
     Membership,
-    /// Pub/sub, separated so that it never delays a request. Older versions close such a connection unread.
+    /// Pub/sub traffic, kept separate so that it never delays a request. Older versions close bulk
+    /// connections without reading from them.
     Bulk,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The versions of the protocol that the node supports.
+    /// The protocol versions that the node supports.
     pub protocols: ProtocolRange,
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
@@ -115,11 +116,12 @@ pub enum RefusalCode {
     ForeignCluster,
     /// The peer was removed from the ring and can't return under the same id.
     Removed,
-    /// The nodes share no version of the protocol.
+    /// The nodes have no protocol version in common.
     Protocol,
-    /// The peer's identity is older than this node remembers, or is in use twice (rule 19, lost data).
+    /// The peer's identity is older than the one this node last saw, or is in use by two processes (safety
+    /// rule 19, lost data).
     Identity,
-    /// The node has reached its limit of connections.
+    /// The node has reached its connection limit.
     Busy,
     /// The dialler used a client key but is not a client.
     NotAClient,

@@ -10,7 +10,7 @@
 //! payload     one message, mostly protobuf; the lane determines its kind          ([`proto`])
 //! ```
 //!
-//! Connections of native clients use the same layers, with their own list of messages ([`client`]).
+//! Native client connections use the same layers, with their own set of messages ([`client`]).
 //!
 //! Invariant: bytes from a peer are untrusted input. The result is always a value or a typed error,
 //! never a panic, and memory grows only with the bytes received.

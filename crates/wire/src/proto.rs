@@ -1,4 +1,4 @@
-//! Messages as protobuf, which mirror the core's plain types field by field.
+//! Protobuf encodings that mirror the core's message types field by field.
 //!
 //! The `.proto` files in `crates/wire/schema` declare the messages, and the modules here convert them.
 //! Invariant: encoding never fails, and decoding gives either a value that the core's own constructors
@@ -12,7 +12,7 @@
 //! Lists grow as their entries are decoded, never by a declared length. In the worst case a two-byte entry
 //! takes about 200 bytes in memory, which bounds the cost of a payload.
 //!
-//! A node's `identity/` files use the same encodings of ring, facts and votes.
+//! A node's `identity/` files reuse these encodings for the ring, facts and votes.
 
 mod access;
 mod bucket;
@@ -107,7 +107,8 @@ pub fn decode_shard(bytes: Bytes) -> Result<ShardMessage, WireError> {
     ShardFrame::decode(bytes)?.try_into()
 }
 
-/// Decodes the messages in a frame of any version of the protocol, up to the first invalid one.
+/// Decodes a frame from any protocol version, calling `on_message` for each message. Stops at the first
+/// invalid message.
 #[inline]
 pub fn decode_shard_frame(
     frame: Bytes,

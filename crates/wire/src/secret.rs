@@ -18,8 +18,8 @@ const ADMIN_TOKEN_CONTEXT: &str = "stator 2026-11-24 admin token";
 /// The context for deriving a client's HTTP token from the client key.
 const CLIENT_TOKEN_CONTEXT: &str = "stator 2026-12-23 client key over http";
 
-/// The secret that all nodes of a cluster share. It may be empty, for clusters on loopback without one.
-/// `Debug` never shows it.
+/// The secret shared by all nodes of a cluster. It is empty for loopback clusters that run without a secret.
+/// Redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Box<[u8]>);
 
@@ -63,7 +63,8 @@ impl LinkKey {
     }
 }
 
-/// The key for native client connections. It can't be used for links between nodes. `Debug` never shows it.
+/// The key for native client connections. It can't be used for links between nodes. Redacted in `Debug`
+/// output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientKey([u8; 32]);
 
@@ -75,7 +76,7 @@ pub struct ClientKey([u8; 32]);
 pub struct InvalidClientKey;
 
 impl ClientKey {
-    /// The client key of a cluster with this secret.
+    /// Derives the client key from the cluster secret.
     pub fn derive(secret: &Secret) -> Self {
         Self(blake3::derive_key(CLIENT_KEY_CONTEXT, secret.expose()))
     }
@@ -123,7 +124,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// A keyring with one current secret, and others that are also accepted.
+    /// Creates a keyring that dials with `current` and also accepts the `older` secrets.
     pub fn new(current: &Secret, older: &[Secret]) -> Self {
         let secrets: Vec<Secret> = std::iter::once(current).chain(older).cloned().collect();
         Self {

@@ -37,7 +37,7 @@ pub enum TransportError {
         "a message was damaged or tampered with on the way: the connection must be closed and opened again"
     )]
     Damaged,
-    /// All record numbers of this direction are used up (after 2^64 - 1 records).
+    /// This direction has run out of record numbers (after 2^64 - 1 records).
     #[error("the connection has reached its limit of records: it must be opened again")]
     Exhausted,
 }
@@ -52,7 +52,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// The connection after a completed handshake.
+    /// Creates the transport from a completed handshake.
     pub(crate) fn new(noise: HandshakeState, cipher: Cipher) -> Result<Self, snow::Error> {
         let (send_key, recv_key) = Key::pair(noise, cipher)?;
         Ok(Self {

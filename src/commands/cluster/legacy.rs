@@ -8,7 +8,8 @@ use stator_client::human::counted;
 use stator_client::{BucketDocument, Client, StoredBucketDocument};
 use tokio::time::timeout;
 
-/// Short, because both requests wait for unresponsive members, which is when the status is needed most.
+/// The timeout for listing buckets and for fetching their usage. It is short because both requests wait for
+/// unresponsive members, and the status is needed most during an outage.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -53,7 +54,8 @@ fn select_legacy(buckets: &[BucketDocument], stored: &[StoredBucketDocument]) ->
     legacy.collect()
 }
 
-/// Returns the name of a legacy bucket. Buckets created as strong never have `conflicts=siblings`.
+/// Returns the bucket's name if it is a legacy bucket. These are recognised by `conflicts=siblings`, which a
+/// bucket created as strong never has.
 fn legacy_name(bucket: &BucketDocument) -> Option<&str> {
     let name = bucket.get("bucket").and_then(Value::as_str)?;
     (name.starts_with("strong.") && *bucket.get("conflicts")? == "siblings").then_some(name)

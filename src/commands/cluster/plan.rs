@@ -1,4 +1,4 @@
-//! `stator cluster plan`: shows what a commit would do, and the command for it.
+//! `stator cluster plan`: shows the effect of the staged changes, and the command that commits them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -77,7 +77,7 @@ fn commit_command(plan: &PlanDocument) -> String {
     format!("stator cluster commit{digest} --version {}{}", plan.version, give_up_flag(plan))
 }
 
-/// The additional flag for a commit that would lose data.
+/// Returns the `--give-up` flag if the commit would lose data, or an empty string otherwise.
 fn give_up_flag(plan: &PlanDocument) -> String {
     let is_lost =
         |change: &&PlanChange| change.more.get("give_up").is_some_and(|lost| lost == true);

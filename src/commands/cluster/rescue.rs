@@ -1,8 +1,8 @@
-//! `stator cluster rescue`: copies data that only a removed node has back to the cluster.
+//! `stator cluster rescue`: copies data back into the cluster from a removed node that holds the only copy.
 //!
-//! [`classify_version`] decides which versions may return. Those that the cluster may have deleted are skipped
-//! unless the operator passes `--with-doubtful`. Typed objects are sent row by row instead, and the receiving
-//! node decides.
+//! [`classify_version`] decides which versions are safe to restore. Versions that the cluster may have
+//! deleted are skipped unless the operator passes `--with-doubtful`. Typed objects are instead sent row by
+//! row, and the receiving node makes that decision.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -31,7 +31,7 @@ use crate::key_format::format_key;
 use crate::output;
 
 const CONCURRENCY: usize = 16;
-/// How many objects are listed by name; further ones are only counted.
+/// The maximum number of failed objects to list by name. The rest are only counted.
 const MAX_LISTED_FAILURES: usize = 20;
 
 #[derive(Default, Serialize)]
@@ -42,10 +42,10 @@ struct Totals {
     put_back: u64,
     /// Objects whose versions are all already known to the cluster.
     known: u64,
-    /// Versions that the cluster may have deleted since.
+    /// Versions that were skipped because the cluster may have deleted them after the node's removal.
     doubtful: u64,
     failed: u64,
-    /// Objects and hints too damaged to read even their names.
+    /// Objects and hints so damaged that even their keys are unreadable.
     unreadable: u64,
 }
 
@@ -167,7 +167,8 @@ impl Rescue {
         Ok(counts)
     }
 
-    /// How many times a bucket has been dropped. Objects from before the last drop stay deleted.
+    /// Fetches and caches the number of times a bucket has been dropped. Objects that predate the last drop
+    /// must stay deleted.
     async fn drop_count(&self, bucket: &[u8]) -> Result<u64, ClientError> {
         let mut cache = self.drop_counts.lock().await;
         if let Some(drops) = cache.get(bucket) {
@@ -235,7 +236,8 @@ impl Rescue {
     }
 }
 
-/// Whether readers of the removed node would see a typed value or a member in this row.
+/// Whether this row holds a typed value or collection member that is live according to the removed node's
+/// data.
 fn has_typed_value(object: &OfflineObject, state: &ObjectState, now: WallTime) -> bool {
     let Some((container, _)) = object.key.member() else {
         return Head::from_state(state).live(now).is_some();
@@ -302,7 +304,7 @@ mod tests {
 
     use super::*;
 
-    /// A report in the format of released nodes.
+    /// Builds a replica report in the format that released versions send.
     fn replica(actor: &str, times: &[&str]) -> ReplicaDocument {
         let dot = json!({ "actor": actor, "counter": 3 });
         let version = |time| json!({ "dot": dot, "written_at": time, "deleted": false });

@@ -12,7 +12,7 @@ use crate::output;
 /// Queries every member and prints the combined estimate.
 pub(super) async fn run(query: StalenessQuery, connection: Connection) -> CommandResult {
     let client = connection.client().await?;
-    // An invalid query is reported once here, not as a fault of every node.
+    // Try one node first, so that an invalid query produces a single error instead of one per node.
     client.staleness(&query).await?;
     let fetch = async |client: Client| client.staleness(&query).await;
     let mut survey = query_all(&client, fetch, |report| (&report.id, &report.node)).await?;

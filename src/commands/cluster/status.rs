@@ -1,5 +1,5 @@
-//! `stator cluster status`: prints a one-line health summary, any under-replicated partitions, and the
-//! members as one node sees them, with their own reports.
+//! `stator cluster status`: prints a one-line health summary, any under-replicated partitions, and the member
+//! list. The list combines one node's view of the cluster with each member's own report.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -33,7 +33,7 @@ enum Layout {
     Zones,
 }
 
-/// Shows the members and their state; with `watch`, repeatedly.
+/// Prints the cluster status, repeatedly if `watch` is set.
 pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> CommandResult {
     let endpoints = connection.endpoints().await?;
     loop {
@@ -93,8 +93,8 @@ fn reports(survey: &Survey) -> impl Iterator<Item = Result<&NodeDocument, &str>>
     survey.nodes.iter().map(|node| node.response.as_ref().map_err(String::as_str))
 }
 
-/// The ids of members whose replacement or removal is staged. Fetched only while a member is down. Errors are
-/// ignored, since the status is still useful without it.
+/// Fetches the ids of members that are staged for replacement or removal. Returns an empty list if no member
+/// is down, or on error, since the status is still useful without this information.
 async fn departing_members(client: &Client, cluster: &ClusterDocument) -> Vec<String> {
     if cluster.members.iter().all(|member| !member.is_down()) {
         return Vec::new();
@@ -293,7 +293,7 @@ fn background_row(member: &MemberDocument, report: &NodeDocument) -> [String; 9]
     ]
 }
 
-/// Describes the hints for one node by number, size and age.
+/// Formats the count, size and age of the hints held for one node.
 fn describe_hints(hints: &HintsDocument, now_ms: u64) -> String {
     let size = output::size(hints.bytes);
     let age = hints.oldest_unix_ms.map(|oldest| {
@@ -303,7 +303,7 @@ fn describe_hints(hints: &HintsDocument, now_ms: u64) -> String {
     format!("{}: {} ({size}{})", hints.owner, hints.objects, age.unwrap_or_default())
 }
 
-/// Milliseconds since 1970.
+/// The current Unix time in milliseconds.
 fn unix_millis() -> u64 {
     let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since_epoch.map_or(0, |since_epoch| since_epoch.as_millis() as u64)
@@ -362,7 +362,7 @@ fn hint_count(report: &NodeDocument) -> u64 {
     report.hints.iter().map(|hints| hints.objects).sum()
 }
 
-/// Formats a phi value, capped where it is so far above any threshold that the digits don't matter.
+/// Formats a phi value. Values from 1000 up are far above any threshold, and are shown as `> 1000`.
 fn format_phi(phi: f64) -> String {
     if phi < 1000.0 { format!("{phi:.1}") } else { "> 1000".to_owned() }
 }

@@ -76,7 +76,8 @@ fn add_endpoints(nodes: &mut VecDeque<Client>, endpoints: impl Iterator<Item = E
     }
 }
 
-/// Whether ring `version` is settled. A newer transition implies that, since changes never overlap.
+/// Whether ring `version` is settled. Ring changes never overlap, so a transition to a later version also
+/// counts.
 fn is_settled(cluster: &ClusterDocument, version: u64) -> bool {
     match &cluster.transition {
         Some(transition) => transition.version > version,

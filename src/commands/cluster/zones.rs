@@ -1,4 +1,5 @@
-//! The members of a large cluster in `stator cluster status`: a row for each zone, and the nodes that need attention.
+//! The `stator cluster status` summary for large clusters: one row per zone, followed by the nodes that need
+//! attention.
 
 use stator_client::zones::by_zone;
 use stator_client::{MemberDocument, NodeDocument, needing_attention};

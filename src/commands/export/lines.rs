@@ -88,7 +88,8 @@ pub(super) async fn run(args: ExportArgs) -> CommandResult {
 /// Prints the bucket's non-default properties, which JSON Lines can't carry.
 fn note_properties(bucket: &Bytes, properties: &BucketDocument, defaults: &BucketDocument) {
     let overrides = properties::settings(properties, defaults);
-    // `defaults` is empty if the user may not read them, and then the overrides are unknown.
+    // `defaults` is empty if the user lacks permission to read it, in which case the overrides can't be
+    // determined.
     if !overrides.is_empty() && !defaults.is_empty() {
         let bucket = format_key(bucket);
         anstream::eprintln!(

@@ -1,4 +1,4 @@
-//! `stator import` of a folder.
+//! Directory import for `stator import`.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::connection::as_administrator;
 use crate::failure::{CommandResult, Exit, Failure};
 use crate::output;
 
-/// Stores every regular file below the folder.
+/// Recursively imports every regular file in the directory.
 pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> CommandResult {
     let started = Instant::now();
     let connection = &args.connection;

@@ -59,7 +59,7 @@ enum Undo {
     Close(Vec<Route>),
 }
 
-/// How long links stay cut so that their connections are closed.
+/// How long `Undo::Close` keeps links cut, to give the proxies time to close their connections.
 const CLOSE_DELAY: Duration = Duration::from_millis(20);
 
 pub(super) struct Adversary<'a> {
@@ -77,7 +77,7 @@ pub(super) struct Adversary<'a> {
     injected: BTreeMap<Fault, u64>,
 }
 
-/// How many nodes individual kills and stops may take down at once.
+/// The maximum number of nodes that `Fault::Kill` and `Fault::Stop` may take down at once.
 const MAX_NODES_DOWN: usize = 2;
 
 impl<'a> Adversary<'a> {

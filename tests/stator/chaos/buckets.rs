@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::harness::TEST_TIMEOUT;
 
-/// Creates every bucket, and waits until all nodes know it.
+/// Creates each bucket and waits for its settings to reach all nodes.
 pub(super) async fn create(layout: &Layout, nodes: &[Client]) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     for (name, fact) in layout.buckets.iter() {

@@ -43,12 +43,12 @@ impl ChaosCluster {
         &mut self.cluster.nodes[index]
     }
 
-    /// Waits until every node serves and sees all others up.
+    /// Waits until every node is ready and sees all its peers as up.
     pub(super) fn wait_up(&self) {
         self.cluster.wait_up();
     }
 
-    /// Kills a node, deletes its store, starts it, and waits until all see it.
+    /// Kills a node, deletes its store, restarts it, and waits until all nodes see it as up.
     pub(super) fn lose_store(&mut self, index: usize) {
         let node = self.node(index);
         node.kill();

@@ -71,8 +71,8 @@ impl Diallers {
 }
 
 impl Sockets {
-    /// The node that owns the socket from `local` to `remote`. Both are needed, since sockets with different
-    /// destinations can share a local address.
+    /// Finds the node that owns the socket from `local` to `remote`. Both addresses must match, since sockets
+    /// with different destinations can share a local address.
     fn holder(&self, local: SocketAddr, remote: SocketAddr) -> Option<usize> {
         let addresses = format!(" {} {} ", format_address(local)?, format_address(remote)?);
         let (_, rest) = self.table.split_once(&addresses)?;

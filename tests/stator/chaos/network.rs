@@ -3,8 +3,8 @@
 //! at their advertised host.
 //!
 //! A node listens on 127.0.0.1 and advertises [`PROXY_HOST`], where a proxy on the same port forwards
-//! connections. Nodes only send on connections that they dial, so those from `a` to `b` form a one-way link
-//! that can fail independently.
+//! connections. Nodes send only on connections that they dialled, so the connections from `a` to `b` form a
+//! one-way link that can fail independently of the reverse link.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -86,7 +86,8 @@ impl Recorder {
             let write_count = self.history.keys[key].writes.len();
             let write = &mut self.history.keys[key].writes[index];
             if write.kind == WriteKind::BlindDelete {
-                // The delete read at an unknown time, so it may have seen any write started so far.
+                // A blind delete does its own read at an unknown time, so it may have seen any write started
+                // so far.
                 (0..write_count)
                     .filter(|&other| other != index)
                     .for_each(|e| write.may_supersede.insert(e));

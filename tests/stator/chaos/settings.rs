@@ -27,7 +27,7 @@ impl Settings {
         Self { seed, duration: Duration::from_secs(seconds) }
     }
 
-    /// How long each round of chaos is.
+    /// Splits the run into rounds of equal length, and returns their durations.
     pub(super) fn rounds(&self) -> Vec<Duration> {
         let count = self.duration.as_secs().div_ceil(MAX_ROUND_DURATION.as_secs()) as u32;
         vec![self.duration / count; count as usize]

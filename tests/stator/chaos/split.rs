@@ -1,5 +1,5 @@
-//! Two operators commit different plans on either side of a network split. One wins and the other gets an
-//! error (rule 15, majorities). Meanwhile, neither side refuses writes (rules 8 and 11).
+//! Two operators commit different plans on either side of a network split. The majority side succeeds and the
+//! other gets an error (safety rule 15). Meanwhile, neither side refuses writes (safety rules 8 and 11).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
@@ -84,7 +84,8 @@ fn only_majority_commits_during_split_and_writes_continue() {
     });
 }
 
-/// Puts new keys until `stop` is set, asserting that each is acknowledged. Returns their number.
+/// Puts new keys until `stop` is set, asserting that each put is acknowledged. Returns the number of keys
+/// written.
 fn write_until(node: &Node, stop: &AtomicBool) -> usize {
     let mut written = 0;
     while written < MIN_WRITES || !stop.load(Ordering::Relaxed) {

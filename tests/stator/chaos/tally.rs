@@ -8,7 +8,7 @@ use stator_sim::history::{Call, CallKind, CallOutcome, History, WriteKind};
 
 use super::adversary::Fault;
 
-/// Sums over all rounds.
+/// Statistics accumulated over all rounds.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     operations: BTreeMap<(&'static str, &'static str), u64>,
@@ -18,8 +18,9 @@ pub(super) struct Tally {
     /// The number of keys checked.
     keys: usize,
     pub(super) violations: usize,
-    /// The longest periods without a successful write or read on any node.
+    /// The longest period without a successful write on any node.
     max_write_gap: Duration,
+    /// The longest period without a successful read on any node.
     max_read_gap: Duration,
 }
 
@@ -49,7 +50,7 @@ impl Tally {
         missing.map(Fault::name).collect()
     }
 
-    /// Writes that were acknowledged.
+    /// The number of acknowledged writes.
     pub(super) fn acknowledged(&self) -> u64 {
         self.success_count("put") + self.success_count("delete")
     }

@@ -1,9 +1,10 @@
 //! Checking reads that return tombstones.
 //!
-//! A tombstone doesn't identify its writer, so a client can't tell which delete created it, or how many are
-//! behind a 404. The checkers skip such reads where they would need to know. To cover them anyway, a second
-//! history is checked, in which each tombstone stands for *every* delete that it could be, superseding all
-//! that those could have deleted. A write that is missing even then is really lost.
+//! A tombstone doesn't identify its writer, so a client can't tell which delete created it, or how many
+//! tombstones are behind a 404. The checkers skip reads for which they would need that information. To cover
+//! those reads anyway, a second history is checked, in which each tombstone stands for *every* delete that
+//! could have created it, and supersedes every write that those deletes could have removed. A write that is
+//! still unaccounted for is really lost.
 
 use stator_sim::history::{
     BitSet, CallKind, CallOutcome, History, KeyHistory, Origin, ReadResult, WriteKind,
@@ -80,9 +81,9 @@ fn has_tombstone(reading: &ReadResult) -> bool {
     reading.versions.iter().any(is_tombstone)
 }
 
-/// The deletes that could have created a tombstone in `reading`: all that had started and weren't refused.
-/// Excludes those known to be superseded by another version in the reading or, for the final read, by an
-/// acknowledged write.
+/// Returns the deletes that could have created a tombstone in `reading`, i.e. those that started before the
+/// read ended and weren't refused. Excludes deletes known to be superseded by another version in `reading`
+/// or, for the final read, by an acknowledged write.
 fn candidates(history: &History, key: &KeyHistory, reading: &ReadResult) -> Vec<usize> {
     let observed = key.seen_in(reading.writes()).must_supersede;
     let mut superseded = observed;
@@ -107,7 +108,8 @@ fn candidates(history: &History, key: &KeyHistory, reading: &ReadResult) -> Vec<
         .collect()
 }
 
-/// Whether a write is a context-less delete with an unknown outcome, which could have read at any later time.
+/// Whether a write is a blind delete with an unknown outcome. Its internal read could happen arbitrarily
+/// late, so it may supersede any write.
 fn is_unbounded(history: &History, key: &KeyHistory, index: usize) -> bool {
     let write = &key.writes[index];
     let refused = matches!(history.call(write.call).outcome, CallOutcome::Refused(_));

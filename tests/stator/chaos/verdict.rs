@@ -11,7 +11,7 @@ use super::tombstones::{with_collected, with_every_candidate};
 /// The checkers that only look for missing writes, and so are valid when tombstones are expanded.
 const LOST_WRITE_CHECKERS: [&str; 2] = ["acknowledged", "strict"];
 
-/// Every violation in a history.
+/// Runs the checkers on a history and returns all violations.
 pub(super) fn find_violations(history: &History) -> Vec<Violation> {
     let history = &with_collected(history);
     let mut violations = check(history);

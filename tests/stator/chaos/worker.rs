@@ -38,7 +38,8 @@ pub(super) async fn run(round: Arc<Round>, number: usize, mut client: Client, en
     }
 }
 
-/// Turns deletes of even-numbered keys into gets, because reads of deleted keys can be checked less strictly.
+/// Turns deletes of even-numbered keys into gets, because keys that are never deleted can be checked more
+/// strictly.
 fn restrict_deletes(intent: PlannedCall) -> PlannedCall {
     let is_delete = matches!(intent.action, Action::Delete(_) | Action::BlindDelete);
     if is_delete && intent.key.is_multiple_of(2) {

@@ -1,8 +1,8 @@
 //! Drives headless Chromium through its debugging protocol over a pipe: reads pages, sends clicks and keys,
 //! collects errors, and takes screenshots.
 //!
-//! Waits poll the page instead of sleeping. A full browser driver would add downloads, sockets and a runtime,
-//! none of which are needed here.
+//! Waits poll the page instead of sleeping for a fixed time. A full browser driver would add downloads,
+//! sockets and a runtime, none of which are needed here.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Write};

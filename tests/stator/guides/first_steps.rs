@@ -12,10 +12,10 @@ use crate::harness::{
 
 const GET_STARTED: &str = "docs/get-started.md";
 
-/// The samples that start a build, so CI runs them instead.
+/// Samples that trigger a build, and are therefore run by CI rather than by these tests.
 const RUN_BY_CI: [&str; 2] = ["cargo run --release -- demo", "cargo test --workspace"];
 
-/// The `console` lines of a page that have to be run.
+/// Extracts a page's `console` lines, except those in `RUN_BY_CI`.
 fn console_lines(file: &str) -> Vec<String> {
     let mut lines = Page::parse(&read(file)).lines_in("console");
     for line in &mut lines {
@@ -67,8 +67,8 @@ fn writes_continue_after_node_is_killed() {
     }
 }
 
-/// Runs `stator --version` through the alias, defined in a directory whose release build links to the binary
-/// under test.
+/// Defines the alias and runs `stator --version` through it. Uses a temporary directory in which
+/// `target/release/stator` links to the binary under test.
 fn version_via_alias(alias: &str) -> String {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let release = dir.path().join("target/release");
@@ -115,7 +115,7 @@ impl Terminal {
             "export PATH=\"${{0%/*}}:$PATH\" STATOR_ENDPOINT=http://127.0.0.1:7411\n{}\n{line}",
             self.exports.join("\n")
         );
-        // In two passes, since a free port may itself begin with 74.
+        // Replace the ports in two passes, since a free port may itself begin with 74.
         script = script.replace("127.0.0.1:74", "PORT-");
         for offset in 10..40 {
             let address = format!("127.0.0.1:{}", self.base_port + offset);

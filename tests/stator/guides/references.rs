@@ -82,7 +82,8 @@ fn sections(text: &str) -> Vec<String> {
     sections
 }
 
-/// Names are indented by at most six spaces, and descriptions by more.
+/// Parses a list of options or subcommands. Names are indented by at most six spaces, and descriptions by
+/// more.
 fn entries(list: &str) -> Vec<Entry> {
     let mut entries: Vec<Entry> = vec![];
     for line in list.lines().filter(|line| !line.trim().is_empty()) {
@@ -114,9 +115,9 @@ fn escape_markdown(text: &str) -> String {
     text.split('`').enumerate().map(segment).collect::<Vec<_>>().join("`")
 }
 
-/// A description as a table cell.
+/// Formats a description as a Markdown table cell.
 fn cell(description: &str) -> String {
-    // `[env: NAME=value]` shows the value in this process's environment.
+    // Strip the value from `[env: NAME=value]`, since it depends on this process's environment.
     let without_value = |word: &str| match word.split_once('=') {
         Some((name, _)) if description.contains(&format!("[env: {name}=")) => format!("{name}]"),
         _ => word.to_owned(),

@@ -1,4 +1,4 @@
-//! The samples of `docs/rust.md` are compiled and run here.
+//! Compiles and runs the samples in `docs/rust.md`.
 
 use std::collections::BTreeSet;
 use std::error::Error;

@@ -47,7 +47,7 @@ pub(super) fn parse_line(text: &str, variables: &Variables) -> Line {
     line
 }
 
-/// The arguments of every `stator` command on a line.
+/// Extracts the arguments of every `stator` command on a line.
 pub(super) fn stator_commands(text: &str) -> Vec<Vec<String>> {
     let text = text.strip_prefix("$ ").unwrap_or(text);
     let words = parse_line(text, &Variables::new()).words;

@@ -20,8 +20,8 @@ impl Cluster {
         Self::new(3)
     }
 
-    /// A three-node cluster for all tests that inject no fault and change no cluster-wide setting. Each test
-    /// must use its own buckets or Redis database.
+    /// A three-node cluster shared by all tests that don't inject faults or change cluster-wide settings.
+    /// Each test must use its own buckets or Redis database.
     pub(crate) fn shared() -> &'static Self {
         static SHARED: LazyLock<(Child, Cluster)> = LazyLock::new(|| {
             let cluster = Cluster::three();
@@ -30,7 +30,8 @@ impl Cluster {
         &SHARED.1
     }
 
-    /// Statics are never dropped, so a shell removes the cluster when this process exits and closes its stdin.
+    /// Spawns a shell that kills the nodes and deletes their data when this process exits, which the shell
+    /// sees as EOF on its stdin. Needed because statics are never dropped.
     fn spawn_cleanup(&self) -> Child {
         let mut shell = Command::new("sh");
         shell
@@ -103,7 +104,7 @@ impl Cluster {
         self.wait_ready();
     }
 
-    /// Waits until `joins` joins are staged, and returns the version to commit.
+    /// Waits until at least `joins` nodes are staged to join, and returns the version to commit.
     fn wait_for_plan(&self, joins: usize) -> String {
         wait_until("all joins are staged", || {
             let text = stdout(&self.nodes[0].cli(&["cluster", "plan"]));
@@ -121,13 +122,13 @@ impl Cluster {
         });
     }
 
-    /// Waits until every node serves, sees all members up and reaches them.
+    /// Waits until every node is ready, sees all members as up, and can read from them.
     pub(crate) fn wait_ready(&self) {
         self.wait_up_and(Self::reaches_all);
     }
 
-    /// Waits until every node serves and sees all members up. A replica that is being refilled
-    /// answers no reads yet.
+    /// Waits until every node is ready and sees all members as up. Unlike `wait_ready`, this doesn't test
+    /// reads, because a replica that is being refilled can't serve them yet.
     pub(crate) fn wait_up(&self) {
         self.wait_up_and(|_| true);
     }
@@ -144,8 +145,8 @@ impl Cluster {
         }
     }
 
-    /// Reads a few absent keys from all replicas, to check that every shard is connected. A restarted node
-    /// reports ready before its peers have noticed that it is back.
+    /// Reads a few absent keys from all replicas, to check that every shard is connected. `/readyz` isn't
+    /// enough, because a restarted node reports ready before its peers notice that it is back.
     fn reaches_all(node: &Node) -> bool {
         (0..8).all(|number| {
             let probe = Request::get(format!("/v1/kv/absent/{number}?r=all"));
@@ -153,7 +154,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until a node sees another one as down.
+    /// Waits until `observer` sees `peer` as down.
     pub(crate) fn wait_down(&self, observer: usize, peer: &str) {
         let node = &self.nodes[observer];
         wait_until(&format!("{} sees {peer} down", node.name), || {
@@ -162,7 +163,7 @@ impl Cluster {
         });
     }
 
-    /// The cluster as a node sees it.
+    /// Fetches a node's view of the cluster.
     pub(crate) fn document(node: &Node) -> Option<Value> {
         let response = Request::get("/v1/cluster").try_send(&node.http)?;
         serde_json::from_slice(&response.body).ok()
@@ -178,7 +179,7 @@ impl Cluster {
         Err(format!("not converged after {timeout}: {}{}", stdout(&output), stderr(&output)))
     }
 
-    /// Members by name, with their states, as a node sees them.
+    /// Fetches the name and state of each member, as seen by `node`.
     pub(crate) fn states(node: &Node) -> Option<Vec<(String, String)>> {
         let document = Self::document(node)?;
         let members = document["members"].as_array()?;

@@ -23,7 +23,7 @@ pub(crate) struct Node {
     pub(crate) http: String,
     pub(crate) resp: String,
     pub(crate) data: PathBuf,
-    /// The binary that the next start runs.
+    /// The binary to run on the next start.
     pub(crate) binary: PathBuf,
     /// Flags passed on every start.
     flags: Vec<String>,
@@ -78,7 +78,8 @@ impl Node {
         command.args(["--resp", &self.resp, "--shards", "2", "--data"]).arg(&self.data);
         command.args(&self.flags).args(extra_flags);
         command.env("STATOR_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT:?}"));
-        // A quarter of the default, since an unoptimised build spends seconds on each pass over all partitions.
+        // Use a quarter of the default partition count, since an unoptimised build spends seconds on each
+        // pass over all partitions.
         if extra_flags.contains(&"--init") {
             command.env("STATOR_PARTITIONS", "256");
         }

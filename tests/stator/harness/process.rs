@@ -6,8 +6,8 @@ use std::process::Command;
 
 use parking_lot::Mutex;
 
-/// All blocks lie below the ephemeral port range, so that a killed node's ports are still free when it
-/// restarts.
+/// The start of the first `PortBlock`. All blocks lie below the ephemeral port range, so that a killed node's
+/// ports are still free when it restarts.
 const FIRST_PORT: u16 = 12_000;
 const BLOCK_COUNT: u16 = 180;
 const PORTS_PER_BLOCK: u16 = 100;

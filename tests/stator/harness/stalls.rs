@@ -32,7 +32,7 @@ static MONITOR: LazyLock<Mutex<Monitor>> = LazyLock::new(|| {
     Mutex::default()
 });
 
-/// Detects machine stalls from a given time on.
+/// Detects whether the machine has stalled since a given time.
 pub(crate) struct StallWatch(pub(crate) Instant);
 
 impl StallWatch {

@@ -19,8 +19,8 @@ fn transports(nodes: &[Node]) -> [RingOptions; 2] {
     [native_options(nodes), http_options(nodes)]
 }
 
-/// Runs an example. Returns `None` if it timed out while the machine stalled, since examples use the default
-/// timeout.
+/// Runs an example. Returns `None` if it timed out during a machine stall. That is tolerated because the
+/// examples use the default timeout, which may not outlast a stall.
 fn run_example<T>(
     example: impl Future<Output = Result<T, Box<dyn Error + Send + Sync>>>,
 ) -> Option<T> {

@@ -1,4 +1,5 @@
-//! Sends native calls individually, because the client crate makes several per request.
+//! Permission cases for the native protocol. They bypass the client crate, which makes several calls per
+//! request.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

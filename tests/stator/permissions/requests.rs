@@ -132,7 +132,7 @@ pub(super) fn http_cases() -> Vec<Case> {
     cases
 }
 
-/// Commands with examples of their arguments. Those that depend on the value are sent to a strong database.
+/// Redis commands with sample arguments. Commands that need a strong database are in `STRONG_COMMANDS`.
 const COMMANDS: &[(&str, &[&str])] = &[
     (
         "GET KEY",

@@ -9,7 +9,7 @@ use crate::harness::{Node, assert_success, stderr};
 
 const COMMAND: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$3\r\nnew\r\n";
 
-/// An RDB file without a checksum, in which the key `a` is `old`.
+/// Builds an RDB file, without a checksum, that sets the key `a` to `old`.
 fn rdb(before_key: &[u8]) -> Vec<u8> {
     [b"REDIS0011", before_key, b"\0\x01a\x03old\xFF", &[0; 8]].concat()
 }
@@ -117,7 +117,7 @@ fn reply(args: &[String], key: &str, topology: Topology, ports: [u16; 2]) -> Str
         (["TYPE", _], _) => "+none\r\n".to_owned(),
         (["GET", _], _) => bulk("value"),
         (["PTTL", _], _) => ":-1\r\n".to_owned(),
-        // This includes `SELECT`.
+        // Deny all other commands, including `SELECT`.
         _ => "-NOPERM this user may only read\r\n".to_owned(),
     }
 }

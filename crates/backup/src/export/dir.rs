@@ -29,7 +29,7 @@ impl ExportDir {
         Ok(Self { path: path.to_owned() })
     }
 
-    /// Writes a file atomically, by renaming it from the directory of partial files.
+    /// Writes a file atomically, by creating it in `PARTIAL_DIR` and renaming it into place.
     pub(super) async fn write(&self, path: &Path, value: &Bytes) -> Result<(), String> {
         let parent = path.parent().unwrap_or(&self.path);
         self.reject_symlinks(parent).await?;
@@ -38,7 +38,7 @@ impl ExportDir {
             (self.path.join(PARTIAL_DIR), path.to_owned(), value.clone());
         let task = tokio::task::spawn_blocking(move || {
             let mut builder = tempfile::Builder::new();
-            // The umask applies as for any new file.
+            // Use the usual permissions for a new file, subject to the umask.
             builder.permissions(Permissions::from_mode(0o666));
             let mut file = builder.tempfile_in(&partial)?;
             file.write_all(&value)?;
@@ -63,8 +63,8 @@ impl ExportDir {
         }
     }
 
-    /// Syncs all directory entries to disk. An incomplete export keeps its directory of partial files, which
-    /// lets an import detect it.
+    /// Syncs all directory entries to disk. `PARTIAL_DIR` is kept unless `is_complete`, so that an import can
+    /// detect an incomplete export.
     pub(super) async fn close(&self, is_complete: bool) -> Result<(), Failure> {
         let sync_error = |error: String| {
             Failure::new(format!("can't be sure that {} is on disk: {error}", self.path.display()))
@@ -80,7 +80,7 @@ impl ExportDir {
         result.map_err(|error| sync_error(error.to_string()))
     }
 
-    /// Refuses symbolic links under the directory, through which a key could escape it.
+    /// Fails if `parent` goes through a symbolic link, which could let a key escape the export directory.
     async fn reject_symlinks(&self, parent: &Path) -> Result<(), String> {
         let Ok(relative) = parent.strip_prefix(&self.path) else { return Ok(()) };
         let mut path = self.path.clone();
@@ -101,7 +101,8 @@ fn sync_file_system(dir: &File) -> std::io::Result<()> {
     Ok(rustix::fs::syncfs(dir)?)
 }
 
-/// Other platforms can only sync all file systems, and doing so doesn't flush the disk's cache.
+/// Syncs all file systems, since only Linux has `syncfs`. `sync` doesn't flush the disk's cache, so
+/// `sync_all` is needed as well.
 #[cfg(not(target_os = "linux"))]
 fn sync_file_system(dir: &File) -> std::io::Result<()> {
     rustix::fs::sync();

@@ -43,7 +43,7 @@ pub struct Export {
     pub client: Client,
     pub jobs: usize,
     pub target: Target,
-    /// Receives the name of the first signal.
+    /// Receives the name of the signal that interrupts the export.
     pub stop: oneshot::Receiver<&'static str>,
     pub progress: Box<dyn Progress>,
     pub totals: Totals,
@@ -111,7 +111,7 @@ impl Target {
         }
         let dir = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let mut builder = tempfile::Builder::new();
-        // The umask applies as for any new file.
+        // Use the usual permissions for a new file, subject to the umask.
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o666));
         let file = builder.tempfile_in(dir.unwrap_or(Path::new(".")));
         Ok(Self::File(BufWriter::new(file.map_err(|error| path_error(path, &error))?)))
@@ -152,8 +152,8 @@ fn write_error(error: &io::Error) -> Failure {
     Failure::new(format!("the export can't be written: {error}"))
 }
 
-/// A broken pipe on stdout is not an error: a reader such as `head` may stop early, and the shell reports its
-/// status. That doesn't hold for a named pipe.
+/// Treats a broken pipe on stdout as success, because a reader such as `head` may stop early and the shell
+/// reports the reader's exit status. This doesn't apply to named pipes.
 fn stdout_error(error: &io::Error) -> Failure {
     if error.kind() == ErrorKind::BrokenPipe { Failure::broken_pipe() } else { write_error(error) }
 }

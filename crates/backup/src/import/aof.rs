@@ -1,5 +1,5 @@
-//! Detects Redis append-only files. They are refused because their commands are not replayed, and their RDB
-//! part alone is stale.
+//! Detects and refuses Redis append-only files (AOFs). The importer can't replay their commands, and
+//! importing only the RDB part would yield stale data.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -15,8 +15,8 @@ const ADVICE: &str = "import from the running server, or from the RDB file that 
                       saves. If it is gone, start one on a copy of these files: `redis-server \
                       --appendonly yes --dir FOLDER`";
 
-/// Refuses an append-only file with commands, any part of one, or a directory that holds one, before any key
-/// is stored.
+/// Fails if `path` is an AOF that contains commands, a part of one, or an AOF directory. Called before any
+/// key is stored.
 pub fn refuse_aof(path: &Path) -> Result<(), Failure> {
     let is_aof = if path.is_dir() {
         !listed_files(path).is_empty()
@@ -26,7 +26,7 @@ pub fn refuse_aof(path: &Path) -> Result<(), Failure> {
     if is_aof { Err(refusal(path)) } else { Ok(()) }
 }
 
-/// Refuses input that begins with a command, or with the timestamp before one.
+/// Fails if the input starts with a Redis command or an AOF timestamp annotation.
 pub fn refuse_commands(path: &Path, start: &[u8]) -> Result<(), Failure> {
     let rest = start.strip_prefix(b"*").or_else(|| start.strip_prefix(b"#TS:")).unwrap_or_default();
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();

@@ -17,8 +17,9 @@ use super::totals::Totals;
 use crate::progress::Progress;
 use crate::{files, properties};
 
-/// A batch is applied once it reaches either limit.
+/// The number of keys at which a batch is applied.
 const MAX_BATCH_KEYS: usize = 1024;
+/// The total value size at which a batch is applied.
 const MAX_BATCH_BYTES: usize = 32 << 20;
 
 /// A copy from one bucket to another.
@@ -47,7 +48,7 @@ impl BucketCopy {
         if !exists(&self.client.bucket(&self.target).await?) {
             settings = properties::overrides(&source, &properties::defaults(&self.client).await?);
             properties::drop_inapplicable(&self.target, &mut settings);
-            // Quorums that were chosen for another number of replicas may be impossible.
+            // Don't copy the source's quorums, which may be impossible with the new replica count.
             if changes.contains_key("n") {
                 settings.retain(|name, _| !properties::QUORUM_FIELDS.contains(&name.as_str()));
             }
@@ -66,7 +67,7 @@ impl BucketCopy {
         let mut changes = self
             .client
             .changes(&self.source, ChangesQuery { once: !self.follow, ..ChangesQuery::default() });
-        // Only the last change of a key counts, so no two writes of one key race.
+        // Keep only the last change per key, so that a batch never writes one key twice concurrently.
         let (mut batch, mut bytes, mut has_caught_up) = (BTreeMap::new(), 0, false);
         while let Some(event) = changes.next().await.map_err(|error| self.source_failure(error))? {
             let is_caught_up = matches!(event, ChangeEvent::Position { caught_up: true, .. });

@@ -1,4 +1,4 @@
-//! Reads CSV as spreadsheets save it, and finds its separator and its header.
+//! Reads CSV files as saved by spreadsheets, detecting the separator and the header row.
 
 mod rows;
 
@@ -33,8 +33,8 @@ struct Candidate {
 
 impl Candidate {
     /// Whether this row is just a title that mentions the key field, such as `ID` or `Sorted by,id`. A title
-    /// is narrower than the header and directly above it. If it has several cells, an empty line must follow
-    /// it. Any other row could be a real header.
+    /// must be narrower than `next`, with only empty lines between them. A multi-cell title needs at least
+    /// one such line. Any other row could be the real header.
     fn is_title_of(&self, next: &Self) -> bool {
         let has_gap = next.table.header_line > self.table.header_line + 1;
         next.index == self.index + 1 && next.width > self.width && (self.width == 1 || has_gap)
@@ -42,8 +42,8 @@ impl Candidate {
 }
 
 impl Table {
-    /// Picks the separator that first yields a multi-cell row containing the key field. The header is the
-    /// first such row that isn't a title.
+    /// Detects the separator and the header. The separator is the one that yields the earliest multi-cell row
+    /// containing the key field. The header is the first row that contains the key field and isn't a title.
     pub(super) fn find(
         sample: &[u8],
         separator: Option<u8>,
@@ -92,7 +92,7 @@ fn first_rows(sample: impl Read, separator: u8) -> impl Iterator<Item = Row> {
     rows.take(MAX_TITLE_ROWS + 1).filter(|row| row.fault.is_none())
 }
 
-/// Excel takes the separator from a first line such as `sep=;`.
+/// Parses Excel's separator declaration, a first line such as `sep=;`.
 fn declared_separator(sample: &[u8]) -> Option<u8> {
     match sample.strip_prefix(b"\"").unwrap_or(sample).strip_prefix(b"sep=")? {
         [separator, b'\r' | b'\n' | b'"', ..] if is_separator(*separator) => Some(*separator),

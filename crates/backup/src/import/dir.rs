@@ -34,7 +34,7 @@ use crate::progress::Progress;
 
 /// The limit on the total size of files in memory. A single larger file may exceed it.
 const MAX_BUFFERED_KIB: u32 = 256 << 10;
-/// No node accepts objects of this size, so such files need not be read.
+/// Larger files are rejected without being read, since no node would accept them.
 const MAX_FILE_BYTES: u64 = 1 << 30;
 
 /// Counts of a directory's entries, by outcome.
@@ -50,11 +50,11 @@ pub struct Totals {
     /// Files whose objects have expired since the export.
     pub expired: u64,
     pub failed: u64,
-    /// Failed files that exceed the maximum object size.
+    /// Files that failed because they exceed the maximum object size.
     pub too_large: u64,
-    /// Failed files for which the user lacks a permission.
+    /// Files that failed because the user lacks permission.
     pub denied: u64,
-    /// Failed puts that may appear later.
+    /// Failed puts that may still take effect.
     pub indeterminate: u64,
     pub seconds: f64,
 }
@@ -73,7 +73,7 @@ struct Import {
     bucket: Bytes,
     dir: PathBuf,
     manifest: Manifest,
-    /// Limits the files in memory, in KiB.
+    /// Limits the total size of files in memory, with one permit per KiB.
     memory: Semaphore,
 }
 
@@ -88,7 +88,7 @@ struct FileError {
     outcome: Outcome,
     is_too_large: bool,
     is_denied: bool,
-    /// Set if no other file can be stored either, which aborts the import.
+    /// An error that affects all files and aborts the import.
     fatal: Option<Box<Failure>>,
 }
 
@@ -302,7 +302,7 @@ impl Import {
             content_type: content_type.or_else(|| files::content_type(file, &content)),
             value: content.into(),
             meta: meta.into_iter().collect(),
-            // Only whole seconds can be stored.
+            // Round up, since TTLs are stored in whole seconds.
             ttl: ttl.map(|remaining| Duration::from_secs(remaining.as_secs() + 1)),
         };
         let to_error = |error| FileError::from_client_error(&error, &self.bucket);

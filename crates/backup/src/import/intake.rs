@@ -3,8 +3,8 @@
 //! Several workers store them concurrently. All objects with the same key go to the same worker, so the last
 //! one wins.
 //!
-//! An import succeeds only if the source was read to its end, every worker has ended normally, and every record that
-//! was read is in the totals.
+//! An import succeeds only if the whole source was read, every worker exited normally, and the totals account
+//! for every record.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -28,7 +28,7 @@ use crate::progress::Progress;
 
 /// The limit on the total size of objects in memory. A single larger object may exceed it.
 const MAX_BUFFERED_KIB: usize = 256 << 10;
-/// By default, a node allows no more in-flight operations than this.
+/// The maximum number of workers, which matches a node's default limit on in-flight operations.
 const MAX_JOBS: usize = 4096;
 /// How many warnings of each kind are shown. Further ones are only counted.
 const MAX_WARNINGS: u64 = 3;
@@ -79,7 +79,7 @@ struct Job {
 pub(super) struct Intake {
     workers: Vec<mpsc::Sender<Job>>,
     hasher: RandomState,
-    /// Limits the objects in memory, in KiB.
+    /// Limits the total size of objects in memory, with one permit per KiB.
     memory: Arc<Semaphore>,
     events: mpsc::Sender<Event>,
     records_read: Arc<AtomicU64>,

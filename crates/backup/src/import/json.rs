@@ -1,13 +1,14 @@
 //! Splits JSON into records: one per line, the items of an array, or concatenated pretty-printed objects.
 //!
-//! Only one record is in memory at a time. A malformed line doesn't affect the others. In an array or among
-//! pretty-printed objects, unbalanced nesting hides the next record's start, so it ends the import.
+//! Only one record is in memory at a time. With one record per line, a malformed line doesn't affect the
+//! others. In the other layouts, unbalanced braces abort the import, because the start of the next record
+//! can't be found.
 
 use std::io::{self, Read};
 
 use super::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
 
-/// This is large because an exported object has all its siblings on one line.
+/// The maximum record size. It is large because an exported object has all its siblings on one line.
 const MAX_RECORD_BYTES: usize = 1 << 30;
 
 /// Whether text that starts with these bytes looks like JSON.
@@ -27,7 +28,7 @@ pub(super) struct Splitter<R> {
     /// The number of records so far.
     count: u64,
     is_in_array: bool,
-    /// Whether the last record had several lines.
+    /// Whether the previous record was pretty-printed over several lines.
     is_indented: bool,
 }
 
@@ -76,7 +77,7 @@ impl<R: Read> Splitter<R> {
         }
     }
 
-    /// Reads the record that starts on the rest of this line. Returns `false` if there is none.
+    /// Reads a record that starts in the remainder of the current line. Returns `false` if there is none.
     fn read_line(&mut self, line: u64) -> io::Result<bool> {
         self.scanner.rest_of_line(|chunk| self.record.extend(chunk))?;
         match self.record.trimmed() {
@@ -116,7 +117,7 @@ fn syntax_error(line: u64, reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: {reason}"))
 }
 
-/// The bytes of a record, up to the limit.
+/// A record's bytes, up to `MAX_RECORD_BYTES`.
 #[derive(Default)]
 struct Buffer {
     bytes: Vec<u8>,
@@ -139,7 +140,8 @@ impl Buffer {
         }
     }
 
-    /// The record without a trailing comma, or the byte-order mark of a concatenated file.
+    /// Returns the record without any trailing comma or leading byte-order mark (left by concatenating
+    /// files).
     fn trimmed(&self) -> &[u8] {
         let bytes = self.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.bytes).trim_ascii();
         bytes.strip_suffix(b"},").map_or(bytes, |_| &bytes[..bytes.len() - 1])

@@ -39,7 +39,7 @@ pub(super) fn read(
 
 struct Destination {
     bucket: Option<Bytes>,
-    /// The bucket that the lines name.
+    /// The first bucket named in the input. Later lines must not name a different one.
     source_bucket: Option<Bytes>,
 }
 
@@ -57,7 +57,8 @@ impl Destination {
         }
     }
 
-    /// Objects from several buckets could overwrite each other in a single target.
+    /// The error for input that mixes buckets, whose objects could overwrite each other in a single target
+    /// bucket.
     fn mixed_buckets_error(&self, location: &str, line: &Line) -> Failure {
         let [first, other] = [&self.source_bucket, &line.bucket]
             .map(|name| format_key(name.as_deref().unwrap_or_default()));

@@ -16,7 +16,8 @@ use super::text::display_name;
 use super::{Input, aof, keys};
 use crate::rdb::{AofPart, Rdb, RdbError};
 
-/// With fewer hash slots in use, numbered keys can leave a large gap by chance.
+/// The minimum number of used hash slots for a gap to be significant. With fewer, sequentially numbered keys
+/// can leave a large gap by chance.
 const MIN_SLOTS_FOR_GAP: usize = 1000;
 
 /// Which keys to import, and into which bucket.
@@ -74,7 +75,8 @@ pub(super) fn read(
     Ok(())
 }
 
-/// Whether the keys avoid a third of the hash slots. That is the only sign of a shard before Redis 7.4.
+/// Whether a contiguous third of the hash slots is unused. Before Redis 7.4, this is the only sign that a
+/// file came from a cluster shard.
 fn has_gap(slots: &BTreeSet<usize>) -> bool {
     let next = slots.iter().skip(1).copied().chain(slots.first().map(|first| first + SLOTS));
     slots.len() >= MIN_SLOTS_FOR_GAP

@@ -17,9 +17,10 @@ use super::json::{self, JsonRecord, Splitter};
 use super::text::{Decoder, Text, read_error};
 use crate::line::{self, Warning, quoted};
 
-/// The maximum number of keys tracked to detect duplicates, which takes 136 MiB.
+/// The maximum number of keys tracked for duplicate detection. A full set takes 136 MiB.
 const MAX_TRACKED_KEYS: usize = 7_000_000;
-/// How many columns are compared to recognise a second header. The cost is quadratic.
+/// The maximum number of columns compared when detecting a second header. Limited because the cost is
+/// quadratic.
 const MAX_COMPARED_COLUMNS: usize = 1_000;
 /// Keys that suggest a totals row.
 const TOTAL_ROW_KEYS: [&str; 7] =
@@ -46,7 +47,7 @@ struct Header {
     /// The JSON field name of each column. Unique and never empty.
     names: Vec<String>,
     key_column: usize,
-    /// The number of columns up to the last one with a name.
+    /// The number of columns, excluding trailing unnamed ones.
     width: usize,
 }
 
@@ -261,7 +262,7 @@ impl<'a> Records<'a> {
         Ok(Object { bucket: self.bucket.clone(), key: key.into(), values: vec![value] })
     }
 
-    /// Adds a warning, unless the record has one of this kind.
+    /// Adds a warning, unless the current record already has one of the same kind.
     fn warn(&mut self, finding: String, advice: &'static str) {
         if self.warnings.iter().all(|warning| warning.advice != advice) {
             self.warnings.push(Warning { finding, advice });

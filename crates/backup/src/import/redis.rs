@@ -1,7 +1,8 @@
 //! Imports the keys of a running Redis, or of all masters of a Redis Cluster.
 //!
-//! Keys are listed with `SCAN`, so the server stays responsive. A key that changes during the import gets its
-//! old or its new value, and a second import copies the later changes. Only `@read` commands are required.
+//! Keys are listed with `SCAN`, so the server stays responsive. A key that changes during the import may be
+//! stored with either its old or its new value; running the import again picks up the changes. Only commands
+//! in the `@read` ACL category are required.
 
 mod address;
 mod cluster;
@@ -60,7 +61,7 @@ pub(super) async fn read(source: Redis, intake: Intake) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The key count of each other database, if the user may run `INFO`.
+/// Fetches the key counts of the other databases. Empty if the user may not run `INFO`.
 async fn other_databases(redis: &mut Connection, current_db: u64) -> Vec<(u64, u64)> {
     let Ok(BytesFrame::BulkString(info)) = redis.call(&[b"INFO", b"keyspace"]).await else {
         return Vec::new();
@@ -119,7 +120,7 @@ impl Redis {
         }
         if gaps.is_empty() {
             let mut redis = self.connect(&self.address.server).await?;
-            // A key may have moved from a master that was not read yet to one that was.
+            // If slots moved, a key may have been missed by migrating to a master that was already scanned.
             if !has_moved && SlotMap::read(&mut redis).await? == Some(slots) {
                 return Ok(());
             }

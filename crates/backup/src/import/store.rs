@@ -34,11 +34,11 @@ pub(super) enum StoreError {
         reason: String,
         outcome: Outcome,
     },
-    /// The user lacks a permission, which may be limited to a prefix of keys.
+    /// The user lacks permission. This isn't fatal, since permissions can differ by key prefix.
     Denied(String),
     /// The object was not sent, since its bucket is known to be full.
     BucketFull,
-    /// No other object can be stored either.
+    /// An error that affects all objects and aborts the import.
     Fatal(Failure),
 }
 
@@ -55,7 +55,7 @@ pub(super) enum Buckets {
 struct BucketRules {
     /// Whether the bucket keeps only one value per object.
     is_single_valued: bool,
-    /// Whether its values expire by default.
+    /// Whether the bucket has a default TTL.
     has_ttl: bool,
 }
 
@@ -113,7 +113,7 @@ impl Store {
         }
     }
 
-    /// Returns `None` if the object needs writing but its bucket is known to be full.
+    /// Stores an object. Returns `None` if it needs writing but its bucket is known to be full.
     async fn try_store(
         &self,
         bucket: &Bytes,
@@ -153,7 +153,8 @@ impl Store {
         values.sort_by_key(|value| !is_typed(value));
         let bytes = values.iter().map(|value| value.value.len() as u64).sum();
         for value in values {
-            // Use the same context for all, so that they replace the old versions but not each other.
+            // Write every sibling with the same context, so that they replace the old versions but not each
+            // other.
             let context = existing.context.as_ref();
             match split_collection(bucket, &value) {
                 Some(parts) => self.put_in_parts(name, value, parts, context).await?,
@@ -165,7 +166,8 @@ impl Store {
         Ok(Some(StoreOutcome::Put { bytes, newest_only }))
     }
 
-    /// The first part replaces the object, and the others add their members to it.
+    /// Stores a large collection in several requests. The first part replaces the object, and the rest add
+    /// their members to it.
     async fn put_in_parts(
         &self,
         name: ObjectName<'_>,
@@ -191,7 +193,7 @@ impl Store {
         for update in parts.map(Update::with_members_of) {
             files::retry(|| typed.update(&update)).await?;
         }
-        // If the object expired midway, later parts recreated it without an expiry.
+        // Reapply the expiry: if the object expired midway, later parts recreated it without one.
         if let Expiry::At(at) = expiry {
             files::retry(|| typed.expire(Some(at))).await?;
         }
@@ -233,7 +235,7 @@ fn fatal_error(operation: &str, error: &ClientError, bucket: &[u8]) -> Option<Fa
     let retry_advice =
         format!("run the same {operation} again: objects already stored are skipped");
     let advice = match error {
-        // A read has timed out on every attempt.
+        // The node was unreachable, or a read timed out, on every attempt.
         ClientError::Unreachable { .. }
         | ClientError::TimedOut { outcome: Outcome::Refused, .. } => retry_advice,
         ClientError::Problem(problem) if problem.status == 401 => error.advice()?,

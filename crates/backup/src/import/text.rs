@@ -46,7 +46,7 @@ pub(super) struct Text {
 }
 
 impl Text {
-    /// A byte-order mark takes precedence over `encoding`.
+    /// Opens a text input and detects its encoding. A byte-order mark takes precedence over `encoding`.
     pub(super) fn open(
         input: impl Read + 'static,
         path: &Path,
@@ -114,7 +114,7 @@ pub(super) enum Decoder {
     /// All input so far was ASCII.
     Undecided,
     Utf8,
-    /// Assumed, since the file is not UTF-8 and looks Western European.
+    /// A guess, made when the file isn't UTF-8 and looks Western European.
     Windows1252,
     /// Neither UTF-8 nor Windows-1252.
     Unknown,
@@ -153,7 +153,8 @@ impl Decoder {
     }
 }
 
-/// Western text has accented letters among ASCII ones, while other scripts have whole words of high bytes.
+/// Whether the bytes look like Windows-1252. Western text has isolated accented letters, while other scripts
+/// have long runs of non-ASCII bytes.
 fn is_western(bytes: &[u8]) -> bool {
     const UNASSIGNED: [u8; 5] = [0x81, 0x8D, 0x8F, 0x90, 0x9D];
     !bytes.iter().any(|byte| UNASSIGNED.contains(byte))

@@ -21,15 +21,15 @@ pub struct Totals {
     pub skipped: u64,
     /// Objects that have expired.
     pub expired: u64,
-    /// Keys that were deleted from a running Redis between listing and reading. In a copy, the source's
-    /// deletions.
+    /// Keys that were deleted from a running Redis server between listing and reading. For a bucket copy, the
+    /// deletions replayed from the source.
     pub deleted: u64,
     /// Objects reduced to their newest value, because their bucket keeps only one.
     pub newest_only: u64,
     pub failed: u64,
-    /// Failed objects for which the user lacks a permission.
+    /// Objects that failed because the user lacks permission.
     pub denied: u64,
-    /// Failed puts that may appear later.
+    /// Failed puts that may still take effect.
     pub indeterminate: u64,
     /// The number of skipped keys of each unsupported type.
     pub left_out: BTreeMap<&'static str, u64>,
@@ -69,8 +69,7 @@ impl Totals {
         }
     }
 
-    /// Finalises the totals. Records that were read but never counted become failures, and their number is
-    /// returned.
+    /// Finalises the totals. Counts any unaccounted records as failures, and returns how many there were.
     pub(super) fn finish(&mut self, read: u64, elapsed: Duration) -> u64 {
         let left_out = self.left_out.values().sum::<u64>();
         let counted =

@@ -5,7 +5,7 @@ use std::fmt::{self, Formatter};
 use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Each entry takes far more memory than its text, so their number is bounded.
+/// The maximum number of entries. Limited because a parsed entry takes far more memory than its text.
 const MAX_ENTRIES: usize = 1_000_000;
 /// The maximum number of characters quoted in a message.
 const MAX_QUOTED_CHARS: usize = 60;
@@ -61,7 +61,7 @@ pub(crate) fn members(text: &str) -> Result<Vec<(String, &RawValue)>, String> {
     })
 }
 
-/// The items of an array; none for any other value.
+/// Returns an array's items, or `None` if the value isn't an array.
 pub(super) fn items(array: &RawValue) -> Option<Vec<&RawValue>> {
     let entries = array.get().starts_with('[').then(|| entries(array.get()).ok())??;
     Some(entries.into_iter().map(|(_, item)| item).collect())

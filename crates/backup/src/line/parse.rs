@@ -31,7 +31,7 @@ const KNOWN_MEMBERS: [&str; 12] = [
     "siblings",
 ];
 
-/// Longer JSON can't fit in the 16 KiB that a node allows for metadata.
+/// The maximum size of `meta` as JSON. Anything longer can't fit in a node's 16 KiB metadata limit.
 const MAX_META_BYTES: usize = 128 << 10;
 /// A `ttl` above 31 years is probably a Unix timestamp, as used by DynamoDB.
 const MAX_PLAUSIBLE_TTL: Duration = Duration::from_secs(1_000_000_000);
@@ -88,7 +88,7 @@ fn lint_value(value: &StoredValue, base64: Option<&str>) -> impl Iterator<Item =
     let content_type = value.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
     let may_be_text =
         [DEFAULT_CONTENT_TYPE, JSON, "text/"].iter().any(|kind| content_type.starts_with(kind));
-    // Any word of 4, 8 or 12 letters is valid base64, but none ends with padding.
+    // Any word of 4, 8 or 12 letters is valid base64, so only padding shows that base64 was intended.
     let word = base64.filter(|text| may_be_text && !text.is_empty() && !text.ends_with('='));
     let plain_word = word.map(|text| Warning {
         finding: format!(
@@ -177,7 +177,8 @@ impl<'a> Members<'a> {
         Ok(value)
     }
 
-    /// Reports an unknown member if there is one, since a typo may be the cause.
+    /// The error for a line without a value. Reports an unknown member instead if there is one, since the
+    /// cause may be a typo.
     fn missing_value_error(&self) -> String {
         self.unknown_member_error()
             .unwrap_or_else(|| "it has no value: add text, json or value (base64)".into())

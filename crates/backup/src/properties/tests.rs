@@ -30,7 +30,7 @@ fn only_overrides_are_saved_and_read_back() {
     assert_eq!(Value::Object(loaded), json!({ "bucket": "b", "conflicts": "lww", "ttl": 1800 }));
 }
 
-/// Without `dw`, a bucket with `w=3` would get `dw=3`.
+/// If `dw` weren't saved too, a bucket with `w=3` would be restored with `dw=3`.
 #[test]
 fn quorums_are_kept_together() {
     let defaults = bucket(json!({ "made": false }));

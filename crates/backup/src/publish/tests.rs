@@ -114,8 +114,8 @@ async fn explore(seed: u64) -> Vec<Conflict> {
             processes.swap_remove(index);
         }
     }
-    // Whatever killed processes left behind, the next backup has no conflict, and the next prune frees all
-    // other packs.
+    // Regardless of what killed processes left behind, the next backup must not conflict, and the next prune
+    // must free all other packs.
     assert_eq!(back_up(store.clone(), 100, [1, 1]).await, [], "{context}");
     prune_to_one(store.clone()).await;
     assert_eq!(check_backups(&store, &context).await, [[1, 1]], "{context}");
@@ -136,12 +136,13 @@ async fn listed_backups_keep_packs_under_any_interleaving() {
     assert_eq!(conflicts, [Conflict::NameTaken, Conflict::PacksLost, Conflict::Revoked].into());
 }
 
-/// A backup needs a pack that a prune considers unused. The test switches between them at every possible
-/// step.
+/// A backup needs a pack that a prune considers unused. The test switches between the two processes at every
+/// possible step.
 #[tokio::test]
 async fn backup_and_prune_racing_for_pack_detect_each_other() {
     const STEPS: usize = 28;
-    /// The steps in which a backup chooses its base. After them, only its final check can detect the prune.
+    /// The number of steps that a backup takes to choose its base. After that, only its final check can
+    /// detect the prune.
     const DRAFT_STEPS: usize = 10;
     let initial = MemoryStore::default();
     back_up(initial.clone(), 10, [1, 1]).await;

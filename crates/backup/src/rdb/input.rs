@@ -7,15 +7,16 @@ use super::error::{RdbError, RdbErrorKind};
 /// The maximum memory reserved for a string before its bytes have been read.
 const MAX_PREALLOC_BYTES: u64 = 64 << 10;
 
-/// The memory limit for one value. No node grants a request more, so a larger value could not be stored.
+/// The memory limit for one value. A larger value couldn't be stored, since no node allows a request more
+/// memory.
 pub(crate) const MAX_VALUE_BYTES: u64 = 256 << 20;
 /// The memory that a string uses in addition to its bytes.
 const STRING_OVERHEAD: u64 = 64;
 
-/// Three bytes of LZF expand to at most 264.
+/// LZF's maximum compression ratio: three bytes expand to at most 264.
 const MAX_LZF_RATIO: u64 = 88;
 
-/// The polynomial of the checksum (CRC-64/REDIS), bits reversed.
+/// The bit-reversed CRC-64/REDIS polynomial.
 const POLYNOMIAL: u64 = 0x95AC_9329_AC4B_C9B5;
 const CRC_TABLE: [u64; 256] = crc_table();
 
@@ -55,7 +56,7 @@ pub(super) struct Input<R> {
     source: R,
     offset: u64,
     checksum: u64,
-    /// The remaining memory for the current value, or `None` once it is exceeded.
+    /// The current value's remaining memory budget, or `None` once it is exceeded.
     budget: Option<u64>,
 }
 
@@ -74,7 +75,7 @@ impl<R: Read> Input<R> {
         self.budget.is_none()
     }
 
-    /// Charges a string to the budget. Returns `false` if that exceeds it.
+    /// Charges a string to the budget. Returns `false` if the budget is exceeded.
     pub(super) fn charge(&mut self, length: u64) -> bool {
         let cost = length.saturating_add(STRING_OVERHEAD);
         self.budget = self.budget.and_then(|remaining| remaining.checked_sub(cost));

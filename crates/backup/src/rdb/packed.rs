@@ -68,8 +68,8 @@ fn parse_listpack(mut rest: &[u8], sink: Sink<'_>) -> Option<()> {
 /// Skips the size that follows each item for backward traversal. It has seven bits per byte, most significant
 /// first.
 ///
-/// Servers before Redis 8.8 and Valkey 9.1 write 16,383 and 2,097,151 with a leading zero, so the width is read from the
-/// bytes, and not computed.
+/// The width can't be computed from `size`, because servers before Redis 8.8 and Valkey 9.1 encode 16,383 and
+/// 2,097,151 with a leading zero byte.
 fn skip_backlen(rest: &mut &[u8], size: usize) -> Option<()> {
     let mut decoded = usize::from(byte(rest)?);
     while decoded < size {

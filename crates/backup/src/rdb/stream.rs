@@ -79,8 +79,8 @@ impl<R: Read> ValueReader<R> {
     }
 }
 
-/// Parses one block of entries. It starts with their shared field names, and their ids are relative to
-/// `base_id`.
+/// Parses one block of stream entries. The block starts with their shared field names, and entry ids are
+/// relative to `base_id`.
 fn parse_block(
     base_id: &[u8],
     items: Vec<Vec<u8>>,
@@ -123,7 +123,7 @@ fn parse_entries(
         } else {
             let mut fields = Vec::with_capacity(2 * shared_fields.len());
             for field in &shared_fields {
-                // Each entry gets a copy of the names.
+                // Charge the shared field names again, since each entry gets its own copy.
                 input.charge(field.len() as u64).then_some(())?;
                 fields.extend([field.clone(), items.next()?]);
             }

@@ -167,7 +167,7 @@ fn rdb_file(content: &[&[u8]]) -> Vec<u8> {
     [&b"REDIS0011"[..], &content.concat(), &[0xFF], &[0; 8]].concat()
 }
 
-/// A hash keeps this encoding after its last expiry is removed.
+/// A hash keeps the field-expiry encoding even after its last field expiry is removed.
 #[test]
 fn ttl_hash_without_expiring_field_keeps_fields() {
     let redis = rdb_file(&[b"\x18\x01h", &[0; 8], b"\x01\0\x01f\x01v"]);

@@ -29,7 +29,7 @@ pub(crate) enum Value {
     Array(Vec<(u64, Vec<u8>)>),
     /// A value that only a server module can decode.
     Module,
-    /// A value of this type that needs more memory than any node grants.
+    /// A value that exceeds the memory limit of any node. Holds the name of its type.
     TooLarge(&'static str),
 }
 
@@ -105,7 +105,7 @@ impl<R: Read> ValueReader<R> {
             22 if self.is_valkey => self.valkey_ttl_hash()?,
             24 if !self.is_valkey => self.redis_ttl_hash()?,
             25 if !self.is_valkey => {
-                // When the first field expires.
+                // Skip the earliest field expiry.
                 self.input.array::<8>()?;
                 packed_hash(&self.unpack(listpack)?)?
             }
@@ -122,7 +122,7 @@ impl<R: Read> ValueReader<R> {
         let packed = self.input.string()?;
         let mut items = Vec::new();
         if !self.input.is_over_budget() {
-            // The bytes of the items were charged with the string.
+            // Charge only the per-item overhead, since the bytes were already charged for the packed string.
             format(&packed, &mut |item| items.extend(self.input.charge(0).then_some(item)))?;
         }
         Ok(if self.input.is_over_budget() { Vec::new() } else { items })
@@ -211,7 +211,7 @@ impl<R: Read> ValueReader<R> {
 
     /// Skips a module's auxiliary data.
     pub(super) fn skip_module(&mut self) -> Result<(), RdbErrorKind> {
-        // The module, and when it is loaded.
+        // Skip the module id and the load phase.
         (0..3).try_for_each(|_| self.input.count().map(drop))?;
         self.skip_module_data()
     }

@@ -11,7 +11,7 @@ use super::{Action, Restore, Selector, Totals, bucket_names, stopped_error};
 use crate::files;
 use crate::format::Backup;
 
-/// The keys that have a value in a backup, as hashes.
+/// Hashes of the keys that have a value in a backup.
 #[derive(Default)]
 pub struct BackupKeys(HashSet<[u8; 16]>);
 
@@ -32,8 +32,8 @@ fn hash(bucket: &[u8], key: &[u8]) -> [u8; 16] {
     hash
 }
 
-/// Deletes the keys that aren't in the backup, within `selectors`, or in all of the backup's buckets if there
-/// are none.
+/// Deletes the keys that match `selectors` but aren't in the backup. Without selectors, this covers all of
+/// the backup's buckets.
 pub async fn delete_newer(
     backup: &Backup,
     selectors: &[Selector],

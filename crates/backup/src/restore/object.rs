@@ -64,7 +64,7 @@ impl Object {
         self.member_count() > 0 && stored.kind().container() == self.container
     }
 
-    /// All members, in parts that each fit into a request.
+    /// Splits the members into parts that each fit into a request.
     pub(super) fn parts(&self) -> Vec<Document> {
         self.split(self.members.iter().take(self.member_count()))
     }
@@ -120,7 +120,7 @@ pub(super) fn stored_value(value: &Value) -> Result<Option<StoredValue>, String>
         content_type: (!content_type.is_empty()).then(|| text(content_type)).transpose()?,
         meta: meta.collect::<Result<_, String>>()?,
         written_at: None,
-        // Be explicit, since the bucket's default TTL may have changed.
+        // Always set the expiry explicitly, since the bucket's default TTL may have changed.
         expiry: expiry.map_or(Expiry::Never, Expiry::At),
     }))
 }

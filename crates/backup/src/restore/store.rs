@@ -1,8 +1,8 @@
 //! Restores a single object from a backup.
 //!
-//! An object with members or siblings takes several writes. Until the last one, its first value has a
-//! provisional expiry, so that a later restore can distinguish an unfinished object from one written by a
-//! client.
+//! Restoring an object with members or siblings takes several writes. Until the final write, the object's
+//! first value carries a provisional expiry, so that a later restore can distinguish an unfinished object
+//! from one written by a client.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -24,8 +24,8 @@ use crate::format::PackedObject;
 /// The default provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
 const FAR_FUTURE_SECS: u64 = 249_499_969_321;
 
-/// Retry delays after creating a bucket. A majority knows the bucket immediately, but the node that handles
-/// the write may lag.
+/// The delays between write retries after creating a bucket. A majority learns of the bucket immediately, but
+/// the write's coordinator may lag behind.
 const BUCKET_RETRY_DELAYS: [Duration; 4] =
     [Duration::ZERO, Duration::from_millis(200), Duration::from_secs(2), Duration::from_secs(10)];
 
@@ -195,14 +195,15 @@ impl Restore {
                 let missing = difference(siblings, &values);
                 self.finish(name, first, object.additions(stored), &missing, None).await?;
             }
-            // Apply only the differences: a full replacement deletes all members first, and might then be
-            // refused.
+            // Apply only the differences. A full replacement would delete all members first, and lose them if
+            // the next write were refused.
             Some(stored) if values.len() == 1 => {
                 self.finish(name, first, object.differences(stored), siblings, None).await?;
             }
             _ => {
                 if let Some(index) = provisional_index.filter(|_| !self.overwrite) {
-                    // Only a write that has seen all siblings can replace the provisional one.
+                    // Rewrite the other siblings too, since the provisional one can only be replaced with a
+                    // context that covers them all.
                     values.remove(index);
                     object.values.extend(difference(&values, &object.values));
                 }
@@ -290,7 +291,8 @@ impl Restore {
         typed.expire(expires_at).await.map(drop)
     }
 
-    /// Stores a value, unless it has expired meanwhile. Returns a context that covers it.
+    /// Stores a value and returns a context that covers it, or `None` if the value has expired in the
+    /// meantime.
     async fn put(
         &self,
         name: ObjectName<'_>,
@@ -312,7 +314,7 @@ impl Restore {
         let fence = Some(state.fence).filter(|fence| *fence > 0);
         let value = state.value().map(stored_value).transpose()?;
         let Some(Some(value)) = value else {
-            // Writers with an old token must still be refused.
+            // Restore the fence even without a value, so that writers with a stale token are still refused.
             if fence.is_some() && self.dry_run.is_none() {
                 let conditions = Conditions { version: Some(0), fence };
                 bucket.delete_if(name.key, conditions).await?;
@@ -337,7 +339,7 @@ impl Restore {
         let version = (!self.overwrite).then_some(0);
         let store = |fence| bucket.store_if(name.key, value.clone(), Conditions { version, fence });
         let outcome = match store(fence).await? {
-            // The key already has a higher fence. Retry without a fence, which preserves it.
+            // The key already has a higher fence. Retry without ours, which leaves the higher one in place.
             Decided::Refused { version, .. } if self.overwrite || version == 0 => {
                 store(None).await?
             }

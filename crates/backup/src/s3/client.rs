@@ -1,5 +1,5 @@
-//! Wraps the library's HTTP client, which on its own drops the signature on redirects and hides the details
-//! of error responses.
+//! Wraps `object_store`'s HTTP client, which would otherwise drop the signature on redirects and hide the
+//! details of error responses.
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
@@ -39,7 +39,8 @@ struct Service {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let connect = |options: &ClientOptions| ReqwestConnector::default().connect(options);
-        // The library fails on a machine without CAs, even for http://.
+        // Retry without system CAs, because `object_store` fails on a machine that has none, even for plain
+        // HTTP.
         let client = connect(options)
             .or_else(|_| connect(&options.clone().with_no_system_certificates(true)))?;
         Ok(HttpClient::new(Service { client, signer: self.0.clone() }))
@@ -68,7 +69,7 @@ impl HttpService for Service {
     }
 }
 
-/// Converts the body to a stream, which stops the library's client from following redirects itself.
+/// Converts the body to a stream, which stops the inner client from following redirects itself.
 fn with_streaming_body(mut request: HttpRequest) -> HttpRequest {
     let Some(bytes) = request.body().as_bytes().cloned() else { return request };
     if !matches!(*request.method(), Method::GET | Method::HEAD) {

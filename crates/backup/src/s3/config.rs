@@ -1,4 +1,4 @@
-//! The store's location and client options, validated before they are passed to the library.
+//! The store's location and client options, validated before they are passed to `object_store`.
 
 use std::fmt;
 use std::path::Path;
@@ -66,7 +66,7 @@ impl fmt::Display for Location {
 }
 
 pub(super) struct Config {
-    /// Credentials and client options are not set yet.
+    /// The client builder, still without credentials and client options.
     pub(super) builder: AmazonS3Builder,
     pub(super) options: ClientOptions,
     pub(super) source: Source,
@@ -128,8 +128,8 @@ impl Config {
         }
         Ok(Self {
             builder,
-            // The library's timeouts cover a whole request, so a large pack on a slow link would always time
-            // out.
+            // Disable `object_store`'s timeouts. They cover a whole request, so a large pack on a slow link
+            // would always time out.
             options: options.with_timeout_disabled().with_read_timeout_disabled(),
             source: Source::choose(environment, &region)?,
             region,
@@ -139,9 +139,10 @@ impl Config {
     }
 }
 
-/// Applies the variables that the library supports, such as `AWS_VIRTUAL_HOSTED_STYLE_REQUEST`.
+/// Applies the environment variables that `object_store` supports, such as
+/// `AWS_VIRTUAL_HOSTED_STYLE_REQUEST`.
 fn library_options(environment: &Environment) -> Result<(AmazonS3Builder, ClientOptions), Failure> {
-    // Files are deleted one by one, and not every store has bulk deletes.
+    // Not every store supports bulk deletes, and files are deleted one at a time anyway.
     let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
     let mut options = ClientOptions::new();
     for (name, value) in environment.variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
@@ -160,7 +161,7 @@ fn library_options(environment: &Environment) -> Result<(AmazonS3Builder, Client
     Ok((builder, options))
 }
 
-/// The error for a variable that the library has refused.
+/// The error for an environment variable that `object_store` rejected.
 pub(super) fn invalid_option(error: &object_store::Error) -> Failure {
     let cause = causes(error).last().map(ToString::to_string).unwrap_or_default();
     Failure::usage(format!("an option of the S3 client is invalid: {cause}"))
@@ -188,7 +189,7 @@ fn load_certificates(file: &Setting) -> Result<Vec<Certificate>, Failure> {
             .with_advice("name a file with the certificate of the store's CA, in PEM format")
     };
     let pem = credential_file::read_pem(&file.value).map_err(|error| invalid(&error))?;
-    // The library would accept a file without any certificate.
+    // Validate the PEM first, since `object_store` accepts a file without any certificates.
     Tls::of_authorities(pem.as_bytes()).map_err(|error| invalid(&error))?;
     Certificate::from_pem_bundle(pem.as_bytes()).map_err(|error| invalid(&error))
 }

@@ -1,7 +1,7 @@
 //! Fetches temporary credentials, and renews them before they expire.
 //!
-//! The library's own providers fall back to the instance metadata service, and panic if a token contains a
-//! newline.
+//! Replaces the providers in `object_store`, which fall back to the instance metadata service and panic if a
+//! token contains a newline.
 
 use std::fmt;
 use std::path::Path;
@@ -44,8 +44,8 @@ impl Credentials {
     pub(super) fn new(source: Source, options: &ClientOptions) -> Result<Self, Failure> {
         let mut options = options.clone().with_allow_http(true);
         if !matches!(&source, Source::WebIdentity { sts, .. } if sts.scheme() == "https") {
-            // Local credentials must not pass through a proxy. The library ignores the environment's proxies
-            // only if one is set explicitly, so set a dummy that excludes every host.
+            // Local credentials must not pass through a proxy. `object_store` ignores the proxy environment
+            // variables only if a proxy is set explicitly, so set a dummy proxy that excludes every host.
             options =
                 options.with_proxy_url("http://localhost").with_proxy_excludes("*,0.0.0.0/0,::/0");
         }

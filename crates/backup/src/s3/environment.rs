@@ -1,4 +1,4 @@
-//! The variables and the profile that configure S3 clients.
+//! The environment variables and AWS profile that configure S3 clients.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -17,7 +17,7 @@ pub(super) struct Environment {
     profile: Section,
 }
 
-/// A configuration value, and the name of its origin for error messages.
+/// A configuration value, with a description of where it was set for use in error messages.
 pub(super) struct Setting {
     pub(super) name: String,
     pub(super) value: String,
@@ -105,8 +105,8 @@ impl Environment {
     }
 }
 
-/// Whether to treat a file as absent. Like other AWS clients, this includes a default file in another user's
-/// unreadable home directory.
+/// Whether a read error counts as a missing file. As in other AWS clients, a permission error on a default
+/// path does, since the home directory may belong to another user.
 fn is_absent(error: &io::Error, is_explicit: bool) -> bool {
     match error.kind() {
         ErrorKind::NotFound | ErrorKind::NotADirectory => true,
@@ -120,7 +120,7 @@ impl Setting {
         Failure::usage(format!("{} is invalid: {reason}", self.name))
     }
 
-    /// The value, if it can be sent in a header.
+    /// Returns the value, or an error if it can't be sent in an HTTP header.
     pub(super) fn printable(self) -> Result<String, Failure> {
         if is_printable(&self.value) {
             return Ok(self.value);
@@ -148,8 +148,8 @@ pub(super) fn is_printable(text: &str) -> bool {
     text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
 }
 
-/// Parses an HTTP(S) URL without user info. Checks it with both of the library's parsers, because the library
-/// panics if either rejects it.
+/// Parses an HTTP(S) URL without user info. The URL must be valid as both a `Url` and an `http::Uri`, or
+/// `object_store` would panic.
 pub(super) fn parse_url(text: &str) -> Option<Url> {
     let url = Url::parse(text).ok().filter(|_| text.len() <= 8192 && text.contains("://"))?;
     let has_user = !url.username().is_empty() || url.password().is_some();

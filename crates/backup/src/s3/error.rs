@@ -101,7 +101,7 @@ pub(super) enum RequestError {
 }
 
 impl RequestError {
-    /// Classifies a library error by its chain of causes.
+    /// Classifies an `object_store` error by its chain of causes.
     pub(super) fn classify(error: &(dyn Error + 'static)) -> Self {
         if let Some(request_error) = causes(error).find_map(|cause| cause.downcast_ref::<Self>()) {
             return request_error.clone();
@@ -225,14 +225,14 @@ impl fmt::Display for RequestError {
 
 impl Error for RequestError {}
 
-/// An error and its sources.
+/// Iterates over an error and its sources.
 pub(super) fn causes<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-/// The text of the first element of this name, in the flat XML of S3 and STS.
+/// Extracts the text of the first `name` element. Handles only the flat XML that S3 and STS return.
 pub(super) fn xml_element(xml: &str, name: &str) -> Option<String> {
     const ENTITIES: [(&str, &str); 7] = [
         ("&lt;", "<"),

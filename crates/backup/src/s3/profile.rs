@@ -1,4 +1,4 @@
-//! Parses the shared files of AWS clients, `~/.aws/config` and `~/.aws/credentials`.
+//! Parses the shared AWS files `~/.aws/config` and `~/.aws/credentials`.
 
 use std::collections::BTreeMap;
 

@@ -11,12 +11,13 @@ use crate::seal::random;
 
 /// How long to keep retrying while no request succeeds.
 const RETRY_PERIOD: Duration = Duration::from_mins(5);
-/// The retry period until the store first responds. It is short because the address is probably wrong.
+/// The retry period before the store's first response. It is short because a failure at that stage usually
+/// means that the address is wrong.
 const INITIAL_RETRY_PERIOD: Duration = Duration::from_secs(3);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// Assumed upload speeds, in bytes per second. The client doesn't report progress, so each upload timeout
-/// selects the next slower speed.
+/// Assumed upload speeds in bytes per second, used to compute timeouts. The client doesn't report progress,
+/// so whenever an upload times out, the next slower speed is assumed.
 const UPLOAD_SPEEDS: [usize; 4] = [1 << 20, 256 << 10, 64 << 10, 8 << 10];
 
 pub(super) struct Retries {
@@ -28,8 +29,8 @@ pub(super) struct Retries {
 #[derive(Default)]
 struct State {
     has_responded: bool,
-    /// Set when a request exhausts its retry period, until another succeeds. Meanwhile failed requests are
-    /// not retried.
+    /// Set when a request exhausts its retry period, and cleared when a request succeeds. While it is set,
+    /// failed requests are not retried.
     is_down: bool,
     /// An index into `UPLOAD_SPEEDS`.
     speed_index: usize,

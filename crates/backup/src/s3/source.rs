@@ -27,7 +27,7 @@ pub(super) enum Source {
         session: String,
         token_file: PathBuf,
     },
-    /// The agent of ECS or of EKS Pod Identity.
+    /// The ECS or EKS Pod Identity agent.
     Container {
         url: Url,
         token: Option<ContainerToken>,

@@ -29,7 +29,7 @@ pub(crate) enum ConditionalWrites {
 pub(crate) struct MemoryStore {
     files: Arc<Mutex<BTreeMap<String, Bytes>>>,
     conditions: ConditionalWrites,
-    /// Set when a process has paused. None if operations don't pause.
+    /// A flag that is set when the process pauses. `None` if operations don't pause.
     paused: Option<Arc<AtomicBool>>,
 }
 

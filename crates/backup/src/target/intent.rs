@@ -14,7 +14,7 @@ use crate::seal::random;
 
 /// Holds the intents of backups that are about to be published.
 const CLAIMS_DIR: &str = "claims";
-/// Holds the intents of prunes: the packs that they may delete.
+/// Holds prune intents, which list the packs that a prune may delete.
 const DELETING_DIR: &str = "deleting";
 /// Holds an empty file for each backup whose claim was revoked. Such backups are never listed.
 pub(super) const REVOKED_DIR: &str = "revoked";

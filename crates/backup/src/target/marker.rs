@@ -30,7 +30,7 @@ pub(super) struct Marker {
     check: Option<String>,
 }
 
-/// The key of encrypted backups.
+/// The backup encryption key, as read from a key file.
 pub(crate) struct Key {
     file: String,
     /// Possible interpretations of the key file, any of which may have produced the cipher key. A new target
@@ -52,7 +52,7 @@ impl Key {
     }
 
     pub(crate) fn new(file: &str, bytes: &[u8]) -> io::Result<Self> {
-        // A binary key is used as it is. Version 0.1 read text files like that too.
+        // A binary key file is used without decoding. Version 0.1 didn't decode text files either.
         let raw = bytes.trim_ascii().to_vec();
         let candidates = match credential_file::decode(bytes) {
             Ok(text) => {
@@ -75,7 +75,7 @@ impl Key {
         Ok(Self { file: file.to_owned(), variants })
     }
 
-    /// The seal of a new target.
+    /// Derives the seal for a new target.
     fn new_seal(&self, salt: &[u8; SALT_LEN]) -> Result<Seal, Failure> {
         if self.variants[0].is_empty() {
             return Err(Failure::usage(format!(
@@ -87,8 +87,8 @@ impl Key {
     }
 }
 
-/// The bytes that version 0.1 would have read had Notepad or PowerShell saved this key. They let a plain copy
-/// of the key open such backups.
+/// Returns the key as Notepad or PowerShell might have encoded it. Version 0.1 used the raw file contents, so
+/// trying these encodings lets a plain-text copy of the key open backups made with a Windows key file.
 fn windows_encodings(text: &str) -> [Vec<u8>; 5] {
     let crlf = text.replace('\n', "\r\n");
     let utf16 = |text: String| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -114,7 +114,8 @@ impl Marker {
         Ok(Some(marker))
     }
 
-    /// Writes the marker of a new target. Returns its seal, or `None` if another process wrote one first.
+    /// Writes the marker of a new target and returns its seal. Returns `None` if another process wrote a
+    /// marker first.
     pub(super) async fn create(
         store: &dyn Store,
         key: Option<&Key>,

@@ -27,7 +27,7 @@ pub(crate) struct HttpProtocol {
 }
 
 impl HttpProtocol {
-    /// A connection that is opened with its first request.
+    /// Creates a client that connects on its first request.
     pub(crate) fn new(endpoint: Endpoint, keyspace: Keyspace) -> Self {
         let host = HeaderValue::from_str(endpoint.authority())
             .expect("an authority has only characters that a header may have");

@@ -18,7 +18,7 @@ pub(crate) struct NativeProtocol {
 }
 
 impl NativeProtocol {
-    /// A worker's connection, through the client of its thread.
+    /// Wraps the thread's shared client for use by one worker.
     pub(crate) fn new(client: RingClient, keyspace: Keyspace) -> Self {
         Self { client, keyspace, name: String::new() }
     }
@@ -54,7 +54,8 @@ impl CausalProtocol for NativeProtocol {
     }
 }
 
-/// Describes the error after a delay, which avoids retrying unreachable nodes in a tight loop.
+/// Sleeps, then returns a description of the error. The delay avoids retrying unreachable nodes in a tight
+/// loop.
 async fn back_off(operation: &str, error: &ClientError) -> ErrorKind {
     tokio::time::sleep(RECONNECT_DELAY).await;
     format!("{operation}: {error}").into()

@@ -1,9 +1,9 @@
 //! The Redis protocol: plain `GET` and `SET`. A batch is sent at once, and its replies are read in
 //! order.
 //!
-//! Commands are encoded by hand, which costs less than a library's frames. `redis-protocol` decodes
-//! replies in place. Writing and reading happen concurrently, so that a server which answers before it
-//! has read everything does not block the batch for ever.
+//! Commands are encoded by hand, which is cheaper than building library frames. `redis-protocol` decodes
+//! replies in place. Writes and reads run concurrently, to avoid a deadlock when the server starts replying
+//! before it has read the whole batch.
 
 use std::io::Write;
 use std::num::NonZeroU32;
@@ -23,7 +23,7 @@ use crate::tally::ErrorKind;
 /// The initial capacity of the read buffer.
 const INFALLIBLE: usize = 16 * 1024;
 
-/// How long Redis may wait for its replicas: as long as a Stator node does by default.
+/// The timeout for `WAIT` and `WAITAOF`. Matches a Stator node's default timeout.
 const WAIT_MILLIS: &[u8] = b"2000";
 
 /// A connection to one server.
@@ -68,7 +68,7 @@ enum ReplyKind {
 }
 
 impl RespProtocol {
-    /// A connection that is opened with its first batch.
+    /// Creates a client that connects on its first batch.
     pub(crate) fn new(address: String, targets: &RespTargets, keyspace: Keyspace) -> Self {
         Self {
             address,
@@ -143,7 +143,8 @@ impl RespProtocol {
         self.expected.extend(writes.into_iter().map(expected));
     }
 
-    /// Sends the encoded commands and reads the replies. Operations without a reply get the error.
+    /// Sends the encoded commands and reads the replies. On error, fails every operation that is still
+    /// awaiting a reply.
     async fn exchange(&mut self, batch: &mut [Operation]) {
         let result = tokio::time::timeout(TIMEOUT, self.try_exchange(batch)).await;
         let Err(error) = result.unwrap_or(Err("no answer in time".into())) else { return };
@@ -224,7 +225,7 @@ impl Protocol for RespProtocol {
     }
 }
 
-/// Handles the replies received so far; returns their number.
+/// Consumes the complete replies in `read_buf`, and returns how many entries of `expected` they satisfy.
 fn take_replies(
     read_buf: &mut BytesMut,
     expected: &[ExpectedReply],
@@ -290,7 +291,7 @@ fn check_reply(frame: &RangeFrame, expected: ReplyKind, read_buf: &[u8]) -> Resu
                 _ => Err(format!("only {count} replicas have it").into()),
             }
         }
-        // `WAITAOF` counts the primary's own disk first.
+        // `WAITAOF` returns two counts: local syncs, then replica syncs.
         (RangeFrame::Array(counts), ReplyKind::Replicas { .. })
             if let [primary, replicas] = &counts[..] =>
         {

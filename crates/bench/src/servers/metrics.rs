@@ -15,7 +15,7 @@ use stator_tool::wire;
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of syncs of all nodes; none if any node doesn't report it.
+/// Fetches the total sync count of all nodes. Returns `None` if any node fails to report its count.
 pub(super) async fn syncs(nodes: &[Endpoint]) -> Option<u64> {
     let requests = nodes.iter().map(|node| async {
         let page = tokio::time::timeout(TIMEOUT, fetch_metrics(node)).await.ok()??;

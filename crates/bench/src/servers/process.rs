@@ -11,13 +11,13 @@ use crate::servers::ProcessUsage;
 pub(super) struct ProcessStats {
     user_micros: u64,
     system_micros: u64,
-    /// None if the system does not report it.
+    /// `None` if the OS does not report disk I/O.
     disk: Option<DiskIo>,
     context_switches: u64,
     resident: u64,
 }
 
-/// Bytes written to disks and read from them.
+/// Disk I/O, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskIo {
     /// Bytes submitted to the kernel for writing.
@@ -41,7 +41,8 @@ impl ProcessStats {
             parse_cpu_time(&read_file("stat")?).ok_or_else(|| malformed("stat"))?;
         let status = read_file("status")?;
         let resident = field(&status, "VmRSS:").ok_or_else(|| malformed("status"))? * 1024;
-        // This is the only file that can't be read for other users' processes.
+        // Unlike the other files, `io` is unreadable if the process belongs to another user, so it is
+        // optional.
         let disk = read_file("io").ok().and_then(|io| parse_disk_io(&io));
         Ok(Self {
             user_micros,
@@ -83,7 +84,8 @@ impl ProcessStats {
     }
 }
 
-/// Fields 14 and 15 of `stat`, counted after the name, which may contain blanks and parentheses.
+/// Parses the user and system CPU time (fields 14 and 15 of `stat`) into microseconds. Skips past the process
+/// name first, since it may contain spaces and parentheses.
 fn parse_cpu_time(stat: &str) -> Option<(u64, u64)> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let user: u64 = fields.nth(11)?.parse().ok()?;
@@ -92,7 +94,7 @@ fn parse_cpu_time(stat: &str) -> Option<(u64, u64)> {
     Some((micros(user), micros(system)))
 }
 
-/// The number after a name at the beginning of a line.
+/// Parses the number on the line that starts with `name`.
 fn field(text: &str, name: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_ascii_whitespace().next()?.parse().ok()
@@ -102,7 +104,8 @@ fn parse_disk_io(io: &str) -> Option<DiskIo> {
     Some(DiskIo { written: field(io, "write_bytes:")?, read: field(io, "read_bytes:")? })
 }
 
-/// The context switches of all current threads. The process's own status covers only its first thread.
+/// Sums the context switches of all live threads, because the process-level `status` file covers only the
+/// main thread.
 fn context_switches(process: &std::path::Path) -> u64 {
     let Ok(threads) = std::fs::read_dir(process.join("task")) else { return 0 };
     let thread_switches = |thread: std::fs::DirEntry| {

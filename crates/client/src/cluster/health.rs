@@ -15,10 +15,11 @@ use crate::zones;
 
 /// How many replicas must answer a request by default.
 const QUORUM: usize = 2;
-/// In a large cluster, more nodes than this with one problem are counted instead of named.
+/// In a large cluster, a problem that affects more than this many nodes is reported with a count instead of
+/// their names.
 const MAX_NAMED_NODES: usize = 2;
 
-/// A cluster's health. Its `Display` is one line.
+/// A cluster's health. Displays as a one-line summary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Health {
     /// The overall state.
@@ -29,9 +30,9 @@ pub struct Health {
     pub works: String,
     /// The recommended actions, or an empty string.
     pub to_do: String,
-    /// Partitions that have fewer copies in sync than they should, as their owners report.
+    /// The partitions that their owners report as under-replicated.
     pub under_replicated: Vec<UnderReplicatedDocument>,
-    /// The losses that the cluster can still survive; none if unknown.
+    /// The losses that the cluster can still survive, if known.
     pub endures: Option<EnduresDocument>,
 }
 
@@ -57,8 +58,8 @@ impl Health {
         Self::assess(cluster, reports, Wording::default())
     }
 
-    /// Like [`Health::of`], worded for people: outages of a large cluster are summarised by zone. `departing` has the ids
-    /// of the members whose replacement or removal is staged.
+    /// Like [`Health::of`], but worded for human readers: outages in a large cluster are summarised by zone.
+    /// `departing` lists the ids of members that are staged for replacement or removal.
     pub fn summary<'a>(
         cluster: &ClusterDocument,
         reports: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
@@ -100,7 +101,8 @@ impl Health {
         Self { state, what: problems, works, to_do: actions, under_replicated, endures }
     }
 
-    /// The health shown if the queried node was removed, so that its view of the cluster is stale.
+    /// The health to report when the queried node has been removed and its view of the cluster is therefore
+    /// stale.
     fn for_removed_node(name: &str) -> Self {
         Self {
             state: HealthState::Failing,
@@ -212,7 +214,7 @@ impl Assessment<'_> {
         (state, "Reads and writes work".to_owned())
     }
 
-    /// The problems, worst first, and what to do about them.
+    /// Returns the problems, worst first, and the recommended actions.
     fn diagnose(&self, state: HealthState) -> (String, String) {
         if self.members.is_empty() {
             let action = "To let this node join one, run `stator cluster plan` on a member and \
@@ -303,7 +305,7 @@ impl Assessment<'_> {
 
     /// Recommends actions for the nodes that are down.
     fn remedies(&self, down: &[&MemberReport<'_>]) -> Vec<String> {
-        // A node that answers this client is running: only its peers can't reach it.
+        // A node that responded to this client is still running, but is cut off from its peers.
         let (isolated, dead): (Vec<&MemberReport<'_>>, _) =
             down.iter().copied().partition(|node| node.report.is_ok());
         // Removing a member requires a majority of all members.
@@ -390,9 +392,9 @@ struct DegradedPartition {
     unreadable: usize,
 }
 
-/// Merges the owners' reports of under-replicated partitions. The report with the most copies wins, since a
-/// restarted node knows only its own. However, each node is authoritative on whether its own copy is
-/// readable.
+/// Merges the owners' reports of under-replicated partitions. The report that lists the most copies wins,
+/// since a restarted node only knows about its own copy. However, each node is authoritative on whether its
+/// own copy is readable.
 fn under_replicated(members: &[MemberReport<'_>]) -> Vec<DegradedPartition> {
     let mut reports: BTreeMap<u32, Vec<(&MemberDocument, &UnderReplicatedDocument)>> =
         BTreeMap::new();
@@ -465,7 +467,7 @@ fn adjust_tolerance(
     }
 }
 
-/// `n1`, `n1 and n2`, `n1, n2 and n3`, without duplicates.
+/// Sorts and deduplicates names, and joins them as in `n1, n2 and n3`.
 fn join_names(names: impl IntoIterator<Item = String>) -> String {
     let mut names: Vec<String> = names.into_iter().collect();
     names.sort_by(|a, b| natural_order(a, b));

@@ -1,4 +1,4 @@
-//! Converts between the native protocol and this crate's types, which are those of the HTTP API.
+//! Converts between the native protocol and this crate's types, which mirror the HTTP API.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -65,7 +65,7 @@ pub(crate) fn timeout(options: &RequestOptions) -> Result<Duration, ClientError>
     Err(refused(kind(400, "query-invalid", "Invalid query parameter"), detail))
 }
 
-/// Decodes a context into the nodes' format.
+/// Decodes a base64url context into its wire format.
 pub(crate) fn decode_context(context: &Context) -> Result<SealedContext, ClientError> {
     let bytes = LENIENT_BASE64.decode(context.0.as_bytes()).ok().filter(|bytes| !bytes.is_empty());
     bytes.map(|bytes| SealedContext::new(bytes.into())).ok_or_else(|| {
@@ -79,11 +79,11 @@ fn encode_context(context: &SealedContext) -> Context {
     Context(URL_SAFE_NO_PAD.encode(context.to_bytes()))
 }
 
-/// The value to store, in the nodes' format.
+/// Validates an object's metadata and converts the object to its wire format.
 pub(crate) fn content(object: &NewObject) -> Result<Content, ClientError> {
     let mut user: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for (name, value) in &object.meta {
-        // Metadata that HTTP can't carry is refused, because readers over HTTP could not see it.
+        // Refuse metadata that isn't valid in a header, because HTTP clients couldn't read it back.
         let name = name.to_ascii_lowercase();
         if HeaderName::try_from(&name).is_err() {
             return Err(ClientError::Invalid(format!("{name:?} is not a metadata name")));
@@ -106,7 +106,7 @@ pub(crate) fn content(object: &NewObject) -> Result<Content, ClientError> {
     Ok(Content::Value(Value { bytes: object.value.clone(), metadata }))
 }
 
-/// The object's time to live.
+/// Validates the object's TTL and truncates it to whole seconds.
 pub(crate) fn ttl(object: &NewObject) -> Result<Option<Duration>, ClientError> {
     match object.ttl.map(|ttl| ttl.as_secs()) {
         Some(0) => {
@@ -117,7 +117,8 @@ pub(crate) fn ttl(object: &NewObject) -> Result<Option<Duration>, ClientError> {
     }
 }
 
-/// The result of a get. Nodes of the first release send all versions, even equal ones and deletions.
+/// Converts a get response. Collapses duplicate values and tombstones, which 0.1.0 nodes return as separate
+/// siblings.
 pub(crate) fn fetched(response: ObjectResponse) -> Fetched {
     let context = response.context.as_ref().map(encode_context);
     let to_sibling = |ResponseSibling { dot, written_at, content }| stator_core::object::Sibling {
@@ -180,7 +181,7 @@ fn system_time(at: WallTime) -> SystemTime {
     human::clamp_time(UNIX_EPOCH + Duration::from_millis(at.as_millis()))
 }
 
-/// The result of a put or a delete, and the number of remaining versions if there are several.
+/// Converts a put or delete response. Also returns the version counts if several versions remain.
 pub(crate) fn written(reply: &PutResponse) -> (Written, Option<Versions>) {
     let counts = reply.replicas;
     let versions = reply

@@ -34,9 +34,9 @@ const SUSPECT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Discovery {
     topology: RwLock<Arc<Topology>>,
-    /// Native addresses to start from.
+    /// Native addresses to bootstrap from.
     seeds: Vec<String>,
-    /// HTTP endpoints to start from.
+    /// HTTP endpoints to bootstrap from.
     endpoints: Vec<Client>,
     state: Mutex<State>,
     /// Held by the task that is fetching the ring.
@@ -84,8 +84,8 @@ impl Discovery {
         result
     }
 
-    /// Whether it is time to check if suspected nodes have recovered. They get hardly any requests, so only a
-    /// refresh would reveal it.
+    /// Whether it is time to check on suspected nodes. They get hardly any requests, so only a refresh would
+    /// reveal that they have recovered.
     pub(crate) fn is_refresh_due(&self) -> bool {
         let is_old = |at: Instant| at.elapsed() >= SUSPECT_CHECK_INTERVAL;
         self.topology().has_suspects() && self.state.lock().last_refresh.is_none_or(is_old)
@@ -201,7 +201,7 @@ impl Discovery {
     }
 }
 
-/// The native addresses of a cluster's members, as an endpoint lists them.
+/// Fetches the members' native addresses from an HTTP endpoint.
 async fn member_addresses(endpoint: &Client) -> Result<Vec<String>, ClientError> {
     let outcome = Outcome::Refused;
     let members =

@@ -15,7 +15,7 @@ pub(super) enum Retry {
     Anywhere,
     /// On one other node, which may reach more of the cluster.
     Once,
-    /// The request is invalid, or its outcome is unknown.
+    /// Nowhere, because the request is invalid or its outcome is unknown.
     Never,
 }
 

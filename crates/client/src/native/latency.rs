@@ -1,8 +1,9 @@
 //! Tracks per-node latency and the typical duration of reads.
 //!
-//! A node's cost is a moving average of its latency, which rises fast and falls slowly, times its in-flight
-//! calls (as in Finagle's balancer). A stalling node is therefore avoided after one or two slow responses.
-//! Without new samples the average decays to zero, so that a once slow node is tried again.
+//! A node's cost is its average latency weighted by its number of in-flight calls, as in Finagle's load
+//! balancer. The moving average rises fast and falls slowly, so a stalling node is avoided after one or two
+//! slow responses. Without new samples it decays to zero, so that a previously slow node is eventually tried
+//! again.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,22 +13,24 @@ use stator_core::identity::NodeId;
 
 /// The time constant of the average's exponential decay.
 const DECAY_TIME: Duration = Duration::from_secs(10);
-/// The weights of a sample above and below the current average.
+/// The weight of a sample above the current average.
 const RISE_WEIGHT: f64 = 0.5;
+/// The weight of a sample at or below the current average.
 const FALL_WEIGHT: f64 = 0.1;
 /// The number of recent reads from which the hedge delay is computed.
 const WINDOW_SIZE: usize = 256;
 /// The hedge delay is recomputed after this many reads.
 const READS_PER_UPDATE: usize = 32;
-/// A read is hedged once it exceeds this quantile of recent reads.
+/// A read is hedged once its latency exceeds this quantile of recent read latencies.
 const HEDGE_QUANTILE: f64 = 0.95;
 /// The hedge delay until enough reads have been measured.
 const INITIAL_HEDGE_DELAY: Duration = Duration::from_millis(20);
 /// Shorter delays are below the precision of the timer and the scheduler.
 const MIN_HEDGE_DELAY: Duration = Duration::from_millis(1);
-/// The rate and burst size of the token bucket for hedges. It keeps a uniformly slow cluster from getting
-/// twice as many requests.
+/// The number of reads that earn one hedge token. Without this budget, hedging would double the load on a
+/// uniformly slow cluster.
 const READS_PER_HEDGE: f64 = 10.0;
+/// The capacity of the hedge token bucket.
 const MAX_HEDGE_BURST: f64 = 10.0;
 
 /// Each node's latency and number of in-flight calls from this client.
@@ -93,7 +96,7 @@ impl Latencies {
         CallGuard { latencies: self, node, started_at: now, outcome: CallOutcome::Cancelled }
     }
 
-    /// The expected cost of asking a node: lower is better, 0 if nothing is known.
+    /// The expected cost of a call to `node`, or 0 if there are no samples. Lower is better.
     pub(crate) fn cost(&self, node: NodeId) -> f64 {
         let nodes = self.nodes.lock();
         let Some(latency) = nodes.get(&node) else { return 0.0 };
@@ -181,7 +184,7 @@ impl CallGuard<'_> {
         self.outcome = CallOutcome::Completed;
     }
 
-    /// Ends the call without measuring the node's speed.
+    /// Ends the call without recording a latency sample.
     pub(crate) fn discard(mut self) {
         self.outcome = CallOutcome::NotSent;
     }

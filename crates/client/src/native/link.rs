@@ -29,16 +29,16 @@ use self::driver::Outgoing;
 use crate::credentials::Credentials;
 use crate::transport::upload_time;
 
-/// The timeout for signing in. Nodes delay their response to a wrong password.
+/// The sign-in timeout. Allows for the delay that nodes add when rejecting a wrong password.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why no connection was made. Nothing was sent.
+/// An error from opening a connection. No request was sent.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum DialError {
-    /// No node answers.
+    /// The node is unreachable.
     #[error("{0}")]
     Unreachable(String),
-    /// A node answers but refuses this client.
+    /// The node is reachable but refuses this client.
     #[error("{0}")]
     Refused(String),
     /// The address belongs to a different node than expected.
@@ -56,13 +56,13 @@ pub(crate) enum DialError {
 pub(crate) enum LinkError {
     /// The call was not sent.
     NotSent(String),
-    /// The connection broke after at least a part of the call was sent.
+    /// The connection broke after some or all of the call was sent.
     Broken(String),
     /// The call was sent, but no response arrived in time.
     TimedOut,
 }
 
-/// A connection. Cheap to clone; it ends when the last clone is gone.
+/// A cheaply cloneable handle to a connection, which closes when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
     calls: mpsc::Sender<Outgoing>,
@@ -123,7 +123,8 @@ async fn handshake(
         match stream.read_buf(&mut raw).await {
             Ok(0) => return Err(refused(HandshakeError::NoResponse)),
             Ok(_) => {}
-            // A node that does not know the key closes the connection, maybe with unread data.
+            // A node that doesn't recognise the key closes the connection, which causes a reset if it has
+            // unread data.
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {
                 return Err(refused(HandshakeError::NoResponse));
             }
@@ -131,7 +132,8 @@ async fn handshake(
         }
     };
     let mut session = initiator.finish(&response).map_err(refused)?;
-    // The node accepts calls only after a first record has proved that this handshake is no replay.
+    // Send an empty record to prove that the handshake wasn't replayed. The node won't accept calls until it
+    // arrives.
     let mut proof = BytesMut::new();
     let sealed = session.transport.sealer.seal(&[], &mut proof);
     sealed.map_err(|error| DialError::Refused(error.to_string()))?;
@@ -172,7 +174,7 @@ impl Link {
         }
     }
 
-    /// Whether both are the same connection.
+    /// Whether both links refer to the same connection.
     pub(crate) fn same_connection(&self, other: &Self) -> bool {
         self.calls.same_channel(&other.calls)
     }
@@ -213,7 +215,7 @@ impl Link {
             outcome = timeout(upload_timeout, &mut call).await;
         }
         match outcome.unwrap_or(Err(LinkError::TimedOut)) {
-            // A call that the writer never picked up was not sent, however the wait ended.
+            // Regardless of the error, a call that the writer never picked up was not sent.
             Err(LinkError::Broken(reason)) if !sent.load(Ordering::SeqCst) => {
                 Err(LinkError::NotSent(reason))
             }

@@ -1,6 +1,6 @@
-//! Ranks the nodes for a key: primaries before all others, and fast nodes before slow ones. A write goes
-//! first to the node that served the key's last read. That node has the version that was read, and the next
-//! read is likely to see the write (the paper, 5).
+//! Ranks the nodes for a key: primaries before all others, and fast nodes before slow ones. Writes prefer the
+//! node that served the key's last read, because it has the version that was read and the next read is then
+//! likely to see the write (section 5 of the paper).
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
@@ -19,17 +19,17 @@ const READER_SLOTS: usize = 4096;
 /// Which nodes coordinate requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Coordinators {
-    /// A replica of the key, the fastest first.
+    /// The key's replicas, fastest first.
     #[default]
     Replicas,
-    /// Any node, at random, as behind a load balancer that does not know the ring.
+    /// A random node, like a load balancer that is unaware of the ring would pick.
     Anyone,
 }
 
 /// The token of a key, and the node that answered the key's last read.
 type ReaderSlot = Option<(Token, NodeId)>;
 
-/// The nodes that answered the last reads, by key.
+/// A cache of the node that served each key's last read.
 #[derive(Debug)]
 pub(crate) struct Readers(Mutex<Box<[ReaderSlot]>>);
 
@@ -65,7 +65,7 @@ pub(crate) struct Ranker<'a> {
 }
 
 impl Ranker<'_> {
-    /// The nodes for a key, best first. `first` precedes the other primaries unless it is suspect.
+    /// Ranks a key's nodes, best first. `first` moves to the front if it is a primary and isn't suspect.
     pub(crate) fn order(&self, preference: Preference, first: Option<NodeId>) -> Vec<NodeId> {
         let Preference { mut primaries, mut others } = preference;
         primaries.sort_by(|a, b| self.cost(*a).total_cmp(&self.cost(*b)));
@@ -92,7 +92,7 @@ impl Ranker<'_> {
         self.topology.suspects(node) || self.pool.is_backing_off(node)
     }
 
-    /// A suspect node costs more than any other.
+    /// The node's latency cost, plus a penalty that ranks suspect nodes last.
     fn cost(&self, node: NodeId) -> f64 {
         let penalty = if self.is_suspect(node) { 1e6 } else { 0.0 };
         penalty + self.latencies.cost(node)

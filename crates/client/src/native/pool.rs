@@ -20,7 +20,7 @@ const DIAL_BACKOFF: Duration = Duration::from_millis(250);
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The links of one client.
+/// A client's connection pool.
 #[derive(Debug)]
 pub(crate) struct Pool {
     identity: Identity,
@@ -48,7 +48,7 @@ impl Slot {
 }
 
 impl Pool {
-    /// Starts without links.
+    /// Creates an empty pool.
     pub(crate) fn new(key: ClientKey, credentials: Option<&Credentials>) -> Self {
         let identity = Identity { key, credentials: credentials.cloned() };
         Self { identity, slots: Mutex::default() }
@@ -59,7 +59,7 @@ impl Pool {
         &self.identity
     }
 
-    /// The link to a node, opened now if there is none.
+    /// Returns the open link to `node`, dialling it if necessary.
     pub(crate) async fn link(
         &self,
         node: NodeId,
@@ -92,7 +92,7 @@ impl Pool {
         }
     }
 
-    /// Adds a link that was opened to find out which node is at an address.
+    /// Adds a link that was opened during discovery, unless the node already has an open one.
     pub(crate) fn adopt(&self, node: NodeId, link: Link) {
         let slot = Arc::clone(self.slots.lock().entry(node).or_default());
         if slot.open_link().is_none() {
@@ -111,7 +111,7 @@ impl Pool {
         }
     }
 
-    /// Whether a node could not be reached a moment ago.
+    /// Whether the pool is backing off from `node` after a failed dial.
     pub(crate) fn is_backing_off(&self, node: NodeId) -> bool {
         let slot = self.slots.lock().get(&node).cloned();
         slot.is_some_and(|slot| slot.open_link().is_none() && slot.recent_failure().is_some())

@@ -23,7 +23,7 @@ use crate::error::ClientError;
 use crate::native::inner::Inner;
 use crate::outcome::Effect;
 
-/// How long after the deadline to wait for the node's own response.
+/// How long to wait past the deadline, so that the node can report the outcome itself.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The backoff after the first round. It quadruples with each round.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
@@ -48,7 +48,7 @@ pub(crate) struct SourcedResponse {
 /// Why a request failed.
 pub(crate) struct Failure {
     pub(crate) error: ClientError,
-    /// Whether no node could be reached at all. Then HTTP may be tried.
+    /// Whether every node was unreachable, in which case the caller may fall back to HTTP.
     pub(crate) all_unreachable: bool,
 }
 
@@ -61,7 +61,7 @@ enum Attempt {
 }
 
 impl Request<'_> {
-    /// Sends the request until it succeeds, can't succeed, or has an unknown outcome.
+    /// Retries the request until it succeeds, fails permanently, or has an unknown outcome.
     pub(crate) async fn run(self) -> Result<SourcedResponse, Failure> {
         let (mut all_unreachable, mut rounds, mut backoff) = (true, 1, INITIAL_BACKOFF);
         loop {
@@ -122,8 +122,8 @@ impl Request<'_> {
                     }
                 }
                 Attempt::NotSent(error) => {
-                    // A node that refuses the client key is reachable: a fallback to HTTP would hide
-                    // the refusal.
+                    // Count a node that refuses the client key as reachable. Otherwise, the HTTP fallback
+                    // would hide the refusal.
                     all_unreachable &= !matches!(error, ClientError::KeyRefused { .. });
                     (error, Retry::Anywhere)
                 }
@@ -141,7 +141,7 @@ impl Request<'_> {
                 Retry::Once => remaining_retries = remaining_retries.min(1),
                 Retry::Anywhere => {}
             }
-            // An unreachable node never hides another error.
+            // Don't let `Unreachable` overwrite a more informative error.
             if last_error.is_none() || !matches!(error, ClientError::Unreachable { .. }) {
                 last_error = Some((error, retry));
             }
@@ -185,7 +185,7 @@ impl Request<'_> {
             Ok(response) => {
                 guard.complete();
                 if let Err(CallError::Denied { reason: Denial::SignIn, .. }) = response.outcome {
-                    // The next connection signs in again.
+                    // Drop the link, so that the next call reconnects and signs in again.
                     self.inner.pool().evict(node, &link);
                 }
                 Attempt::Response(node, response)
@@ -202,7 +202,8 @@ impl Request<'_> {
             Err(LinkError::TimedOut) => {
                 drop(guard);
                 if link.read_count() == reads_before {
-                    // The connection to a machine that is gone stays open for many minutes.
+                    // Drop the silent link. If the machine has vanished, the connection would otherwise
+                    // linger for many minutes.
                     self.inner.pool().evict(node, &link);
                     self.inner.refresh(None);
                 }

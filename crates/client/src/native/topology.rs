@@ -8,7 +8,7 @@ use stator_core::object::{BucketName, ObjectKey};
 use stator_core::ring::{Ring, RingVersion};
 use stator_wire::client::{NodeAddresses, RingSnapshot};
 
-/// The cluster as one node described it.
+/// A snapshot of the cluster, as reported by one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Topology {
     ring: Option<Ring>,
@@ -49,12 +49,12 @@ impl Topology {
         self.nodes.iter().map(|(node, addresses)| (*node, addresses))
     }
 
-    /// Whether the topology's sender suspects that `node` is down.
+    /// Whether the reporting node suspects that `node` is down.
     pub(crate) fn suspects(&self, node: NodeId) -> bool {
         self.suspected.contains(&node)
     }
 
-    /// Whether the topology's sender suspects any node.
+    /// Whether the reporting node suspects any of its peers.
     pub(crate) fn has_suspects(&self) -> bool {
         !self.suspected.is_empty()
     }

@@ -24,7 +24,7 @@ fn query_has_only_explicit_quorums() {
     assert_eq!(path(name, &options), "/v1/kv/carts/a%20b?w=2&pw=one&quorum=strict&timeout=1500");
 }
 
-/// A node of the first release returns such siblings after a put, delete and put, or after a repeated put.
+/// Version 0.1.0 returns redundant siblings after a put-delete-put sequence or a repeated put.
 #[test]
 fn dedup_keeps_only_real_conflicts() {
     let sibling = |value: &'static str, deleted| Sibling {

@@ -33,7 +33,7 @@ fn fail_with(error: RequestError) -> impl Fn(&CallRequest) -> Action + Send + Sy
     move |_| Action::Respond(Err(CallError::Request(error.clone())))
 }
 
-/// Requests are made on tasks that move between threads.
+/// Callers must be able to spawn requests on a multi-threaded runtime.
 #[test]
 fn futures_are_send() {
     fn assert_send<T: Send>(_: &T) {}
@@ -67,7 +67,7 @@ async fn refused_write_is_retried_on_another_replica() {
     assert_eq!(fakes[2].requests().len(), 10);
 }
 
-/// The node has read the write, and its outcome is unknown.
+/// The node received the write, so it may have been applied.
 #[tokio::test]
 async fn unanswered_write_is_not_retried() {
     for action in [Action::Disconnect, Action::Hang] {
@@ -98,7 +98,7 @@ async fn unanswered_write_is_not_retried() {
     }
 }
 
-/// A stopping node reports which calls it hasn't read. They count as not sent.
+/// A stopping node reports which calls it hasn't read, so the client can treat them as unsent.
 #[tokio::test]
 async fn write_unread_by_stopping_node_is_retried() {
     let fakes = cluster(3).await;

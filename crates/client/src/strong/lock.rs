@@ -30,8 +30,8 @@ pub struct Lease {
 pub type Lock = Lease;
 
 impl StrongBucket {
-    /// Acquires a lock that expires after `ttl` (at least one second) unless its holder stays alive. Returns
-    /// `None` if it is already held.
+    /// Acquires a lock, or returns `None` if it is already held. The lock is renewed in the background, and
+    /// expires `ttl` (at least one second) after the last renewal.
     pub async fn lock(
         &self,
         key: impl AsRef<[u8]>,
@@ -100,7 +100,7 @@ impl Lease {
         self.version
     }
 
-    /// Whether no other holder can exist yet, assuming that the nodes' clocks agree.
+    /// Whether the lease is guaranteed to still be held, assuming that the nodes' clocks agree.
     pub fn is_surely_held(&self) -> bool {
         Instant::now() < *self.expires_at.borrow()
     }

@@ -37,7 +37,7 @@ impl Failover {
             | ClientError::TimedOut { .. },
         ) = result
         {
-            // Requests that fail together switch only once.
+            // `fetch_max` makes concurrent failures on one node cause only one switch.
             self.switches.fetch_max(switches + 1, Ordering::Relaxed);
         }
         result

@@ -122,7 +122,7 @@ impl Access {
         Some(Self { names: [(name.clone(), entry)].into(), ..Self::default() })
     }
 
-    /// The facts that remove a user.
+    /// Returns the facts that remove a user.
     pub fn removal_facts(&self, name: &UserName, at: Moment) -> Result<Self, ChangeError> {
         if !self.has_user(name) {
             return Err(ChangeError::Unknown(name.clone()));

@@ -123,7 +123,7 @@ impl Scope {
     }
 }
 
-/// Characters that are escaped in keys. In the names of buckets, the slash is escaped, too.
+/// Characters that are escaped in key prefixes. Bucket names also escape `/`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'*').add(b',').add(b' ').add(b'"');
 const ESCAPED_IN_BUCKETS: &AsciiSet = &ESCAPED.add(b'/');
 

@@ -20,7 +20,7 @@ impl SignOuts {
         self.0.contains(&session) || self.floor().is_some_and(|floor| session < floor)
     }
 
-    /// The first session from `earliest` on that has not ended.
+    /// Returns the lowest session id at or above `earliest` that has not been signed out.
     pub fn first_unused(&self, earliest: SessionId) -> SessionId {
         let mut unused = self.floor().map_or(earliest, |floor| floor.max(earliest));
         for ended in self.0.range(unused..) {
@@ -39,7 +39,7 @@ impl SignOuts {
         *self = self.sessions().chain(other.sessions()).collect();
     }
 
-    /// Sign-outs below this one may have been dropped.
+    /// The oldest retained sign-out, if the set is full. Older sign-outs may have been dropped.
     fn floor(&self) -> Option<SessionId> {
         self.0.first().copied().filter(|_| self.0.len() == Self::MAX_SESSIONS)
     }

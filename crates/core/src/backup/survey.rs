@@ -23,8 +23,8 @@ pub struct HintsReport {
 pub struct Survey {
     /// The members that responded to the last poll and are not missing data.
     reachable: BTreeSet<NodeId>,
-    /// `(node, owner)` pairs where the node has reported no hints for the owner. Any later hints are for
-    /// later writes.
+    /// `(node, owner)` pairs where the node has reported having no hints for the owner. Any hints that it
+    /// stores afterwards are for writes made after the backup started.
     drained: BTreeSet<(NodeId, NodeId)>,
 }
 

@@ -134,7 +134,7 @@ fn objects(copied: &[CopiedLeaf]) -> Objects {
     copied.iter().flat_map(|leaf| leaf.objects.clone()).collect()
 }
 
-/// The leaves of a backup after a copy.
+/// The backup's leaf sums after a copy.
 fn sums(copied: &[CopiedLeaf]) -> Vec<TreeSum> {
     let mut sums = vec![TreeSum::default(); LEAVES];
     for leaf in copied {
@@ -167,7 +167,7 @@ fn emptied_leaves_are_returned_without_reads() {
     assert_eq!((second.len(), objects(&second)), (first.len(), Objects::new()));
 }
 
-/// Owners with about one object in each leaf, which leaves a third of the leaves empty.
+/// Owners with one object per leaf on average, so that about a third of the leaves are empty.
 fn with_gaps() -> Owners {
     let names: Vec<String> = (0..LEAVES).map(|number| number.to_string()).collect();
     Owners::in_sync(&names.iter().map(String::as_str).collect::<Vec<_>>())

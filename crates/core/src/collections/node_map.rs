@@ -5,7 +5,7 @@ use crate::identity::NodeId;
 /// Up to this many nodes, a linear search is faster than a binary search.
 const MAX_LINEAR: usize = 8;
 
-/// Sorted by node.
+/// A map backed by a vector sorted by node id.
 #[derive(Clone, Debug)]
 pub struct NodeMap<V>(Vec<(NodeId, V)>);
 
@@ -54,7 +54,7 @@ impl<V> NodeMap<V> {
         self.0.iter_mut().map(|(_, value)| value)
     }
 
-    /// Inserts the default if the node has no value.
+    /// Returns the node's value, inserting the default if there is none.
     #[inline]
     pub fn get_or_default(&mut self, node: NodeId) -> &mut V
     where

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use crate::identity::NodeId;
 
-/// Sorted, without duplicates. Up to five nodes need no allocation.
+/// A sorted set that stores up to five nodes inline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeSet(SmallVec<[NodeId; 5]>);
 

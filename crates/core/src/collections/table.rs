@@ -21,7 +21,7 @@ pub(crate) trait TableKey: Clone + Ord {
 }
 
 impl TableKey for Partition {
-    /// A shard has every nth partition, so the low bits alone may all be the same.
+    /// Mixes the bits, because a shard has every nth partition and so their low bits may all be equal.
     fn bits(&self) -> u64 {
         u64::from(self.get()).wrapping_mul(0x9e37_79b9) >> 16
     }
@@ -111,7 +111,7 @@ impl<K: TableKey, V> Table<K, V> {
         self.0.retain(|(key, _)| keep(key));
     }
 
-    /// The entries whose values match, in the order of their keys.
+    /// Returns the entries whose values match, sorted by key.
     pub(crate) fn sorted(&self, matches: impl Fn(&V) -> bool) -> Vec<(K, &V)> {
         let matching = self.0.iter().filter(|(_, value)| matches(value));
         let mut entries: Vec<_> = matching.map(|(key, value)| (key.clone(), value)).collect();

@@ -38,7 +38,7 @@ impl Fetch {
             }
             Event::Response(_, ShardMessage::KeysResponse { page, .. }) => page.map(Response::Keys),
             Event::NotSent(peer) | Event::LinkDown(peer) if peer == self.target => None,
-            // A silent peer is not suspected: an older release ignores the request.
+            // Don't suspect a silent peer, because older releases ignore this request.
             Event::Deadline => None,
             _ => return Progress::Waiting,
         };

@@ -1,12 +1,13 @@
 //! Forwards a put when this node is not a primary of the key or its disk is nearly full. The target is a
 //! primary, or a fallback if no primary is reachable.
 //!
-//! Rule 2: a client's write is minted once. A put that was definitely not sent may go to another replica. A
-//! put that was sent but got no response is indeterminate, and its replica is suspected so that the next put
-//! goes elsewhere. If all other nodes refuse a put for local reasons, this node mints it, provided that it is
-//! a fallback, or an owner in the other ring of a moving partition. If no node accepts the put, the client
-//! preferably gets the refusal of a node that could reach enough replicas, since unreachability reflects only
-//! one node's view of the network.
+//! A client's write is minted only once (safety rule 2). A put that was definitely not sent may go to another
+//! replica. A put that was sent but got no response is indeterminate, and its replica is suspected so that
+//! the next put goes elsewhere.
+//!
+//! If all other nodes refuse a put for local reasons, this node mints it, provided that it is a fallback or
+//! an owner in the other ring of a moving partition. If no node accepts the put, any other error is reported
+//! in preference to "not enough replicas", which reflects only one node's view of the network.
 
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
@@ -45,16 +46,16 @@ pub enum ForwardProgress {
     Waiting,
     /// The reply was sent, and the machine can be dropped.
     Finished,
-    /// No other node has minted the put or will. This node should try to.
+    /// No other node has minted or will mint the put, so this node should try to mint it.
     MintLocally,
     /// The put has not been minted, and no node currently accepts it.
     Postponed(RequestError),
 }
 
 impl Forward {
-    /// Sends a put to the healthiest primary, of either ring while its partition moves. With a sloppy quorum,
-    /// the put goes to a fallback if no primary can be reached. Fails without sending anything if none of
-    /// these nodes can be reached.
+    /// Sends a put to the healthiest primary, considering both rings if the partition is moving. With a
+    /// sloppy quorum, uses a fallback if no primary is reachable. Fails without sending anything if all
+    /// candidates are unreachable.
     pub fn start(
         info: RequestInfo,
         origin: PutOrigin,
@@ -109,7 +110,7 @@ impl Forward {
         }
     }
 
-    /// The put could not be sent, so it may go to another replica.
+    /// Handles a put that was never sent, and can therefore safely go to another replica.
     fn on_not_sent(
         &mut self,
         to: NodeId,
@@ -224,7 +225,7 @@ impl Forward {
                 cx.peers.probes.demote(from);
                 ForwardProgress::Postponed(RequestError::Expired)
             }
-            // The replica has counted the put in its metrics.
+            // Bypass `finish`, because the replica has already counted the put in its metrics.
             result @ (Ok(_) | Err(RequestError::Indeterminate { .. })) => {
                 cx.record_latency(Foreground::Put, self.info.elapsed(now), result.as_ref().err());
                 self.origin.reply(result, cx);
@@ -234,8 +235,8 @@ impl Forward {
         }
     }
 
-    /// The connection to the replica is lost. The replica may have minted the put, and if it is alive it
-    /// answers on a connection of its own. So this node waits until an attempt to reconnect has failed.
+    /// Handles a lost connection to the replica. The replica may have minted the put and can still respond
+    /// over its own connection, so this keeps waiting until a reconnection attempt fails.
     fn on_link_lost(&self, peer: NodeId, cx: &mut StepContext<'_>) -> ForwardProgress {
         if cx.peers.is_connecting(cx.view, peer) {
             return ForwardProgress::Waiting;
@@ -243,7 +244,7 @@ impl Forward {
         self.on_unreachable(peer, cx)
     }
 
-    /// The replica can't be reached any more. It may have minted the put.
+    /// Fails the put as indeterminate if its replica is unreachable, since the replica may have minted it.
     fn on_unreachable(&self, peer: NodeId, cx: &mut StepContext<'_>) -> ForwardProgress {
         if peer != self.target {
             return ForwardProgress::Waiting;

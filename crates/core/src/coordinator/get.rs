@@ -1,10 +1,10 @@
 //! The get state machine. Requests the state from one of R replicas and digests from the rest, then fetches
 //! and merges any states that differ.
 //!
-//! The paper, 4.5 and 5; rule 10 (reads). A response counts towards R only once its state is known: it is
-//! either a full state, or a digest that matches a received state. An `Unknown` response never counts. If a
-//! replica is slow, the read is hedged to another. States read before a collection round are not merged with
-//! states read after it (rule 13).
+//! See sections 4.5 and 5 of the paper, and safety rule 10 (reads). A response counts towards R only once its
+//! state is known: it is either a full state, or a digest that matches a received state. An `Unknown`
+//! response never counts. If a replica is slow, the read is hedged to another. States read before a
+//! collection round are not merged with states read after it (safety rule 13).
 
 mod finish;
 mod responses;
@@ -41,8 +41,9 @@ pub struct Get {
     responses: Responses,
     /// Replicas not yet contacted, in order of preference.
     spare: Nodes,
-    /// The bucket's N, and the actual number of primaries, which is lower in a small cluster.
+    /// The bucket's N.
     n: u8,
+    /// The actual number of primaries, which is below `n` in a small cluster.
     primary_count: u8,
     /// The earliest collection round among the responses.
     round: Option<CollectRound>,
@@ -54,9 +55,10 @@ pub struct Get {
     /// The ring being read from, which may not be the newest (rule 17, moving partitions). It is pinned so
     /// that a fallback can't become a primary while its response is in flight.
     ring: Arc<Ring>,
-    /// A later epoch that a replica requires. The get restarts there once this node knows that ring.
+    /// A later epoch required by a replica. The get restarts at that epoch once this node has its ring.
     required_epoch: Option<Epoch>,
-    /// Most gets finish before their hedge timer fires, so the deadline timer is only set then.
+    /// Whether the deadline timer is set. Setting it is deferred until the hedge timer fires, because most
+    /// gets finish sooner.
     has_deadline_timer: bool,
 }
 
@@ -85,7 +87,7 @@ impl Get {
         Self::start_at(None, CollectRound::default(), info, key, quorum, ring, cx)
     }
 
-    /// Like [`Self::start`], but at `required_epoch` if this node is behind it, and at `min_round` or later.
+    /// Like [`Self::start`], but runs at no earlier than `required_epoch` and `min_round`.
     fn start_at(
         required_epoch: Option<Epoch>,
         min_round: CollectRound,
@@ -126,7 +128,8 @@ impl Get {
         if get.set_hedge_timer(cx).is_none_or(|at| at >= info.deadline.at()) {
             get.set_deadline_timer(cx);
         }
-        // Fast path: the local state has been read, and the quorum needs the remote responses too.
+        // Fast path: the local state has been read, and nothing more can happen until remote replicas
+        // respond.
         if initial.len() > 1 && get.responses.has_state() {
             get.tally.mark_received(cx.view.me);
             return Ok((get, GetProgress::Waiting));

@@ -35,7 +35,7 @@ pub struct List {
     pages: Vec<ListPage>,
     primaries: Nodes,
     spare: Nodes,
-    /// The time of the request to each contacted replica.
+    /// When the request was sent to each contacted replica.
     sent_at: Vec<(NodeId, Instant)>,
 }
 
@@ -268,7 +268,7 @@ fn record_latencies(requests: impl Iterator<Item = (NodeId, Instant)>, cx: &mut 
     }
 }
 
-/// Merges pages that begin at the same position, up to the position that all of them have reached.
+/// Merges pages that begin at the same position, stopping where the shortest page ends.
 fn merge_pages(
     mut pages: Vec<ListPage>,
     partitions: PartitionCount,

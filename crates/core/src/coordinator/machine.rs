@@ -20,7 +20,8 @@ use super::put::Put;
 use super::read_repair::ReadRepair;
 use crate::step::{Event, StepContext};
 
-/// A request in progress. The machines are boxed, since every event takes one out of its table and puts it back.
+/// A request in progress. The machines are boxed because each event moves its machine out of the request
+/// table and back.
 #[derive(Clone, Debug)]
 pub enum Machine {
     /// A read, for a client or for a delete.

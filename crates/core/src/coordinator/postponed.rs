@@ -1,8 +1,8 @@
 //! Requests that hit a transient error, such as a pending connection, an unknown ring or replicas that aren't
 //! ready. They have written nothing, so they are retried with backoff until their deadline.
 //!
-//! A put that was minted is never postponed, since a client's write is minted once (rule 2). It has retries
-//! of its own (`put/resend.rs`).
+//! A minted put is never postponed, since a client's write must be minted only once (safety rule 2). Minted
+//! puts have their own retry logic in `put/resend.rs`.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(super) fn next_retry(now: Instant, started_at: Instant) -> Instant {
 pub struct Postponed {
     pub info: RequestInfo,
     pub request: PostponedRequest,
-    /// The request may need this ring, if it is newer than the one that this node knows.
+    /// The ring version that the request may have to wait for, if this node doesn't have it yet.
     pub ring: RingVersion,
     /// The error to return if no retry succeeds before the deadline.
     pub error: RequestError,

@@ -1,9 +1,9 @@
 //! A put, coordinated by the node that mints it: a primary of its key, or a fallback if no primary can be reached.
 //!
-//! The paper, 4.5 and 4.6; rules 2, 4, 6, 8, 9 and 11. `plan_write` chooses the replicas and `mint` writes
-//! locally; either may refuse the put. `Put::send_to_all` then replicates it while the local batch is still
-//! syncing (rule 6), `Put::on_event` counts acknowledgements, and `Put::finish` replies. Once minted, a put
-//! is acknowledged or indeterminate, never refused.
+//! See sections 4.5 and 4.6 of the paper, and safety rules 2, 4, 6, 8, 9 and 11. `plan_write` chooses the
+//! replicas and `mint` writes locally; either may refuse the put. `Put::send_to_all` then replicates it while
+//! the local batch is still syncing (rule 6), `Put::on_event` counts acknowledgements, and `Put::finish`
+//! replies. Once minted, a put is acknowledged or indeterminate, never refused.
 //!
 //! Unhealthy primaries get a fallback immediately. Primaries that turn out to be unreachable or slow get one
 //! during the request.
@@ -40,7 +40,7 @@ use plan::{WritePlan, plan_write};
 use resend::PendingSends;
 use write_sets::{AckedCopy, WriteSets};
 
-/// A put that was minted here and waits for acknowledgements.
+/// A locally minted put that is waiting for acknowledgements.
 #[derive(Clone, Debug)]
 pub struct Put {
     info: RequestInfo,
@@ -48,15 +48,16 @@ pub struct Put {
     key: ObjectKey,
     partition: Partition,
     state: EncodedState,
-    /// The dot of this write, and the collection round at which `state` was read.
+    /// The dot of this write.
     dot: Dot,
+    /// The collection round at which `state` was read.
     round: CollectRound,
     sets: WriteSets,
     quorum: WriteQuorum,
     requested_quorum: QuorumOptions,
     /// The epoch (ring version and move level) at which the put runs.
     epoch: Epoch,
-    /// A later epoch that a replica requires. The put continues there once this node knows that ring.
+    /// A later epoch required by a replica. The put continues at that epoch once this node has its ring.
     required_epoch: Option<Epoch>,
     unsent: PendingSends,
     context: SealedContext,
@@ -68,7 +69,7 @@ pub struct Put {
 }
 
 impl Put {
-    /// Mints a put here and sends it to the other replicas. After an error, nothing was written.
+    /// Mints a put locally and sends it to the other replicas. On error, nothing has been written.
     pub fn start(
         info: RequestInfo,
         origin: PutOrigin,
@@ -151,8 +152,8 @@ impl Put {
         }
     }
 
-    /// Sends a hint to the next fallback for a primary, unless one is already assigned. `node` is the primary
-    /// or its previous fallback.
+    /// Sends a hint to a primary's next fallback, unless a replacement is already assigned. `node` is the
+    /// node being replaced: the primary or its previous fallback.
     fn send_hint(&mut self, node: NodeId, cx: &mut StepContext<'_>) {
         self.send_hint_with(node, false, cx);
     }
@@ -224,7 +225,7 @@ impl Put {
         self.check_quorum(cx)
     }
 
-    /// A replica has acknowledged or refused the put.
+    /// Handles a replica's acknowledgement or refusal.
     fn on_replicated(
         &mut self,
         copy: AckedCopy,
@@ -265,8 +266,8 @@ impl Put {
         self.send_hint(node, cx);
     }
 
-    /// Advances to a replica's later collection round and reads the state again (rule 13). The replica
-    /// refused the state because it was read at an earlier round.
+    /// Advances to `peer_round` and rereads the state, after a replica refused it for being read at an
+    /// earlier collection round (safety rule 13).
     fn catch_up(&mut self, peer_round: CollectRound, cx: &mut StepContext<'_>) -> CatchUp {
         cx.replica.advance_round(self.partition, peer_round, cx.out);
         let Ok((state, round)) = cx.stored_state(&self.key) else { return CatchUp::Unknown };
@@ -356,13 +357,14 @@ impl Put {
 enum CatchUp {
     /// The write still exists. Its state was reread at the new round and should be resent.
     Resend,
-    /// Another write replaced this one and was collected, so every primary had that other write on disk.
+    /// The write was superseded by one that has since been collected, so every primary had the superseding
+    /// write on disk.
     Collected,
     /// This node can't determine what happened to the write.
     Unknown,
 }
 
-/// Mints the put as a primary, or into a hint for a primary.
+/// Mints the put into the local replica, or into a hint if this node is a fallback.
 fn mint(
     info: &RequestInfo,
     request: &PutRequest,

@@ -1,9 +1,9 @@
 //! Read repair: after a get has replied, sends the merged state to the replicas that were behind.
 //!
-//! The paper, 5; rule 10 (reads). The reply never waits for the repair. Replicas that respond late are also
-//! repaired, until the get's deadline. Only primaries are repaired, since fallbacks only store hints. A
-//! replica whose state is unknown is healed by other means. A repair is skipped if the same object, or too
-//! much other data, is already in flight to the replica.
+//! See section 5 of the paper and safety rule 10 (reads). The reply never waits for the repair. Replicas that
+//! respond late are also repaired, until the get's deadline. Only primaries are repaired, since fallbacks
+//! only store hints. A replica whose state is unknown is healed by other means. A repair is skipped if the
+//! same object, or too much other data, is already in flight to the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ pub(super) struct ReadSummary {
     pub(super) pending: BTreeSet<NodeId>,
 }
 
-/// The repair of one key after one get.
+/// A read repair triggered by a single get.
 #[derive(Clone, Debug)]
 pub struct ReadRepair {
     id: RequestId,
@@ -107,7 +107,7 @@ impl ReadRepair {
         merged.merge(state).ok()
     }
 
-    /// Sends the merged state to each primary that has a different one, once.
+    /// Sends the merged state to each primary whose digest differs, unless it was already sent that state.
     fn send(&mut self, cx: &mut StepContext<'_>) {
         let Some((digest, state)) = self.read.merged.clone() else { return };
         for &primary in &self.primaries {

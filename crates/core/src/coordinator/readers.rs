@@ -63,7 +63,8 @@ impl<'a> ReadPlan<'a> {
         if bucket.is_strong() {
             let owners = &placement.read_ring.table[partition.index()];
             if view.bucket(bucket).fixed.conflicts == ConflictRule::Siblings {
-                // The bucket was created as an ordinary one, and only its primaries have its legacy objects.
+                // The bucket was created as an ordinary bucket, so its legacy objects exist only on its
+                // primaries.
                 plan.thresholds.primaries = plan.thresholds.total;
             }
             plan.fallbacks = &owners[plan.primaries.len()..];

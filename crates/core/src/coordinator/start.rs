@@ -1,4 +1,4 @@
-//! Starts requests: chooses the machine for each, and the node that mints a put.
+//! Starts requests by selecting a state machine and, for puts, the minting node.
 //!
 //! If starting a request fails, nothing has been sent.
 
@@ -52,7 +52,7 @@ pub fn start_delete(
     cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
     if cx.replica.is_lost(&key) {
-        // A lost value can't be read first, and any tombstone replaces it.
+        // Skip the read: a lost value is unreadable, and any tombstone replaces it.
         let (value, precedence) = (NewValue::Tombstone, Precedence::Newest);
         let request = PutRequest { key, context: None, value, quorum, precedence };
         return start_put(info, PutOrigin::Client(client), request, ring, cx);

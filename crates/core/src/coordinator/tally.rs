@@ -71,7 +71,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The verdict on two sets of replicas, both of which must satisfy the quorum.
+    /// Combines the verdicts of two replica sets that must both meet the quorum.
     pub const fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Impossible, _) | (_, Self::Impossible) => Self::Impossible,
@@ -123,7 +123,7 @@ impl OwnerState {
 }
 
 impl Tally {
-    /// A tally of a request that has not been sent to any node.
+    /// Creates an empty tally that expects no responses yet.
     pub fn new(thresholds: Thresholds) -> Self {
         Self { thresholds, nodes: SmallVec::new(), has_shared_owners: false }
     }
@@ -234,7 +234,8 @@ impl Tally {
         self.count(AckState::Received, AckState::Durable).total as u8
     }
 
-    /// Counts the responding replicas, for a bucket with `configured` replicas of which `existing` exist.
+    /// Counts the replicas that have responded. `configured` is the bucket's `n`, and `existing` is the
+    /// actual number of replicas.
     pub fn replica_counts(&self, configured: u8, existing: u8) -> ReplicaCounts {
         let CopyCounts { total, primaries, durable } =
             self.count(AckState::Received, AckState::Durable);

@@ -1,5 +1,5 @@
-//! Reads the keys listed in pages. Each key has at most one get in flight, so that the client receives its
-//! states in order. A change that several replicas have logged is read only once.
+//! Reads the keys listed in log and scan pages. Each key has at most one get in flight, so that the client
+//! receives its states in order. A change logged by several replicas is read only once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -14,8 +14,9 @@ use crate::protocol::request::{GetResponse, Operation};
 use crate::quorum::{Level, QuorumOptions};
 use crate::types::Head;
 
-/// Limits on the gets in flight: their number, and their total size as estimated from the last object.
+/// The maximum number of gets in flight.
 const MAX_IN_FLIGHT: usize = 32;
+/// The maximum total size of the gets in flight, estimated from the last object read.
 const MAX_BYTES_IN_FLIGHT: usize = 8 << 20;
 /// The reader remembers the last delivered fingerprint of at least this many keys.
 const DELIVERED_CACHE_SIZE: usize = 16_384;
@@ -26,8 +27,8 @@ pub(super) struct Claim {
     pub(super) offset: Offset,
     /// The fingerprint of the replica's state, if the page includes it.
     pub(super) fingerprint: Option<Fingerprint>,
-    /// Whether only this exact state confirms the claim. A different state may not be on any disk yet, and no
-    /// log would record its loss in a crash.
+    /// Whether only this exact state confirms the claim. If the get returns a different state, that state may
+    /// still be unsynced, and a crash could lose it without leaving a log entry.
     pub(super) is_exact: bool,
     /// Whether to read all replicas, which repairs any that differ.
     pub(super) reads_all: bool,
@@ -37,7 +38,7 @@ pub(super) struct Claim {
 
 #[derive(Debug, Default)]
 pub(super) struct Gets {
-    /// Whether the client wants changed members in place of their collections.
+    /// Whether the client wants only the changed members instead of whole collections.
     pub(super) by_member: bool,
     keys: BTreeMap<ObjectKey, PendingKey>,
     queue: VecDeque<ObjectKey>,
@@ -45,7 +46,7 @@ pub(super) struct Gets {
     /// How many gets may be in flight in addition to the first. Grows while objects are small.
     window: usize,
     pages: BTreeMap<Source, PageProgress>,
-    /// The last delivered fingerprint by key hash, in two generations: the newer first.
+    /// The last delivered fingerprint by key hash, as a two-generation cache with the newer map first.
     delivered: [BTreeMap<u128, Fingerprint>; 2],
 }
 
@@ -159,7 +160,8 @@ impl Gets {
         is_new.then(|| FeedEvent::Changed(key.clone(), response))
     }
 
-    /// The pages whose keys were all read, each with the offset of its first claim that was not confirmed.
+    /// Removes the pages whose keys have all been read. Returns each page's source and the offset of its
+    /// first unconfirmed claim.
     pub(super) fn take_finished(&mut self) -> Vec<(Source, Option<Offset>)> {
         let finished = self.pages.extract_if(.., |_, page| page.open_claims == 0);
         finished.map(|(source, page)| (source, page.first_unconfirmed)).collect()
@@ -171,7 +173,7 @@ impl Gets {
     }
 }
 
-/// The token alone is not enough, because MD5 has known collisions.
+/// Hashes a key. Its token alone is not enough, because MD5 has known collisions.
 fn hash(key: &ObjectKey) -> u128 {
     key.token().get() ^ xxh3_128(key.key().as_bytes())
 }

@@ -1,8 +1,8 @@
-//! Follows the change logs of all members, and accounts for the parts of them that the reader has missed.
+//! Follows the change logs of all members, and tracks the gaps that the reader has missed.
 //!
-//! A scan recovers the changes in a log's gap, except for deletions whose tombstones were collected. All
-//! owners log such a deletion, so it is missed only if the number of logs with overlapping gaps reaches the
-//! number of owners.
+//! A scan recovers the changes in a gap, except for deletions whose tombstones were collected. Every owner
+//! logs those deletions, so they can be missed only if the gaps overlap in as many logs as a partition has
+//! owners.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +18,9 @@ use crate::ring::Ring;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// The polling interval is shortest after a change, and grows to the maximum while idle.
+/// The polling interval right after a change.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The upper bound for the polling interval, which grows while idle.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum delay before retrying a log that did not respond, or whose keys could not be confirmed.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -32,10 +33,11 @@ pub(super) struct Logs {
     nodes: BTreeMap<NodeId, NodeLogs>,
     /// How many removed nodes are accounted for.
     removed_nodes: u64,
-    /// How many removed nodes had a log that was not read to its end, since coverage was last complete.
+    /// The number of removed nodes whose logs were not fully read. Reset once coverage is complete again.
     lost_logs: u64,
-    /// How many more times a new reader polls all logs for their end offsets. The first poll starts the logs,
-    /// so after the second, a node's lowest offset lies within the logs of all its shards.
+    /// How many more times a new reader polls all logs for their end offsets. Two rounds are needed because
+    /// the first one starts the logs: only in the second does a node's lowest offset fall within every
+    /// shard's log.
     attach_rounds: u8,
     /// Whether a log has lost entries that the reader had already seen.
     is_rolled_back: bool,
@@ -55,10 +57,10 @@ struct Activity {
 struct NodeLogs {
     coverage: Coverage,
     has_left: bool,
-    /// How many shards the node has last reported.
+    /// The shard count that the node last reported.
     shards: usize,
     logs: Vec<Log>,
-    /// By shard. Kept separately because `logs` is rebuilt when the shard count becomes known.
+    /// Checkpoints by shard. Kept outside `logs`, which is rebuilt when the shard count becomes known.
     checkpoints: BTreeMap<u8, Checkpoint>,
 }
 
@@ -68,13 +70,13 @@ struct Log {
     state: State,
     /// Whether the last request got a response. `None` until the first request completes.
     is_reachable: Option<bool>,
-    /// The activity counts when the current page was requested, and when the last page that reached the end
-    /// of the log was requested.
+    /// The activity counts when the current page was requested.
     activity_at_request: Activity,
+    /// The `activity_at_request` of the last page that reached the end of the log.
     activity_at_end: Option<Activity>,
     /// The log's end offset when a page first reached it.
     first_end: Option<Offset>,
-    /// How many pages in a row had a first key that was not confirmed.
+    /// The number of consecutive pages whose first key could not be confirmed.
     attempts: u32,
 }
 
@@ -98,8 +100,8 @@ impl NodeLogs {
         Self { coverage, has_left: false, shards: 1, logs, checkpoints: BTreeMap::new() }
     }
 
-    /// The shards share a store, so the newest checkpoint represents all of them. An unchecked checkpoint
-    /// takes priority.
+    /// Picks the checkpoint to store in the position. The shards share a store, so the newest one covers them
+    /// all, but a checkpoint that has yet to be verified takes priority.
     fn checkpoint(&self) -> Option<(u8, Checkpoint)> {
         let is_checked = |shard: u8| {
             self.logs.get(usize::from(shard)).is_some_and(|log| log.is_reachable == Some(true))
@@ -211,7 +213,8 @@ impl Logs {
         let count_with =
             |coverage| self.nodes.values().filter(|node| node.coverage == coverage).count() as u64;
         let gaps = self.lost_logs + count_with(Coverage::Gap);
-        // A cluster may have had fewer members than replicas. Then all of them were owners.
+        // In a cluster with fewer members than replicas, every member is an owner. So fewer gaps can hide a
+        // deletion if no log is complete.
         let may_have_missed = gaps >= u64::from(ring.lowest_replicas())
             || gaps > 0 && count_with(Coverage::Complete) == 0;
         if !may_have_missed
@@ -238,7 +241,7 @@ impl Logs {
         let gaps = self.activity.gaps;
         for (&id, node) in self.nodes.iter_mut().filter(|(_, node)| node.shards == node.logs.len())
         {
-            // The node must become idle before it is dropped.
+            // Stop polling, since the node must be idle before it can be dropped.
             if node.has_left && node.is_unreachable() {
                 continue;
             }
@@ -343,7 +346,8 @@ impl Logs {
         self.activity.updates += u64::from(is_new_failure);
     }
 
-    /// Called once all keys of a page were read. The next page starts at the first unconfirmed entry.
+    /// Advances a log once all keys in its page have been read. The next page starts at the first unconfirmed
+    /// entry.
     pub(super) fn finish_page(
         &mut self,
         now: Instant,

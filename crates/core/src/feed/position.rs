@@ -32,7 +32,7 @@ use crate::token::Partition;
 
 const FORMAT: u8 = 1;
 
-/// The format for a bucket that was dropped before.
+/// The format used once the bucket has been dropped at least once.
 const FORMAT_WITH_GENERATION: u8 = 2;
 
 const TOKEN_BYTES: usize = 16;
@@ -187,7 +187,8 @@ impl Position {
 }
 
 impl LogsPosition {
-    /// Appends the checkpoints to a token. A missing token becomes the lowest.
+    /// Appends the checkpoints to the token in `reached`. A missing token is written as zeros, the lowest
+    /// token.
     fn put_checkpoints(&self, reached: &mut BytesMut) {
         let checkpoints =
             (0..).zip(&self.nodes).filter_map(|(index, node)| Some((index, node.checkpoint?)));

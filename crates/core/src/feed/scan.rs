@@ -1,4 +1,4 @@
-//! Lists the partitions in which any key may have changed, one after the other.
+//! Scans, one at a time, the partitions in which any key may have changed.
 
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ impl Scan {
         if self.is_busy || now < self.retry_at {
             return None;
         }
-        // A position comes from a client, and may name any partition.
+        // Skip out-of-range partitions, since positions come from the client.
         while self
             .position
             .current

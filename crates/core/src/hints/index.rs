@@ -1,4 +1,4 @@
-//! Counts hints by owner and partition, so that they need not be read.
+//! Counts hints by owner and partition, to avoid reading them from disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::token::Partition;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HintIndex {
     counted: BTreeSet<Partition>,
-    /// The last counted hint of each partition that is not counted completely.
+    /// The last counted hint of each partially counted partition.
     cursors: BTreeMap<Partition, HintKey>,
     counts: BTreeMap<(Partition, NodeId), HintStats>,
     total: HintStats,
@@ -104,7 +104,8 @@ impl HintIndex {
     }
 }
 
-/// Subtracts a hint, and returns whether the count is now zero. Until it is, `oldest` is only a lower bound.
+/// Subtracts a hint, and returns whether the count is now zero. `oldest` is not recomputed, so it is only a
+/// lower bound while other hints remain.
 fn subtract(count: &mut HintStats, hint: &Hint) -> bool {
     count.objects = count.objects.saturating_sub(1);
     count.bytes = count.bytes.saturating_sub(hint.state.as_bytes().len() as u64);

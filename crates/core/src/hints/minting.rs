@@ -1,4 +1,4 @@
-//! Mints a put into a hint, because no primary can be reached (rules 1 and 2).
+//! Mints puts into hints when no primary is reachable (safety rules 1 and 2).
 
 use super::{Hint, HintKey, HintWriter, Hints};
 use crate::encoded::EncodedState;

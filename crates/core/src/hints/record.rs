@@ -73,7 +73,7 @@ impl HintKey {
     }
 }
 
-/// The value to store for a hint.
+/// Encodes a hint as a store value.
 pub(super) fn encode(hint: &Hint) -> Bytes {
     let name_len = hint.key.bucket().as_bytes().len() + hint.key.key().as_bytes().len();
     let state = hint.state.as_bytes();

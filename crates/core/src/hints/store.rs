@@ -79,11 +79,11 @@ impl StoredHints {
         }
     }
 
-    /// Up to `limit` stored hints in a range of tokens, after a given one, including changes that are not
-    /// on disk yet.
+    /// Reads up to `limit` stored hints in a token range, starting after `after`, and overlays unsynced
+    /// changes.
     ///
-    /// For a damaged hint, only the key is returned. Its owner can get the data from other replicas, and it
-    /// must not block the hints after it.
+    /// A damaged hint is reported by key instead of failing the page, so that it doesn't block later hints.
+    /// Its owner can get the data from other replicas.
     pub(crate) fn page(
         &self,
         tokens: TokenRange,

@@ -212,8 +212,7 @@ fn mint_reads_all_hints_and_enforces_max_siblings() {
     assert!(node.mint(&key, "all", Context::from_state(&merged)).is_ok());
 }
 
-/// Covers the trap "a full store drops a hint": new hints are refused instead, while existing ones still
-/// accept merges.
+/// A full store must refuse new hints instead of dropping old ones. Existing hints still accept merges.
 #[test]
 fn full_store_refuses_new_hints_and_drops_none() {
     let mut node = Fallback::new(HintLimits { bytes: 1 << 20, objects: 1 });

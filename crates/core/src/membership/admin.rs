@@ -1,4 +1,4 @@
-//! Operator requests to a node's membership, and their responses.
+//! Operator requests to the membership state machine, and their responses.
 
 mod digest;
 
@@ -23,14 +23,14 @@ pub struct AdminId(pub u64);
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum AdminRequest {
-    /// The cluster as this node sees it.
+    /// Returns this node's view of the cluster.
     Status,
     /// Stages a change for a node.
     Stage {
         node: NodeId,
         change: StagedChange,
     },
-    /// The changes that a commit of everything staged would make.
+    /// Previews the result of committing all staged changes.
     Plan,
     /// Commits everything that is staged now, even if that has changed since the operator saw the plan.
     Commit {
@@ -51,10 +51,10 @@ pub enum AdminRequest {
     GiveUp(NodeId),
     /// Discards everything staged.
     Discard,
-    /// Removes all members that can't be reached, although they are a majority, so that the others can
-    /// continue without them.
+    /// Recovers from the loss of a majority by removing all unreachable members, so that the rest can
+    /// continue.
     Recover,
-    /// The properties of a bucket.
+    /// Returns a bucket's properties.
     Bucket(BucketName),
     /// Lists all buckets by querying every member.
     Buckets,
@@ -116,12 +116,12 @@ pub enum AdminResponse {
     Buckets {
         /// The buckets with their properties, by name.
         buckets: Vec<(BucketName, BucketProperties)>,
-        /// The names of members that did not respond, and may know of more buckets.
+        /// The names of members that did not respond. They may have buckets that are not listed.
         unreachable: Vec<String>,
     },
     /// A majority of the members knows the properties.
     BucketSet(BucketProperties),
-    /// A majority has saved the drop. So has every reachable member, unless the deadline came first.
+    /// The drop is durable on a majority and, unless the deadline expired first, on every reachable member.
     BucketDropped,
     MadeStrong,
     /// The user after the change.
@@ -153,7 +153,7 @@ pub enum AdminError {
     /// Another ring was chosen with the same version.
     #[error("another change was committed as version {}: check the plan again", chosen.0)]
     Superseded {
-        /// The version that both rings have.
+        /// The contested ring version.
         chosen: RingVersion,
     },
     /// Data would be lost, and the operator has not allowed that.
@@ -167,13 +167,13 @@ pub enum AdminError {
     /// Partitions are still moving to their owners in the newest ring.
     #[error("the change to ring version {} is still in progress: {partitions_left} partitions are left to move{}; commit the next change once it is settled (see the status), or declare nodes dead that will not come back", version.0, waiting_suffix(names))]
     ChangeInProgress {
-        /// The version of that ring.
+        /// The version of the newest ring.
         version: RingVersion,
         /// How many partitions are still moving.
         partitions_left: usize,
         names: Vec<String>,
     },
-    /// Too few members can be reached for a majority.
+    /// No majority of the members is reachable.
     #[error("{} did not answer in time: nothing was decided here, but if the commit had started, it may still take effect: check the status", names.join(", "))]
     Unreachable {
         /// The members that did not respond.
@@ -182,15 +182,16 @@ pub enum AdminError {
     /// Too few members can be reached to set a bucket's properties. Nothing has changed.
     #[error("a bucket can only be changed or dropped while a majority of the members can be reached, and {} can't be: nothing was changed", names.join(", "))]
     NoMajority {
-        /// The members that can't be reached.
+        /// The unreachable members.
         names: Vec<String>,
     },
     /// A majority of the members is reachable, or was until recently, so recovery is refused.
     #[error("{}", majority_alive_message(names, missing))]
     MajorityAlive {
-        /// The members that can be reached.
+        /// The reachable members.
         names: Vec<String>,
-        /// If `names` is not a majority, the members that have not been silent long enough to be given up.
+        /// If `names` is not a majority, the unreachable members that have not been silent long enough to be
+        /// declared dead.
         missing: Vec<String>,
     },
     /// These members are up, and only unreachable because they use a different secret.
@@ -233,13 +234,14 @@ pub enum AdminError {
     TypesUnsupported { names: Vec<String> },
     #[error("there is no bucket {0}: `stator bucket list` shows those that exist")]
     UnknownBucket(BucketName),
-    /// These nodes would go on serving the old objects.
+    /// These nodes run an older version that would keep serving the old objects.
     #[error(
         "{} a version that can neither drop buckets nor make databases strong: upgrade all nodes first",
         nodes_run(names)
     )]
     LifecyclesUnsupported { names: Vec<String> },
-    /// These nodes could not read the staged change, and would keep each bucket's old `n`.
+    /// These nodes run an older version that can't decode the staged change and would keep each bucket's old
+    /// `n`.
     #[error(
         "{} a version that can neither change replicas nor rebalance: upgrade all nodes first",
         nodes_run(names)
@@ -293,14 +295,14 @@ fn majority_alive_message(names: &[String], missing: &[String]) -> String {
     )
 }
 
-/// A change of the ring in progress, as one node sees it.
+/// One node's view of a ring change in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeStatus {
     /// The version of the new ring.
     pub version: RingVersion,
     /// How many partitions the change moves.
     pub partitions: usize,
-    /// How many of them are not settled yet.
+    /// How many moving partitions have yet to settle.
     pub partitions_left: usize,
     /// How many replicas the new owners have yet to pull.
     pub replicas_left: usize,
@@ -318,7 +320,7 @@ pub struct ClusterStatus {
     pub change: Option<ChangeStatus>,
 }
 
-/// A node as another one sees it.
+/// A node's status, as seen by the reporting node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberStatus {
     pub id: NodeId,
@@ -327,7 +329,7 @@ pub struct MemberStatus {
     pub weight: Weight,
     pub addresses: Addresses,
     pub state: MemberState,
-    /// Suspicion by phi accrual: the higher value of both directions. 0 for this node itself.
+    /// The phi accrual suspicion level: the higher of the inbound and outbound values. 0 for the local node.
     pub phi: f64,
     /// The fraction of all replicas that the node owns.
     pub share: f64,
@@ -343,7 +345,7 @@ pub enum MemberState {
     Down,
     /// Not a member. Its join is staged.
     Joining,
-    /// No longer a member, but other nodes still take over partitions from it.
+    /// No longer a member, but still handing its partitions over to other nodes.
     Leaving,
     /// No longer a member.
     Removed,

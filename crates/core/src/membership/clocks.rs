@@ -1,4 +1,4 @@
-//! Compares wall clocks on heartbeats, and finds the time of the majority (rule 7).
+//! Compares wall clocks via heartbeats to find the time that a majority agrees on (safety rule 7).
 //!
 //! Every heartbeat carries the sender's system time and echoes the receiver's monotonic time, as in NTP's
 //! symmetric mode (RFC 5905). A sample counts only if the round trip was short, because a heartbeat that was
@@ -12,19 +12,19 @@ use std::time::Duration;
 use crate::identity::NodeId;
 use crate::time::{ClockOrigin, Instant, MAX_CLOCK_SKEW, Now};
 
-/// A sample is wrong by at most half of its round trip.
+/// The longest round trip for a valid sample. A sample's error is at most half its round trip.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// How long a sample stays valid. In a large cluster, heartbeats from a peer arrive only every few seconds.
 const MAX_AGE: Duration = Duration::from_mins(1);
-/// Smaller changes are noise.
+/// Clock changes smaller than this are treated as noise.
 const RESOLUTION: Duration = Duration::from_millis(100);
 
-/// The clocks of a heartbeat's sender.
+/// The clock readings carried by a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockSample {
     /// The sender's monotonic and system time.
     pub sent_at: Now,
-    /// The receiver's monotonic time in its last heartbeat, plus the time since that arrived.
+    /// The monotonic time from the receiver's last heartbeat, plus the time since that heartbeat arrived.
     pub echo: Option<Instant>,
 }
 
@@ -86,9 +86,10 @@ impl Clocks {
         self.peers.get(&peer).is_some_and(|peer| peer.measurement.is_some())
     }
 
-    /// Follows the majority of the members, or keeps the last time if there is none. `me` need not be a member.
+    /// Adopts the majority's time, or keeps the previous clock origin if there is no majority. `me` need not
+    /// be a member.
     pub fn compare(&mut self, system: Now, me: NodeId, members: &[NodeId]) {
-        // The safe time needs a member's last measurement for as long as it is down.
+        // Keep a member's last measurement while it is down, since the safe time depends on it.
         self.peers.retain(|node, peer| {
             system.instant.since(peer.received_at) <= MAX_AGE || members.contains(node)
         });

@@ -1,14 +1,15 @@
 //! Phi accrual failure detection, for each peer and each direction.
 //!
-//! The paper, 4.8.3: failure is a purely local notion, which affects routing and never ownership (rule 18,
-//! failure detection). Suspicion is a number that grows with silence (Hayashibara et al., "The φ Accrual
-//! Failure Detector", 2004): phi = -log10 of the probability that a living peer is silent for this long.
+//! As in section 4.8.3 of the paper, failure is a purely local notion, which affects routing and never
+//! ownership (safety rule 18, failure detection). Suspicion is a number that grows with silence (Hayashibara
+//! et al., "The φ Accrual Failure Detector", 2004): phi = -log10 of the probability that a live peer is
+//! silent for this long.
 //!
 //! Differences from Hayashibara et al.:
-//! - Intervals are assumed to be exponentially distributed, not normally (as in Cassandra): phi = silence /
-//!   mean · log10 e. Delays between machines have heavy tails, which cause false alarms in a normal model.
-//!   The price is a slow alarm (about 18 intervals at phi 8). It is small here, since a missed deadline or a
-//!   broken connection counts at once ([`Detector::suspect`]).
+//! - As in Cassandra, intervals are modelled as exponentially rather than normally distributed: phi = silence
+//!   / mean · log10 e. Network delays have heavy tails, which cause false alarms in a normal model. Detection
+//!   is slower (about 18 intervals at phi 8), but that matters little, since a missed deadline or a broken
+//!   connection raises suspicion immediately ([`Detector::suspect`]).
 //! - Only heartbeats are samples. Other messages come in bursts and would teach the model that milliseconds
 //!   of silence are suspicious. They only end the silence.
 //! - A second detector checks whether the peer receives this node's messages. Its samples are the echoes in
@@ -29,7 +30,7 @@ const MAX_SAMPLE_INTERVALS: u32 = 5;
 /// Heartbeat arrival statistics for one direction.
 #[derive(Clone, Debug)]
 struct ArrivalWindow {
-    /// How long an interval should be. The estimate never falls below this, so that a burst of delayed
+    /// The expected heartbeat interval. The estimate never falls below this, so that a burst of delayed
     /// heartbeats doesn't make the detector too sensitive.
     expected: Duration,
     samples: VecDeque<Duration>,
@@ -66,13 +67,13 @@ impl ArrivalWindow {
         self.last_activity = self.last_activity.max(now);
     }
 
-    /// After an interruption with a known cause, the time until the next heartbeat is not a sample.
+    /// Resumes after an interruption with a known cause, without sampling the gap before the next heartbeat.
     fn restart(&mut self, now: Instant) {
         self.last_heartbeat = None;
         self.record_activity(now);
     }
 
-    /// Subtracts a pause of this node itself from the silence.
+    /// Excludes a local process pause from the peer's silence.
     fn discount_pause(&mut self, now: Instant, pause: Duration) {
         self.last_heartbeat = None;
         self.last_activity = self.last_activity.after(pause).min(now);
@@ -84,8 +85,8 @@ impl ArrivalWindow {
         self.expected = interval;
     }
 
-    /// The mean interval. It includes one assumed interval of twice the expected length, which matters less
-    /// and less as samples come in.
+    /// The mean interval, seeded with one sample of twice the expected length. The seed's weight shrinks as
+    /// real samples arrive.
     fn mean(&self) -> Duration {
         let count = u32::try_from(self.samples.len()).expect("the window is bounded") + 1;
         ((self.sum + self.expected * 2) / count).max(self.expected)
@@ -133,7 +134,7 @@ impl Detector {
         self.outbound.set_interval(interval);
     }
 
-    /// Handles a heartbeat. If a later one has overtaken it, it only proves that the peer is alive.
+    /// Handles a heartbeat. One that arrives out of order only proves that the peer is alive.
     pub fn on_heartbeat(&mut self, now: Instant, sequence: u64, echo: u64) {
         self.on_message(now);
         if sequence > self.sequence {
@@ -154,7 +155,7 @@ impl Detector {
         self.last_seen = Some(now);
     }
 
-    /// A handshake with the peer has succeeded, so both directions work.
+    /// Records a successful handshake, which proves that both directions work.
     pub fn on_handshake(&mut self, now: Instant) {
         self.inbound.restart(now);
         self.outbound.restart(now);
@@ -169,15 +170,14 @@ impl Detector {
         self.suspected_until_echo.get_or_insert(next_sequence);
     }
 
-    /// Subtracts a pause of this node from the peer's silence. Only the pause is subtracted, so a peer that
-    /// was down before stays down, and a node that is paused repeatedly still detects dead peers.
+    /// Excludes a local process pause from the peer's silence. The silence is not reset, so a peer that was
+    /// down stays down, and a node that is paused repeatedly still detects dead peers.
     pub fn discount_pause(&mut self, now: Instant, pause: Duration) {
         self.inbound.discount_pause(now, pause);
         self.outbound.discount_pause(now, pause);
     }
 
-    /// The suspicion of the peer: the higher phi of both directions. It grows without limit as long as the
-    /// peer is silent.
+    /// The higher of the inbound and outbound phi values. Grows without limit while the peer is silent.
     pub fn phi(&self, now: Instant) -> f64 {
         self.inbound.phi(now).max(self.outbound.phi(now))
     }

@@ -26,7 +26,7 @@ pub enum MembershipInput {
     },
     /// A peer's message.
     Peer {
-        /// The peer, as proved by its handshake.
+        /// The sender, as authenticated by the handshake.
         from: NodeId,
         message: MembershipMessage,
     },
@@ -41,13 +41,13 @@ pub enum MembershipInput {
     },
     /// The connection to a peer is lost, or can't be made.
     LinkDown(NodeId),
-    /// This peer has missed a deadline of a shard's request.
+    /// This peer did not respond to a shard's request in time.
     Suspect(NodeId),
     /// A peer has refused this node because it was removed from the ring.
     Expelled,
     /// A peer knows a newer ring.
     NewerRing { peer: NodeId, version: RingVersion },
-    /// First writes have created these buckets with default properties.
+    /// These buckets were created implicitly by their first write, with default properties.
     BucketsCreated(BTreeSet<(BucketName, Generation)>),
     /// A shard has checked whether the database being converted is empty.
     ShardInspected { shard: u8, conversion: u64, is_empty: bool },
@@ -57,9 +57,9 @@ pub enum MembershipInput {
         /// The shard's part of this node's progress.
         progress: MoveReport,
     },
-    /// Everything saved up to this number is on disk.
+    /// All saves up to this id are on disk.
     Saved(SaveId),
-    /// The timer that was set last has expired.
+    /// The most recently set timer has fired.
     Tick,
 }
 
@@ -73,7 +73,7 @@ pub struct Introduction {
     pub nonce: BootNonce,
 }
 
-/// The number of a save. Saves become durable in the order of their numbers.
+/// The sequence number of a save. Saves become durable in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SaveId(pub u64);
 
@@ -129,9 +129,9 @@ pub enum MembershipEffect {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum MembershipObservation {
-    /// A ring newer than any before is in use.
+    /// The node has adopted a newer ring.
     RingAdopted(RingVersion),
-    /// A ring that no majority has chosen is in use: an operator forced it on this node.
+    /// An operator has forced a ring on this node without a majority.
     RingForced(RingVersion),
     /// All partition moves of this ring are settled.
     RingSettled(RingVersion),
@@ -154,12 +154,12 @@ pub enum MembershipObservation {
     },
     Member,
     Removed,
-    /// Users exist, but this node runs a version without access control.
+    /// Users exist, but the given peer runs a version without access control.
     UsersIgnored(NodeId),
-    /// The system's clock is this far ahead of the cluster's time, which the node uses instead.
+    /// The system clock is this far ahead of cluster time, which the node uses instead.
     ClockSkewed {
         offset_millis: i64,
     },
-    /// The system's clock agrees with the cluster's time again.
+    /// The system clock agrees with cluster time again.
     ClockRecovered,
 }

@@ -1,4 +1,4 @@
-//! The facts that gossip spreads. They only grow, and the order of merges makes no difference.
+//! The facts spread by gossip. They are grow-only and can be merged in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::time::Stamp;
 pub struct Addresses {
     pub peer: String,
     pub http: String,
-    /// The Redis protocol. Empty if the node doesn't serve it.
+    /// The Redis protocol address. Empty if the node doesn't serve that protocol.
     pub resp: String,
 }
 
@@ -109,7 +109,7 @@ pub fn finalize_u64(hasher: &blake3::Hasher) -> u64 {
     u64::from_be_bytes(bits)
 }
 
-/// All facts that gossip spreads, or some of them.
+/// A full or partial set of gossiped facts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Facts {
     pub ring: Option<Arc<Ring>>,
@@ -121,7 +121,7 @@ pub struct Facts {
     pub buckets: BTreeMap<BucketName, BucketFact>,
     /// The generation of each entry in `buckets`. The two are always sent together (rule 27).
     pub generations: Generations,
-    /// Redis databases that became strong after the founding (rule 28).
+    /// Redis databases that were made strong after the cluster was founded (safety rule 28).
     pub strong_databases: Databases,
     pub access: Access,
     /// Whether typed objects may exist, in which case every member must support them (rule 24).
@@ -153,15 +153,15 @@ impl Facts {
         Self { generations: generations.collect(), buckets, ..Self::default() }
     }
 
-    /// Whether the change in progress removes this node from the ring. Until it is settled, the node still
-    /// has a part in it.
+    /// Whether the change in progress removes `node` from the ring. The node keeps participating until the
+    /// change settles.
     pub fn is_leaving(&self, node: NodeId) -> bool {
         let Some((ring, previous)) = self.active_change() else { return false };
         previous.members.contains_key(&node) && !ring.members.contains_key(&node)
     }
 
-    /// Whether the last change removed this node, and the node is not dead. It owns nothing but continues to
-    /// coordinate requests, so others must be able to find it.
+    /// Whether the last change removed `node` without declaring it dead. The node owns nothing but still
+    /// coordinates requests, so its peers must be able to reach it.
     pub fn has_just_left(&self, node: NodeId) -> bool {
         let (Some(ring), Some(previous)) = (&self.ring, &self.change.previous) else {
             return false;
@@ -184,7 +184,7 @@ impl Facts {
         self.change.settled >= version || self.nodes.values().any(|fact| fact.ring > version)
     }
 
-    /// All nodes that no move waits for: those that were removed as dead, and those declared dead since.
+    /// The nodes that were removed as dead or have been declared dead since. Moves don't wait for them.
     pub fn dead(&self) -> BTreeSet<NodeId> {
         let removed_as_dead = self.ring.iter().flat_map(|ring| &ring.dead);
         self.change.dead.iter().chain(removed_as_dead).copied().collect()

@@ -1,16 +1,17 @@
 //! A node's facts about its cluster, and how two nodes reconcile them.
 //!
-//! The paper, 4.8.1 and 4.8.2: every second, each node reconciles its view with a random peer. A round starts
-//! with a probe, a single hash of all facts. Usually the hashes match and the round ends, so its cost doesn't
-//! depend on the cluster's size. Otherwise the nodes exchange three messages: a digest; the facts that the
-//! digest's sender is missing, with a request for those that its receiver is missing; and the response to
-//! that request. (Versions without probes ignore them, and start their own rounds with a digest.)
+//! Every second, each node reconciles its view with a random peer (sections 4.8.1 and 4.8.2 of the paper). A
+//! round starts with a probe, a single hash of all facts. Usually the hashes match and the round ends, so its
+//! cost doesn't depend on the cluster's size. Otherwise three messages follow: A sends a digest, B replies
+//! with the facts that A lacks and requests those that it lacks itself, and A sends them. (Older versions
+//! ignore probes, and start their own rounds with a digest.)
 //!
-//! The invariant: facts only grow. Merging any facts in any order, however often, gives the same result, so
-//! nodes that can reach each other converge. A node that was removed from the ring stays removed: the ring
-//! lists it, and from the next ring on, all facts about it are dropped. (In the paper, nodes come back by
-//! gossip.) Until then a node that has just left still hands over partitions (rule 17, moving partitions),
-//! and continues to coordinate requests.
+//! Invariant: facts only grow. Merging them in any order, any number of times, gives the same result, so
+//! nodes that can reach each other converge.
+//!
+//! Unlike in the paper, gossip can't bring back a removed node: the ring records the removal, and all facts
+//! about the node are dropped with the next ring. Until then, the departing node still hands over partitions
+//! (safety rule 17, moving partitions) and coordinates requests.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -62,9 +63,9 @@ impl FactBase {
         self.facts.ring.as_ref()
     }
 
-    /// Merges facts of `cluster`: the newer ring wins, and so does the later version of every other fact. The
-    /// operation is commutative, associative and idempotent. Returns whether anything was new. Facts that are
-    /// refused change nothing.
+    /// Merges facts from `cluster`, keeping the newer ring and the later version of every other fact.
+    /// Commutative, associative and idempotent. Returns whether anything changed. On error, nothing is
+    /// merged.
     pub fn merge(&mut self, cluster: ClusterId, other: &Facts) -> Result<bool, InvalidFacts> {
         let mut changed = false;
         if let Some(ring) = &other.ring {
@@ -92,7 +93,7 @@ impl FactBase {
         Ok(changed)
     }
 
-    /// Adopts a ring if it is newer, together with the ring before it if that is known.
+    /// Adopts a ring if it is newer, along with its predecessor if known.
     fn adopt(&mut self, ring: &Arc<Ring>, previous: Option<&Arc<Ring>>) -> bool {
         let current = self.facts.ring.as_ref();
         if current.is_some_and(|current| current.version > ring.version) {
@@ -117,8 +118,8 @@ impl FactBase {
         self.facts.ring.as_ref().is_some_and(|ring| ring.removed.contains(&node))
     }
 
-    /// Whether facts about a node are dropped: it was removed from the ring, unless it has only just
-    /// left and is alive.
+    /// Whether facts about `node` should be dropped. True for removed nodes, except live ones that left in
+    /// the latest change.
     fn is_gone(&self, node: NodeId) -> bool {
         self.is_removed(node) && !self.facts.has_just_left(node)
     }
@@ -204,8 +205,7 @@ impl FactBase {
         }
     }
 
-    /// A hash of all facts. It is equal on two nodes with the same facts, and otherwise differs, except with
-    /// probability 2^-64.
+    /// A hash of all facts, for comparing two nodes. The collision probability is 2^-64.
     pub fn fingerprint(&self) -> u64 {
         let FactsDigest { ring, change, nodes, staged, buckets, access, uses_types } =
             self.digest();
@@ -294,7 +294,7 @@ impl FactBase {
             || digest.uses_types && !self.facts.uses_types
     }
 
-    /// The stamp identifies a staged fact, so its content need not be hashed.
+    /// Hashes the staged facts. A stamp identifies its fact, so the contents are skipped.
     fn staged_hash(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         for ((node, slot), fact) in &self.facts.staged {
@@ -309,7 +309,8 @@ impl FactBase {
         *self.buckets_hash.get_or_init(|| self.hash_buckets())
     }
 
-    /// The stamps of its creation and last changes identify a bucket's properties.
+    /// Hashes the buckets. Their creation and change stamps identify their properties, so the values are
+    /// skipped.
     fn hash_buckets(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         for (bucket, fact) in &self.facts.buckets {

@@ -1,6 +1,6 @@
-//! The membership of a node as one state machine: it takes events with the current time, and returns effects.
+//! A node's membership state machine. It takes events with the current time, and returns effects.
 //!
-//! The paper, 4.8 and 4.9. This file only dispatches events. Each concern has its own module:
+//! See sections 4.8 and 4.9 of the paper. This file only dispatches events. Each concern has its own module:
 //!
 //! | module | concern |
 //! | --- | --- |
@@ -18,8 +18,8 @@
 //! | `recover` | continuing without a majority that is lost for good |
 //! | `admin`, `access`, `status` | operators' requests |
 //!
-//! The invariant: nothing is sent, published or relied upon before it is durable, if forgetting it in a crash
-//! could do harm. This applies to votes, the cluster's id, the ring in use and the levels of moves.
+//! Invariant: state that would be unsafe to lose in a crash is not sent, published or acted on until it is
+//! durable. This applies to votes, the cluster id, the current ring and move levels.
 
 mod access;
 mod admin;
@@ -56,8 +56,8 @@ use crate::ring::{Member, Ring, Weight};
 use crate::time::{Instant, Now};
 use crate::token::PartitionCount;
 
-/// Above this count, buckets are sent in a separate message. That message may be too large for the link,
-/// which must not keep users and rings from arriving.
+/// Above this count, buckets are sent in a separate message, so that users and rings still arrive if the
+/// buckets exceed the link's size limit.
 const MAX_INLINE_BUCKETS: usize = 1000;
 
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ pub struct MembershipConfig {
     pub me: NodeId,
     /// The boot number, which the caller saves before creating the machine.
     pub boot: BootNumber,
-    /// A random number that identifies this start.
+    /// A random number that identifies this boot.
     pub nonce: BootNonce,
     pub name: String,
     pub zone: String,
@@ -77,7 +77,7 @@ pub struct MembershipConfig {
     pub bootstrap: Option<BootstrapConfig>,
     /// How often this node sends heartbeats.
     pub heartbeat_interval: Duration,
-    /// A peer whose phi is higher is considered down.
+    /// The phi value above which a peer is considered down.
     pub phi_threshold: f64,
     /// The number of shards of this node.
     pub shards: u8,
@@ -130,27 +130,28 @@ pub struct Membership {
     conversions: lifecycle::Conversions,
     /// The last reported join state.
     join_state: Option<join::JoinState>,
-    /// Since when the member with this node's name has seemed to be down.
+    /// When the member that shares this node's name first appeared to be down.
     namesake_down_since: Option<Instant>,
     /// The last join request that this node has staged since it started.
     requested_join: Option<join::JoinState>,
     published: view::PublishedView,
-    /// Messages of this node to itself: it votes and confirms like every other member.
+    /// Messages from this node to itself, which let it vote and acknowledge like any other member.
     loopback: VecDeque<MembershipMessage>,
     timer: Option<Instant>,
     stopped: bool,
     clocks: Clocks,
-    /// Whether the system's clock was last reported to be wrong.
+    /// Whether the system clock was last reported as skewed.
     is_clock_wrong: bool,
-    /// The time of the current step, by the cluster's clock. `system_now` has it by the system clock.
+    /// The cluster time of the current step.
     now: Now,
+    /// The uncorrected system time of the current step.
     system_now: Now,
     /// The effects of the current step.
     out: Vec<MembershipEffect>,
 }
 
 impl Membership {
-    /// A machine that has not been started.
+    /// Creates the machine without starting it.
     pub fn new(config: MembershipConfig, restored: RestoredState, random: Random) -> Self {
         let facts = FactBase::new(restored.facts);
         let moves = moving::MoveState::from_facts(facts.facts(), config.me);
@@ -328,8 +329,8 @@ impl Membership {
         if let MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. } =
             &mut message
         {
-            // Always include the durable result: a peer must not see a conversion end without its result, nor
-            // see a result that a crash could undo.
+            // Always attach the durable set of strong databases. A peer must not see a conversion end without
+            // its result, nor see a result that a crash could undo.
             facts.strong_databases = self.disk.facts.lifecycles.strong_databases;
         }
         if to == self.config.me {
@@ -368,7 +369,7 @@ impl Membership {
         self.facts.ring().filter(|ring| ring.members.contains_key(&self.config.me))
     }
 
-    /// Where peers reach a node. Empty if that is unknown.
+    /// A node's peer address, or an empty string if it is unknown.
     fn address_of(&self, node: NodeId) -> String {
         let fact = self.facts.facts().nodes.get(&node);
         fact.map_or_else(String::new, |fact| fact.addresses.peer.clone())

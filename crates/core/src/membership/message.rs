@@ -12,14 +12,14 @@ pub enum MembershipMessage {
     Heartbeat {
         /// Increases throughout the sender's lifetime.
         sequence: u64,
-        /// The last sequence number that the sender has received from the receiver. Proves that the reverse
+        /// The latest sequence number that the sender has seen from the recipient. Proves that the reverse
         /// direction works too.
         echo: u64,
         /// Requests an immediate heartbeat in return, for example because the sender suspects the receiver.
         wants_response: bool,
         /// See [`crate::feature`].
         feature_level: u32,
-        /// Older releases send none.
+        /// The sender's clock readings. Older releases omit them.
         clock: Option<ClockSample>,
     },
     /// A hash of all the sender's facts. If its own facts differ, the receiver responds with
@@ -44,14 +44,14 @@ pub enum MembershipMessage {
         number: u64,
         facts: Box<Facts>,
     },
-    /// The facts of a push are merged and durable.
+    /// Confirms that the pushed facts are merged and durable.
     PushAck {
         /// The number of the push.
         number: u64,
     },
-    /// A message of the register that chooses the ring after `base`.
+    /// A message for the register that chooses the successor of `base`.
     Register {
-        /// The ring that the chosen one will follow.
+        /// The predecessor of the proposed ring.
         base: RingVersion,
         message: RegisterMessage,
     },

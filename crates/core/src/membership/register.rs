@@ -1,8 +1,8 @@
-//! A small replicated register, in which a majority chooses the ring that follows ring v.
+//! A small replicated register through which a majority chooses the next ring.
 //!
-//! This is not in the paper. It is CASPaxos (Rystsov, 2018), with one instance for each ring version, whose
-//! acceptors are the members of that ring (rule 15, majorities). Votes are durable before they are sent.
-//! Reads and writes of data never wait for any of this.
+//! This is not in the paper. It is CASPaxos (Rystsov, 2018), with one instance per ring version and that
+//! ring's members as acceptors (safety rule 15, majorities). Votes are durable before they are sent. Data
+//! reads and writes never wait for the register.
 //!
 //! ```text
 //! proposer      Prepare(b) ->          Accept(b, ring) ->
@@ -24,16 +24,16 @@ pub use proposer::{Proposer, ProposerStep};
 
 use crate::ring::{Ring, RingVersion};
 
-/// The order of proposals: by round, then by proposer.
+/// Orders proposals by round, then by proposer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot {
     /// Counts up from 1. Round 0 is below every proposal.
     pub round: u64,
-    /// The proposer's id, as bits.
+    /// The proposer's raw node id.
     pub node: u64,
 }
 
-/// The messages by which the members of a ring choose the next one.
+/// The Paxos messages that a ring's members exchange to choose its successor.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegisterMessage {
     /// Requests a promise to accept nothing below this ballot, and any ring that was already accepted.
@@ -68,8 +68,8 @@ pub enum RegisterMessage {
 /// The votes that a node has cast. They are durable before any of them is sent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Votes {
-    /// Counts the votes in all registers. Peers remember this number, as a safeguard against old copies of an
-    /// identity (rule 19, lost data).
+    /// The total number of votes across all registers. Peers remember it to detect stale copies of an
+    /// identity (safety rule 19, lost data).
     pub sequence: u64,
     /// The ring whose successor the current register chooses.
     pub base: RingVersion,

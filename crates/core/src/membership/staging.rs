@@ -1,14 +1,14 @@
 //! Validates staged changes, and determines which still need a commit.
 //!
-//! The paper, 4.8.1: only an explicit act of the administrator adds or removes nodes. A change is staged,
-//! reviewed in a plan, and then committed. A change that the ring already contains needs no commit.
+//! Nodes are added or removed only by explicit operator action (section 4.8.1 of the paper). A change is
+//! staged, reviewed in a plan, and then committed. A change that the ring already contains needs no commit.
 
 use crate::bucket::Moment;
 use crate::identity::NodeId;
 use crate::membership::facts::{Facts, StagedFact};
 use crate::ring::{Change, MAX_REPLICAS, Ring, StagedChange, WHOLE_RING};
 
-/// The changes that a commit would include, in the order of node and slot.
+/// The changes that a commit would include, sorted by node and slot.
 pub fn pending(facts: &Facts) -> Vec<Change> {
     let Some(ring) = &facts.ring else { return Vec::new() };
     let staged = facts.staged.iter().filter_map(|(&(node, _), fact)| {
@@ -18,7 +18,7 @@ pub fn pending(facts: &Facts) -> Vec<Change> {
     staged.collect()
 }
 
-/// The nodes that wait to become members.
+/// The nodes waiting to join.
 pub fn joining(facts: &Facts) -> impl Iterator<Item = NodeId> {
     let is_join = |change: &Change| matches!(change.change, StagedChange::Join { .. });
     pending(facts).into_iter().filter(is_join).map(|change| change.node)
@@ -55,7 +55,7 @@ pub fn validation_error(facts: &Facts, node: NodeId, change: &StagedChange) -> O
         return Some(format!("node {node} was removed and can't rejoin with the same id"));
     }
     match change {
-        // Plans and the status print zone names to terminals.
+        // Reject control characters, since plan and status output prints zone names to terminals.
         StagedChange::Zone(zone) | StagedChange::Join { zone, .. }
             if zone.contains(char::is_control) =>
         {

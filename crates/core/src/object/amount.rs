@@ -59,7 +59,8 @@ impl From<i64> for Amount {
     }
 }
 
-// The totals of single writers may wrap around while their sum stays small.
+// Arithmetic wraps, because an individual writer's total may overflow even though the overall sum stays
+// small.
 impl Add for Amount {
     type Output = Self;
 

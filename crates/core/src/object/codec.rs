@@ -8,9 +8,9 @@
 //! value   = expiry (0 = none, else ms + 1), content type, count, count × (name, text), bytes
 //! ```
 //!
-//! Numbers without a given width are LEB128 in their shortest form. Texts and bytes are preceded by their
-//! length. Decoding refuses everything that deviates from this form (wrong order, duplicates, longer
-//! numbers, extra bytes), so that a digest of the bytes is a digest of the state.
+//! Numbers without a stated width are shortest-form LEB128. Strings and byte arrays are length-prefixed.
+//! Decoding rejects anything non-canonical (wrong order, duplicates, overlong numbers, trailing bytes), so
+//! that a digest of the bytes is a digest of the state.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -30,7 +30,7 @@ pub const FORMAT: u8 = 1;
 const TYPED_FORMAT: u8 = 3;
 
 impl ObjectState {
-    /// The canonical encoding.
+    /// Encodes the state in its canonical form.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.encoded_size_hint());
         out.put_u8(if self.entries.is_empty() { FORMAT } else { TYPED_FORMAT });
@@ -190,7 +190,7 @@ impl ObjectState {
     }
 }
 
-/// Returns the length of the vector.
+/// Skips the conflict rule and the version vector. Returns the vector's length.
 #[inline]
 fn skip_rule_and_vector(reader: &mut Reader<&[u8]>) -> Result<usize, DecodeError> {
     reader.byte()?;

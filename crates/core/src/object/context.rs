@@ -1,4 +1,5 @@
-//! The context that a client keeps between a get and a put: which versions it has seen (the paper, 4.4).
+//! The causal context that a client carries from a get to a put, recording which versions it has seen
+//! (section 4.4 of the paper).
 //!
 //! To clients a context is opaque, like a cookie. Stator seals it with a keyed MAC (BLAKE3) over the bucket,
 //! the key and the context, so that no client can forge causality or use the context of another object.
@@ -13,28 +14,28 @@ use crate::version::{Dot, VersionVector};
 
 /// The versions that a writer has seen, and that its put replaces.
 ///
-/// The context of a get is the vector of everything that was returned. The context of a *put* must not cover
-/// siblings that the writer has never seen. But a vector can't include the writer's own dot without all
-/// earlier dots of that actor. So if other siblings remain, the put returns the context that it received,
-/// plus its own dot ([`Self::after_put`]).
+/// A get returns the vector of everything that it read. A *put* can't always do the same, because its context
+/// must not cover siblings that the writer has never seen, and a vector can't include the writer's dot
+/// without all earlier dots of that actor. So if other siblings remain, the put returns the context that it
+/// received, plus its own dot ([`Self::after_put`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Context {
     /// All writes up to these counters were seen. A write joins this vector into the object's.
     pub vector: VersionVector,
-    /// Single dots above the vector. A write replaces siblings with these dots, but does not join them into
-    /// the object's vector, since the writer knows nothing of the dots below them. Sorted, at most
-    /// [`Self::MAX_DOTS`].
+    /// Individual dots that the vector doesn't cover, sorted and limited to [`Self::MAX_DOTS`]. A write
+    /// replaces siblings with these dots, but does not join them into the object's vector, since the writer
+    /// may not have seen the dots below them.
     pub dots: Vec<Dot>,
     /// The newest stamp of all versions seen (rule 7, last write wins).
     pub stamp: Stamp,
-    /// Whether the object had entries. This lets a replica that is missing them still mark the members as
-    /// deleted (rule 24, types).
+    /// Whether the object had typed entries. This lets a replica mark the members as deleted even if it lacks
+    /// those entries (safety rule 24, types).
     pub is_typed: bool,
 }
 
 impl Context {
-    /// The maximum number of single dots. Beyond that the lowest is dropped, which at worst leaves an extra
-    /// sibling that the client's next merge removes.
+    /// The maximum number of individual dots. Beyond that the lowest is dropped, which at worst leaves an
+    /// extra sibling for the client's next merge to remove.
     pub const MAX_DOTS: usize = 16;
 
     /// The context of a reader who has seen the whole `state`.
@@ -50,11 +51,11 @@ impl Context {
 
     /// Whether the holder of this context has seen everything that `other` covers.
     pub fn includes(&self, other: &Self) -> bool {
-        // A single dot does not include those below it.
+        // Only a vector can cover another vector, since an individual dot doesn't imply the dots below it.
         self.vector.includes(&other.vector) && other.dots.iter().all(|dot| self.covers(*dot))
     }
 
-    /// The context that a put returns, where `dot` is its write and `state` the result.
+    /// Builds the context returned by a put that minted `dot` and produced `state`.
     pub fn after_put(mut self, dot: Dot, state: &ObjectState) -> Self {
         if let [sibling] = state.siblings()
             && sibling.dot == dot

@@ -81,7 +81,7 @@ fn condense(encoded: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let mut cursor = Cursor { rest: encoded };
-    // Copy everything except the values' bytes. `uncopied` starts where the next copy does.
+    // Copy everything except the value bytes. `uncopied` is the input that has yet to be copied.
     let mut uncopied = encoded;
     let mut out = Vec::with_capacity(256);
     cursor.skip(2)?;

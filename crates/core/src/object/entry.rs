@@ -41,14 +41,14 @@ pub enum Cell {
     Member,
     /// The object is a set or a map, whose members have rows of their own.
     Head(Container),
-    /// When the object expires. If there are several, the newest wins.
+    /// When the object expires. If there are several expiry entries, the newest wins.
     Expiry(Option<WallTime>),
-    /// The marker of a delete.
+    /// A delete marker.
     Cleared {
         /// The newest stamp that the delete had seen.
         up_to: Stamp,
-        /// The last step of each run of increments that the delete had seen, with its stamp. A run that
-        /// continues counts from that step.
+        /// The last step that the delete had seen in each run of increments, with its stamp. If a run
+        /// continues, only increments after that step count.
         steps: Vec<(CounterStep, Stamp)>,
     },
 }
@@ -62,7 +62,7 @@ pub struct CounterStep {
     pub total: Amount,
 }
 
-/// The kind of writer that continues a run of increments.
+/// The kind of writer that owns a run of increments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Writer {
     /// The actor that minted the entry.

@@ -1,4 +1,4 @@
-//! The fields that all encodings are made of: numbers, bytes, names, vectors and values. Each has one canonical form.
+//! Encoding primitives for numbers, bytes, names, vectors and values. Each has one canonical form.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -8,19 +8,19 @@ use crate::identity::ActorId;
 use crate::time::WallTime;
 use crate::version::{Entries, VersionVector};
 
-/// Why bytes are not the canonical encoding of a state.
+/// An error decoding a state from its canonical encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 // With a one-byte tag, each copy of a result would straddle the tag and stall the CPU, making decoding 50 %
 // slower.
 #[repr(u64)]
 pub enum DecodeError {
-    /// The bytes end too early.
+    /// The input ended unexpectedly.
     #[error("the encoded object is cut off")]
     Truncated,
     /// In a format that this version does not know.
     #[error("the object has format {0}, which this version does not know")]
     UnknownFormat(u8),
-    /// Bytes that no encoder writes.
+    /// The input is malformed or not canonical.
     #[error("the encoded object is damaged: {0}")]
     NotCanonical(&'static str),
     #[error("the name is damaged: {0}")]
@@ -56,7 +56,7 @@ pub(crate) fn put_vector(out: &mut impl BufMut, vector: &VersionVector) {
     }
 }
 
-/// The number at the start of `bytes`, and its length.
+/// Decodes the varint at the start of `bytes`. Returns its value and encoded length.
 #[inline]
 fn decode_varint(bytes: &[u8]) -> Result<(u64, usize), DecodeError> {
     const MAX_LEN: usize = 10;
@@ -174,7 +174,7 @@ impl Reader {
         Ok(if len == 0 { Bytes::new() } else { self.0.split_to(len) })
     }
 
-    /// The name of an object.
+    /// Reads an object's name.
     pub(crate) fn name(&mut self) -> Result<ObjectKey, DecodeError> {
         Ok(ObjectKey::from_encoded_parts(self.bytes()?, self.bytes()?)?)
     }
@@ -185,7 +185,8 @@ impl Reader {
     }
 }
 
-/// A slice is faster to advance than [`Bytes`]. The reader's remaining input must be a suffix of `encoded`.
+/// Zero-copy reads from a slice, which is faster to advance than [`Bytes`]. The reader's remaining input must
+/// be a suffix of `encoded`.
 impl Reader<&[u8]> {
     /// Reads a length-prefixed field as a zero-copy slice of `encoded`.
     #[inline]

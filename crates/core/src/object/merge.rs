@@ -11,7 +11,8 @@ impl ObjectState {
     /// Applies a write (rule 4): removes the siblings that the writer's context covers, and adds the new
     /// one. The new vector covers everything that the state and the writer had seen, and the new dot.
     ///
-    /// The new dot must be fresh: just minted, under an actor id whose holder remembers this whole state (rule 1).
+    /// The new dot must be freshly minted, under an actor id whose replica remembers the object's whole state
+    /// (safety rule 1).
     pub fn write(&mut self, rule: ConflictRule, context: &Context, new: Sibling) {
         self.rule = self.rule.max(rule);
         self.entries.retain(|entry| !context.covers(entry.dot));
@@ -59,16 +60,16 @@ impl ObjectState {
         self.siblings.retain(|sibling| dots.contains(&sibling.dot));
     }
 
-    /// Removes the tombstones alongside a typed value. Under last-write-wins, the tombstone stays as the
-    /// lower bound for the entries' stamps.
+    /// Removes tombstones that coexist with a typed value. Under last-write-wins, the tombstone is kept as
+    /// the lower bound for the entries' stamps.
     pub(crate) fn drop_tombstones(&mut self) {
         if self.rule == ConflictRule::Siblings {
             self.siblings.retain(|sibling| sibling.content != Content::Tombstone);
         }
     }
 
-    /// Under last-write-wins, the stamp of the plain value or tombstone, which has replaced all entries up to
-    /// that stamp.
+    /// Under last-write-wins, the stamp of the plain value or tombstone. Entries at or below this stamp are
+    /// overwritten.
     pub fn overwritten_up_to(&self) -> Option<Stamp> {
         self.siblings
             .first()
@@ -129,8 +130,8 @@ impl ObjectState {
         self.siblings.iter().all(survives)
     }
 
-    /// In a last-write-wins object, keeps only the version with the highest (stamp, actor) (rule 7), and the entries
-    /// that are newer (rule 24).
+    /// Under last-write-wins, keeps only the version with the highest (stamp, actor) and any entries newer
+    /// than it (safety rules 7 and 24).
     fn drop_overwritten(&mut self) {
         if self.rule == ConflictRule::LastWriteWins && self.siblings.len() > 1 {
             let newest = self.siblings.drain(..).max_by_key(|sibling| (sibling.stamp, sibling.dot));
@@ -142,8 +143,8 @@ impl ObjectState {
     }
 }
 
-/// Joins two lists that are sorted by dot. An item that only one has stays if the other's vector has not seen it. A
-/// value wins over its stripped copy, so that one wrong clock destroys nothing (rule 25).
+/// Merges two lists sorted by dot. An item in only one list is kept unless the other side's vector covers it.
+/// A value wins over its stripped copy, so that a single wrong clock can't destroy data (safety rule 25).
 fn merge_by_dot<T>(
     ours: Vec<T>,
     our_vector: &VersionVector,

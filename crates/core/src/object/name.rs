@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::StoreKey;
 use crate::token::Token;
 
-/// Why a name of a bucket or a key is not allowed.
+/// Why a bucket name or key is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("the {kind} is empty: it takes at least one byte")]
@@ -21,7 +21,7 @@ pub enum NameError {
     TooLong {
         /// `bucket` or `key`.
         kind: &'static str,
-        /// Its length in bytes.
+        /// The name's length in bytes.
         len: usize,
         max: usize,
     },
@@ -38,7 +38,7 @@ fn check_len(kind: &'static str, bytes: &[u8], max: usize) -> Result<(), NameErr
     Ok(())
 }
 
-/// Writes bytes as text and percent-encodes what is not printable ASCII.
+/// Writes bytes as text, percent-encoding anything that is not printable ASCII.
 fn write_escaped(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     for &byte in bytes {
         match byte {
@@ -73,7 +73,7 @@ impl BucketName {
         Self(Bytes::copy_from_slice(&self.0))
     }
 
-    /// Whether a majority agrees on each change of this bucket's keys ([`crate::strong`]).
+    /// Whether this bucket holds strong keys, whose writes require majority agreement ([`crate::strong`]).
     #[inline]
     pub fn is_strong(&self) -> bool {
         self.0.starts_with(b"strong.")
@@ -84,8 +84,8 @@ impl BucketName {
         Self(format!("redis.{number}").into())
     }
 
-    /// Whether the Redis protocol uses this bucket (`redis.0` to `redis.15`). Such buckets are
-    /// last-write-wins from the start.
+    /// Whether this bucket backs a Redis database (`redis.0` to `redis.15`). These buckets are always
+    /// last-write-wins.
     pub fn is_redis_database(&self) -> bool {
         self.redis_database().is_some()
     }
@@ -101,7 +101,7 @@ impl BucketName {
 
 impl fmt::Display for BucketName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A slash in the name must not look like the one between bucket and key.
+        // Escape slashes, so that they aren't mistaken for the separator between bucket and key.
         for (index, part) in self.0.split(|&byte| byte == b'/').enumerate() {
             f.write_str(if index == 0 { "" } else { "%2F" })?;
             write_escaped(part, f)?;
@@ -153,7 +153,7 @@ impl fmt::Debug for Key {
 pub struct Generation(pub u64);
 
 impl Generation {
-    /// The generation of a bucket that was never dropped, and of all names outside a shard.
+    /// The generation of a bucket that was never dropped. Names also carry it until a shard resolves them.
     pub const FIRST: Self = Self(0);
 
     /// The length of the generation prefix in an [encoded name](ObjectKey::encoded_parts).
@@ -206,7 +206,7 @@ impl ObjectKey {
         Self::plain(token, bucket, key, store_key)
     }
 
-    /// The name of a head in the first generation.
+    /// Creates the name of a non-member row in the first generation.
     #[inline]
     fn plain(token: Token, bucket: BucketName, key: Key, store_key: StoreKey) -> Self {
         let generation = Generation::FIRST;
@@ -277,8 +277,8 @@ impl ObjectKey {
         Self(Arc::new(Name { token, bucket, key, generation, encoded: Some(encoded), store_key }))
     }
 
-    /// The two parts in which the name is stored, hashed and sent: normally bucket and key. For a member or a
-    /// later generation, the first part is empty, which no bucket name is, and the second is:
+    /// The two parts used to store, hash and send the name: normally the bucket and the key. For a member or
+    /// a later generation, the first part is empty (never a valid bucket name), and the second is:
     ///
     /// ```text
     /// (0: 4 bytes, generation: 8 bytes)? length: 4 bytes, bucket, length: 4 bytes, key, (type: 1 byte, member)?
@@ -313,7 +313,7 @@ impl ObjectKey {
         }
     }
 
-    /// The type and the name of a member; empty for a head.
+    /// The encoded container type and member name. Empty for a head.
     #[inline]
     fn member_part(&self) -> &[u8] {
         let Name { bucket, key, generation, encoded, .. } = &*self.0;
@@ -347,7 +347,7 @@ impl ObjectKey {
         (self.0.key.0.len() + self.member_part().len().saturating_sub(1)) as u64
     }
 
-    /// For a member, the name of its object.
+    /// The key of the object's head row.
     pub fn head(&self) -> Self {
         Self::new(self.0.bucket.clone(), self.0.key.clone()).in_generation(self.0.generation)
     }

@@ -16,7 +16,8 @@ const SPARSE_ENTRY_LEN: usize = 3;
 /// Sorting fewer ranks than this is cheaper than a pass over all registers.
 const SORT_THRESHOLD: usize = 1024;
 
-/// For each register, the highest rank of its items. Stored sparsely while that is shorter.
+/// A HyperLogLog sketch, which holds the highest rank seen in each register. Stored sparsely while that takes
+/// less space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Sketch(Bytes);
 

@@ -11,9 +11,9 @@ use crate::version::{Dot, VersionVector};
 
 /// How concurrent versions of an object are resolved (rule 7, last write wins).
 ///
-/// The rule is part of the state, so that a replica which does not know a bucket's properties yet merges
-/// like all others. If two states differ in it, last-write-wins applies: that choice is made when a bucket
-/// is created, and never changes.
+/// The rule is stored in the state, so that all replicas merge alike even before they learn the bucket's
+/// properties. If two states disagree, last-write-wins takes precedence, since it is chosen when the bucket
+/// is created and never changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConflictRule {
     /// Keep every concurrent version; the application merges them.
@@ -24,7 +24,7 @@ pub enum ConflictRule {
 }
 
 impl ConflictRule {
-    /// The value of a bucket's `conflicts`.
+    /// The rule's name in a bucket's `conflicts` property.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Siblings => "siblings",
@@ -40,7 +40,7 @@ pub struct Metadata {
     pub content_type: Bytes,
     /// User metadata (`Stator-Meta-*`): names in lower case, sorted, without duplicates.
     pub user: Vec<(Bytes, Bytes)>,
-    /// When the value expires, by the wall clock. An absolute time, replicated and hashed with the value.
+    /// The absolute wall-clock time at which the value expires. Replicated and hashed with the value.
     pub expires_at: Option<WallTime>,
 }
 
@@ -83,8 +83,8 @@ impl Content {
 pub struct Sibling {
     /// The write that created this version.
     pub dot: Dot,
-    /// When the version was written, by the minting replica's hybrid clock. It resolves conflicts in
-    /// last-write-wins buckets, and is only informational in others.
+    /// The minting replica's hybrid clock timestamp. It resolves conflicts in last-write-wins buckets, and is
+    /// only informational in others.
     pub stamp: Stamp,
     pub content: Content,
 }
@@ -122,7 +122,8 @@ impl ObjectState {
         &self.siblings
     }
 
-    /// Removes the version with the highest (stamp, dot), for a reader that needs nothing else.
+    /// Removes and returns the version with the highest (stamp, dot), for readers that only need that
+    /// version.
     #[inline]
     pub fn take_newest(&mut self) -> Option<Sibling> {
         if self.siblings.len() <= 1 {
@@ -149,7 +150,7 @@ impl ObjectState {
         Self { rule: self.rule, siblings, vector: self.vector.clone(), entries: Vec::new() }
     }
 
-    /// Which writes of the object this state has seen.
+    /// The version vector of the writes that this state has seen.
     pub fn vector(&self) -> &VersionVector {
         &self.vector
     }
@@ -195,7 +196,7 @@ impl ObjectState {
     /// Counts the versions that a reader would see. Call this on an [`Self::outline`].
     pub fn outlined_versions(&self, at: WallTime) -> VersionCounts {
         let is_missing_hash = |sibling: &Sibling| matches!(&sibling.content, Content::Value(value) if value.bytes.is_empty());
-        // Nodes of the first release send no hashes. Then all values are assumed to differ.
+        // Version 0.1.0 sends no hashes, so assume that all values differ.
         if self.count_values() > 1 && self.siblings.iter().any(is_missing_hash) {
             let values = self.siblings.iter().filter(|sibling| sibling.live(at).is_some()).count();
             let deletions = (self.siblings.len() - values) as u32;
@@ -208,8 +209,8 @@ impl ObjectState {
         self.siblings.iter().filter(|sibling| sibling.content != Content::Tombstone).count()
     }
 
-    /// The state without its contents: only dots, stamps and the vector. Rules 4 and 5 depend on nothing
-    /// else, so a write or merge affects these versions exactly as it affects the whole state.
+    /// Returns a copy without sibling contents, keeping dots, stamps and the vector. Writes and merges depend
+    /// only on those (safety rules 4 and 5), so they affect the copy exactly as they affect the full state.
     pub fn without_contents(&self) -> Self {
         let without_content =
             |sibling: &Sibling| Sibling { content: Content::Tombstone, ..sibling.clone() };

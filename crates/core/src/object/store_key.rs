@@ -1,11 +1,11 @@
-//! The key under which a store keeps an object.
+//! The storage key of an object.
 //!
 //! ```text
 //! key = token (16 bytes) bucket length (2 bytes) bucket key          if that is short enough
 //!     | token (16 bytes) ff ff BLAKE3(bucket length, bucket, key)    otherwise
 //! ```
 //!
-//! It begins with the token, so a partition is a single range, whatever Q is.
+//! The key begins with the token, so each partition is a contiguous range regardless of the partition count.
 
 use std::fmt;
 

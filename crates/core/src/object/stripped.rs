@@ -1,4 +1,4 @@
-//! Expired values without their bytes (rule 25, garbage).
+//! Strips the bytes from expired values (safety rule 25, garbage).
 //!
 //! Each replica *strips* expired values independently. The sibling keeps its dot and stamp, so it still
 //! replaces older versions. Its expiry becomes 0, so that a reader whose clock is behind does not see an
@@ -23,7 +23,7 @@ impl Sibling {
         matches!(&self.content, Content::Value(value) if *value == STRIPPED)
     }
 
-    /// Whether it is neither a tombstone nor stripped.
+    /// Whether this sibling is neither a tombstone nor stripped.
     pub fn has_bytes(&self) -> bool {
         self.content != Content::Tombstone && !self.is_stripped()
     }
@@ -38,7 +38,7 @@ impl ObjectState {
         })
     }
 
-    /// The state without the bytes and the metadata of its values, all of which must have expired.
+    /// Strips the bytes and metadata from all values. They must all have expired.
     #[must_use]
     pub fn stripped(mut self) -> Self {
         for sibling in self.siblings.iter_mut().filter(|sibling| sibling.has_bytes()) {

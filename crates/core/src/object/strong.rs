@@ -80,7 +80,7 @@ pub struct StrongState {
     pub fence: u64,
     /// When the value was last changed, by the proposer's clock.
     pub written_at: WallTime,
-    /// The last writes, oldest first.
+    /// The most recent writes, oldest first.
     pub recent: Vec<WriteRecord>,
     /// The latest request time among the writes dropped from `recent`: first for retryable writes, then for
     /// all others.
@@ -96,11 +96,12 @@ pub struct WriteRecord {
     pub is_retryable: bool,
     /// Whether a retry of the write was refused. An earlier attempt may still arrive, and must not succeed.
     pub is_refused: bool,
-    /// When the write was first requested. All retries carry the same time, so no clocks are compared.
+    /// When the write was first requested. All retries carry the same time, so clock skew between nodes
+    /// doesn't matter.
     pub requested_at: WallTime,
     /// The key's version after the write; 0 if it deleted the key.
     pub version: u64,
-    /// The sum, if it was an addition.
+    /// The resulting sum, if the write was an addition.
     pub sum: Option<i64>,
 }
 
@@ -167,7 +168,7 @@ impl StrongState {
         if self.value().is_some() { self.version } else { 0 }
     }
 
-    /// Whether the value has expired by this clock.
+    /// Whether the value has expired as of `now`.
     pub fn has_expired(&self, now: WallTime) -> bool {
         let expiry = self.value().and_then(|value| value.metadata.expires_at);
         expiry.is_some_and(|expiry| expiry <= now)
@@ -221,7 +222,7 @@ impl StrongState {
         }
     }
 
-    /// The canonical encoding.
+    /// Encodes the state in its canonical form.
     pub fn encode(&self) -> Bytes {
         self.encode_with(self.legacy.as_deref())
     }
@@ -334,7 +335,7 @@ fn skip_to_content(encoded: &[u8]) -> Result<Reader<&[u8]>, DecodeError> {
     reader.byte()?;
     reader.number()?;
     reader.fixed_u64()?;
-    // The version, the fence and three times.
+    // The version, the fence and three timestamps.
     for _ in 0..5 {
         reader.number()?;
     }

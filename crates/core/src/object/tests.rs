@@ -78,7 +78,7 @@ impl World {
         state.siblings().iter().map(Self::number).collect()
     }
 
-    /// The number of the write that made a sibling. A tombstone has it only in its stamp.
+    /// The number of the write that created a sibling. For a tombstone, it is recovered from the stamp.
     fn number(sibling: &Sibling) -> u64 {
         let Content::Value(value) = &sibling.content else {
             return sibling.stamp.to_bits() >> 20;
@@ -145,9 +145,9 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// Rules 4 and 5 for a single object: a write disappears only if some writer had actually seen it, and
-    /// stays only if no known write covers it. Covers the traps "plain vector clocks", "sibling explosion"
-    /// and "a context is forged".
+    /// Checks safety rules 4 and 5 for a single object: a write disappears only if some writer had actually
+    /// seen it, and stays only if no known write covers it. Guards against the pitfalls of plain vector
+    /// clocks, sibling explosion and forged contexts.
     #[test]
     fn no_write_is_lost_or_resurrected(ops in prop::collection::vec(any_op(), 1..60)) {
         let mut world = World::new(ConflictRule::Siblings);
@@ -213,7 +213,7 @@ proptest! {
         }
     }
 
-    /// Rule 7: two versions never remove each other. The newest of all remains.
+    /// Two versions never remove each other, so the newest always survives (safety rule 7).
     #[test]
     fn last_write_wins_keeps_newest(ops in prop::collection::vec(any_op(), 1..60)) {
         let mut world = World::new(ConflictRule::LastWriteWins);
@@ -238,7 +238,7 @@ proptest! {
         prop_assert_eq!(ObjectState::count_encoded_values(&encoded), Ok(state.count_distinct_values()));
     }
 
-    /// Covers the trap "damaged objects": the decoder never panics, and accepts only canonical encodings.
+    /// On damaged input, the decoder never panics and accepts only canonical encodings.
     #[test]
     fn damaged_encodings_are_refused_or_canonical(
         ops in prop::collection::vec(any_op(), 1..20), index in any::<prop::sample::Index>(), bits in 1_u8..,
@@ -269,8 +269,8 @@ proptest! {
     }
 }
 
-/// Covers the trap "plain vector clocks": two clients write through one coordinator with the same old
-/// context, and both writes must survive.
+/// Two clients write through one coordinator with the same stale context. Both writes must survive, although
+/// plain vector clocks would lose one.
 #[test]
 fn same_context_writes_via_one_coordinator_are_siblings() {
     let mut world = World::new(ConflictRule::Siblings);
@@ -308,7 +308,7 @@ fn put_context_supersedes_across_replicas() {
     assert_eq!(World::write_numbers(&world.converged()), [1]);
 }
 
-/// Demonstrates the trap "deltas are sent where whole states are assumed".
+/// Shows why replicas must send whole states rather than deltas.
 #[test]
 fn merging_partial_state_loses_sibling() {
     let mut world = World::new(ConflictRule::Siblings);
@@ -323,8 +323,8 @@ fn merging_partial_state_loses_sibling() {
     assert_ne!(merged, full_state, "a delta is not a state: this is why states travel whole");
 }
 
-/// Covers the trap "expiry makes Merkle trees differ": the expiry time is part of a version, and expiring
-/// does not change its bytes.
+/// Expiry must not make Merkle trees diverge. The expiry time is part of the version, whose bytes don't
+/// change when it expires.
 #[test]
 fn expiry_hides_value_but_keeps_digest() {
     let mut world = World::new(ConflictRule::Siblings);
@@ -384,8 +384,8 @@ fn state_accessors_reflect_writes() {
     assert_eq!(state.newest_stamp(), Stamp::at(WallTime::from_millis(90)));
 }
 
-/// A replica that does not know yet that the bucket is last-write-wins has siblings. Merging with one that
-/// knows it leaves only one.
+/// A replica may accumulate siblings before it learns that the bucket is last-write-wins. Merging with a
+/// last-write-wins state leaves a single version.
 #[test]
 fn merge_with_lww_state_resolves_siblings() {
     let mut with_siblings = ObjectState::default();

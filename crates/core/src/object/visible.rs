@@ -1,9 +1,9 @@
 //! The reader's view of an object: each distinct live value, and any concurrent deletions.
 //!
-//! Clients and proxies retry a put whose response was lost (RFC 9110, 9.2.2). That creates two siblings with
-//! the same value, which a reader does not have to merge. Nor does it have to merge a deletion with a single
-//! value. The stored state keeps all these siblings, so that every release stores and hashes the same bytes;
-//! only the reader's view is reduced.
+//! Clients and proxies retry a put whose response was lost (RFC 9110, 9.2.2), which creates two siblings with
+//! the same value. Readers should not have to merge such duplicates, or a single value with a deletion. Only
+//! the reader's view is reduced: the stored state keeps all siblings, so that every release stores and hashes
+//! the same bytes.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -39,8 +39,9 @@ impl VersionCounts {
 pub struct VisibleState<'a> {
     siblings: Vec<&'a Sibling>,
     at: WallTime,
-    /// The number of siblings before deduplication, of which `expired_count` have expired.
+    /// The number of siblings before deduplication.
     stored_count: usize,
+    /// How many of the stored siblings have expired.
     expired_count: u32,
 }
 
@@ -90,7 +91,7 @@ impl<'a> VisibleState<'a> {
     }
 }
 
-/// The siblings without duplicates of the same value.
+/// Deduplicates siblings by value.
 fn distinct(stored: &[Sibling]) -> Vec<&Sibling> {
     let mut unique: Vec<&Sibling> = Vec::with_capacity(stored.len());
     let mut index_by_hash: BTreeMap<u64, usize> = BTreeMap::new();
@@ -112,7 +113,7 @@ fn distinct(stored: &[Sibling]) -> Vec<&Sibling> {
     unique
 }
 
-/// Among equal siblings, the visible one has the highest rank, which means that it expires last.
+/// Ranks siblings with equal values. The one that expires last ranks highest and is shown to readers.
 pub(super) fn rank(sibling: &Sibling) -> impl Ord + use<> {
     let expiry = match &sibling.content {
         Content::Value(value) => value.metadata.expires_at,

@@ -1,9 +1,10 @@
 //! Limits a shard's background work with an allowance in bytes per second, which shrinks while request
 //! latency is above its baseline and grows back afterwards.
 //!
-//! The paper, 6.5: background tasks get slices of a resource, depending on foreground performance. See rule
-//! 20 (background budget). Here the resource is the bytes read or sent for hint delivery, exchanges, healing
-//! and the scrub. Requests never wait for this budget; they only report their latency.
+//! As in section 6.5 of the paper, background tasks get slices of a resource depending on foreground
+//! performance (safety rule 20, background budget). Here the resource is the bytes read or sent for hint
+//! delivery, exchanges, healing and the scrub. Requests never wait for this budget; they only report their
+//! latency.
 //!
 //! ```text
 //! get and put latency -> gauge: tail against baseline -> allowance -> balance <- background work
@@ -32,29 +33,30 @@ use pulls::Pulls;
 
 /// How often the allowance is adjusted.
 const WINDOW: Duration = Duration::from_secs(1);
-/// The maximum number of seconds that one good window counts for.
+/// The maximum number of seconds of growth that one low-latency window can earn.
 const MAX_WINDOW_SECS: u64 = 10;
-/// The minimum delay before waiting tasks are woken. They then find at least this much time's worth of
-/// budget.
+/// The minimum delay before waking waiting tasks. At least one slice of budget has accrued by the time they
+/// run.
 const SLICE: Duration = Duration::from_millis(20);
-/// The balance is capped at one second's allowance divided by this.
+/// Caps the balance at `1 / BURST_DIVISOR` of one second's allowance.
 const BURST_DIVISOR: u64 = 4;
 /// How long debt may stop background work. Any larger debt is written off.
 const MAX_DEBT: Duration = Duration::from_secs(10);
-/// Each good second raises the allowance by itself divided by this, or by the floor if that is more. Steps
-/// are thus small on a node that tolerates little load, and 22 of them lead from the floor to the default
-/// ceiling.
+/// Each second of good latency raises the allowance by `allowance / GROWTH_DIVISOR`, or by the floor if that
+/// is more. This keeps steps small on a node that tolerates little load. It takes 22 steps to get from the
+/// floor to the default ceiling.
 const GROWTH_DIVISOR: u64 = 4;
-/// Refills and backups always get one share, which is the ceiling divided by this.
+/// Refills and backups are guaranteed one share of `ceiling / BULK_DIVISOR`.
 const BULK_DIVISOR: u64 = 16;
 /// Refills and backups get up to this many extra shares while the shard has idle time.
 const MAX_IDLE_SHARES: u64 = 3;
-/// Refill pages are sized for this many per second, within `PAGE_BYTES`. Requests wait while a page is
+/// The target number of refill pages per second. Pages are kept small because requests wait while one is
 /// merged.
 const PAGES_PER_SECOND: u64 = 128;
+/// The minimum and maximum size of a refill page.
 const PAGE_BYTES: (u64, u64) = (16 << 10, 64 << 10);
-/// Microseconds in a second. The balance is kept in bytes times microseconds, so that no fraction of
-/// a byte is lost.
+/// Microseconds per second. The balance is scaled by this factor, so that fractions of a byte aren't lost to
+/// rounding.
 const MICROS_PER_SECOND: i128 = 1_000_000;
 
 /// A kind of request whose latency is measured.
@@ -80,9 +82,9 @@ pub struct BackgroundBudget {
     floor: BytesPerSecond,
     ceiling: BytesPerSecond,
     allowance: BytesPerSecond,
-    /// Bytes times microseconds that may be spent. Negative values are debt.
+    /// The spendable bytes, scaled by `MICROS_PER_SECOND`. Negative values are debt.
     balance: i128,
-    /// The time up to which the balance has been filled.
+    /// When the balance was last topped up.
     filled_at: Instant,
     gets: LatencyGauge,
     puts: LatencyGauge,
@@ -93,13 +95,13 @@ pub struct BackgroundBudget {
     /// Whether a task was refused since the last slice. Later tasks then wait too, so that all are served
     /// fairly.
     is_exhausted: bool,
-    /// Whether any task waits.
+    /// Whether any task is waiting.
     has_waiters: bool,
     /// When the waiting tasks are woken.
     wake_time: Option<Instant>,
     /// When a backup may read its next page even without a balance.
     backup_due: Instant,
-    /// The balance of refills, while their own rate is above the allowance.
+    /// A separate balance for refills, used while their guaranteed rate exceeds the allowance.
     refill_balance: i128,
     pub headroom: Headroom,
     pub pulls: Pulls,
@@ -115,8 +117,8 @@ struct Window {
 }
 
 impl BackgroundBudget {
-    /// The budget of a shard that has just started. It begins at the floor, so that the speed of requests
-    /// without background work can be measured first.
+    /// Creates a shard's budget. The allowance starts at the floor, so that baseline latency can be measured
+    /// first.
     pub fn new(ceiling: BytesPerSecond) -> Self {
         let floor = BytesPerSecond::FLOOR.min(ceiling);
         let start = Instant::default();
@@ -208,7 +210,7 @@ impl BackgroundBudget {
         (self.pull_rate().0 / PAGES_PER_SECOND).clamp(PAGE_BYTES.0, PAGE_BYTES.1) as u32
     }
 
-    /// Like [`Self::allows`], for objects that the receiver doesn't have at all.
+    /// Like [`Self::allows`], but for refills, which copy objects that the receiver lacks entirely.
     pub fn allows_refill(&mut self, now: Instant) -> bool {
         if !self.has_refill_rate() {
             return self.allows(now);
@@ -236,8 +238,8 @@ impl BackgroundBudget {
         now >= self.backup_due || self.available(now) > 0
     }
 
-    /// Charges a page that a backup has read. A page within the guaranteed rate leaves the balance for
-    /// repairs.
+    /// Charges for a backup page. Pages within the guaranteed rate don't reduce the balance, which stays
+    /// available for repairs.
     pub fn spend_on_backup(&mut self, now: Instant, bytes: u64) {
         if now < self.backup_due {
             return self.spend(now, bytes);
@@ -264,13 +266,13 @@ impl BackgroundBudget {
         (self.is_exhausted, self.has_waiters, self.wake_time) = (false, false, None);
     }
 
-    /// Adjusts the allowance if it is time to. Returns a change that is worth reporting.
+    /// Adjusts the allowance once per window. Returns the change if it is worth reporting.
     pub fn adjust(&mut self, now: Instant) -> Option<AllowanceChange> {
         let elapsed = now.since(self.window.started_at);
         if elapsed < WINDOW {
             return None;
         }
-        // The time until now counts at the old rate.
+        // Credit the elapsed time at the old rate.
         self.fill(now);
         let is_calm =
             credit(self.floor, elapsed) * 2 >= i128::from(self.window.spent) * MICROS_PER_SECOND;

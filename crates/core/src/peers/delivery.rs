@@ -1,8 +1,8 @@
 //! Tracks states in flight to replicas that are missing them: hint deliveries, read repairs and exchanges.
 //!
-//! The paper, 4.6 and 4.7; rules 10 to 12. Each delivery is acknowledged once it is on the receiver's disk.
-//! The amount in flight to each peer is limited, so that background work never fills a queue that requests
-//! also use. States over the limit are not queued here: their senders retry later.
+//! See sections 4.6 and 4.7 of the paper, and safety rules 10 to 12. Each delivery is acknowledged once it is
+//! on the receiver's disk. The amount in flight to each peer is limited, so that background work never fills
+//! a queue that requests also use. States over the limit are not queued here: their senders retry later.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +21,10 @@ const MAX_BYTES_IN_FLIGHT: usize = 1 << 20;
 const MAX_BYTES_SCALE: usize = 4;
 pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a state was sent, which also decides what happens after its arrival.
+/// Why a state was sent. Determines what happens once it is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryReason {
-    /// A hint for this owner. The hint is deleted if it has not changed since (rule 11).
+    /// A hint delivery. The hint is deleted afterwards, unless it changed in flight (safety rule 11).
     Hint {
         /// The primary that the hint is for.
         owner: NodeId,
@@ -63,7 +63,7 @@ struct Load {
 }
 
 impl Deliveries {
-    /// `scale` is [`super::Peers::scale`].
+    /// Whether another state may be sent to a peer. `scale` is [`super::Peers::scale`].
     pub fn has_capacity(&self, to: NodeId, scale: usize) -> bool {
         let (states, bytes) = window(scale);
         self.load.get(&to).is_none_or(|load| load.states < states && load.bytes < bytes)

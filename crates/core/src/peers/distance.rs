@@ -19,7 +19,7 @@ pub const MAX_SCALE: usize = 32;
 #[derive(Clone, Debug, Default)]
 pub(super) struct RoundTrip {
     timed_request: Option<(RequestId, Instant)>,
-    /// In microseconds, newest first.
+    /// Recent round-trip times in microseconds, newest first.
     samples: Option<[u32; SAMPLES]>,
     min_micros: u32,
 }
@@ -60,7 +60,7 @@ impl RoundTrip {
     }
 }
 
-/// The factor by which work in flight to a peer at this distance may exceed the limit for a near one.
+/// The multiplier for in-flight limits at this round-trip time. It is 1 for a nearby peer.
 pub(super) fn scale(round_trip: Duration) -> usize {
     ((round_trip.as_micros() / NEAR_ROUND_TRIP.as_micros()) as usize).clamp(1, MAX_SCALE)
 }

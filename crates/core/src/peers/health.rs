@@ -10,7 +10,7 @@
 //!
 //! Among healthy peers, near ones come first, then fast ones, then those in this node's zone.
 //!
-//! *Reachable* means healthy or doubted. A peer that is *connecting* may become so in a moment.
+//! *Reachable* means healthy or doubted. A *connecting* peer may become reachable shortly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,13 +31,13 @@ use crate::token::Partition;
 #[derive(Clone, Debug, Default)]
 pub struct Peers {
     connected: NodeMap<()>,
-    /// Peers that have no connection and could not be reached at the last attempt.
+    /// Disconnected peers whose last connection attempt failed.
     unreachable: BTreeSet<NodeId>,
-    /// Peers that missed a deadline, and until when they are avoided for it.
+    /// Peers that missed a deadline, and when their suspicion expires.
     suspected: BTreeMap<NodeId, Instant>,
     /// The latency estimates of each peer, indexed by [`RequestKind`].
     latencies: NodeMap<[LatencyEstimate; 3]>,
-    /// The members in other zones than this node.
+    /// The members outside this node's zone.
     in_other_zones: NodeMap<()>,
     pub probes: Probes,
 }
@@ -53,12 +53,12 @@ pub enum RequestKind {
     Put,
 }
 
-/// How long a peer is avoided after a missed deadline, unless a message from it arrives earlier. After that
-/// its probes decide. A peer of an older release doesn't support probes, and is simply retried.
+/// How long a peer is avoided after a missed deadline, unless a message from it arrives first. After that,
+/// probes determine its health. Older releases don't support probes, so they are simply retried.
 const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
 
-/// A peer is distant if its round trip exceeds twice the nearest one's by this much. A smaller excess may
-/// just be queueing.
+/// A peer is distant if its round trip exceeds twice the nearest peer's plus this margin. The margin allows
+/// for queueing delay.
 const DISTANT_MICROS: u64 = 5_000;
 
 /// A healthy node that a request could be sent to.
@@ -125,7 +125,7 @@ impl Peers {
         !self.is_connected(peer) && self.unreachable.insert(peer)
     }
 
-    /// A peer has missed a deadline. Returns whether the peer was not already suspected.
+    /// Suspects a peer that has missed a deadline. Returns whether the suspicion is new.
     pub fn suspect(&mut self, now: Instant, peer: NodeId) -> bool {
         let suspected_until = self.suspected.insert(peer, now.after(SUSPICION_PERIOD));
         suspected_until.is_none_or(|suspected_until| suspected_until <= now)
@@ -162,14 +162,15 @@ impl Peers {
         Duration::from_micros(self.probes.status(peer).1)
     }
 
-    /// How many times more background work may be in flight to a peer than to a near one, for the same throughput.
+    /// The multiplier for background work in flight to a peer, which gives distant peers the same throughput
+    /// as nearby ones.
     pub fn scale(&self, peer: NodeId) -> usize {
         distance::scale(self.round_trip(peer))
     }
 
-    /// Whether `fallback` may substitute for a primary that is merely late (rule 8, quorums). While the
-    /// primary responds to probes in time, a fallback in another primary's zone may not, because both copies
-    /// could be lost together.
+    /// Whether `fallback` may substitute for a primary that is merely late (safety rule 8, quorums). While
+    /// the primary responds to probes in time, fallbacks in another primary's zone are excluded, because a
+    /// zone failure could then lose both copies.
     pub fn may_use_fallback(
         &self,
         view: &View,
@@ -195,7 +196,7 @@ impl Peers {
         self.connected.iter().map(|(peer, ())| peer)
     }
 
-    /// Whether a connection is being made, and nothing suggests yet that this will fail.
+    /// Whether a connection attempt is in progress and not yet expected to fail.
     pub fn is_connecting(&self, view: &View, peer: NodeId) -> bool {
         !self.is_connected(peer)
             && !self.unreachable.contains(&peer)
@@ -224,9 +225,9 @@ impl Peers {
         self.is_connected(peer) && view.suspected.get(&peer) != Some(&Suspicion::Down)
     }
 
-    /// The healthy ones of `nodes` except this node, best first for this kind of request. Nodes that are
-    /// about equally fast are ordered by `tie_break`: the keys of a partition are spread over its replicas, and
-    /// each key stays with one replica.
+    /// The healthy peers among `nodes`, best first for this kind of request. Similarly fast peers are ordered
+    /// by `tie_break`, which spreads a partition's keys over its replicas while keeping each key on the same
+    /// replica.
     #[inline]
     pub fn healthy_by_speed(
         &self,
@@ -278,7 +279,7 @@ impl Peers {
         sorted
     }
 
-    /// The nodes of `nodes`, except this node, that are reachable but not healthy, in the given order.
+    /// The peers among `nodes` that are reachable but not healthy, in the given order.
     pub fn doubted(&self, view: &View, now: Instant, nodes: &[NodeId]) -> Vec<NodeId> {
         let is_doubted = |&node: &NodeId| {
             node != view.me && self.is_reachable(view, node) && !self.is_healthy(view, now, node)
@@ -330,10 +331,10 @@ struct LatencyEstimate {
 impl LatencyEstimate {
     /// How long to wait, beyond the round trip, for a peer without latency samples.
     const UNKNOWN_MICROS: u64 = 50_000;
-    /// Below this, a second request costs more than waiting.
+    /// The minimum hedge delay beyond the round trip. Below this, a second request costs more than waiting.
     const MIN_MICROS: u64 = 5_000;
 
-    /// The estimate is halved after each such period without a sample.
+    /// The estimate halves each time this period passes without a sample.
     const HALF_LIFE: Duration = Duration::from_secs(10);
 
     fn observe(&mut self, now: Instant, elapsed: Duration) {
@@ -378,14 +379,15 @@ impl LatencyEstimate {
         truncate_micros(self.decayed(now).mean_micros).max(1)
     }
 
-    /// How much slower than the fastest, in doublings. Smaller differences are noise, and reacting to them
-    /// would send all traffic to one peer.
+    /// Ranks a latency by the integer log2 of its ratio to `fastest`. Smaller differences are noise, and
+    /// reacting to them would send all traffic to one peer.
     const fn rank(micros: u64, fastest: u64) -> u32 {
         (micros / fastest).ilog2()
     }
 }
 
-/// Saturates at 71 minutes, far above any timeout. A cast to 64 bits takes four times the instructions.
+/// Truncates via `u32`, because a direct cast to `u64` takes four times as many instructions. Saturates at 71
+/// minutes, far above any timeout.
 fn truncate_micros(micros: f64) -> u64 {
     (micros as u32).into()
 }
@@ -536,7 +538,7 @@ mod tests {
                 peers.record_latency(now, first, RequestKind::Read, Duration::from_micros(600));
             }
         }
-        // After six halvings, 40 ms have become less than twice 600 µs.
+        // After six halvings, 40 ms is less than twice 600 µs.
         assert_eq!(retried_at, Some(60));
         assert_eq!(first_choices.len(), 3);
         let end = Instant::default().after(Duration::from_secs(100));

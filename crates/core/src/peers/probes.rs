@@ -19,17 +19,19 @@ use crate::time::{Deadline, Instant};
 
 /// How often peers with outstanding requests are checked, and slow ones probed.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// A probe is late after four round trips, but within these bounds.
+/// The lower bound for the probe timeout, which is normally four round trips.
 const MIN_TIMEOUT: Duration = Duration::from_millis(250);
+/// The upper bound for the probe timeout.
 const MAX_TIMEOUT: Duration = Duration::from_secs(1);
 const RESEND_AFTER: Duration = Duration::from_millis(500);
 const SILENT_AFTER: Duration = Duration::from_millis(1_500);
-/// How many consecutive probes of a slow peer must succeed in time. With 20 % packet loss, one such series in
-/// a hundred succeeds.
+/// How many consecutive probes must succeed in time before a peer stops being slow. With 20 % packet loss,
+/// the chance of that is about 1 %.
 const PROBATION_PROBES: u8 = 10;
 /// How often a peer's clock is read again.
 const CLOCK_REFRESH: Duration = Duration::from_mins(1);
-/// Two monotonic clocks drift apart by at most one part in this many. NTP slews each by at most one in 2,000.
+/// Two monotonic clocks drift apart by at most 1 part in `MAX_DRIFT`, since NTP slews each by at most 1 in
+/// 2,000.
 const MAX_DRIFT: u32 = 1_000;
 
 /// The probes of one shard.
@@ -38,7 +40,7 @@ pub struct Probes(NodeMap<ProbeState>);
 
 #[derive(Clone, Debug, Default)]
 struct ProbeState {
-    /// Since when requests have been waiting without any response.
+    /// When the first request since the peer's last response was sent.
     waiting_since: Option<Instant>,
     last_response_at: Instant,
     in_flight: Option<InFlight>,
@@ -94,7 +96,7 @@ impl ProbeState {
 }
 
 impl Probes {
-    /// Resets a peer's state, since a new connection may lead to a new process.
+    /// Resets a peer's state, since a new connection may mean that the peer has restarted.
     pub fn on_connected(&mut self, peer: NodeId) {
         self.0.insert(peer, ProbeState::default());
     }
@@ -103,7 +105,7 @@ impl Probes {
     pub fn on_request(&mut self, now: Instant, peer: NodeId, request: &ShardMessage) {
         let Some(state) = self.0.get_mut(peer) else { return };
         state.waiting_since.get_or_insert(now);
-        // Forwarded requests need extra round trips, and probes are timed separately.
+        // Forwarded requests aren't timed because they take extra round trips. Probes are timed separately.
         if let ShardMessage::Replicate { request, .. }
         | ShardMessage::Read { request, .. }
         | ShardMessage::Paxos { request, .. }

@@ -11,8 +11,8 @@ use crate::time::{Deadline, Instant};
 
 /// How many puts can be measured at once. A put whose slot is occupied is skipped.
 const SLOTS: usize = 64;
-/// The minimum time between two samples, so that those of a busy shard cover the last half minute rather than
-/// the last second.
+/// The minimum time between samples, so that a busy shard's samples span the last 30 seconds rather than the
+/// last second.
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
 /// How long to wait for an acknowledgement. Equals the maximum deadline, so that slow acknowledgements are
 /// included.
@@ -74,8 +74,8 @@ impl DelaySampler {
         }
     }
 
-    /// Records a replica's response. `service_time` is the time that the replica itself needed. A refused put
-    /// is not representative, so it is no longer measured.
+    /// Records a replica's response. `service_time` is the time spent on the replica. A refused put is not
+    /// representative, so its measurement is abandoned.
     pub fn on_response(
         &mut self,
         now: Instant,
@@ -122,7 +122,7 @@ impl DelaySampler {
     }
 }
 
-/// Request ids are consecutive, so the remainder is a good enough hash.
+/// The slot for a request. Ids are consecutive, so a simple modulo spreads them well.
 const fn slot_of(request: RequestId) -> usize {
     request.to_bits() as usize % SLOTS
 }

@@ -92,7 +92,7 @@ impl Fingerprint {
     }
 }
 
-/// A request for one page of a shard's change log. The first one for a bucket starts that log.
+/// A request for one page of a shard's change log. The first request for a bucket enables its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangesRequest {
     pub node: NodeId,
@@ -104,12 +104,12 @@ pub struct ChangesRequest {
     pub after: Option<Offset>,
     /// The checkpoint from the previous page of this log, if the reader still has it.
     pub checkpoint: Option<Checkpoint>,
-    /// Whether the reader may return later. Otherwise the log ends soon after its last request.
+    /// Whether the reader may resume later. If not, logging stops soon after the reader's last request.
     pub may_resume: bool,
 }
 
 impl ChangesRequest {
-    /// A partition that belongs to the requested shard, by which the request is routed.
+    /// A partition on the requested shard, used to route the request.
     pub const fn partition(&self) -> Partition {
         Partition::new(self.shard as u32)
     }
@@ -125,7 +125,7 @@ pub struct ChangesPage {
     /// The offset to resume from.
     pub end_offset: Offset,
     pub has_more: bool,
-    /// Whether the reader has missed a part of the log, and tombstones may have been collected in that time.
+    /// Whether the reader missed part of the log and tombstones may have been collected during the gap.
     pub may_miss_deletions: bool,
     pub checkpoint: Option<Checkpoint>,
     /// Whether the reader's checkpoint is missing from the log. If so, keys already delivered may have

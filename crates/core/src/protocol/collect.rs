@@ -21,15 +21,15 @@
 //! rereads every state before sending it. So no message of round R or later contains an older version, and
 //! messages of earlier rounds are refused.
 //!
-//! It does not matter when an owner drops the object, or whether it does. An owner that missed the message
-//! brings the tombstone back to the others, and a later round drops it again.
+//! It does not matter when, or whether, an owner drops the object. An owner that missed the `Drop` replicates
+//! the tombstone back to the others, and a later round drops it again.
 //!
 //! A node that lost its store does not know its round. It accepts no states until it has asked an owner for
 //! the round. If the node had confirmed R before the loss, that owner is at R, since all owners agree
 //! before any is asked to confirm.
 //!
-//! A node that advances because it was refused can't agree to that round any more: it may have sent states
-//! under the new number that were not compared. The round then ends without a result.
+//! A node that advances to a round because its message was refused can no longer agree to that round, since
+//! it may already have sent uncompared states under the new number. The round then collects nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -76,7 +76,7 @@ pub enum CollectRequest {
     /// Advances the receiver to this round and asks which of the candidates it has. The list is empty for
     /// non-owners.
     Agree(Vec<Candidate>),
-    /// Verifies that the receiver still has the store with which it agreed to this round.
+    /// Verifies that the receiver has not lost its store since agreeing to this round.
     Confirm,
     /// Drops or prunes these objects, after all nodes have agreed.
     Drop {
@@ -91,7 +91,7 @@ pub enum CollectRequest {
 pub enum CollectResponse {
     /// The round is not above the node's own, the node holds hints, or its data is incomplete.
     Declined,
-    /// The node knows its round, which the enclosing message carries.
+    /// Reports the node's current round, which is carried in the enclosing message.
     Round,
     /// The node has durably advanced to the round.
     Agreed {
@@ -103,7 +103,7 @@ pub enum CollectResponse {
         /// index.
         pinned: BTreeMap<u32, ActorId>,
     },
-    /// The node still has the store with which it agreed.
+    /// The node has not lost its store since agreeing.
     Confirmed,
     /// The collected objects are being deleted on disk.
     Dropped,

@@ -1,7 +1,7 @@
-//! Requests with which a backup reads a node's replica of a partition.
+//! Requests that a backup uses to read a node's replica of a partition.
 //!
-//! A backup is like one more replica that only pulls: it compares the leaves of the owners' Merkle trees with its own, and
-//! reads the objects of those that differ (the paper, 4.7).
+//! A backup acts as an extra, pull-only replica: it compares the owners' Merkle leaves with its own and
+//! fetches the objects in the leaves that differ (section 4.7 of the paper).
 
 use std::collections::BTreeSet;
 

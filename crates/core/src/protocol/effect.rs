@@ -48,7 +48,7 @@ pub enum Input {
     LinkDown(NodeId),
     /// An attempt to connect to a peer failed.
     Unreachable(NodeId),
-    /// All batches up to this ticket are on disk, and so is this mark.
+    /// All batches up to this ticket are on disk, along with the given sync mark.
     Synced(Ticket, Mark),
     /// An [`Effect::ReadAhead`] has completed or failed.
     ReadAhead(Scan),
@@ -149,7 +149,8 @@ pub enum Effect {
     SetTimer { at: Instant, timer: Timer },
     /// Notify membership that a peer timed out.
     Suspect(NodeId),
-    /// The witness has seen a later mark than the store has. Restart the node with an empty store (rule 19).
+    /// The witness has seen a later sync mark than the store contains, so the store was rolled back. Restart
+    /// the node with an empty store (safety rule 19).
     RolledBack { witness: NodeId },
     /// Notify membership that a peer has a newer ring.
     NewerRing { peer: NodeId, version: RingVersion },
@@ -216,5 +217,6 @@ impl Effects {
     }
 }
 
-// Both are moved several times per request, and larger moves call `memcpy`, so large variants are boxed.
+// Inputs and effects are moved several times per request. Moving more than 128 bytes calls `memcpy`, so large
+// variants are boxed.
 const _: () = assert!(size_of::<Input>() <= 128 && size_of::<Effect>() <= 128);

@@ -27,7 +27,7 @@ pub struct KeysRequest {
 }
 
 impl KeysRequest {
-    /// A partition that belongs to the requested shard, by which the request is routed.
+    /// A partition on the requested shard, used to route the request.
     pub const fn partition(&self) -> Partition {
         Partition::new(self.shard as u32)
     }

@@ -35,7 +35,8 @@ impl Mark {
         Self { boot, syncs: 0 }
     }
 
-    /// Advances the mark for a group of batches that will be synced together, and adds its record to the last one.
+    /// Advances the mark for a group of batches that will be synced together, and records it in the last
+    /// batch.
     ///
     /// A group that contains only peers' marks doesn't advance it. Otherwise two idle nodes would keep saving
     /// each other's marks forever.
@@ -54,7 +55,7 @@ impl Mark {
     }
 }
 
-/// Whether a batch has anything but peers' marks.
+/// Whether a batch contains anything other than peers' marks.
 fn has_data(batch: &Batch) -> bool {
     let is_witness_op = |op: &WriteOp| matches!(op, WriteOp::Put { keyspace: Keyspace::Meta, key, .. } if key.starts_with(WITNESS_PREFIX));
     !batch.ops().iter().all(is_witness_op)

@@ -17,7 +17,7 @@ pub const MAX_RANKED_MEMBERS: u32 = 8192;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexQuery {
     pub container: Container,
-    /// The floor of the head that the reader has seen.
+    /// The floor in the collection's head, as seen by the reader.
     pub floor: Stamp,
     /// The width of the filter: a power of two, at most [`Filter::MAX_WIDTH`].
     pub width: u32,

@@ -1,7 +1,7 @@
 //! Messages between shards of different nodes.
 //!
-//! Every request between nodes names the sender's ring version (rule 16), and a forwarded put also its
-//! deadline. States are sent whole (rule 3) and already encoded.
+//! Every request between nodes carries the sender's ring version (safety rule 16). A forwarded put also
+//! carries its deadline. States are sent in full (safety rule 3), already encoded.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ use crate::ring::transfer::Epoch;
 use crate::strong;
 use crate::token::{Partition, Token};
 
-/// Identifies a request between nodes: the sender's shard, and a number that the shard uses only once until
-/// the node restarts.
+/// Identifies a request between nodes. Consists of the sender's shard and a number that is unique within that
+/// shard until the node restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(u64);
 
@@ -85,9 +85,9 @@ impl RequestIds {
 /// Which acknowledgements a coordinator expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckMode {
-    /// One, when the state is on disk.
+    /// A single acknowledgement once the state is on disk.
     Durable,
-    /// One on receipt, and another when the state is on disk (for `dw` below `w`).
+    /// One acknowledgement on receipt and another once the state is on disk. Used when `dw` is less than `w`.
     ReceivedAndDurable,
 }
 
@@ -128,8 +128,8 @@ pub enum Completeness {
     Complete,
     /// The replica has quarantined damaged objects, and omits them from its responses.
     Damaged,
-    /// The replica lost its store, and is not readable until it is back in sync. The boot that detected the
-    /// loss distinguishes it from later losses; older releases send 0.
+    /// The replica lost its store and is unreadable until it is back in sync. Holds the boot at which the
+    /// loss was detected, to distinguish it from later losses. Older releases send 0.
     Lost(BootNumber),
     /// The replica is complete, but was reset after all owners lost their data. Holds the boot at which the
     /// requester detected its own loss.
@@ -145,9 +145,9 @@ impl Completeness {
 /// Why a state is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A put, to one of the key's primaries.
+    /// A put sent to one of the key's primaries.
     Write,
-    /// A put, to a fallback that keeps the state for this primary as a hint (rule 11).
+    /// A put sent to a fallback, which stores it as a hint for `owner` (safety rule 11).
     Hint { owner: NodeId },
     /// A state that other replicas already have: a delivered hint, a read repair, or part of an exchange.
     /// It is always merged; the limits on clients' writes do not apply.
@@ -218,7 +218,7 @@ impl ExchangeResponse {
     }
 }
 
-/// All objects with one token in a leaf.
+/// A summary of the objects in a leaf that share a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeafItem {
     pub token: Token,
@@ -242,7 +242,7 @@ pub enum ReplicateRefusal {
     Damaged,
     /// The receiver has reached its load limit.
     Overloaded,
-    /// Only the reserve of the receiver's disk is left. It accepts only repairs and deletes.
+    /// The receiver's disk is down to its reserve, so it accepts only repairs and deletes.
     DiskReserve,
     /// The receiver's space for hints is used up.
     HintsFull,
@@ -299,7 +299,7 @@ pub enum ShardMessage {
         round: CollectRound,
         response: ReadResponse,
     },
-    /// Coordinate this put as one of its replicas. Answered by [`Self::PutResponse`].
+    /// Coordinate this put as a replica of its key. Answered by [`Self::PutResponse`].
     ForwardPut {
         /// Chosen by the forwarding node. Duplicates are ignored, so the put is minted and acknowledged once.
         request: RequestId,
@@ -361,7 +361,7 @@ pub enum ShardMessage {
         request: RequestId,
         /// The responder's collection round.
         round: CollectRound,
-        /// Whether the responder has all of its acknowledged data that is relevant to this step.
+        /// Whether the responder still has all acknowledged data relevant to this step.
         completeness: Completeness,
         response: ExchangeResponse,
     },
@@ -406,6 +406,7 @@ pub enum ShardMessage {
         body: Box<StrongRequest>,
         /// As in [`Self::ForwardPut`].
         remaining: Duration,
+        /// As in [`Self::ForwardPut`].
         expires: Option<ProcessTime>,
         /// Whether the sender retains the value of its put, so that the response can omit it.
         keeps_value: bool,

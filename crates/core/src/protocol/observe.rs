@@ -1,5 +1,5 @@
-//! The events that the core reports. Logs, metrics, the console and the simulator's trace are all made from
-//! this one list, so they never disagree.
+//! Events reported by the core. Logs, metrics, the console and the simulator's trace all derive from these
+//! events, so they never disagree.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use crate::identity::BootNumber;
 use crate::protocol::mark::Mark;
 use crate::time::Instant;
 
-/// A time on the monotonic clock of another process. The default is before all times of every process.
+/// A time on another process's monotonic clock. The default sorts before any real time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessTime {
     pub boot: BootNumber,
@@ -22,8 +22,9 @@ impl ProcessTime {
 /// The response to a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProbeResponse {
-    /// The responding shard, and its node's shard count.
+    /// The responding shard.
     pub shard: u8,
+    /// The responding node's shard count.
     pub shards: u8,
     /// When the response was sent.
     pub time: ProcessTime,

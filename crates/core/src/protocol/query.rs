@@ -1,7 +1,8 @@
 //! Queries that a node sends to its own shards on behalf of operators and backups. Unlike requests, they
 //! involve no other node.
 //!
-//! To add a query, add a variant here, an arm in `shard::query`, and its required permission in the server.
+//! To add a query, add a variant here, a match arm in `shard/status.rs`, and its required permission in the
+//! server.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +35,8 @@ pub enum Query {
     },
     /// A page of this node's replica of a partition, for a backup.
     Copy(Box<CopyRequest>),
-    /// Raises the collection rounds of all partitions, so that strong keys get versions above this one.
+    /// Raises the collection round of every partition, so that strong keys get versions above the given
+    /// round.
     RaiseRounds(CollectRound),
 }
 

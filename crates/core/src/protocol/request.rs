@@ -30,7 +30,7 @@ use crate::types::{Change, Seen, TypeError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientRequestId(pub u64);
 
-/// A request as an API passes it to the shard of its key.
+/// A client request, routed to the shard that owns its key.
 #[derive(Clone, Debug)]
 pub struct ClientRequest {
     pub id: ClientRequestId,
@@ -64,7 +64,7 @@ pub enum Operation {
     Keys(Box<KeysRequest>),
     /// Read a page of one shard's change log, on any node.
     Changes(Box<ChangesRequest>),
-    /// Read or change a strong key. Gets, puts and deletes of strong keys are allowed too.
+    /// Read or change a strong key. The plain get, put and delete operations also accept strong keys.
     Strong(Box<StrongRequest>),
 }
 
@@ -211,8 +211,8 @@ impl NewValue {
         }
     }
 
-    /// Whether this is a typed change based on a read from before `round`. An unknown round counts as later
-    /// than any read.
+    /// Whether this is a typed change based on a read from before `round`. If the round is unknown (`None`),
+    /// every read counts as earlier.
     pub fn was_read_before(&self, round: Option<CollectRound>) -> bool {
         let Self::Typed(change) = self else { return false };
         change.seen.as_ref().is_some_and(|seen| round.is_none_or(|round| seen.round < round.0))
@@ -332,7 +332,7 @@ impl GetResponse {
         }
     }
 
-    /// The read state on which a typed change to this row is based.
+    /// Returns this read as the basis for a typed change to the row.
     pub fn seen(&self) -> Seen {
         Seen { round: self.round.0, generation: self.generation, state: self.state.clone() }
     }
@@ -361,10 +361,10 @@ impl ReplicaCounts {
 pub struct PutResponse {
     pub context: SealedContext,
     pub replicas: ReplicaCounts,
-    /// How many versions the object has now, if the minting node knows of more than one. Nodes of the first
-    /// release never send this.
+    /// The object's current version counts, if the minting node knows of more than one version. Version 0.1.0
+    /// never sends this field.
     pub versions: Option<VersionCounts>,
-    /// After a typed change, the encoded row at the minting replica.
+    /// The encoded row on the minting replica. Only set for typed changes.
     pub row: Option<Bytes>,
 }
 
@@ -374,7 +374,7 @@ pub struct ListPage {
     pub entries: Vec<ListEntry>,
     /// The start of the next page; `None` if the partition has no more keys.
     pub next: Option<ListPosition>,
-    /// For members, the collection round at which they were read.
+    /// In a member listing, the collection round at which the members were read.
     pub round: CollectRound,
     /// The bucket's generation on the replica.
     pub generation: Generation,
@@ -390,15 +390,15 @@ impl ListPage {
     }
 }
 
-/// Lets a coordinator check whether the replicas' outlines resolve a key the same way as a get. Older
-/// releases don't send it, so more keys need a get.
+/// Lets a coordinator check whether merging the replicas' outlines gives the same result as a get. Older
+/// releases don't send this, so more of their keys must be resolved with a get.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evidence {
     /// The collection round of each listed partition.
     pub rounds: BTreeMap<Partition, CollectRound>,
-    /// For each listed collection in which the replica has found a member, a hash of the first member's row.
+    /// A hash of each listed collection's first member row, if the replica found a member.
     pub first_members: BTreeMap<Key, u64>,
-    /// In a merged page, the keys whose existence only a get can determine.
+    /// Keys whose existence must be checked with a get. Only set in a merged page.
     pub disputed: BTreeSet<Key>,
 }
 
@@ -409,8 +409,8 @@ pub struct ListEntry {
     pub key: ObjectKey,
     /// The object's state without the bytes of its values.
     pub outline: ObjectState,
-    /// The size of the full state, or 0 if not reported (as by the first release). Includes the object's
-    /// members and their names, unless a page boundary [splits](ListPosition::splits) them.
+    /// The size of the full state, or 0 if not reported (version 0.1.0). Includes the object's members and
+    /// their names, unless a page boundary [splits](ListPosition::splits) them.
     pub bytes: u64,
     /// Whether this is a set or a map that has no members.
     pub is_emptied: bool,
@@ -454,7 +454,7 @@ pub enum RequestError {
     /// The partition is about to change owners. Nothing was sent.
     #[error("partition {0} is about to change owners: try again shortly", partition.get())]
     Moving { partition: Partition },
-    /// Only the disk's reserve is left. Nothing was written.
+    /// The disk is down to its reserve. Nothing was written.
     #[error(
         "the disk of the node is nearly full: new values are refused until there is more space; reads and deletes still work"
     )]
@@ -465,7 +465,7 @@ pub enum RequestError {
     /// The deadline passed before anything was sent.
     #[error("the deadline passed before the request could be started")]
     Expired,
-    /// A write was sent, and too few acknowledgements came in time. It may appear later.
+    /// The write was sent, but too few acknowledgements arrived in time. It may still take effect.
     #[error("{acked} of {needed} acknowledgements came in time: the write may appear later")]
     Indeterminate {
         /// The quorum size.
@@ -507,7 +507,7 @@ pub enum RequestError {
     /// A typed change is based on a read from before this collection round. Nothing was written.
     #[error("the replicas were collecting deleted data at this moment: try again")]
     LaterRound(CollectRound),
-    /// Some members of an update were written, and another was refused for this reason.
+    /// An update wrote some of its members before one was refused with the enclosed error.
     #[error("only some of the members or keys were written: {0}")]
     Partial(Box<RequestError>),
     /// The bucket was dropped during the request. Nothing was written.
@@ -528,7 +528,7 @@ pub enum RequestError {
         "the key has expired by one node's clock but not by another's, and no majority agrees on the time: check NTP, and start the nodes that are down"
     )]
     ClocksDisagree,
-    /// The node's own copy can't be read. It is reported, and never served.
+    /// The node's own copy is unreadable. The damage is reported, and the copy is never served.
     #[error("the object can't be read here: {0}")]
     Damaged(String),
 }

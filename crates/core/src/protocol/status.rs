@@ -21,17 +21,17 @@ pub struct ShardStatus {
     pub lagging_owners: BTreeMap<Partition, BTreeSet<NodeId>>,
     /// The hints stored on this shard, by owner.
     pub hints: BTreeMap<NodeId, HintStats>,
-    /// Whether the shard is still counting the hints that it had when it started. Until then, `hints` is
+    /// Whether the shard is still counting the hints that it found at startup. While this is set, `hints` is
     /// incomplete.
     pub counting_hints: bool,
-    /// Whether the shard may have hints that belong on other nodes, as after a change of the ring.
+    /// Whether the shard may hold hints that belong on other nodes, for example after a ring change.
     pub misplaced_hints: bool,
     pub background: BackgroundCounts,
     /// Number of tombstones, stripped values and removed members awaiting collection.
     pub garbage: u64,
     /// The current rate limit for background work, in bytes per second (rule 20, background budget).
     pub budget: u64,
-    /// Whether new values are refused because only the disk's reserve is left.
+    /// Whether new values are refused because the disk is down to its reserve.
     pub disk_reserved: bool,
     /// Sampled stage latencies of this shard's puts.
     pub writes: WriteDelays,
@@ -104,7 +104,7 @@ impl NodeStatus {
 pub struct PartitionStatus {
     /// The root of the Merkle tree; none while the tree is being built.
     pub root: Option<TreeSum>,
-    /// False from the loss of a store until the replica's data is restored (rule 19).
+    /// False while the replica is being refilled after losing its store (safety rule 19).
     pub is_readable: bool,
     /// The actor id under which the replica mints; none if it has minted nothing since the node started.
     pub actor: Option<ActorId>,
@@ -126,23 +126,24 @@ pub struct PartitionStatus {
 pub struct ScrubStats {
     /// How many objects consisted only of tombstones and expired values when they were read.
     pub tombstones: u64,
-    /// When the oldest of them was written, by the wall clock of its coordinator. None if there are none,
-    /// or if they were counted before the node restarted.
+    /// The write time of the oldest tombstone, according to its coordinator's wall clock. `None` if there are
+    /// no tombstones, or if they were counted before the node restarted.
     pub oldest_tombstone: Option<WallTime>,
     /// The length of the longest version vector.
     pub longest_vector: u32,
 }
 
-/// When a replica was last known to match the other owners. In each pair of owners the same one always
-/// initiates exchanges ([`crate::repair::exchange::is_initiator`]), and only that one learns the result.
+/// When a replica was last known to match the other owners. Each pair of owners has a fixed initiator for
+/// exchanges ([`crate::repair::exchange::is_initiator`]), and only the initiator learns the result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LastComparison {
     /// The other owners initiate all exchanges, or there are no other owners.
     #[default]
     ByPeers,
-    /// An exchange with some owner has not yet succeeded since the node started.
+    /// At least one owner has not been compared successfully since the node started.
     Pending,
-    /// Every owner has been compared. Holds the earliest start time among the latest exchanges with each.
+    /// Every owner has been compared. Holds the start time of the last exchange with the least recently
+    /// compared owner.
     At(Instant),
 }
 
@@ -171,7 +172,7 @@ pub struct HintStats {
     pub objects: u64,
     /// The size of all states.
     pub bytes: u64,
-    /// When the oldest hint was stored, by this node's wall clock.
+    /// The local wall-clock time at which the oldest hint was stored.
     pub oldest: Option<WallTime>,
 }
 
@@ -212,13 +213,12 @@ pub struct BackgroundCounts {
     pub collected: u64,
     /// Version vectors pruned by collection.
     pub pruned: u64,
-    /// Bytes read and sent in the background, as the budget counts them (rule 20).
+    /// Background bytes read and sent, as charged to the budget (safety rule 20).
     pub budgeted_bytes: u64,
     /// Encoded bytes of exchange requests and responses sent. The shell counts this and `repair_bytes_sent`,
     /// since only the shell encodes messages.
     pub exchange_bytes_sent: u64,
-    /// Encoded bytes of states sent to replicas that lacked them, by exchanges, read repair and delivered
-    /// hints.
+    /// Encoded bytes of the states sent to stale replicas by exchanges, read repair and hint delivery.
     pub repair_bytes_sent: u64,
 }
 

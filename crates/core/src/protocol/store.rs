@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 /// The separate key spaces of a store. Each is ordered by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Keyspace {
-    /// The objects of partitions that the node is a replica of. Keys begin with the token.
+    /// Objects in the partitions that this node replicates. Keys begin with the token.
     Objects,
     /// Full object states stored on behalf of other nodes.
     Hints,
@@ -117,8 +117,8 @@ impl Batch {
     }
 }
 
-/// A range of keys. It includes `from`, and all keys up to and beginning with `to`, so that a range of
-/// tokens can be given by its first and last token.
+/// An inclusive key range whose upper bound is a prefix: it also contains every key that starts with `to`.
+/// This lets a token range be expressed by its first and last token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     /// The first possible key.
@@ -210,7 +210,7 @@ pub trait ReadStore {
     /// The value of `key`, if it exists.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// The entries of `range` in key order, at most `limit`. To continue, scan again from just after the
+    /// Returns up to `limit` entries of `range` in key order. To continue, scan again from just after the
     /// last key.
     fn scan(
         &self,
@@ -219,8 +219,8 @@ pub trait ReadStore {
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError>;
 
-    /// The first keys of `range`, at most `limit`, and whether there may be more. An engine that stores values
-    /// apart from their keys doesn't read them.
+    /// Returns up to `limit` keys from the start of `range`, and whether there may be more. Engines that
+    /// store values separately from keys skip reading the values.
     fn scan_keys(
         &self,
         keyspace: Keyspace,
@@ -318,7 +318,7 @@ pub trait Store: ReadStore + Send + Sync {
     /// Removes every key of the range. This is durable after the next [`Self::sync`].
     fn drop_range(&self, keyspace: Keyspace, range: &KeyRange) -> Result<(), StoreError>;
 
-    /// An error if the store has failed and accepts no more writes.
+    /// Returns an error if the store has failed and no longer accepts writes.
     fn health(&self) -> Result<(), StoreError>;
 
     fn stats(&self) -> StoreStats;

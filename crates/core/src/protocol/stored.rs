@@ -21,7 +21,7 @@ pub struct StorageUsage {
 }
 
 impl StorageUsage {
-    /// One object with `values` different values and a size of `bytes`.
+    /// The usage of a single object with `values` distinct values and a size of `bytes`.
     pub fn object(values: u32, bytes: u64) -> Self {
         Self {
             objects: u64::from(values > 0),

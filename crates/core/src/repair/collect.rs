@@ -54,7 +54,7 @@ pub struct CollectionOutcome {
     pub partition: Partition,
     /// Whether all nodes agreed.
     pub is_decided: bool,
-    /// The candidates without agreement.
+    /// The tokens of the candidates that were not agreed on.
     pub disputed: Vec<Token>,
 }
 
@@ -63,8 +63,8 @@ impl Collection {
         self.partition
     }
 
-    /// Whether a round can succeed now: all the nodes that it needs can be reached, and this node has no hint for
-    /// the partition.
+    /// Whether a round can succeed now: all participants are healthy, and this node has no hints for the
+    /// partition.
     pub fn is_possible(partition: Partition, ring: &Ring, cx: &StepContext<'_>) -> bool {
         let (owners, holders) = required_peers(partition, ring, cx.view.me);
         let is_healthy = |node: &NodeId| cx.peers.is_healthy(cx.view, cx.now.instant, *node);
@@ -171,8 +171,8 @@ impl Collection {
         self.advance(cx)
     }
 
-    /// Excludes the candidates whose state differs on a peer. They are only marked until all nodes have
-    /// responded, since responses refer to positions in the list.
+    /// Marks the candidates whose state differs on a peer. They can't be removed until all nodes have
+    /// responded, since responses refer to list positions.
     fn mark_disputed(&mut self, matches: &[bool]) {
         for (candidate, is_match) in self.candidates.iter_mut().zip(matches) {
             if !is_match {

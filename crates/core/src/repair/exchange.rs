@@ -1,9 +1,9 @@
 //! Anti-entropy: two owners of a partition compare their trees and send each other the missing states.
 //!
-//! The paper, 4.7; rule 12 (Merkle trees). The initiator sends all requests, and pulls and pushes. The peer
-//! only responds ([`respond()`]) and keeps no state, so either side may crash at any point, and the next
-//! exchange simply starts over. Only whole states are sent, and they are merged (rules 3 and 5), so lost,
-//! late or duplicate messages do no harm.
+//! See section 4.7 of the paper and safety rule 12 (Merkle trees). The initiator drives the exchange, both
+//! pulling and pushing. The peer only responds ([`respond()`]) and keeps no state, so either side may crash
+//! at any point, and the next exchange simply starts over. Only whole states are sent, and they are merged
+//! (safety rules 3 and 5), so lost, late or duplicate messages do no harm.
 //!
 //! ```text
 //! Root(sum)          -> Same                                          both are equal: one message each way
@@ -15,11 +15,11 @@
 //! Replicate(object)  -> Replicated                                    what still differs, or is missing there
 //! ```
 //!
-//! An owner whose lost store is being refilled pulls data by exchanges of its own. Others push nothing to it,
-//! since everything would then be sent twice.
+//! An owner that is refilling a lost store pulls data through its own exchanges. Other owners don't push to
+//! it, since everything would then be sent twice.
 //!
-//! Several requests are in flight, and a distant peer gets larger ones. Memory is limited: leaves are compared a few at a
-//! time, and nothing more is requested while the disk is behind.
+//! Requests are pipelined, and are larger for distant peers. To bound memory, leaves are compared a few at a
+//! time, and requests pause while the disk is behind.
 
 mod compare;
 pub mod heal;
@@ -62,7 +62,8 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size limit for the states in one response. It is low because client requests wait while a response is
 /// read or merged.
 pub const MAX_STATES_BYTES: usize = 128 << 10;
-/// No further leaf is added to a response with this many items, since each item requires reading an object.
+/// The item count above which a response takes no more leaves. It is limited because each item requires
+/// reading an object.
 pub const MAX_ITEMS: usize = 256;
 /// The number of leaves in the first request for items. Later requests adapt to the number of items returned.
 const INITIAL_LEAVES_PER_REQUEST: usize = 16;
@@ -96,13 +97,14 @@ pub struct Exchange {
     deadline: Instant,
     /// Whether every response so far came from a readable, undamaged replica.
     is_authoritative: bool,
-    /// The peer's completeness in its last response.
+    /// The completeness that the peer last reported.
     completeness: Completeness,
     /// Leaves that differ and have not been compared in detail.
     leaves: VecDeque<LeafIndex>,
     leaves_per_request: usize,
     streams: Streams,
-    /// Whether the peer has run out of budget. No page is requested before this node's next slice.
+    /// Whether the peer has run out of budget. If so, page requests pause until this node's next budget
+    /// slice.
     is_throttled: bool,
     transfer: StateTransfer,
 }
@@ -114,12 +116,12 @@ pub struct ExchangeOutcome {
     pub started_at: Instant,
     /// Whether the peer's replica was readable and undamaged throughout (rule 19, lost data).
     pub is_authoritative: bool,
-    /// The peer's completeness in its last response.
+    /// The completeness that the peer last reported.
     pub completeness: Completeness,
     /// Whether all the peer's states that were missing or different locally are now on disk.
     pub pulled_all: bool,
-    /// How many objects were moved in either direction, all of them durably. `None` if the exchange was
-    /// aborted or an object did not arrive.
+    /// The number of objects durably transferred in either direction. `None` if the exchange was aborted or a
+    /// transfer failed.
     pub transferred: Option<u64>,
 }
 
@@ -259,8 +261,8 @@ impl Exchange {
         }
         self.deadline = cx.now.instant.after(STEP_TIMEOUT);
         let Some(ring) = cx.view.ring.clone() else { return Progress::Aborted };
-        // After a bucket drop, the round is the only remaining record of its strong keys' versions, so it
-        // must move with the data (rule 27).
+        // After a bucket is dropped, the collection round is the only record of how high its strong keys'
+        // versions were. So the round must move with the data (safety rule 27).
         if cx.view.is_moving(self.partition) || !cx.readable.contains(self.partition) {
             cx.replica.advance_round(self.partition, round, cx.out);
             for (key, state) in response.states() {

@@ -1,8 +1,8 @@
 //! The actor ids under which this shard mints, one for each partition and one for each hint (rule 1, actor ids).
 //!
-//! Each round that drops a row gives its partition a new id. A continuously written row is never identical on
-//! all owners, so it is never pruned and would accumulate these ids forever. A row with a long vector is
-//! therefore *pinned* to its id, which remains safe for any row that was not dropped.
+//! A partition gets a new id whenever a collection round drops one of its rows. A continuously written row is
+//! never identical on all owners, so it is never pruned and would accumulate these ids forever. A row with a
+//! long version vector is therefore *pinned* to its id, which is safe as long as that row is not dropped.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ impl<Scope: Clone + Ord> Actors<Scope> {
         self.mint_for(scope, None)
     }
 
-    /// Mints a dot. A `long_row` is pinned to its id.
+    /// Mints a dot. If `long_row` identifies a row with a long version vector, pins that row to its actor id.
     pub(crate) fn mint_for(&mut self, scope: &Scope, long_row: Option<Token>) -> Dot {
         let ActorState { actor, counter, pins } = self.scopes.entry(scope.clone()).or_default();
         let mut actor = *actor.get_or_insert_with(|| ActorId::new(self.random.bits()));

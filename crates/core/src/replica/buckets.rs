@@ -16,8 +16,8 @@ pub(super) struct CountedBuckets {
     /// See [`ReplicaLimits::counted_buckets`].
     max: usize,
     indexes: BTreeMap<BucketName, usize>,
-    /// Number of tracked buckets when the limit was first exceeded. These have been counted since their first
-    /// object.
+    /// The number of buckets tracked when the limit was first exceeded. Buckets with a lower index have been
+    /// counted since their first object.
     complete_below: Option<usize>,
     /// The buckets whose size is limited.
     limited: BTreeSet<BucketName>,
@@ -100,7 +100,7 @@ impl CountedBuckets {
         self.limited = limited;
     }
 
-    /// Empties a bucket in the counts of one partition.
+    /// Resets a bucket's usage to zero in one partition's counts.
     pub(super) fn clear(&self, bucket: &BucketName, counts: &mut BucketCounts) {
         if let Some(usage) = self.indexes.get(bucket).and_then(|&index| counts.usage.get_mut(index))
         {
@@ -130,9 +130,9 @@ impl CountedBuckets {
             && self.limited.iter().all(|bucket| self.usage(bucket, counts).is_some())
     }
 
-    /// Returns a partition's counts by bucket name, for saving. Returns `None` if some are missing, so that
-    /// the next start recounts. Omits buckets that were tracked only for a since-removed size limit, because
-    /// other partitions may never have counted them.
+    /// Returns a partition's counts by bucket name so that they can be saved. Returns `None` if any are
+    /// missing, which forces a recount at the next startup. Omits buckets that were tracked only for a size
+    /// limit that has since been removed, because other partitions may never have counted them.
     pub(super) fn by_name<'a>(
         &'a self,
         counts: &'a BucketCounts,
@@ -164,7 +164,8 @@ impl CountedBuckets {
         self.max = max;
     }
 
-    /// Sums each bucket's usage over `partition_counts`, which selects partitions by replication factor.
+    /// Sums each bucket's usage across partitions. `partition_counts` returns the counts to include for a
+    /// given replication factor.
     pub(super) fn total<'a>(
         &self,
         default_replicas: u8,

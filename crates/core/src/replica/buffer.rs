@@ -28,7 +28,7 @@ struct Write<V> {
     hash: u64,
     /// The leading bytes of `key`, used to filter range scans quickly.
     prefix: u64,
-    /// None once a later write has replaced it.
+    /// `None` once a later write to the same key has superseded this one.
     value: Option<V>,
     ticket: Ticket,
 }
@@ -70,7 +70,7 @@ impl<V> Buffer<V> {
         writes.push_back(Write { hash, prefix: prefix(&key, 0), key, value: Some(value), ticket });
     }
 
-    /// Releases synced writes. Values that have been overwritten since stay buffered.
+    /// Releases synced writes. A key stays buffered if it has a newer, unsynced write.
     pub(crate) fn release(&mut self, synced: Ticket) {
         while let Some(write) = self.writes.pop_front_if(|write| write.ticket <= synced) {
             if let Ok(entry) = self.newest.find_entry(write.hash, |seq| *seq == self.released) {

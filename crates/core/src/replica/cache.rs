@@ -1,9 +1,9 @@
 //! The object cache, which avoids store reads for recently used objects.
 //!
-//! A write needs the versions of the previous state, but hardly ever its values: a state that supersedes
-//! another replaces it as a whole (rules 4 and 5), and the tree needs only a digest (rule 12). A read needs
-//! everything. So the cache keeps the versions and the digest of each object that was recently written or
-//! read, and also the values if the state is small. Its memory is bounded.
+//! A write needs the previous state's versions but rarely its values, because a superseding state replaces it
+//! entirely (safety rules 4 and 5) and the tree needs only a digest (safety rule 12). A read needs the full
+//! state. The cache therefore keeps the versions and digest of every recently used object, plus the values if
+//! the state is small. Its memory use is bounded.
 //!
 //! Invariant: **the cache always agrees with the store**. A state and its cache entry change in the same
 //! step. An entry is removed when its object is deleted or quarantined, or no longer belongs to this node.
@@ -21,8 +21,8 @@ use crate::object::{ObjectDigest, ObjectState};
 use crate::protocol::status::CacheCounts;
 use circular::{CircularLog, Header};
 
-/// The largest state that is cached with its values, in bytes. For larger ones, the versions are enough for
-/// every write, and reading the state costs little compared with sending it.
+/// Maximum size in bytes of a state that is cached with its values. Larger states cache only their versions,
+/// which suffice for writes. Reading a large state from the store is cheap compared with sending it.
 pub(super) const MAX_CACHED_STATE_BYTES: usize = 4 << 10;
 /// The approximate size of a cache segment, of which there are at most [`MAX_SEGMENTS`]. A segment's index is
 /// rehashed when it grows, which would stall the shard if one segment held millions of objects.
@@ -31,7 +31,7 @@ const MAX_SEGMENTS: u64 = 256;
 /// Sentinel for a value count that is unknown or doesn't fit in a byte.
 const UNCOUNTED: u8 = u8::MAX;
 
-/// The cached data that a write needs about an object's previous state.
+/// The cached parts of an object's previous state that a write needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CachedVersions {
     pub(super) summary: Summary,
@@ -175,8 +175,8 @@ impl ObjectCache {
     }
 }
 
-/// Keys begin with a token, which is evenly distributed and the same in every run. Its first half is
-/// similar within a partition, so the second half is the hash.
+/// Uses the second half of the key's leading token as its hash. Tokens are evenly distributed and stable
+/// across runs, but the first half varies little within a partition.
 fn hash_of(key: &[u8]) -> u64 {
     key.get(8..).and_then(<[u8]>::first_chunk).map_or(0, |half| u64::from_be_bytes(*half))
 }

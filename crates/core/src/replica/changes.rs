@@ -31,7 +31,8 @@ pub use rows::change_log_rows;
 const MAX_LOGS: usize = 1024;
 /// Maximum number of entries per bucket, across all shards of a node.
 const MAX_ENTRIES: u64 = 10_000_000;
-/// A member with a longer name is logged as a change of its whole collection.
+/// Maximum length of a logged member name. A change to a member with a longer name is logged as a change to
+/// the whole collection.
 const MAX_MEMBER_NAME_BYTES: usize = 1024;
 
 /// Maximum number of entries deleted in one step.
@@ -44,13 +45,13 @@ const LEASE: Duration = Duration::from_mins(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteCause {
     Changed,
-    /// Another node has sent an object that this one did not have.
+    /// A peer sent an object that this node did not have.
     Copied,
     /// An internal rewrite that leaves the values unchanged.
     Maintenance,
 }
 
-/// A write of an object, as the logs see it.
+/// An object write to be recorded in the change logs.
 #[derive(Clone, Copy)]
 pub(super) struct LoggedWrite<'a> {
     pub(super) key: &'a ObjectKey,
@@ -81,7 +82,7 @@ pub struct ChangeLogs {
     ended: Vec<(LogId, Offset)>,
     /// All future entries have a higher offset.
     last_offset: Offset,
-    /// The first entry of each batch that is not on disk yet.
+    /// The ticket and first entry offset of each unsynced batch.
     unsynced: VecDeque<(Ticket, Offset)>,
     /// Whether this shard may ever have collected a tombstone.
     may_have_collected: bool,
@@ -133,8 +134,8 @@ impl ChangeLogs {
         }
     }
 
-    /// Adds an entry to the batch that writes an object, if its bucket is watched. The caller passes the entry's offset
-    /// to [`Self::on_written`].
+    /// Adds a log entry to an object's write batch if its bucket is watched. The caller must pass the
+    /// returned offset to [`Self::on_written`].
     pub(super) fn append(
         &mut self,
         now: Now,
@@ -144,7 +145,8 @@ impl ChangeLogs {
         let LoggedWrite { key, partition, before, after, cause } = write;
         self.may_have_collected |= after.is_none();
         let head = self.logs.get_mut(key.bucket())?;
-        // A partition that is being filled gets one entry when it is complete.
+        // Don't log objects copied into a partition that is being filled, since it gets a single entry once
+        // complete.
         let is_being_filled =
             || !partition.is_some_and(|partition| head.covered.contains(&partition));
         if cause == WriteCause::Maintenance || cause == WriteCause::Copied && is_being_filled() {
@@ -194,7 +196,7 @@ impl ChangeLogs {
         assert!(is_ordered, "entries become durable in the order of their offsets");
     }
 
-    /// All entries up to this offset are on disk, and future ones get a higher offset.
+    /// Returns the offset up to which all entries are on disk. Future entries get a higher offset.
     fn durable_offset(&mut self, now: Now) -> Offset {
         self.last_offset = offset_at(self.last_offset, now);
         self.unsynced.front().map_or(self.last_offset, |(_, first_offset)| first_offset.previous())
@@ -236,8 +238,8 @@ impl ChangeLogs {
         Ok(())
     }
 
-    /// At the limit, evicts the log that has been idle longest. Clients can invent any number of names, so
-    /// nonexistent buckets only compete with each other.
+    /// Evicts the longest-idle log if the limit is reached. Logs of nonexistent buckets only evict each
+    /// other, because clients can invent any number of names.
     fn evict_if_full(
         &mut self,
         now: Now,
@@ -250,7 +252,7 @@ impl ChangeLogs {
         let bucket_exists = exists(bucket);
         let candidates: Vec<&LogHead> =
             self.logs.values().filter(|head| exists(&head.bucket) == bucket_exists).collect();
-        // Cap the total too, since watched buckets change groups when they are created.
+        // Cap the total too, because creating a watched bucket moves its log from one limit to the other.
         if candidates.len() < MAX_LOGS && self.logs.len() < 2 * MAX_LOGS {
             return Ok(None);
         }
@@ -381,7 +383,7 @@ fn offset_at(min: Offset, now: Now) -> Offset {
     Offset { micros: min.micros.max(now.instant.as_micros()), ..min }
 }
 
-/// Whether a head has the same type, expiry, floor and plain siblings as before.
+/// Whether a write left a collection head's type, expiry, floor and plain siblings unchanged.
 fn is_same_collection(before: &OldState, after: &ObjectState) -> bool {
     let (OldState::State(before), false) = (before, after.entries().is_empty()) else {
         return false;

@@ -35,7 +35,8 @@ pub(super) const STRONG_TOMBSTONE_TTL: Duration =
     RETRY_WINDOW.saturating_add(Duration::from_mins(2));
 
 impl Candidates {
-    /// Whether a strong key was deleted long enough ago.
+    /// Whether a strong key's tombstone is unfenced and old enough to drop. If so, raises `max_version` to
+    /// cover it.
     fn may_drop_strong(&mut self, encoded: &EncodedState, wall: WallTime) -> bool {
         let Ok(state) = StrongState::decode(encoded.as_bytes()) else { return false };
         // Dropping the fence would let a lower fencing token be accepted again.
@@ -49,7 +50,7 @@ impl Candidates {
     }
 }
 
-/// The parameters of one step of the search for candidates.
+/// Parameters for one step of the candidate search.
 pub(super) struct Search<'a> {
     pub(super) partition: Partition,
     pub(super) safe_time: WallTime,
@@ -59,7 +60,8 @@ pub(super) struct Search<'a> {
     pub(super) limits: &'a ReplicaLimits,
 }
 
-/// Finds the candidates for collection rounds. Every replica keeps marks, but only the first owner searches.
+/// Finds the candidates for collection rounds. Every replica tracks garbage marks, but only a partition's
+/// first owner searches them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Collector {
     marks: Marks,
@@ -83,13 +85,13 @@ impl Collector {
         self.marks.cover(partition, due);
     }
 
-    /// Begins a pass over the marks of a partition that are due by `cutoff`, unless one is in progress.
+    /// Starts a pass over the partition's marks that are due by `cutoff`, unless a pass is already running.
     pub(crate) fn start_pass(&mut self, partition: Partition, cutoff: WallTime) {
         self.marks.start_pass(partition, cutoff);
     }
 
-    /// Collapses marks that another node is responsible for, to save memory. If this node takes over, it
-    /// reads the whole partition.
+    /// Collapses a partition's marks into one, to save memory while another node leads its collection. If
+    /// this node takes over, it has to read the whole partition.
     pub(crate) fn collapse_marks(&mut self, partition: Partition) {
         if let Some(due) = self.marks.first_due(partition) {
             self.marks.cover(partition, due);
@@ -174,8 +176,8 @@ impl Collector {
     }
 }
 
-/// Loads a candidate's object if its state matches, no other object has its token, and its related rows
-/// allow collecting it.
+/// Loads a candidate's object. Returns `None` if its state doesn't match, another object shares its token, or
+/// a related row prevents its collection.
 pub(super) fn load_candidate(
     candidate: &Candidate,
     wall: WallTime,

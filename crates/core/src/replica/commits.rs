@@ -38,7 +38,7 @@ pub enum Waiter {
     },
 }
 
-/// The batches that a shard has written, in the order of their tickets.
+/// Assigns tickets to a shard's write batches and tracks who is waiting for them to sync.
 #[derive(Clone, Debug, Default)]
 pub struct CommitQueue {
     last: Ticket,

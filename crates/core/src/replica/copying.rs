@@ -1,4 +1,4 @@
-//! Reads the objects of some leaves for a backup, a page at a time.
+//! Paged reads of the objects in selected Merkle leaves, for backups.
 
 use std::collections::BTreeSet;
 
@@ -95,7 +95,7 @@ fn ranges(
     })
 }
 
-/// The first and the last of each run of consecutive leaves.
+/// Groups consecutive leaves into inclusive `(first, last)` ranges.
 fn runs(leaves: &BTreeSet<LeafIndex>) -> Vec<(LeafIndex, LeafIndex)> {
     let mut runs: Vec<(LeafIndex, LeafIndex)> = Vec::new();
     for &leaf in leaves {

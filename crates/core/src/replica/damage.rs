@@ -107,7 +107,8 @@ impl Replica {
         Ok(Durability::Pending)
     }
 
-    /// Deletes a damaged object that no other owner has ever seen, unless it was written here since.
+    /// Deletes a damaged object that no other owner has seen, unless it has been rewritten locally since it
+    /// was quarantined.
     fn drop_damaged(
         &mut self,
         store_key: &StoreKey,
@@ -138,9 +139,9 @@ impl Replica {
     }
 
     /// Admits a request for a strong key. If the key is lost, only an unconditional put or delete may
-    /// proceed. Its value becomes the key's initial state, so that the key never appears absent before the
-    /// write is chosen. Versions don't repeat, since the acceptor stores its promises separately from the
-    /// key.
+    /// proceed. A put's value becomes the key's initial state, so that the key never appears absent before
+    /// Paxos chooses the write. Versions don't repeat, because the acceptor stores its promises separately
+    /// from the key.
     pub fn admit_strong(
         &mut self,
         key: &ObjectKey,

@@ -55,9 +55,9 @@ impl Replica {
         ObjectKey::new(bucket.clone(), key).in_generation(self.lifecycles.generation(bucket))
     }
 
-    /// For a strong key of a dropped bucket, ensures that later versions are higher than its own. This node's
-    /// ballots don't cover the version of a legacy object, or of a row from a peer that has yet to learn of
-    /// the drop.
+    /// If `key` is in a dropped strong bucket, advances the collection round so that future versions exceed
+    /// the key's. This is needed because local ballots don't cover legacy objects, or rows from a peer that
+    /// hasn't learned of the drop yet.
     pub fn retire_dropped_version(
         &mut self,
         key: &ObjectKey,
@@ -92,7 +92,8 @@ impl Replica {
         }
     }
 
-    /// Reads the keys of the next rows in a range, and the states of those that may belong to the bucket.
+    /// Checks the next page of `range` for live data in `bucket`. Scans keys first, and loads only the rows
+    /// that may belong to the bucket.
     pub fn inspect(
         &mut self,
         bucket: &BucketName,
@@ -147,7 +148,7 @@ impl Replica {
         };
         let state = read(key)?;
         if key.is_member() {
-            // A head that has expired here may have been renewed on a replica without this member.
+            // Ignore the head's expiry, since it may have been renewed on a replica that lacks this member.
             let head = Head::from_state(&read(&key.head())?);
             return Ok(member_value(&state, head.floor).is_some());
         }

@@ -23,7 +23,7 @@ const MAX_STRONG_KEYS: usize = 64;
 /// Typed values up to this size, such as counters, keep their bytes until their row is dropped.
 const LARGE_HEAD_BYTES: usize = 1024;
 
-/// The result of one step.
+/// The result of one expiry step.
 #[derive(Clone, Debug, Default)]
 pub struct ExpiryOutcome {
     /// Strong keys that have expired here. Only a majority can delete them.
@@ -40,7 +40,7 @@ pub(super) struct DueTimes {
 }
 
 impl DueTimes {
-    /// The due times that follow from the row alone.
+    /// Computes a row's due times without consulting related rows.
     pub(super) fn for_row(
         key: &ObjectKey,
         encoded: &EncodedState,
@@ -72,8 +72,8 @@ impl DueTimes {
     }
 }
 
-/// The time from which a collection round deletes a head's value. `None` if the value never expires, or is
-/// simply dropped with its row.
+/// The earliest time at which a collection round may delete a head's value. `None` if the value never expires
+/// or is simply dropped with its row.
 pub(super) fn cleared_at(key: &ObjectKey, state: &ObjectState) -> Option<WallTime> {
     if key.is_member() || state.entries().is_empty() || !state.has_values() {
         return None;
@@ -135,12 +135,12 @@ impl Expiry {
         self.marks.cover(partition, due);
     }
 
-    /// Begins a pass over the marks of a partition that are due by `cutoff`, unless one is in progress.
+    /// Starts a pass over the partition's marks that are due by `cutoff`, unless a pass is already running.
     pub(crate) fn start_pass(&mut self, partition: Partition, cutoff: WallTime) {
         self.marks.start_pass(partition, cutoff);
     }
 
-    /// The next marked row; `None` once the step has done enough.
+    /// Returns the next marked row, or `None` once the step reaches its limits or runs out of rows.
     pub(super) fn next_row(
         &mut self,
         step: &mut ExpiryStep<'_>,
@@ -152,8 +152,8 @@ impl Expiry {
         step.pass.next_row(&mut self.marks, rows)
     }
 
-    /// Returns a row without its expired or deleted values, if it has any that can be freed now. Values that
-    /// must wait are marked again.
+    /// Returns the row with its expired or deleted values stripped, or `None` if nothing can be freed yet.
+    /// Reschedules the row if it has values to free later.
     pub(super) fn strip(
         &mut self,
         step: &mut ExpiryStep<'_>,
@@ -173,7 +173,7 @@ impl Expiry {
             return None;
         }
         let is_plain = !encoded.is_strong();
-        // The version of a legacy object depends on its values (rule 21).
+        // Legacy objects are never stripped, because their version depends on their values (safety rule 21).
         if is_plain && step.may_strip && !key.bucket().is_strong() {
             return Some(state.stripped());
         }

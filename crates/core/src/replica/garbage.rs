@@ -29,13 +29,13 @@ const MAX_PINNED_IDS: usize = 8;
 /// This replica's response when it agrees to a round.
 #[derive(Clone, Debug)]
 pub struct Agreement {
-    /// For each candidate, whether it is on disk here in the same state.
+    /// For each candidate, whether this replica has the same state on disk.
     pub matches: Vec<bool>,
     /// The actor id under which this replica mints.
     pub live: Option<ActorId>,
     /// Earlier actor ids under which the replica still mints some matching candidates, by candidate index.
     pub pinned: BTreeMap<u32, ActorId>,
-    /// The batch that writes the agreement.
+    /// The ticket of the batch that persists the agreement.
     pub ticket: Ticket,
 }
 
@@ -51,7 +51,7 @@ pub struct Decision<'a> {
 }
 
 impl Replica {
-    /// Sets the marks for a state that is being written.
+    /// Schedules expiry and collection for a state that is being written.
     #[inline]
     pub(super) fn mark_written(&mut self, key: &ObjectKey, before: &OldState, after: NewState<'_>) {
         let was_typed =
@@ -187,9 +187,10 @@ impl Replica {
         Some(Agreement { matches, live, pinned, ticket })
     }
 
-    /// Drops or prunes the agreed objects, if their state is unchanged. A value that has not expired by this
-    /// replica's safe time is kept: the other owners get it back, still expired, and a later round drops it
-    /// everywhere. The round's leader also compacts typed rows and deletes their expired values.
+    /// Drops or prunes the agreed objects whose state is unchanged. A value that has not expired at this
+    /// replica's safe time is kept. It then replicates back to the other owners, where it is still expired,
+    /// and a later round drops it everywhere. The round's leader also compacts typed rows and deletes their
+    /// expired values.
     pub fn drop_collected(
         &mut self,
         wall: WallTime,
@@ -211,7 +212,7 @@ impl Replica {
                 // Only the local clock considers the value expired.
                 continue;
             }
-            // A head must outlive its members, so it first gets the floor that deletes them.
+            // A head must outlive its members, so an expired head is first given a floor that deletes them.
             let has_expired = must_be_cleared(&key, &state, wall);
             if !has_expired && self.members(store).is_garbage(&key, &state, wall) {
                 self.write_state(&key, &before, None, WriteCause::Changed, out);

@@ -1,8 +1,10 @@
-//! Indexes of a bucket's keys, on disk (rule 26, indexes). The store itself is in token order, with all buckets mixed.
+//! On-disk indexes of a bucket's keys (safety rule 26). The store itself is in token order and interleaves
+//! all buckets.
 //!
 //! A key-order index serves prefix listings. A token-order index lets a listing of a small bucket skip other
-//! buckets. Listings create an index and build it, one step per request. From then on its rows are written in
-//! the same batches as their objects. Unused indexes are dropped, so unlisted buckets cost nothing.
+//! buckets. The first listing creates the index, and each request advances its build by one step. From then
+//! on, index rows are written in the same batches as their objects. Unused indexes are dropped, so buckets
+//! that are never listed cost nothing.
 
 mod reading;
 mod rows;
@@ -74,7 +76,7 @@ pub(super) struct BuildStep<'a> {
     batch: Batch,
 }
 
-/// Reads a bucket's index, once that covers the partitions of a listing.
+/// Reads from an index that covers all of a listing's partitions.
 pub(super) struct IndexReader {
     id: IndexId,
     bucket: BucketName,
@@ -230,8 +232,8 @@ impl KeyIndexes {
         Ok(())
     }
 
-    /// Resumes the indexes that the previous run maintained for the same partitions. Drops all others, for
-    /// example because an older release ran in between.
+    /// Resumes the indexes that the previous run maintained for the same partitions. Drops all others, since
+    /// they may have missed writes, for example while an older release was running.
     pub(crate) fn load(
         &mut self,
         slot: ShardSlot,
@@ -245,7 +247,7 @@ impl KeyIndexes {
         let ShardSlot { index: shard, count: shards } = slot;
         (self.shard, self.scope) = (shard, IndexScope { boot, shards, ..self.scope });
         let previous = IndexScope { boot: BootNumber(boot.0.saturating_sub(1)), ..self.scope };
-        // Unreadable heads are not saved again, so the next start drops them.
+        // If the scan fails, the heads aren't saved under this boot, so the next startup drops their indexes.
         for row in store.scan(Keyspace::Meta, &rows::head_range(), usize::MAX).unwrap_or_default() {
             let Some(id) =
                 IndexId::from_head_key(&row.key).filter(|id| id.shard() % shards == shard)
@@ -269,8 +271,8 @@ impl KeyIndexes {
         }
     }
 
-    /// Saves changed heads, drops unused indexes, and deletes a batch of their rows. Indexes with stale rows
-    /// are dropped once all partitions `have_settled`. Returns whether there is more to delete.
+    /// Saves changed heads, drops unused indexes, and deletes a batch of their rows. If `have_settled` is set
+    /// (no partition is moving), also drops indexes with stale rows. Returns whether there is more to delete.
     pub(crate) fn maintain(
         &mut self,
         have_settled: bool,
@@ -302,7 +304,7 @@ impl KeyIndexes {
         self.synced = ticket;
     }
 
-    /// Starts a step of an index's build, and creates the index if the bucket has none in this order.
+    /// Starts a build step, first creating the index if the bucket has none for `order`.
     pub(super) fn start_build<'a>(
         &mut self,
         bucket: &'a BucketName,
@@ -338,7 +340,7 @@ impl KeyIndexes {
             .collect()
     }
 
-    /// Indexes a partition's next objects. Without `resume_after`, they are its last ones.
+    /// Indexes a partition's next objects. A `resume_after` of `None` marks the partition as fully indexed.
     pub(super) fn extend(
         &mut self,
         step: &mut BuildStep<'_>,
@@ -395,7 +397,7 @@ impl KeyIndexes {
     }
 }
 
-/// Whether a row is the head of one of a bucket's objects.
+/// Whether a row is a head in the bucket's current generation, as opposed to a member or a dropped row.
 pub(super) fn is_key_of(key: &ObjectKey, bucket: &BucketName, lifecycles: &Lifecycles) -> bool {
     key.bucket() == bucket && !key.is_member() && !lifecycles.is_dropped(key)
 }

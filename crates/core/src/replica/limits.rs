@@ -6,8 +6,8 @@ use crate::protocol::collect::MAX_CANDIDATES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaLimits {
-    /// Maximum number of buckets that a shard tracks, excluding those with a size limit. With 256 partitions,
-    /// each takes up to 8 KiB.
+    /// Maximum number of buckets whose usage a shard tracks, excluding those with a size limit. Each bucket
+    /// takes up to 8 KiB on a shard with 256 partitions.
     pub counted_buckets: usize,
     /// Maximum number of rows read for a token-order page. A page may therefore be empty and still have a
     /// next position.
@@ -18,9 +18,9 @@ pub struct ReplicaLimits {
     pub member_rows: usize,
     /// Number of rows added to an index per step.
     pub index_rows: usize,
-    /// Number of row keys read per step of the emptiness check before `make-strong`.
+    /// Number of row keys read per step while `make-strong` checks that a database is empty.
     pub inspected_rows: usize,
-    /// A listing in token order uses an index only if that skips more than this many bytes.
+    /// A token-order listing uses an index only if doing so skips more than this many bytes.
     pub sparse_bytes: u64,
     /// Maximum number of marked rows read per step of a pass.
     pub marked_rows: usize,

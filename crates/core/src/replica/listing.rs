@@ -1,5 +1,5 @@
-//! Serves the paged reads of a replica: a bucket's keys in token or key order, an object's members, queries of
-//! a member index, and a bucket's changes.
+//! Serves a replica's paged reads: key listings in token or key order, member listings, member index queries
+//! and change logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,8 +142,8 @@ impl Replica {
         Ok(ListPage { index_responses: vec![response], ..ListPage::default() })
     }
 
-    /// Fills a page with the bucket's rows that match `is_listed`, which also sees the rows of other buckets.
-    /// `finish` receives each entry with its whole state.
+    /// Fills a page with the bucket's rows that match `is_listed`. The predicate is also called for rows of
+    /// other buckets. `finish` post-processes each entry, which still holds its full state.
     fn paginate(
         &self,
         request: &ListRequest,
@@ -221,9 +221,9 @@ impl Replica {
         Evidence { rounds: rounds.collect(), ..Evidence::default() }
     }
 
-    /// Fails if a listed row may be damaged. As in a get, such a replica must not count (rule 19), because
-    /// the rest of the quorum may have missed that write. Damaged rows are quarantined immediately, so that
-    /// they get healed.
+    /// Fails if a listed row may be damaged. As in a get, this replica must then not count towards the quorum
+    /// (safety rule 19), because the other replicas may have missed the damaged write. Damaged rows are
+    /// quarantined immediately so that they get healed.
     fn check_undamaged(
         &mut self,
         request: &ListRequest,
@@ -250,7 +250,7 @@ impl Replica {
         if is_damaged { Err(Unreadable("a row is damaged".to_owned())) } else { Ok(()) }
     }
 
-    /// The next keys of a bucket in these partitions, in key order.
+    /// Lists the next page of a bucket's keys in these partitions, in key order.
     pub fn list_keys(
         &mut self,
         request: &KeysRequest,
@@ -410,14 +410,15 @@ impl Replica {
                     }
                     continue;
                 }
-                // One owner's state of a strong key may never be chosen by Paxos.
+                // Strong keys are excluded, because Paxos may never choose the state that one owner holds.
                 entry.is_current = is_primary(partition) && !request.bucket.is_strong();
             }
             page.entries.push(entry);
         }
     }
 
-    /// The fingerprint and the size of an object, and whether it is a collection; none if it can't be read.
+    /// Returns an object's fingerprint, its size and whether it is a collection, or `None` if it is
+    /// unreadable.
     fn fingerprint_of(
         &mut self,
         key: &ObjectKey,

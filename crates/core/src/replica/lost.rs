@@ -21,7 +21,7 @@ const LOST_KEY: &str = "the listing would lack an object that was lost on disk, 
     replace or delete the objects that the node's log names, or stop the node and run `stator accept-loss` to drop them";
 
 impl Unreadable {
-    /// Explains that an object or member is lost.
+    /// Builds the error for a lost object or member.
     pub(super) fn lost(key: &ObjectKey) -> Self {
         Self(if key.is_member() { LOST_MEMBER } else { LOST_VALUE }.to_owned())
     }
@@ -42,7 +42,7 @@ impl Quarantine {
         if is_incomplete { Err(Unreadable(message.to_owned())) } else { Ok(()) }
     }
 
-    /// Drops the lost members of an object whose members were all deleted.
+    /// Discards a collection's lost members after the whole collection has been deleted.
     pub(super) fn drop_lost_members(
         &mut self,
         head: &ObjectKey,
@@ -61,14 +61,14 @@ impl Quarantine {
     }
 }
 
-/// The key range of the members of the object with this token.
+/// The key range that holds an object's members, given the object's token.
 pub(super) fn member_range(token: Token) -> KeyRange {
     let (first, last) = token.member_range();
     StoreKey::range(first, last)
 }
 
-/// Whether a stored row may be one of the bucket's keys. Hashed keys always may, since their name is only in
-/// the value.
+/// Whether a stored row may be one of the bucket's keys. Always true for a hashed key, since its name is
+/// stored only in the value.
 pub(super) fn may_be_key_of(store_key: &StoreKey, bucket: &BucketName) -> bool {
     let name = store_key.object_key().ok().flatten();
     name.is_none_or(|name| name.bucket() == bucket && !name.is_member())

@@ -23,7 +23,7 @@ pub struct PurgeStep {
 }
 
 impl Replica {
-    /// Scrubs the scrub's next page. Returns the progress and the number of bytes read.
+    /// Scrubs one page. Returns the progress and the number of bytes read.
     pub fn scrub_page(
         &mut self,
         now: Now,
@@ -89,7 +89,7 @@ impl Replica {
         }
     }
 
-    /// Takes the scrub's next step; none if no scrub is due.
+    /// Runs one scrub step. Returns `None` if no scrub is due.
     #[cfg(test)]
     pub(super) fn scrub(
         &mut self,
@@ -107,8 +107,8 @@ impl Replica {
     /// Recomputes the dirty leaves of all trees. Returns whether there were any.
     pub fn recompute_dirty_leaves(&mut self, store: &dyn ReadStore) -> bool {
         let rows = Rows::new(&self.buffer, store);
-        // The tree no longer includes the damaged objects. So a write to one of them must not find its
-        // former state in the cache.
+        // The recomputed leaves exclude damaged objects, so evict those from the cache. Otherwise a later
+        // write would subtract the cached state from the tree.
         self.trees.recompute_dirty_leaves(&rows, |damaged| self.cache.remove(damaged))
     }
 
@@ -144,10 +144,11 @@ impl Replica {
         })
     }
 
-    /// Deletes up to `limit` objects of a partition, starting after `after`, and retires its actor id. The
-    /// final step also deletes the partition's metadata. All writes to the partition must be on disk
-    /// ([`Self::is_synced`]), or one could add an object behind the cursor. By now, nothing reads the
-    /// partition here or merges into it.
+    /// Deletes up to `limit` of a partition's objects following `after`, and retires its actor id. The final
+    /// step also deletes the partition's metadata.
+    ///
+    /// The partition must no longer be read or merged into locally. All of its writes must be on disk
+    /// ([`Self::is_synced`]), or a pending write could add an object behind the cursor.
     pub fn purge(
         &mut self,
         partition: Partition,

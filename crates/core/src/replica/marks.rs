@@ -102,7 +102,7 @@ impl Marks {
         }
     }
 
-    /// Marks the rows at a token, if this node is a replica of them.
+    /// Marks the rows at a token. Does nothing unless this node replicates the token's partition.
     pub(super) fn add(&mut self, token: Token, extent: Extent, due: WallTime) {
         let Some(partitions) = self.partitions else { return };
         let Some(marks) = self.by_partition.get_mut(&partitions.partition_of(token)) else {
@@ -179,8 +179,8 @@ impl Marks {
     }
 }
 
-/// A cursor over the rows that one step of some passes visits. It borrows neither the marks nor the rows, so
-/// the caller may change both between two rows.
+/// A cursor over the marked rows visited in one step, which may span several partitions. It borrows neither
+/// the marks nor the rows, so the caller can modify both while iterating.
 pub(super) struct PassStep<'a> {
     /// The remaining partitions, starting with the current one.
     partitions: &'a [Partition],
@@ -190,7 +190,7 @@ pub(super) struct PassStep<'a> {
     page: Option<MarkedPage>,
 }
 
-/// The unvisited rows of a page of a marked range.
+/// The rows left to visit in the current page.
 struct MarkedPage {
     range: KeyRange,
     rows: std::vec::IntoIter<Row>,
@@ -209,7 +209,7 @@ impl<'a> PassStep<'a> {
         }
     }
 
-    /// The next readable row; `None` at the end of the passes or of this step's limits.
+    /// Returns the next readable row, or `None` once the passes are finished or the step reaches its limits.
     pub(super) fn next_row(
         &mut self,
         marks: &mut Marks,
@@ -231,7 +231,7 @@ impl<'a> PassStep<'a> {
         }
     }
 
-    /// Leaves the unvisited rows to the next step. Returns the number of bytes read.
+    /// Ends the step and requeues its unvisited rows. Returns the number of bytes read.
     pub(super) fn finish(mut self, marks: &mut Marks) -> u64 {
         if let Some(page) = self.page.take() {
             let last = page.last_visited.expect("a page is kept only after yielding a row");
@@ -254,7 +254,7 @@ impl<'a> PassStep<'a> {
             else {
                 continue;
             };
-            // Buffered rows come on top of the limit.
+            // Buffered rows can push a page over the limit.
             self.rows_left = self.rows_left.saturating_sub(rows.len());
             self.bytes += rows.iter().map(Row::bytes).sum::<u64>() as usize;
             return Some(MarkedPage {

@@ -22,7 +22,7 @@ use crate::time::Stamp;
 use crate::token::Token;
 use crate::types::{Rank, Score, ScoreRange, member_value};
 
-/// Collections with fewer rows keep no index, and are reread for each query.
+/// Minimum number of rows for an index to be retained. Smaller collections are reread for each query.
 const MIN_ROWS: usize = 128;
 
 /// Memory overhead per sorted set member, excluding its name.
@@ -51,7 +51,7 @@ struct MemberIndex {
     unindexed: Option<KeyRange>,
     count: u64,
     filter: Filter,
-    /// None if the collection is not sorted, or too large.
+    /// The members in score order; `None` if the collection is unsorted or too large.
     ranks: Option<BTreeSet<Rank>>,
     rank_bytes: usize,
     last_used: u64,
@@ -77,7 +77,8 @@ impl MemberIndex {
         Filter::MAX_BYTES + self.rank_bytes
     }
 
-    /// Adds a row, or removes it if `sign` is -1. Rows without a value are left out, so removals cost nothing later.
+    /// Adds a row, or removes it if `sign` is -1. Rows without a value are skipped, so removed members add no
+    /// cost to later queries.
     fn add(&mut self, key: &ObjectKey, row: &EncodedState, sign: i32) {
         let is_member = |(container, _): &(Container, Bytes)| {
             *container == self.container && key.is_member_of(&self.head)
@@ -93,7 +94,7 @@ impl MemberIndex {
         let Some(ranks) = &mut self.ranks else { return };
         let (score, bytes) = (Score::from_value(&value), RANK_BYTES + name.len());
         if sign > 0 {
-            // A slice would keep its whole row in memory.
+            // Copy the name, since a slice would keep its whole row in memory.
             self.rank_bytes +=
                 bytes * usize::from(ranks.insert((score, Bytes::copy_from_slice(&name))));
         } else {
@@ -180,7 +181,7 @@ impl MemberIndexes {
         {
             match before {
                 OldState::State(row) => index.add(key, row, -1),
-                // Typed rows are always read in full, so there is nothing to remove.
+                // Typed rows are always read in full, so these cases have no indexed state to remove.
                 OldState::Absent | OldState::Cached(_) | OldState::Replaced(_) => {}
                 OldState::Unknown => return,
             }

@@ -28,7 +28,7 @@ pub(super) enum MemberStatus {
     Unknown,
 }
 
-/// A read-only view that relates the rows of a typed object to each other.
+/// A read-only view for checks that span a typed object's head and members.
 pub(super) struct Members<'a> {
     rows: Rows<'a>,
     quarantine: &'a Quarantine,
@@ -114,7 +114,7 @@ impl<'a> Members<'a> {
         Some(head_state.as_ref().map(Head::from_state).unwrap_or_default().floor)
     }
 
-    /// Whether a row has no visible data, and no metadata that a late update needs.
+    /// Whether a row has neither visible data nor metadata that a late update may still need.
     pub(super) fn is_garbage(&self, key: &ObjectKey, state: &ObjectState, wall: WallTime) -> bool {
         if state.entries().is_empty() {
             return is_dead(state, wall);
@@ -139,16 +139,17 @@ impl<'a> Members<'a> {
         !has_plain && (head.live(wall).is_none() || is_empty())
     }
 
-    /// Whether the object's other rows allow a round to change this one. A member is dropped only if every
-    /// owner has the head that deletes it. A head is dropped only after its members, which would otherwise
-    /// reappear when the key is reused.
+    /// Whether the object's other rows allow a round to collect or compact this row. A member is dropped only
+    /// if every owner has the head that deletes it. A head is dropped only after its members, which would
+    /// otherwise reappear when the key is reused.
     pub(super) fn allows_collecting(
         &self,
         key: &ObjectKey,
         state: &ObjectState,
         wall: WallTime,
     ) -> bool {
-        // An owner whose clock is ahead would drop the row alone, and get it back with the next exchange.
+        // Wait out the retention period. Otherwise an owner with a fast clock would be the only one to drop
+        // the row, and would get it back in the next exchange.
         if !is_past_retention(state, wall) && self.is_invisible(key, state, wall) {
             return false;
         }
@@ -175,7 +176,7 @@ impl<'a> Members<'a> {
             return false;
         }
         let head = Head::from_state(state);
-        // A counter absorbs the plain number that is its base.
+        // A plain number that serves as the counter's base is not a separate sibling.
         let is_separate = |value: &Document| {
             !matches!(value, Document::Counter(_)) || counter_base(state).is_none()
         };

@@ -46,7 +46,7 @@ struct QuarantineEntry {
     healable_from: Option<Instant>,
     /// Whether the object was written since it was quarantined. Further damage would lose those writes too.
     is_written: bool,
-    /// Whether that write was a complete value, as opposed to a partial, typed change.
+    /// Whether the latest write since quarantine stored a complete value rather than a partial typed change.
     is_replaced: bool,
 }
 
@@ -111,11 +111,10 @@ impl Quarantine {
         Ok(())
     }
 
-    /// The objects of a partition that may be healed now and whose names are known.
+    /// Returns the partition's quarantined objects that are ready to heal and have a known name.
     ///
-    /// Each object first waits for the maximum request timeout (rule 19, lost data). This replica may have
-    /// acknowledged the lost data to a coordinator that is still waiting for other replicas, in which case no
-    /// other owner may have it yet.
+    /// An object is ready only after the maximum request timeout (safety rule 19, lost data). Until then, a
+    /// write that this replica acknowledged and then lost may still be on its way to the other owners.
     pub(crate) fn healable(
         &mut self,
         partition: Partition,
@@ -256,7 +255,7 @@ impl Quarantine {
         out.push(Effect::Observe(Observation::Damaged { description }));
     }
 
-    /// Whether an object's wait for healing has yet to start, as it does again after new damage.
+    /// Whether the object's pre-heal waiting period has not started yet. New damage resets the period.
     pub(super) fn is_newly_damaged(&self, store_key: &StoreKey) -> bool {
         self.objects.get(store_key).is_some_and(|entry| entry.healable_from.is_none())
     }
@@ -292,15 +291,15 @@ fn decode_row(value: &Bytes) -> Option<(StoreKey, Option<ObjectKey>)> {
     Some((store_key, reader.name().ok()))
 }
 
-/// Quarantines an object whose value a salvage could not copy. Returns its name, for logging.
+/// Quarantines an object whose value could not be salvaged. Returns its name for logging.
 pub fn mark_quarantined(batch: &mut Batch, store_key: &StoreKey) -> String {
     let name = store_key.object_key().ok().flatten();
     batch.put(Keyspace::Meta, quarantine_row(store_key), row_value(store_key, name.as_ref()));
     describe(store_key, name.as_ref())
 }
 
-/// On a stopped node, drops the quarantined objects that no other owner can heal, keeping any data written to
-/// them since. Returns their names.
+/// Drops the quarantined objects that no other owner can heal, and returns their names. Keeps any data
+/// written to them since they were quarantined. The node must be stopped.
 pub fn drop_lost_objects(
     store: &dyn ReadStore,
     ownership: Ownership<'_>,

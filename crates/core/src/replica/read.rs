@@ -1,5 +1,5 @@
-//! Object reads, both for clients and peers and before writes. States come from the object buffer, the cache
-//! or the store, in that order.
+//! Reads objects for clients and peers, and loads the previous state for writes. States come from the object
+//! buffer, the cache or the store, in that order.
 //!
 //! A quarantined object is not served (rule 19, lost data). A write sees only the data written since the
 //! quarantine, or an absent object if there is none.
@@ -100,8 +100,8 @@ impl Replica {
         }
     }
 
-    /// Caches a state that was read from the store, and returns its digest. Partitions that this node no longer owns are left out,
-    /// since their objects may be about to be deleted ([`Self::purge`]).
+    /// Caches a state read from the store and returns its digest. Returns `None` without caching if this node
+    /// no longer owns the partition, since its objects may be about to be deleted ([`Self::purge`]).
     fn cache_state(
         &mut self,
         store_key: &StoreKey,
@@ -115,7 +115,7 @@ impl Replica {
         Some(digest)
     }
 
-    /// The digest of the state that [`Self::read`] would return, for readers that need nothing else.
+    /// Like [`Self::read`], but returns only the state's digest.
     pub fn read_digest(
         &mut self,
         key: &ObjectKey,

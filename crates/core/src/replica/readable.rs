@@ -2,13 +2,14 @@
 //! but serves reads of a partition only once it is in sync with enough other owners (rule 19, lost data).
 //!
 //! Other coordinators may still be collecting acknowledgements for writes that this node acknowledged and
-//! then lost. They wait at most the maximum request timeout, so only exchanges that start after it count. The
-//! list of unreadable partitions is persisted. After a restart, the wait starts again if any data was lost.
+//! then lost. They give up after the maximum request timeout, so an exchange counts only if it starts at
+//! least that long after the loss was detected. The list of unreadable partitions is persisted. After a
+//! restart, the wait starts over if any data was lost.
 //!
-//! If all owners have lost their data, the first to notice becomes readable. The others would then mistake it
-//! for an owner that kept its store, and wait for each other forever. It therefore records them on disk, and
-//! reports the total loss to each until that owner is readable too. The report includes the boot at which
-//! that owner detected its loss, so it can't be applied to a later loss.
+//! If all owners have lost their data, the first to notice becomes readable. The others could mistake it for
+//! an owner that kept its store, and wait for each other forever. To prevent this, the first owner records
+//! the others on disk and keeps reporting the total loss to each until it is readable too. The report
+//! includes the boot at which the recipient detected its loss, so it can't be applied to a later loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,7 @@ pub struct ReadablePartitions {
     unreadable: BTreeMap<Partition, Recovery>,
     /// The other owners of each partition that suffered a total loss.
     shared_losses: BTreeMap<(Partition, NodeId), SharedLoss>,
-    /// Only exchanges that begin at this time or later are taken into account.
+    /// The earliest start time for an exchange to count towards recovery.
     pub recovery_starts_at: Instant,
 }
 
@@ -64,7 +65,7 @@ struct Recovery {
     is_total_loss: bool,
 }
 
-/// Another owner that also lost its data. Everything that it still has was pulled.
+/// Another owner that also lost its data. This node has pulled whatever that owner had left.
 #[derive(Clone, Copy, Debug)]
 struct PeerLoss {
     lost_at: BootNumber,
@@ -75,8 +76,9 @@ struct PeerLoss {
 }
 
 impl Recovery {
-    /// Whether this node has all surviving data of the partition. Either it is in sync with all other owners,
-    /// or they all lost their data too and each was pulled from after the last loss was detected.
+    /// Whether this node has all of the partition's surviving data. This holds if it is in sync with all
+    /// other owners, or if they all lost their data too and it has pulled from each of them since detecting
+    /// the last loss.
     fn is_complete<'a>(&self, mut owners: impl Iterator<Item = &'a NodeId> + Clone) -> bool {
         let is_synced = |owner| {
             self.synced_with.contains(owner) || self.is_total_loss && self.lost.contains_key(owner)
@@ -92,8 +94,8 @@ impl Recovery {
 }
 
 impl ReadablePartitions {
-    /// Reads which of this shard's partitions were not readable before the restart. If any data was lost, the wait
-    /// for coordinators starts again.
+    /// Loads the partitions that were unreadable before the restart. If any data was lost, restarts the wait
+    /// for in-flight writes to time out.
     pub fn load(
         &mut self,
         now: Instant,
@@ -124,8 +126,7 @@ impl ReadablePartitions {
         Ok(())
     }
 
-    /// Records that the store was lost or can't be trusted. None of these partitions is readable from now
-    /// on.
+    /// Marks these partitions as unreadable because the store was lost or can't be trusted.
     pub fn on_store_lost(
         &mut self,
         now: Instant,
@@ -190,7 +191,8 @@ impl ReadablePartitions {
         self.unreadable.get(&partition)?.lost_at
     }
 
-    /// The partitions that the shell has marked as lost before this start.
+    /// The partitions that the shell marked as lost during startup, and that have no detection boot recorded
+    /// yet.
     pub fn new_losses(&self) -> Vec<Partition> {
         self.unreadable()
             .filter(|&partition| self.is_lost(partition) && self.lost_at(partition).is_none())
@@ -215,8 +217,8 @@ impl ReadablePartitions {
             || self.shared_loss(partition, owner).is_some()
     }
 
-    /// If `owner` was part of a total loss and isn't known to be readable yet, the boot at which it detected
-    /// its loss.
+    /// The boot at which `owner` detected its loss, if it was part of a total loss and isn't known to be
+    /// readable yet.
     pub fn shared_loss(&self, partition: Partition, owner: NodeId) -> Option<BootNumber> {
         self.shared_losses
             .get(&(partition, owner))
@@ -224,7 +226,8 @@ impl ReadablePartitions {
             .map(|loss| loss.lost_at)
     }
 
-    /// Records an owner's report of a total loss, which this node detected at boot `lost_at`.
+    /// Records an owner's report of a total loss. Ignores the report unless `lost_at` is the boot at which
+    /// this node detected its own loss.
     pub fn record_total_loss(&mut self, partition: Partition, lost_at: BootNumber) {
         if let Some(recovery) = self.unreadable.get_mut(&partition) {
             recovery.is_total_loss |= recovery.lost_at == Some(lost_at);
@@ -245,8 +248,8 @@ impl ReadablePartitions {
         }
     }
 
-    /// Records that another owner has lost its data too, and that everything it has by now is on disk here. The
-    /// exchange must have begun at [`Self::recovery_starts_at`] or later.
+    /// Records that another owner also lost its data, and that whatever it currently holds is on this node's
+    /// disk. The exchange must have started no earlier than [`Self::recovery_starts_at`].
     pub fn record_peer_loss(
         &mut self,
         partition: Partition,
@@ -331,8 +334,8 @@ fn mark_unreadable(
     }
 }
 
-/// Marks only these partitions as lost, for a shell that has salvaged the rest of a damaged store. Their
-/// trees are built anew.
+/// Marks only these partitions as lost, and forces a rebuild of their trees. The shell calls this after
+/// salvaging the rest of a damaged store.
 pub fn mark_partitions_lost(batch: &mut Batch, partitions: impl IntoIterator<Item = Partition>) {
     for partition in partitions {
         mark_unreadable(batch, [partition], LOST);

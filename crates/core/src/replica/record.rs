@@ -5,7 +5,7 @@
 //!       | bucket length, bucket, key length, key, encoded state    if it has only a hash of the name
 //! ```
 //!
-//! The state is stored in the form in which it was sent, so that no value has to be copied.
+//! The state is stored in its wire encoding, which avoids copying values.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -24,7 +24,7 @@ impl StoreKey {
         }
     }
 
-    /// The range of the objects in a partition, after a given one.
+    /// The key range of a partition's objects, starting just past `after` if given.
     pub fn range_after(
         partitions: PartitionCount,
         partition: Partition,
@@ -45,7 +45,7 @@ impl StoreKey {
     }
 }
 
-/// The value to store for an object.
+/// Encodes an object's on-disk record.
 pub fn encode_record(store_key: &StoreKey, key: &ObjectKey, state: &EncodedState) -> Bytes {
     if !store_key.is_hashed() {
         return state.as_bytes().clone();
@@ -57,7 +57,7 @@ pub fn encode_record(store_key: &StoreKey, key: &ObjectKey, state: &EncodedState
     out.freeze()
 }
 
-/// The name and the state of a stored object.
+/// Decodes an on-disk record into the object's name and state.
 pub fn decode_record(
     store_key: &StoreKey,
     value: &Bytes,

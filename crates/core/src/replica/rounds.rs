@@ -18,9 +18,9 @@ use crate::token::Partition;
 
 const PREFIX: &[u8] = b"round/";
 
-/// The maximum distance of a strong key's ballot above its partition's collection round. A node that lost its
-/// store has forgotten its promises, so it restarts at a round above all of them, which the others learn from
-/// it.
+/// How far a strong key's ballot may exceed its partition's collection round. A node that lost its store has
+/// forgotten its promises, so it skips ahead by this much to get above all of them. The other owners then
+/// learn the new round from it.
 pub(crate) const MAX_BALLOT_LEAD: u64 = 1 << 40;
 
 /// This node's round for each partition, including partitions that the node does not own.
@@ -29,10 +29,10 @@ pub struct Rounds {
     partitions: Table<Partition, RoundRecord>,
 }
 
-/// The record of one partition. The default applies if there is none on disk.
+/// A partition's persisted round state. Partitions without a record on disk use the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoundRecord {
-    /// False from the loss of the store until an owner has reported its round.
+    /// Whether the round is known. False after the store is lost, until an owner reports its round.
     pub is_known: bool,
     pub round: CollectRound,
     /// The last round to which this node agreed.
@@ -74,9 +74,9 @@ impl Rounds {
         }
     }
 
-    /// Raises a partition's round above all ballots in the writes that its sole owner lost, so that no strong
-    /// key version is issued twice. An earlier raise may be among the lost writes, so the round also grows
-    /// with the store's last boot number, which is recorded elsewhere.
+    /// Raises a partition's round above every ballot that its sole owner may have lost, so that no strong key
+    /// version is issued twice. A previous increase may itself have been lost, so the round also scales with
+    /// the store's last boot number, which is recorded elsewhere.
     pub(super) fn skip_lost(&self, batch: &mut Batch, partition: Partition, boot: BootNumber) {
         let entry = self.entry(partition);
         let above_known = entry.round.0.saturating_add(MAX_BALLOT_LEAD);
@@ -88,9 +88,9 @@ impl Rounds {
         );
     }
 
-    /// Raises rounds above all strong key versions issued after a snapshot was taken. Any snapshot may be
-    /// restored again later, so the round is the time in microseconds, which grows faster than any key's
-    /// version. Only the loss of a store takes a round beyond that.
+    /// Raises rounds after a restore, above every strong key version issued since the snapshot was taken. A
+    /// snapshot may be restored more than once, so the new round is the current time in microseconds, which
+    /// grows faster than any key's version. A round only gets ahead of the clock after a store is lost.
     pub fn skip_restored(
         &self,
         batch: &mut Batch,
@@ -126,7 +126,7 @@ impl Rounds {
         self.partitions.keys(|entry| !entry.is_known).into_iter()
     }
 
-    /// Whether this node has agreed to this round of the partition, with its present store.
+    /// Whether this node agreed to `round` for the partition and has not lost its store since.
     pub fn has_agreed(&self, partition: Partition, round: CollectRound) -> bool {
         self.entry(partition).agreed == round && round > CollectRound::default()
     }
@@ -135,7 +135,7 @@ impl Rounds {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 
-    /// Advances to the round of another node, which refuses states of earlier ones.
+    /// Advances to a peer's round if it is later, since the peer refuses states from earlier rounds.
     #[inline]
     pub fn advance(
         &mut self,
@@ -187,8 +187,8 @@ impl Rounds {
         }
     }
 
-    /// Resets a round that no live owner knows. If this node `has_lost` the partition, strong key versions
-    /// continue from the current time, as after a restore.
+    /// Resets a round that no live owner knows. If this node lost the partition (`has_lost`), strong key
+    /// versions continue from the current time, as they do after a restore.
     pub fn restart(
         &mut self,
         partition: Partition,
@@ -201,7 +201,7 @@ impl Rounds {
         self.learn(partition, round, commits, out);
     }
 
-    /// Records that the store was lost, and with it the rounds of these partitions.
+    /// Marks these partitions' rounds as unknown because the store was lost.
     pub fn mark_lost(
         &mut self,
         partitions: impl IntoIterator<Item = Partition>,

@@ -79,7 +79,7 @@ impl<'a> Rows<'a> {
         self.buffer.range(range).map(|(_, write)| write)
     }
 
-    /// The objects in a range, at most `limit` of them from the store. Buffered states replace stored ones.
+    /// Scans a range, reading at most `limit` objects from the store and overlaying the buffered states.
     pub(super) fn scan_rows(&self, range: &KeyRange, limit: usize) -> Result<RowPage, Unreadable> {
         let stored =
             self.store.scan(Keyspace::Objects, range, limit).map_err(Unreadable::from_error)?;
@@ -145,7 +145,7 @@ impl<'a> Rows<'a> {
         rows.next().is_none().then_some(object)
     }
 
-    /// All objects with this token, without damaged ones.
+    /// Returns all objects with this token, skipping damaged ones.
     pub(crate) fn states_at(&self, token: Token) -> Vec<(ObjectKey, EncodedState)> {
         // Ignore read errors: the peer will request the objects again.
         let result = self.scan_rows(&StoreKey::range(token, token), usize::MAX);
@@ -155,7 +155,7 @@ impl<'a> Rows<'a> {
         )
     }
 
-    /// The contents of a leaf, in token order, without damaged objects.
+    /// Returns a leaf's items in token order, skipping damaged objects.
     pub(crate) fn leaf_items(
         &self,
         partitions: PartitionCount,

@@ -70,7 +70,7 @@ impl Ownership<'_> {
         }
     }
 
-    /// The partition's owners in each ring in which this node is one of them.
+    /// The partition's owner list from each ring in which this node is an owner.
     fn owners(&self, partition: Partition) -> impl Iterator<Item = &Vec<NodeId>> {
         let rings = std::iter::once(self.ring).chain(self.previous);
         let lists = rings.filter_map(move |ring| ring.table.get(partition.index()));
@@ -79,8 +79,8 @@ impl Ownership<'_> {
 }
 
 impl SalvageAction {
-    /// Adds a partition's records to the salvaged store. `rounds` holds the readable round records, and
-    /// `boot` is the last boot that used the store.
+    /// Writes the metadata for this action to the salvaged store. `rounds` holds the round records that were
+    /// still readable, and `boot` is the last boot that used the store.
     pub fn record(
         self,
         partition: Partition,

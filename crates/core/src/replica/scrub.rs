@@ -1,12 +1,12 @@
-//! The scrub. It reads every object of a partition, a few at a time, while requests continue (rule 12,
-//! Merkle trees; the traps "Merkle trees drift from the data" and "damaged objects").
+//! The scrub, which incrementally reads every object in a partition while requests are being served (safety
+//! rule 12, Merkle trees; the traps "Merkle trees drift from the data" and "damaged objects").
 //!
 //! The scrub builds the partition's tree after startup, and verifies checksums. If a tree no longer matches
 //! its objects, the scrub corrects and reports it. Writes behind the scrub's cursor also update the tree
 //! being built; objects ahead of it are read later anyway.
 //!
-//! The scrub also announces the buckets that it finds. Normally the node that accepts a bucket's first write
-//! does so, but it may be lost before the announcement spreads.
+//! The scrub also announces the buckets that it finds. A bucket is normally announced by the node that
+//! accepts its first write, but that node may fail before the announcement spreads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::token::Partition;
 
 /// Maximum number of objects read per step.
 const MAX_ROWS_PER_STEP: usize = 256;
-/// The assumed size of an object before any was read. It is large, so that the first step reads few
+/// The object size assumed until actual sizes are known. Deliberately large, so that the first step reads few
 /// objects.
 const ASSUMED_OBJECT_BYTES: u64 = 64 << 10;
 
@@ -33,7 +33,7 @@ pub(crate) struct Scrub {
     /// The mean object size in the last non-empty page.
     mean_object_bytes: Option<u64>,
     finished_at: BTreeMap<Partition, Instant>,
-    /// The buckets announced since the start.
+    /// The buckets announced since startup.
     announced: BTreeSet<BucketName>,
 }
 
@@ -79,7 +79,7 @@ impl Scrub {
         (*store_key <= scrub.cursor).then_some(&mut scrub.tree)
     }
 
-    /// When the last scrub of a partition was finished; none if there was none since the start.
+    /// When the partition's last scrub finished; `None` if none has finished since startup.
     pub(crate) fn finished_at(&self, partition: Partition) -> Option<Instant> {
         self.finished_at.get(&partition).copied()
     }
@@ -111,7 +111,7 @@ impl Scrub {
 
     fn next_partition(&self, trees: &Trees, now: Instant, interval: Duration) -> Option<Partition> {
         let has_no_tree = |partition: &&Partition| !trees.contains(**partition);
-        // A tree saved by a clean stop is trusted for one interval.
+        // A tree saved during a clean shutdown is trusted for one interval.
         let last_scrubbed =
             |partition: &Partition| self.finished_at.get(partition).copied().unwrap_or_default();
         let is_due = |partition: &&Partition| now >= last_scrubbed(partition).after(interval);
@@ -123,14 +123,15 @@ impl Scrub {
         owned().find(has_no_tree).or_else(uncounted).or_else(oldest).copied()
     }
 
-    /// Takes the tree being built, to add a page to it. Until it is returned, writes don't update it.
+    /// Takes the partially built tree so that the caller can add a page. Writes don't update the tree until
+    /// it is handed back with `Self::suspend`.
     pub(super) fn resume(&mut self, partition: Partition) -> Option<PartitionTree> {
         let scrub = self.active.take()?;
         assert_eq!(scrub.partition, partition, "one partition is scrubbed at a time");
         Some(scrub.tree)
     }
 
-    /// Keeps a tree that has all objects up to `cursor`, for the next step.
+    /// Saves a partially built tree, which covers all objects up to `cursor`, for the next step.
     pub(super) fn suspend(&mut self, partition: Partition, cursor: StoreKey, tree: PartitionTree) {
         self.active = Some(ActiveScrub { partition, cursor, tree });
     }
@@ -139,7 +140,8 @@ impl Scrub {
         self.finished_at.insert(partition, now);
     }
 
-    /// Adapts the size of the next page to these rows, and returns their size in bytes.
+    /// Updates the mean object size, which determines the next page's row limit. Returns the total size of
+    /// `rows` in bytes.
     pub(super) fn record_page(&mut self, rows: &[Row]) -> u64 {
         let bytes = rows.iter().map(Row::bytes).sum::<u64>();
         self.mean_object_bytes = bytes.checked_div(rows.len() as u64).or(self.mean_object_bytes);

@@ -11,7 +11,7 @@ use crate::protocol::store::ReadStore;
 use crate::strong::{EncodedStrong, LocalState};
 
 impl Replica {
-    /// Reads a strong key's newest and durable states. Fails if they are unknown, permanently or for now.
+    /// Reads a strong key's newest and durable states. Fails if they are temporarily or permanently unknown.
     pub fn read_strong(
         &mut self,
         key: &ObjectKey,

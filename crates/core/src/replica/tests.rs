@@ -80,7 +80,7 @@ pub(super) fn mint(
     minted
 }
 
-/// All pages of the bucket `carts`.
+/// Lists the bucket `carts` and returns all pages.
 fn list(replica: &mut Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
     let mut request = ListRequest {
         bucket: BucketName::new("carts".into()).expect("a bucket"),
@@ -178,9 +178,8 @@ fn healable(replica: &mut Replica, since: Instant) -> Vec<ObjectKey> {
     healable_at(since.after(Deadline::MAX_TIMEOUT))
 }
 
-/// The trap "damaged objects" and rules 1 and 19. A damaged object is not served, but accepts writes,
-/// and the actor id of its partition is retired. It is served again only when its peers have healed it, and
-/// a restart does not change that.
+/// A damaged object accepts writes but is not served until peers have healed it, even across a restart. Its
+/// partition's actor id is retired (safety rules 1 and 19; the trap "damaged objects").
 #[test]
 fn damaged_object_is_writable_but_unreadable_until_healed() {
     let mut replica = replica(1);
@@ -218,7 +217,7 @@ fn damaged_object_is_writable_but_unreadable_until_healed() {
     assert_eq!(reloaded.quarantine.count(Partition::new(0)), 0);
 }
 
-/// Such an object would be too large to replicate.
+/// Without the size limit, an object could grow too large to replicate.
 #[test]
 fn sibling_is_refused_above_size_limit() {
     let (mut replica, disk, mut out) = (replica(1), Disk::default(), Effects::new());
@@ -281,8 +280,8 @@ fn stamps_exceed_all_seen_stamps() {
     assert!(mint_at(20, ahead.clone()) > ahead.stamp);
 }
 
-/// Acknowledged means on disk. If a peer sends a state that is already here but not synced yet, the
-/// acknowledgement waits for its batch.
+/// An acknowledgement promises durability, so a duplicate of an unsynced state must wait for the original's
+/// batch to sync.
 #[test]
 fn duplicate_state_is_acked_after_original_syncs() {
     let mut replica = replica(1);
@@ -302,7 +301,7 @@ fn duplicate_state_is_acked_after_original_syncs() {
     assert_eq!(durability, Ok(Durability::OnDisk));
 }
 
-/// After the limit was lowered, a put that adds no sibling still succeeds.
+/// A put that adds no sibling succeeds even if the limit has been lowered below the current count.
 #[test]
 fn max_siblings_is_inclusive_and_allows_replacement() {
     let mut replica = replica(1);
@@ -318,7 +317,7 @@ fn max_siblings_is_inclusive_and_allows_replacement() {
     assert_eq!(state.siblings().len(), 2);
 }
 
-/// Buffered objects beyond the last stored one of a page belong to a later page. Objects that are both
+/// Buffered objects that sort after a page's last stored object belong to a later page. Objects that are both
 /// stored and buffered are listed once, wherever the page ends.
 #[test]
 fn listing_keeps_buffered_objects_at_page_boundary() {
@@ -343,7 +342,7 @@ fn listing_keeps_buffered_objects_at_page_boundary() {
     assert_eq!(listed_keys, keys);
 }
 
-/// The key of an object contains its name as long as it fits into a store's key. Longer names are hashed.
+/// A store key embeds the object's name if it fits, and a hash of the name otherwise.
 #[test]
 fn store_key_is_hashed_only_above_max_length() {
     let key_with_len = |len: usize| {
@@ -380,7 +379,7 @@ fn non_object_writes_share_commit_order() {
     assert_eq!(replica.on_synced(third), [waiter(3)]);
 }
 
-/// No other owner has ever seen the object, and nothing was written to it since. So healing it removes it.
+/// Healing removes a damaged object that no other owner has seen and that has not been rewritten locally.
 #[test]
 fn healing_removes_object_unknown_to_peers() {
     let mut replica = replica(1);

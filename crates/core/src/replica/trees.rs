@@ -1,9 +1,9 @@
-//! The Merkle trees of this shard's partitions, which change in the same step as the objects (the paper,
-//! 4.7; rule 12, Merkle trees).
+//! The Merkle trees of this shard's partitions. They are updated in the same step as the objects (section 4.7
+//! of the paper; safety rule 12).
 //!
-//! A partition has a tree when all of its objects have been read (see [`super::scrub`]), or when the tree
-//! that a clean stop saved has been loaded. From then on, each write changes one leaf. If the state before
-//! a write can't be read, the leaf is computed again from its objects.
+//! A partition's tree is either built by reading all of its objects (see [`super::scrub`]) or loaded from a
+//! snapshot saved during a clean shutdown. From then on, each write updates one leaf. If a write can't read
+//! the previous state, the leaf is recomputed from its objects.
 
 pub(super) mod snapshot;
 
@@ -36,7 +36,8 @@ pub(super) struct ObjectCounts {
 }
 
 impl ObjectCounts {
-    /// The contribution of a state with this digest. A member only adds to the size of its object.
+    /// Computes the contribution of a state with this digest. Member rows count towards the size but not the
+    /// object count.
     pub(super) fn new(key: &ObjectKey, digest: ObjectDigest, usage: StorageUsage) -> Self {
         Self::with_sum(key, TreeSum::for_object(key, digest), usage)
     }
@@ -58,7 +59,7 @@ impl ObjectCounts {
         self.usage.bytes.saturating_sub(after.usage.bytes)
     }
 
-    /// The contribution before a write; none if it is not known.
+    /// The previous state's contribution, or `None` if that state is unknown.
     pub(super) fn from_old_state(key: &ObjectKey, before: &OldState) -> Option<Self> {
         match before {
             OldState::Absent => Some(Self::default()),
@@ -111,7 +112,7 @@ impl PartitionTree {
         }
         match before {
             Some(before) => {
-                // These saturate, because a saved tree may have come without an exact count.
+                // Saturate, because a tree loaded from a snapshot may have inexact counts.
                 self.bytes = self.bytes.saturating_sub(before.state_bytes);
                 self.garbage = self.garbage.saturating_sub(before.is_garbage.into());
                 self.merkle.replace(leaf, before.sum, after.sum);
@@ -155,7 +156,7 @@ impl PartitionTree {
     }
 
     pub(super) fn on_tombstones_dropped(&mut self, count: u32) {
-        // The statistics omit tombstones written since the last scrub.
+        // Saturate, because the statistics omit tombstones written since the last scrub.
         self.stats.tombstones = self.stats.tombstones.saturating_sub(count.into());
         if self.stats.tombstones == 0 {
             self.stats.oldest_tombstone = None;
@@ -182,7 +183,7 @@ pub(crate) struct Trees {
 }
 
 impl Trees {
-    /// The partition and the leaf of an object; none if this node is not a replica of the partition.
+    /// Returns an object's partition and leaf, or `None` if this node doesn't replicate the partition.
     pub(super) fn locate(&self, key: &ObjectKey) -> Option<(Partition, LeafIndex)> {
         let (partitions, token) = (self.partitions?, key.token());
         let partition = partitions.partition_of(token);
@@ -216,7 +217,7 @@ impl Trees {
         self.by_partition.get_mut(&partition)
     }
 
-    /// The tree of a partition; none while it is incomplete.
+    /// The partition's Merkle tree; `None` if it isn't built yet or has dirty leaves.
     pub(crate) fn merkle(&self, partition: Partition) -> Option<&Tree> {
         let tree = self.by_partition.get(&partition)?;
         tree.dirty.is_empty().then_some(&tree.merkle)
@@ -237,7 +238,8 @@ impl Trees {
         self.by_partition.get(&partition).map_or(0, |tree| tree.garbage)
     }
 
-    /// Sets the buckets that have a size limit. Partitions are scrubbed to count any that were untracked.
+    /// Sets the buckets that have a size limit. Adding a previously untracked bucket triggers a scrub to
+    /// count it.
     pub(crate) fn set_limited_buckets(&mut self, limited: BTreeSet<BucketName>) {
         self.buckets.set_limited(limited);
     }
@@ -290,7 +292,8 @@ impl Trees {
         self.buckets.set_max(max);
     }
 
-    /// The index under which a bucket is counted; `None` if there are too many buckets.
+    /// Returns a bucket's index in the usage counts, assigning one if needed. Returns `None` if there are too
+    /// many buckets.
     #[inline]
     pub(super) fn track_bucket(&mut self, bucket: &BucketName) -> Option<usize> {
         self.buckets.get_or_assign(bucket)

@@ -17,8 +17,8 @@ use crate::token::Partition;
 use crate::types::{Change, Document, Head, Minter, TypeError};
 use crate::version::Dot;
 
-/// The size of an object above which no sibling is added. Nodes send each other whole objects of at most 64 MiB, and a
-/// merge of two can be twice as large as either.
+/// The object size above which new siblings are refused. Nodes exchange whole objects of at most 64 MiB, and
+/// merging two objects can double their size.
 const MAX_SIBLING_BYTES: usize = 32 << 20;
 
 /// A write that is to be minted.
@@ -31,7 +31,7 @@ pub struct Write<'a> {
     pub value: NewValue,
     /// Whether a typed change is based on a read from before this replica's collection round (rule 13).
     pub is_seen_outdated: bool,
-    /// While clocks disagree: the latest time that none of them disputes (rule 25).
+    /// The latest time that no clock disputes. Only set while clocks disagree (safety rule 25).
     pub undisputed_time: Option<WallTime>,
     /// The write's rank under last-write-wins.
     pub precedence: Precedence,
@@ -57,7 +57,7 @@ pub struct MintedWrite {
 pub enum MintError {
     /// The current state can't be read.
     Unreadable(Unreadable),
-    /// The object would have more siblings than its bucket allows, or larger ones than nodes can send each other.
+    /// The object would exceed its bucket's sibling limit, or become too large to replicate.
     TooManySiblings {
         /// The sibling count after the write.
         siblings: u32,
@@ -70,12 +70,12 @@ pub enum MintError {
     /// A typed change is based on data that this replica doesn't have, and that a collection round may have
     /// removed.
     Outdated,
-    /// The write would remove an expired value that is still alive by a peer's clock.
+    /// The write would remove a value that has expired locally but not according to a peer's clock.
     ClocksDisagree,
 }
 
-/// The newest stamp minted by this shard. The next stamp is higher, unless this one is in the future, so that
-/// a wrong clock doesn't affect other keys.
+/// Tracks the newest stamp minted by this shard, so that the next one is higher. Stamps from the future are
+/// ignored, so that one bad timestamp doesn't spread to other keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamps {
     newest: Stamp,
@@ -128,8 +128,8 @@ impl Write<'_> {
         !matches!(self.value, NewValue::Typed(_)) && (is_newest || covers_all())
     }
 
-    /// Applies the write, with as many dots from `mint` as it needs. Returns the new state, the write's own dot, and the
-    /// context for the writer's next put.
+    /// Applies the write, calling `mint` for each dot it needs. Returns the new state, the write's own dot,
+    /// and the context for the writer's next put.
     pub(crate) fn apply(
         self,
         mut state: ObjectState,
@@ -179,7 +179,8 @@ fn is_single_newer_version(state: &ObjectState, previous: Stamp) -> bool {
     state.entries().is_empty() && matches!(state.siblings(), [only] if only.stamp > previous)
 }
 
-/// Refuses a number that would silently become the base of a counter: after a put of 5, a counter at 1 would read 6.
+/// Refuses to put a number that would silently become a counter's base. For example, a counter at 1 would
+/// read 6 after a put of 5.
 fn check_not_counter_base(
     state: &ObjectState,
     content: &Content,
@@ -195,8 +196,8 @@ fn check_not_counter_base(
     Err(MintError::Type(TypeError::blind_put_to_counter()))
 }
 
-/// Merges the state that a typed change was based on, since the change only replaces entries that are present
-/// (rule 24).
+/// Merges in the state that a typed change was based on, because the change can only replace entries that are
+/// present locally (safety rule 24).
 fn merge_seen(
     state: ObjectState,
     change: &Change,

@@ -6,8 +6,8 @@
 //! ideal is fractional (for only as many members as necessary). A replica that stays is free and a move has a
 //! cost, so the min-cost flow moves the fewest replicas over all ways to round the ideals.
 //!
-//! Partition p belongs to shard p mod S, so a unit reaches its member through that shard. The fuller a shard is, the
-//! more the next unit costs. [`Priority`] says whether that weighs less than a move, or more.
+//! Partition p belongs to shard p mod S, so a unit reaches its member through that shard. The fuller a shard
+//! is, the more the next unit costs. [`Priority`] determines whether this cost outweighs the cost of a move.
 //!
 //! ```text
 //!            k           1              1                 whole part
@@ -16,22 +16,22 @@
 //!                   if there are fewer zones                   if there is a fraction
 //! ```
 //!
-//! There is always a flow that places every replica. Proof: give each member the same fraction of a replica
-//! of every partition, its ideal divided by Q. This satisfies all bounds, and a network whose bounds are
-//! whole numbers then also has a flow of whole units. That flow fills every edge into the sink, so no
-//! member gets less than the whole part of its ideal. It fills every edge out of the source, so each
-//! partition is spread over as many zones as possible.
+//! There is always a flow that places every replica. Proof: give each member the same fraction of every
+//! partition, namely its ideal divided by Q. This satisfies all bounds, and since the bounds are integers, an
+//! integral flow exists too. That flow saturates every edge into the sink, so each member gets at least the
+//! integer part of its ideal. It also saturates every edge out of the source, so each partition is spread
+//! over as many zones as possible.
 
 use super::flow::{Edge, EdgeSpec, Network, Vertex};
 use super::ideals::{Demand, Share, Site};
 use super::rendezvous;
 use crate::token::{Partition, PartitionCount};
 
-/// Which goal wins when few moves and even shards conflict.
+/// Which goal wins when minimising moves conflicts with balancing shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Priority {
     FewestMoves,
-    /// Replicas move only to relieve a shard, if necessary.
+    /// Allows extra moves whose only purpose is to relieve an overloaded shard.
     EvenShards,
 }
 
@@ -47,7 +47,8 @@ impl Priority {
     /// The edges from a shard to its member. `even_load` is the lowest possible partition count of the
     /// fullest shard.
     fn shard_edges(self, even_load: u32) -> impl Iterator<Item = EdgeSpec> {
-        // Ordinary plans also fill the emptier shards first, so that the next plan finds them even.
+        // Ordinary plans also fill the emptier shards first, so that the next plan starts from balanced
+        // shards.
         let (free, step) = match self {
             Self::FewestMoves => (even_load.saturating_sub(1), 1),
             Self::EvenShards => (even_load, 64),
@@ -84,7 +85,7 @@ impl Layout {
         Vertex((Self::FIXED_VERTICES + self.sites + site * self.shards + shard as usize) as u32)
     }
 
-    /// The site of a vertex, if the vertex is one of its shards.
+    /// The site that `vertex` belongs to, or `None` if it is not a shard vertex.
     fn site_of(self, vertex: Vertex) -> Option<usize> {
         let site =
             (vertex.0 as usize).checked_sub(Self::FIXED_VERTICES + self.sites)? / self.shards;
@@ -99,7 +100,7 @@ impl Layout {
         Vertex((self.first_partition() + partition) as u32)
     }
 
-    /// Carries the replicas of a partition that may share a zone with another one.
+    /// The vertex for replicas that may share a zone with another replica of the partition.
     const fn sharing(self, partition: usize) -> Vertex {
         Vertex((self.first_partition() + self.partitions + partition) as u32)
     }
@@ -112,7 +113,7 @@ impl Layout {
         self.first_partition() + 2 * self.partitions
     }
 
-    /// The partition of a vertex, if the vertex is one of its zones.
+    /// The partition that `vertex` belongs to, or `None` if it is not a zone vertex.
     fn partition_of(self, vertex: Vertex) -> Option<usize> {
         (vertex.0 as usize).checked_sub(self.first_zone()).map(|offset| offset / self.zones)
     }
@@ -150,7 +151,7 @@ impl AssignInput<'_> {
     }
 }
 
-/// The new holders of each partition, sorted by site.
+/// Computes the new holders of each partition, sorted by site.
 pub(super) fn assign(
     input: AssignInput<'_>,
     demand: Demand,
@@ -169,8 +170,8 @@ pub(super) fn assign(
     for partition in 0..layout.partitions {
         source_edges.push(add_partition(&mut network, layout, partition, input, demand));
     }
-    // Replicas that can stay are placed first, one of each partition at a time. This spreads the moves over
-    // the partitions: one loses two of its replicas only if that can't be avoided.
+    // Place the replicas that can stay first, one per partition in each pass. This spreads out the moves, so
+    // two replicas of the same partition move only if that is unavoidable.
     let mut placed = 0;
     for _ in 0..demand.replicas {
         for edge in &source_edges {
@@ -251,8 +252,8 @@ fn add_partition(
     source_edge
 }
 
-/// Adds the edges to members that do not have the partition. Each partition has its own order of members.
-/// This way a member shares its partitions with many others, and all of them can help when it fails.
+/// Adds the edges to members that don't hold the partition. Each partition ranks the members differently, so
+/// that a member shares its partitions with many peers, all of which can help when it fails.
 fn add_moves(
     network: &mut Network,
     layout: Layout,

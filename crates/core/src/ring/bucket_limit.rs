@@ -1,7 +1,7 @@
 //! Limits the number of buckets, since every node stores and gossips all of them.
 //!
 //! The limit applies only where a client's write enters the cluster. Replication, hints, repair and gossip
-//! accept any bucket, so an accepted write is never lost to it.
+//! accept any bucket, so the limit never causes an accepted write to be lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,14 +11,15 @@ use crate::object::BucketName;
 use crate::ring::view::View;
 use crate::time::Instant;
 
-/// If an admitted bucket has not appeared in the view after this time, its write has failed.
+/// How long an admitted bucket may take to appear in the view before the write is assumed to have failed.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Decides whether a client of this node may create a bucket.
 #[derive(Debug)]
 pub struct BucketLimit {
     max: usize,
-    /// Buckets that were admitted and are not in the view yet. Without them, a burst would overshoot the limit.
+    /// Admitted buckets that are not in the view yet. Counting them keeps a burst from overshooting the
+    /// limit.
     reserved: BTreeSet<BucketName>,
     reserved_until: Instant,
     /// The number of buckets in the last view.

@@ -44,10 +44,10 @@ enum Departure {
 
 /// Applies the changes in a fixed order: first joins, then new weights and zones, then departures.
 ///
-/// A replacement without a staged join inherits the old member's name, zone and weight. One with a staged
-/// join keeps its own name and zone. It inherits the weight unless one is staged for it, because replacing a
-/// machine shouldn't move other members' data. A node that joins under the old member's name is that member,
-/// rejoining after the loss of its directory.
+/// A replacement without a staged join inherits the old member's name, zone and weight. With a staged join,
+/// it keeps its own name and zone, but still inherits the weight unless a new weight is staged, because
+/// replacing a machine shouldn't move other members' data. A node that joins under the old member's name is
+/// treated as that member rejoining after losing its directory.
 pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMembers, PlanError> {
     let mut members = ring.members.clone();
     let joining = apply_joins(ring, changes, &mut members)?;

@@ -1,10 +1,10 @@
 //! Finds a minimum-cost flow through a network.
 //!
-//! This is the primal-dual method. Potentials make the reduced cost of every usable edge 0 or more. Flow is
-//! pushed along edges whose reduced cost is 0 (Dinic's blocking flows). When there is no such path left,
-//! Dijkstra's algorithm finds the cheapest remaining one, and new potentials make that one free. At every
-//! moment the flow has the least cost for its size. Placing replicas takes few phases, so this is
-//! fast. Nothing depends on randomness or on the order of a hash map, so equal networks give equal flows.
+//! Uses the primal-dual method. Potentials keep the reduced cost of every usable edge non-negative. Flow is
+//! pushed along "free" edges, whose reduced cost is 0 (Dinic's blocking flows). When no free path is left,
+//! Dijkstra's algorithm finds the cheapest remaining path, and the potentials are updated to make it free.
+//! The flow always has the minimum cost for its value. Placing replicas takes few phases, so this is fast.
+//! The result is deterministic: nothing depends on randomness or hash map order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +18,7 @@ impl Vertex {
     }
 }
 
-/// An edge of a network, numbered from 0 in the order of addition.
+/// An edge of a network, numbered from 0 in insertion order.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Edge(u32);
 
@@ -47,8 +47,8 @@ struct ResidualEdge {
     reverse_residual: u32,
 }
 
-/// An edge as seen from one of its ends. The halves of one vertex are adjacent in memory, because most of
-/// the time is spent on iterating over them.
+/// An edge as seen from one of its endpoints. A vertex's half-edges are contiguous in memory, because
+/// iterating over them dominates the running time.
 #[derive(Clone, Copy, Debug)]
 struct HalfEdge {
     to: Vertex,
@@ -69,19 +69,19 @@ pub(super) struct Network {
     source: Vertex,
     sink: Vertex,
     edges: Vec<ResidualEdge>,
-    /// The index of each vertex's first half, followed by the total number of halves.
+    /// The index of each vertex's first half-edge, followed by the total number of half-edges.
     offsets: Vec<u32>,
     halves: Vec<HalfEdge>,
-    /// For each edge, the index of its half in forward direction. Edges beyond this list were added later.
+    /// The index of each edge's forward half. Edges added since the last `build_adjacency` have no entry.
     forward: Vec<u32>,
     potential: Vec<i64>,
     level: Vec<u32>,
-    /// For each vertex, the half to try next in the current phase.
+    /// For each vertex, the half-edge to try next in the current phase.
     current: Vec<u32>,
 }
 
 impl Network {
-    /// A network with this many vertices and no edges.
+    /// Creates a network with the given number of vertices and no edges.
     pub(super) fn new(vertices: usize, source: Vertex, sink: Vertex) -> Self {
         Self {
             source,
@@ -126,7 +126,7 @@ impl Network {
             .map(|(edge, _)| (edge.from, edge.to))
     }
 
-    /// Sorts the halves by vertex, if edges were added since this was last done.
+    /// Groups the half-edges by vertex, if edges were added since the last call.
     fn build_adjacency(&mut self) {
         if self.forward.len() == self.edges.len() {
             return;
@@ -196,7 +196,7 @@ impl Network {
         &self.halves[start as usize..end as usize]
     }
 
-    /// The cost of a half at the current potentials. Non-negative if it has residual capacity.
+    /// The cost of a half-edge at the current potentials. Non-negative if it has residual capacity.
     fn reduced_cost(&self, from: Vertex, half: &HalfEdge) -> i64 {
         i64::from(half.cost) + self.potential[from.index()] - self.potential[half.to.index()]
     }
@@ -250,7 +250,7 @@ impl Network {
         true
     }
 
-    /// The next free half that leads from a vertex to the next level.
+    /// Advances to the next free half-edge that leads from `vertex` to the next level.
     fn next_free_half(&mut self, vertex: Vertex) -> Option<u32> {
         let next_level = self.level[vertex.index()].checked_add(1)?;
         let (from, end) = (self.current[vertex.index()], self.offsets[vertex.index() + 1]);

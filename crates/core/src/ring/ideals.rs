@@ -1,11 +1,11 @@
-//! How many replicas each member should have: a share by weight, as far as zones allow.
+//! Computes each member's ideal replica count, which is proportional to its weight as far as zones allow.
 //!
-//! Two rules come before the weights. No member has two replicas of one partition, and each partition is
-//! spread over as many zones as possible (rule 14, planning). If there are at least as many zones as
-//! replicas, no zone may have two replicas of a partition. If there are fewer, each zone must have at least
-//! one replica of every partition. Where such a bound takes replicas from a member or gives it more, the
-//! others share the difference by weight (water-filling). All numbers are exact fractions, so that every
-//! node computes the same plan.
+//! Two constraints take precedence over the weights: no member has two replicas of one partition, and each
+//! partition is spread over as many zones as possible (safety rule 14, planning). If there are at least as
+//! many zones as replicas, no zone may have two replicas of a partition. If there are fewer, each zone must
+//! have at least one replica of every partition. When a constraint lowers or raises a member's share, the
+//! other members split the difference by weight (water-filling). All numbers are exact fractions, so that
+//! every node computes the same plan.
 
 use crate::identity::NodeId;
 
@@ -32,7 +32,7 @@ impl Demand {
         self.replicas.min(self.zones as u64)
     }
 
-    /// How many replicas of a partition must share a zone with another one of the same partition.
+    /// How many of a partition's replicas must go to a zone that already holds the partition.
     pub(super) fn replicas_sharing_zone(&self) -> u64 {
         self.replicas - self.zones_spanned()
     }
@@ -106,7 +106,7 @@ fn sites_in_zones(sites: &[Site], zones: &[usize]) -> Vec<usize> {
     (0..sites.len()).filter(|site| zones.contains(&sites[*site].zone)).collect()
 }
 
-/// Whether a zone has more or fewer replicas than the spread over zones allows.
+/// Whether a zone has more or fewer replicas than the zone constraints allow.
 fn out_of_bounds(sites: &[Site], zone: usize, demand: Demand, shares: &[Share]) -> bool {
     let total = zone_total(sites, zone, shares);
     if demand.zones as u64 >= demand.replicas {

@@ -1,4 +1,4 @@
-//! The planner's input, in which members are sites, identified by index instead of id.
+//! The planner's input. Members are called sites here, and are identified by index instead of id.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Plans the next ring (the paper, 6.2, strategy 3; rule 14, planning).
+//! Plans the next ring (section 6.2 of the paper, strategy 3; safety rule 14, planning).
 //!
 //! The steps: apply the staged changes to the list of members (`changes`), compute each member's ideal
 //! number of replicas (`ideals`), assign the partitions to members with the fewest moves (`assign`), and

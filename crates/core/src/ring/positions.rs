@@ -17,8 +17,9 @@ const SINK: Vertex = Vertex(1);
 const SPARE: Vertex = Vertex(2);
 const FIRST_PARTITION: u32 = 3;
 
-/// The cost of reordering a list that changes anyway, and one that would otherwise not move.
+/// The cost of reordering a list that changes anyway.
 const REORDER_MOVING_COST: i32 = 1;
+/// The cost of reordering a list that would otherwise stay unchanged.
 const REORDER_SETTLED_COST: i32 = 3;
 
 /// Reorders the lists of `table`, which all have the same length. `old_table` belongs to the current ring.

@@ -1,8 +1,8 @@
-//! The effects of a change of `replicas` on buckets (rule 8, quorums).
+//! How changing `replicas` affects buckets (safety rule 8, quorums).
 //!
-//! A bucket created with `n` equal to the cluster's replica count follows that count. Any other keeps its
-//! `n`, capped at the cluster's count. So `n` is a function of the bucket and the ring, and changes with the
-//! ring's move levels.
+//! A bucket created with `n` equal to the cluster's replica count follows that count. Other buckets keep
+//! their `n`, capped at the cluster's count. So `n` is a function of the bucket and the ring, and a new `n`
+//! is phased in through the same move levels as the new ring.
 
 use std::collections::BTreeMap;
 
@@ -49,8 +49,9 @@ impl BucketFact {
     }
 }
 
-/// The warnings for a plan that leads from `before` to `after`: the buckets whose `n` changes, and those whose default
-/// quorums no longer overlap. Fails if a default quorum would exceed its bucket's new `n`.
+/// Checks how the ring change from `before` to `after` affects buckets. Returns warnings for buckets whose
+/// `n` changes or whose default quorums no longer overlap. Fails if a default quorum would exceed its
+/// bucket's new `n`.
 pub fn check_buckets(
     buckets: &BTreeMap<BucketName, BucketFact>,
     before: &Ring,

@@ -21,8 +21,8 @@ impl FromIterator<(NodeId, u8)> for ShardCounts {
     }
 }
 
-/// The fraction of its shards that a cluster uses when its busiest shard is saturated, if all partitions get the same
-/// load. Each member's shards are compared with that member's share by weight.
+/// The fraction of total shard capacity in use once the busiest shard is saturated, assuming equal load on
+/// all partitions. Each member's shards are measured against that member's weighted share.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ShardUtilization {
     pub actual: f64,

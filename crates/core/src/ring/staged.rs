@@ -1,4 +1,4 @@
-//! Staged changes of the ring, which wait for a commit.
+//! Ring changes that are staged but not yet committed.
 
 use super::{Member, RingVersion, Weight};
 use crate::identity::NodeId;
@@ -6,7 +6,7 @@ use crate::identity::NodeId;
 /// The placeholder node id for changes that apply to the whole ring.
 pub const WHOLE_RING: NodeId = NodeId::new(0);
 
-/// A change of the ring that an operator or a joining node has requested, and that is not committed yet.
+/// An uncommitted ring change, requested by an operator or a joining node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StagedChange {
     /// The node becomes a member.
@@ -23,8 +23,8 @@ pub enum StagedChange {
     Zone(String),
     /// Each partition gets this many replicas. Staged for [`WHOLE_RING`].
     Replicas(u8),
-    /// The ring that follows this version evens out the members' shards, even if that moves replicas. Staged for
-    /// [`WHOLE_RING`].
+    /// Balances the members' shards in the successor of the given ring version, even if that moves replicas.
+    /// Staged for [`WHOLE_RING`].
     Rebalance(RingVersion),
 }
 
@@ -35,7 +35,7 @@ impl From<Member> for StagedChange {
 }
 
 impl StagedChange {
-    /// The slot of this change. It replaces an earlier change of the same node in the same slot.
+    /// The slot that this change occupies. A change replaces any earlier change for the same node and slot.
     pub const fn slot(&self) -> StageSlot {
         match self {
             Self::Join { .. } | Self::Leave | Self::RemoveDead | Self::ReplaceBy(_) => {

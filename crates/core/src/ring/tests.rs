@@ -1,4 +1,4 @@
-//! Random histories of a cluster. Every new ring must follow rule 14 (planning).
+//! Property tests over random cluster histories. Every new ring must satisfy safety rule 14 (planning).
 
 mod bounds;
 mod certificate;

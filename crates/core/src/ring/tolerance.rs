@@ -1,9 +1,9 @@
 //! How many more nodes or zones a cluster can lose before some partition has too few copies left.
 //!
-//! Three replicas in one rack look safe until the rack fails, so operators see the worst case as a number.
-//! Only copies that exist and are in sync count, since a running node doesn't protect data that it is
-//! missing. The result is that of the partition with the fewest spare copies, assuming that the zones with
-//! the most copies fail first.
+//! Three replicas in one rack look safe until the rack fails, so operators are shown the worst case as a
+//! number. Only copies that exist and are in sync count, since a running node doesn't protect data that it is
+//! missing. The partition with the fewest spare copies determines the result, and the zones with the most
+//! copies are assumed to fail first.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ pub struct Tolerance {
     pub under_replicated: u32,
 }
 
-/// The failures that can be tolerated if each partition must keep `min_copies` copies (or all, if its target
-/// is lower).
+/// Computes how many failures can be tolerated if each partition must keep `min_copies` copies (or its
+/// target, if that is lower).
 pub fn tolerance<'a>(
     partitions: impl IntoIterator<Item = Copies<'a>>,
     min_copies: u8,
@@ -47,7 +47,7 @@ pub fn tolerance<'a>(
     Tolerance { nodes: nodes as u32, zones: zones as u32, under_replicated }
 }
 
-/// How many zones can fail, those with the most copies first, if `spare` copies may be lost.
+/// How many zones can fail without losing more than `spare` copies, if the fullest zones fail first.
 fn zones_to_spare(zones: &[&str], spare: usize) -> usize {
     let mut by_zone: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in zones {

@@ -1,8 +1,8 @@
-//! Moves partitions from the owners in one ring to those in the next, while reads and writes continue (the
-//! paper, 4.9; rule 17, moving partitions).
+//! Moves partitions from their old owners to their new owners while reads and writes continue (section 4.9 of
+//! the paper; safety rule 17, moving partitions).
 //!
-//! Between the choice of a ring and the settling of the change, each moving partition goes through four
-//! levels. Each node computes them from the members' reports, and they only rise:
+//! From the time a ring is chosen until the change settles, each moving partition goes through four levels.
+//! Each node computes the level from the members' reports, and never lowers it:
 //!
 //! | level | writes go to (W in each) | reads go to | reached by a node when |
 //! | --- | --- | --- | --- |
@@ -11,13 +11,13 @@
 //! | [`MoveLevel::ReadNew`] | old and new | new | it knows that every new owner has confirmed |
 //! | [`MoveLevel::New`] | new | new | it knows that every owner in either ring is at `ReadNew` |
 //!
-//! The invariant: a read finds every write that was acknowledged before it began. There are two reasons. A
-//! new owner confirms only after it has pulled from enough old owners to have every write that they
-//! acknowledged before they learned of the new ring. And once writes begin to bypass the old owners, none
-//! of them serves reads any more.
+//! The invariant is that a read sees every write acknowledged before the read began. It holds for two
+//! reasons. First, a new owner confirms only after pulling from enough old owners to have every write that
+//! they acknowledged before learning of the new ring. Second, by the time writes begin to bypass the old
+//! owners, all old owners have stopped serving reads.
 //!
-//! `docs/internals/decisions/0006-moving-partitions.md` has the full argument. The tests in `shard/transfer/tests/`
-//! play random schedules, and show that each clause of the rule is needed.
+//! `docs/internals/decisions/0006-moving-partitions.md` has the full argument. The tests in
+//! `shard/transfer/tests/` run random schedules, and show that each clause of the rule is needed.
 
 pub mod estimate;
 mod transition;
@@ -72,7 +72,7 @@ pub struct MoveReport {
     pub reads_new: BTreeSet<Partition>,
     /// Partitions that the member owned in the old ring, and has handed over and dropped.
     pub handed_over: BTreeSet<Partition>,
-    /// Whether the member holds hints only for partitions of which it is a fallback in the new ring.
-    /// Collection rounds check no other nodes for hints (rule 13).
+    /// Whether the member is a fallback, in the new ring, for every partition that it holds hints for. This
+    /// matters because collection rounds don't look for hints elsewhere (safety rule 13).
     pub hints_in_place: bool,
 }

@@ -28,7 +28,7 @@ pub enum Suspicion {
 #[derive(Clone, Debug)]
 pub struct View {
     pub me: NodeId,
-    /// The newest ring that the node knows; none until it has founded or joined a cluster.
+    /// The newest known ring, or `None` until the node has founded or joined a cluster.
     pub ring: Option<Arc<Ring>>,
     /// Peers that may have failed. Affects request routing, never ownership (rule 18, failure detection).
     pub suspected: Arc<BTreeMap<NodeId, Suspicion>>,
@@ -36,19 +36,21 @@ pub struct View {
     pub buckets: Arc<BTreeMap<BucketName, BucketFact>>,
     pub lifecycles: Arc<Lifecycles>,
     pub access: Arc<Access>,
-    /// The change that led to this ring, if any partition moves or has moved with it (rule 17).
+    /// The change that produced this ring, whether in progress or settled. `None` if it moves no partitions
+    /// (safety rule 17).
     pub transition: Option<Arc<Transition>>,
-    /// Nodes that an operator declared dead. No move waits for them, and nothing is accepted from them.
+    /// Nodes that an operator declared dead. Moves don't wait for them, and their messages are rejected.
     pub dead: Arc<BTreeSet<NodeId>>,
-    /// Whether every member holds only the hints that this ring assigns to it. Only then do collection rounds
-    /// reach every node that may have one (rule 13).
+    /// Whether every member holds only the hints that this ring assigns to it. Until then, a collection round
+    /// could miss a node that holds hints (safety rule 13).
     pub hints_in_place: bool,
     /// Whether all members are known to support typed objects (rule 24).
     pub uses_types: bool,
-    /// The feature level of each peer that has announced a lower one than this node's.
+    /// The announced feature levels of peers that are at a lower level than this node.
     pub feature_levels: Arc<BTreeMap<NodeId, u32>>,
     pub clock: ClusterClock,
-    /// The last measurement of each node's system clock. None in a view without membership, which trusts the local clock.
+    /// The latest measurement of each node's system clock. `None` if the view was not built by membership, in
+    /// which case the local clock is trusted.
     pub system_clocks: Option<Arc<BTreeMap<NodeId, ClockOrigin>>>,
     /// The slowest clock of any live member. Set only while no majority of the clocks agrees.
     pub dissenting_clock: Option<ClockOrigin>,
@@ -79,7 +81,8 @@ impl View {
         }
     }
 
-    /// Whether a peer has the feature. Until its first heartbeat, a peer is assumed to have all.
+    /// Whether a peer supports `feature`. A peer is assumed to support everything until its first heartbeat
+    /// arrives.
     pub fn supports(&self, peer: NodeId, feature: Feature) -> bool {
         let level = self.feature_levels.get(&peer);
         level.is_none_or(|&level| supports(PeerVersion::Level(level), feature))
@@ -110,8 +113,8 @@ impl View {
         self.ring.as_ref().filter(may_coordinate)
     }
 
-    /// The placement of a request in `ring`, the newest that this node knows. `min_epoch` is the epoch that
-    /// another node has required for the request, if any.
+    /// The placement of a request in `ring`, which is the newest ring that this node knows. `min_epoch` is
+    /// the minimum epoch that another node has demanded for the request, if any.
     pub fn placement<'a>(
         &'a self,
         ring: &'a Ring,
@@ -150,8 +153,8 @@ impl View {
         })
     }
 
-    /// Whether this node may keep hints for the partition: in a ring that writes go to, it is a fallback
-    /// for some number of replicas.
+    /// Whether this node may hold hints for the partition, that is, whether it is a fallback (at any replica
+    /// count) in a ring that receives writes.
     pub fn is_fallback(&self, partition: Partition) -> bool {
         self.ring.as_ref().is_some_and(|ring| {
             let placement = self.placement(ring, partition, None);
@@ -159,8 +162,8 @@ impl View {
         })
     }
 
-    /// Whether this node has data of the partition, perhaps only to hand it over: it is an owner, or was
-    /// one before the last change of the ring.
+    /// Whether this node stores data for the partition, either as an owner or as a former owner that may
+    /// still have to hand it over.
     pub fn has_data(&self, ring: &Ring, partition: Partition) -> bool {
         let was_owner = |transition: &Arc<Transition>| {
             transition.is_moving(partition) && transition.old_owners(partition).contains(&self.me)
@@ -187,8 +190,10 @@ impl View {
         })
     }
 
-    /// A sender that has not finished the previous change is refused even if nothing moves now. It may count on owners that
-    /// have dropped the partition, and this node no longer knows which ones those are.
+    /// Returns this node's epoch if it refuses a request sent at `sender_epoch`.
+    ///
+    /// A sender that has not finished the previous change is refused even if nothing is moving now, because
+    /// it may rely on owners that have dropped the partition, and this node can no longer identify them.
     fn refuses(
         &self,
         partition: Partition,
@@ -201,9 +206,9 @@ impl View {
         refuses.then(|| self.epoch(partition))
     }
 
-    /// The time by which a partition's data must have expired for background work to delete it (rule 25): the
-    /// earliest clock among its owners and fallbacks, minus [`EXPIRY_GRACE`]. Zero until all those clocks
-    /// have been measured.
+    /// The cutoff for background deletion: only data that expired by this time may be deleted (safety rule
+    /// 25). It is the earliest clock reading among the partition's owners and fallbacks, minus
+    /// [`EXPIRY_GRACE`], or zero until all their clocks have been measured.
     pub fn safe_time(&self, partition: Partition, now: Now) -> WallTime {
         let Some((ring, clocks)) = self.ring.as_ref().zip(self.system_clocks.as_ref()) else {
             return now.wall.before(EXPIRY_GRACE);
@@ -248,7 +253,7 @@ impl View {
         members.filter(move |(node, _)| is_lagging(node)).map(|(_, member)| member)
     }
 
-    /// Whether one of the Redis databases 0 to 15 is strong.
+    /// Whether the given Redis database (0 to 15) is strong.
     pub fn is_strong_database(&self, database: u8) -> bool {
         self.lifecycles.strong_databases.contains(database)
             || self.ring.as_ref().is_some_and(|ring| ring.strong_databases)

@@ -1,10 +1,10 @@
-//! The fixed order of all members, by which a partition's fallbacks are chosen (the paper, 4.6).
+//! The fixed order of members from which a partition's fallbacks are chosen (section 4.6 of the paper).
 //!
-//! In the paper, hints go to the nodes that follow the primaries on the ring. Here, partitions are placed
-//! by plan and not by position, so each partition has its own order of nodes, from a hash of partition and
-//! node. The order alternates between zones and begins with those that have the fewest of the partition's
-//! replicas. So a zone that fails as a whole never takes all fallbacks with it. The order of two members of
-//! one zone never changes, whoever else joins or leaves.
+//! In the paper, hints go to the nodes that follow the primaries on the ring. Here, partitions are placed by
+//! a planner rather than by position, so each partition orders the nodes by a hash of partition and node. The
+//! order alternates between zones, starting with the zones that hold the fewest of the partition's replicas,
+//! so that a zone outage never takes out all fallbacks. Joins and departures never change the relative order
+//! of two members in the same zone.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,8 +23,8 @@ pub struct Walks(OnceLock<Box<[Walk]>>);
 type Walk = OnceLock<Box<[NodeId]>>;
 
 impl Walks {
-    /// The first `2n` members in the partition's order that are not among its replicas, or all if there are
-    /// fewer. All replicas of the partition are left out, even if a bucket uses only some of them.
+    /// Up to `2n` non-owners, in the partition's fallback order. All owners are excluded, even if a bucket
+    /// uses only some of them.
     pub(super) fn fallbacks<'a>(
         &'a self,
         ring: &Ring,
@@ -84,7 +84,7 @@ fn walk(ring: &Ring, partition: Partition) -> Vec<NodeId> {
             (*count, node)
         })
         .collect();
-    // The sort is stable, so the hash decides within one round over the zones.
+    // The sort is stable, so nodes keep their hash order within each pass over the zones.
     walk.sort_by_key(|(round, _)| *round);
     walk.into_iter().map(|(_, node)| node).collect()
 }

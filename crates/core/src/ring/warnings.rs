@@ -83,8 +83,8 @@ pub(super) fn shard_warnings(ring: &Ring, shards: &ShardCounts, priority: Priori
     warnings
 }
 
-/// Warns of replicas that share a zone although there are several zones. A cluster with a single zone does
-/// not try to spread its replicas, so there is no warning.
+/// Warns if there are several zones but replicas must still share a zone. Single-zone clusters get no
+/// warning, since they don't attempt zone redundancy.
 fn shared_zones_warning(input: &PlanInput) -> Option<String> {
     let (zones, replicas) = (input.zones.len(), input.demand.replicas as usize);
     if zones < 2 || zones >= replicas {
@@ -112,8 +112,8 @@ fn zone_sizes(input: &PlanInput) -> Vec<usize> {
     sizes
 }
 
-/// Warns of zones whose members have clearly more or fewer replicas than by weight, since spreading over
-/// zones comes before balance.
+/// Warns of zones whose share of replicas differs significantly from their share of the weight. This can
+/// happen because spreading over zones takes precedence over balance.
 fn uneven_zone_warnings(input: &PlanInput) -> Vec<String> {
     if input.zones.len() < 2 || input.demand.replicas == input.sites.len() as u64 {
         return Vec::new();

@@ -1,9 +1,9 @@
 //! A shard's periodic background work: deliveries, hints, trees, the scrub, exchanges and collection. It runs
 //! in small steps between requests, within a budget.
 //!
-//! The paper, 4.6, 4.7 and 6.5; rule 20 (background budget). Tasks draw on the budget freely while it lasts.
-//! Once one is refused, all wait for the next slice. The kinds of work, and the owners of hints, are served
-//! round-robin, so that the one with the fastest acknowledgements can't starve the others.
+//! See sections 4.6, 4.7 and 6.5 of the paper, and safety rule 20 (background budget). Tasks draw on the
+//! budget freely until one is refused, and then all of them wait for the next slice. Work kinds and hint
+//! owners are served round-robin, so that whichever gets the fastest acknowledgements can't starve the rest.
 
 use std::time::Duration;
 
@@ -110,7 +110,7 @@ impl Shard {
         env.out.push(Effect::SetTimer { at: env.now.instant.after(interval), timer: Timer::Tick });
     }
 
-    /// Continues to move partitions, until all are settled.
+    /// Advances partition transfers, and rearms the timer until all partitions have settled.
     pub(super) fn on_move(&mut self, env: &mut Env<'_>) {
         self.tasks.transfers.on_timer(&self.shared.view, env.out);
         if !self.tasks.transfers.is_moving() {
@@ -129,7 +129,8 @@ impl Shard {
         cx.set_timer(cx.now.instant.after(interval), Timer::Move);
     }
 
-    /// Drops a batch of data that enough new owners have. Returns whether there is more.
+    /// Deletes a batch of data that has been handed over to enough new owners. Returns whether there is more
+    /// to delete.
     fn drop_handed_over(&mut self, env: &mut Env<'_>) -> bool {
         let released = self.tasks.transfers.start_drops(&self.shared.view);
         for &partition in &released {
@@ -141,7 +142,7 @@ impl Shard {
         self.tasks.transfers.drop_handed_over(&mut self.shared.context(env))
     }
 
-    /// Completes the delivery that a response belongs to. Returns whether there was one.
+    /// Completes the delivery that matches a response. Returns `false` if there is no match.
     pub(super) fn try_complete_delivery(
         &mut self,
         from: NodeId,
@@ -208,7 +209,7 @@ impl Shard {
         }
     }
 
-    /// Runs after every step: adjusts the allowance, and sets the timer for tasks that were refused.
+    /// Adjusts the background allowance, and sets a wake-up timer for throttled tasks. Runs after every step.
     pub(super) fn adjust_budget(&mut self, env: &mut Env<'_>) {
         match self.shared.budget.adjust(env.now.instant) {
             Some(AllowanceChange::Cut(allowance)) => {

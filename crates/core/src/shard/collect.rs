@@ -1,5 +1,5 @@
-//! Leads collection rounds for partitions where this node is the first owner, and takes part in other nodes'
-//! rounds. Rule 13 (collection).
+//! Leads collection rounds for partitions where this node is the first owner, and takes part in rounds led by
+//! other nodes (safety rule 13).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,7 +80,8 @@ impl Collections {
             return None;
         }
         if !has_more {
-            // There is no dedicated timer, so credit up to one tick interval of delay.
+            // Without a dedicated timer, a round can start up to one tick late. Deduct that delay from the
+            // next gap.
             let delay = now.instant.since(self.not_before);
             let base = self.not_before.after(delay.saturating_sub(background::TICK_INTERVAL));
             self.not_before = base.after(self.spacing(cx));
@@ -95,9 +96,9 @@ impl Collections {
         Some((id, round?))
     }
 
-    /// The gap between one partition's last round and the next partition's first. A round costs syncs on up
-    /// to 3 × `replicas` nodes however little it collects, so a busy shard spreads its partitions over
-    /// `collect_interval`.
+    /// The delay between finishing one partition's rounds and starting the next partition's. A round costs
+    /// syncs on up to 3 × `replicas` nodes no matter how little it collects, so a busy shard spreads its
+    /// partitions across `collect_interval`.
     fn spacing(&self, cx: &StepContext<'_>) -> Duration {
         let Some(ring) = &cx.view.ring else { return Duration::ZERO };
         let is_leader =
@@ -142,10 +143,11 @@ impl Collections {
     ) {
         let (partition, now) = (outcome.partition, cx.now);
         cx.replica.collector.retry_candidates(&outcome.disputed, now.wall);
-        // The next round begins with the next slice of the budget.
+        // Start the next round in the next budget slice.
         cx.budget.request_wake();
         if outcome.is_decided {
-            // Only this node has folded counters, and an owner may have missed the last message.
+            // Schedule exchanges, because only this node has the folded counters and an owner may have missed
+            // the `Drop` message.
             let owners = cx.view.ring.iter().flat_map(|ring| &ring.table[partition.index()]);
             for &owner in owners.filter(|&&owner| owner != cx.view.me) {
                 schedule.schedule_after(now.instant, RETRY_DELAY, (partition, owner));
@@ -232,7 +234,7 @@ impl Collections {
     }
 }
 
-/// Whether the peer may run a round, and this node has no reason to refuse.
+/// Whether `from` leads the partition's rounds and this node is in a position to agree.
 fn may_agree(from: NodeId, partition: Partition, cx: &StepContext<'_>) -> bool {
     let Some(ring) = &cx.view.ring else { return false };
     let leader = ring.table.get(partition.index()).and_then(|owners| owners.first());
@@ -240,6 +242,7 @@ fn may_agree(from: NodeId, partition: Partition, cx: &StepContext<'_>) -> bool {
             && !cx.view.is_moving(partition)
             && cx.view.hints_in_place
             && cx.phase != Phase::Stopping
-            // A fallback may still be marked unreadable, if it lost its store while the partition moved away.
+            // Only owners must be readable. A fallback can remain marked unreadable if it lost its store
+            // while the partition was moving away.
 && (cx.readable.contains(partition) || !ring.owns(cx.view.me, partition)) && !cx.hints.may_hold(ring.partitions, partition)
 }

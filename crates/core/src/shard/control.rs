@@ -68,7 +68,7 @@ impl Shard {
         }
     }
 
-    /// Reads from the store which partitions are readable here (rule 19, lost data).
+    /// Loads which partitions are readable, and starts recovering any that were lost (safety rule 19).
     fn recover(&mut self, env: &mut Env<'_>) {
         let cx = &mut self.shared.context(env);
         let is_local = |partition| cx.slot.owns(partition);
@@ -81,7 +81,7 @@ impl Shard {
             let owned: Vec<Partition> = cx.slot.partitions_with_data(cx.view).collect();
             let commits = &mut cx.replica.commits;
             cx.readable.on_store_lost(cx.now.instant, self.config.boot, owned, commits, cx.out);
-            // Send no requests yet; this only resets the rounds of solely owned partitions.
+            // Send no requests yet. This only resets the rounds of partitions that have no other owner.
             let unknown: Vec<Partition> = cx.replica.rounds.unknown().collect();
             for partition in unknown {
                 request_round(partition, |_| false, cx);
@@ -169,7 +169,7 @@ impl Shard {
 
     fn on_lifecycles_changed(&mut self, previous: &Lifecycles, env: &mut Env<'_>) {
         self.shared.replica.set_lifecycles(&self.shared.view.lifecycles);
-        // If the shard hasn't started yet, startup does both.
+        // If the shard hasn't started yet, both of these steps run at startup instead.
         if self.shared.phase == Phase::Running && self.shared.replica.trees.has_partitions() {
             self.raise_rounds_after_drop(previous, env.out);
             self.inspections.step(&mut self.shared.context(env));
@@ -186,7 +186,7 @@ impl Shard {
         }
     }
 
-    /// Starts taking and handing over the partitions that the view moves.
+    /// Starts the inbound and outbound partition transfers required by the current view.
     fn start_move(&mut self, env: &mut Env<'_>) {
         let is_running = self.shared.phase == Phase::Running;
         let Some(transition) = self.shared.view.transition.clone().filter(|_| is_running) else {

@@ -13,7 +13,8 @@ use crate::token::Partition;
 /// Paces the expiry passes within the background budget.
 #[derive(Clone, Debug)]
 pub(super) struct Expirer {
-    /// Expiry pauses above this many requests in progress, since deleting strong keys uses request slots.
+    /// Expiry pauses while more than this many requests are in progress, since deleting strong keys uses
+    /// request slots.
     max_requests: usize,
     read_ahead: ReadAhead,
 }

@@ -1,8 +1,8 @@
 //! Delivers hints to their owners (the paper, 4.6; rule 11). Hints are sent in batches, up to each owner's
 //! in-flight limit, and each is deleted once its owner has it on disk.
 //!
-//! The hints of all owners are stored together, ordered by key. A scan for one owner's hints may therefore
-//! pass many for another owner that is still down, so each step scans a limited number.
+//! Hints for all owners are stored together in key order. A scan for one owner may therefore have to skip
+//! many hints for another owner that is still down, so the number scanned per step is limited.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ enum ScanOutcome {
 pub(super) struct Handoff {
     /// The scans that are waiting for capacity, by owner.
     cursors: BTreeMap<NodeId, Cursor>,
-    /// The owner whose hints were sent first in the last slice of the budget.
+    /// The owner that was served first in the previous budget slice, for round-robin scheduling.
     first_owner: Option<NodeId>,
     is_counted: bool,
 }
@@ -137,8 +137,8 @@ impl Handoff {
         {
             cx.counts.hints_delivered += 1;
         }
-        // After a complete search, the remaining hints wait for the next tick. Otherwise each delivery
-        // would start a new search.
+        // Only resume a scan that is in progress. Once it has finished, any remaining hints wait for the next
+        // tick, or else every delivery would start a new scan.
         if self.cursors.contains_key(&owner)
             && cx.deliveries.has_capacity_for_batch(delivery.to, cx.peers.scale(delivery.to))
         {
@@ -182,7 +182,7 @@ fn send_partition(
             .min(*remaining)
             .min(usize::try_from(budget_limit).unwrap_or(HINTS_PER_PAGE).max(1));
         *remaining -= limit;
-        // If the hints can't be read now, the next complete search tries again.
+        // On a read error, the next full scan retries these hints.
         let Ok(page) = cx.hints.stored.page(range, cursor.after.as_ref(), limit, cx.store) else {
             return ScanOutcome::Done;
         };
@@ -203,9 +203,9 @@ fn send_partition(
     ScanOutcome::StepLimit
 }
 
-/// Sends a hint to its owner, if reachable. If that node no longer owns the partition or is dead, readdresses
-/// the hint to the current primaries. If this node is no longer a fallback in its ring, passes the hint to
-/// one that is. Returns `false` if there was no capacity to send it.
+/// Sends a hint to its owner, if reachable. If the owner is dead or no longer owns the partition, readdresses
+/// the hint to the current primaries. If this node is no longer a fallback for the partition, passes the hint
+/// to a node that is. Returns `false` if there was no capacity to send it.
 fn deliver_or_readdress(
     hint: &Hint,
     partition: Partition,
@@ -228,7 +228,7 @@ fn deliver_or_readdress(
     let is_alive = |node: &NodeId| !cx.view.dead.contains(node);
     let (is_owner, is_fallback) =
         (placement.owns(owner, partition), cx.view.is_fallback(partition));
-    // A hint for a dead node is a copy like any other. A fallback keeps it until a new ring replaces the dead
+    // A hint for a dead node still counts as a copy, so a fallback keeps it until a new ring replaces that
     // node. If this node is not a fallback, the hint goes to all live owners of the partition.
     let is_orphaned = !is_alive(&owner) && !is_fallback;
     if !is_owner || is_orphaned {
@@ -260,8 +260,8 @@ fn deliver_or_readdress(
     cx.deliver(round, to, &hint.key, &hint.state, DeliveryReason::Hint { owner })
 }
 
-/// Replaces a hint with one for each current primary. If this node is a primary, it stores the state as its
-/// own. If the state can't be merged, the hint is kept (rule 11: a hint is never dropped).
+/// Replaces a hint with a new hint for each current primary. If this node is a primary, it merges the state
+/// into its own replica. If the merge fails, the hint is kept (safety rule 11: a hint is never dropped).
 fn readdress(hint: &Hint, partition: Partition, primaries: &[NodeId], cx: &mut StepContext<'_>) {
     let me = cx.view.me;
     if primaries.contains(&me) {
@@ -275,6 +275,6 @@ fn readdress(hint: &Hint, partition: Partition, primaries: &[NodeId], cx: &mut S
     let others: Vec<NodeId> = primaries.iter().copied().filter(|&node| node != me).collect();
     let (wall, commits) = (cx.now.wall, &mut cx.replica.commits);
     let mut writer = HintWriter { wall, commits, store: cx.store, out: cx.out };
-    // If the state can't be merged into another hint for one of them, this is tried again later.
+    // If the state can't be merged into a primary's existing hint, a later scan retries.
     let _ = cx.hints.readdress(hint, &others, partition, &mut writer);
 }

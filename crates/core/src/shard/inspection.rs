@@ -10,8 +10,8 @@ use crate::replica::StoreKey;
 use crate::step::StepContext;
 use crate::token::Partition;
 
-/// After this many steps, the inspection skips partitions in which the scrub found no row of the database.
-/// Otherwise it couldn't read a large store within a request's timeout.
+/// Number of steps after which the inspection starts skipping partitions where the scrub found none of the
+/// database's rows. Otherwise a large store couldn't be inspected within the request timeout.
 const EXHAUSTIVE_STEPS: usize = 16;
 
 /// An emptiness check of a database that is closed for conversion.
@@ -76,8 +76,8 @@ impl Inspection {
         while let Some((partition, range)) =
             self.remaining.last().filter(|_| !self.has_key).cloned()
         {
-            // Hints for other buckets are delivered soon. A hint for this database is refused, so the
-            // conversion times out.
+            // Wait until the partition has no hints. Hints for other buckets are delivered soon, but a hint
+            // for this database is refused and makes the conversion time out.
             let can_inspect = !cx.hints.may_hold(ring.partitions, partition)
                 && !cx.view.is_moving(partition)
                 && (cx.readable.contains(partition) || !cx.view.has_data(ring, partition))

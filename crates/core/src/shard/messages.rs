@@ -21,8 +21,8 @@ use crate::strong::Work;
 use crate::time::{Deadline, Instant};
 
 impl Shard {
-    /// Acknowledges to a coordinator that its state is on disk here, as a hint for `hint_owner` or as this
-    /// node's own copy.
+    /// Sends a coordinator a durable acknowledgement for a state, which this node stored either as a hint for
+    /// `hint_owner` or as its own copy.
     pub(super) fn acknowledge(
         &mut self,
         node: NodeId,
@@ -107,7 +107,8 @@ impl Shard {
                 env.out.push(Effect::Send { to: from, message });
             }
             ShardMessage::Changes { request, body } => {
-                // Readers query every member, so their own node reports the feed limit to them.
+                // Ignore a feed limit error. Readers query every member, so they get that error from their
+                // own node.
                 let page = self.serve_changes(&body, env).unwrap_or_default().map(Box::new);
                 let message = ShardMessage::ChangesResponse { request, page };
                 env.out.push(Effect::Send { to: from, message });
@@ -133,7 +134,7 @@ impl Shard {
                 self.on_forwarded_strong(from, request, origin, *body, deadline, env);
             }
             ShardMessage::Exchange { request, ring, partition, round, body } => {
-                // The sender rejects states read at an earlier round than its own.
+                // Catch up first, because the sender rejects states read at an earlier round than its own.
                 self.shared.replica.advance_round(partition, round, env.out);
 
                 self.tasks.serve_exchange(
@@ -216,7 +217,8 @@ impl Shard {
     }
 
     fn refuse_at_gate(&mut self, from: NodeId, message: &ShardMessage, env: &mut Env<'_>) {
-        // The sender will have another node mint a refused write, so a duplicate must not be minted here later.
+        // Record the refused write for deduplication. The sender will have another node mint it, so a
+        // duplicate must not be minted here later.
         if let ShardMessage::ForwardPut { request, .. }
         | ShardMessage::ForwardStrong { request, .. } = message
             && self.admit_forwarded(from, *request, env) == Admission::Duplicate
@@ -228,7 +230,7 @@ impl Shard {
         }
     }
 
-    /// Asks a peer for its ring if that is newer (rule 16).
+    /// Fetches a peer's ring if it is newer than this node's (safety rule 16).
     fn check_peer_ring(&self, from: NodeId, theirs: RingVersion, out: &mut Effects) {
         let ours = self.shared.view.ring_version();
         if theirs > ours {
@@ -236,8 +238,9 @@ impl Shard {
         }
     }
 
-    /// Records a peer's response. A get samples the latencies of the responses that it waits for. Later ones
-    /// are sampled here, or a consistently slow peer would never be detected.
+    /// Records a peer's response. A get only samples the latency of responses that it waits for, so responses
+    /// that arrive after it finishes are sampled here. Otherwise a consistently slow peer would never be
+    /// detected.
     pub(super) fn record_response(&mut self, now: Instant, from: NodeId, response: &ShardMessage) {
         if let Some(elapsed) = self.shared.peers.probes.on_response(now, from, response)
             && let ShardMessage::ReadResponse { request, .. } = response

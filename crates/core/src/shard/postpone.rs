@@ -11,7 +11,7 @@ use crate::ring::RingVersion;
 use crate::step::{Env, Event};
 
 impl Shard {
-    /// Whether a connection is being made to any node that requests may need.
+    /// Whether this node is still connecting to any peer that requests may need.
     fn is_connecting(&self) -> bool {
         other_members(&self.shared.view)
             .any(|node| self.shared.peers.is_connecting(&self.shared.view, node))
@@ -35,7 +35,7 @@ impl Shard {
         }
     }
 
-    /// Whether this node has yet to learn of a ring.
+    /// Whether this node's ring is older than `ring`.
     pub(super) fn is_behind(&self, ring: RingVersion) -> bool {
         self.shared.view.ring_version() < ring
     }
@@ -50,7 +50,8 @@ impl Shard {
         self.postponed.insert(id, Box::new(postponed));
     }
 
-    /// Handles the timers of a postponed request. At its deadline, it fails with the cause of the delay.
+    /// Handles a postponed request's timers. At the deadline, fails the request with the error that caused it
+    /// to be postponed.
     pub(super) fn step_postponed(&mut self, id: RequestId, event: &Event, env: &mut Env<'_>) {
         match event {
             Event::Retry => self.retry_postponed(id, env),

@@ -43,8 +43,8 @@ impl Prober {
         }
     }
 
-    /// Probes the peer's shards that have yet to report their witnessed mark, or else the shard that reads
-    /// this shard's connection.
+    /// Probes each of the peer's shards that hasn't reported its witnessed mark yet. If all have, probes the
+    /// shard at the other end of this shard's connection.
     pub(super) fn probe(&mut self, peer: NodeId, witness: &mut Witness, cx: &mut StepContext<'_>) {
         let (request, mark) =
             (RequestId::new(cx.slot.index, 0), witness.mark_for(cx.now.instant, peer));

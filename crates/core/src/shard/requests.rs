@@ -27,7 +27,7 @@ pub(super) struct ForwardedPut {
     /// The sender's ring.
     pub(super) ring: RingVersion,
     pub(super) put: PutRequest,
-    /// The end of the time that remained when the put was sent, counted from its arrival.
+    /// The put's arrival time plus the timeout that remained when it was sent.
     pub(super) deadline: Deadline,
     /// The client's own deadline, which is earlier if the message was delayed.
     pub(super) expires: Deadline,
@@ -162,7 +162,8 @@ impl Shard {
         }
     }
 
-    /// Starts a request's machine, if this node may coordinate. After an error, nothing was sent.
+    /// Starts a request's state machine if this node may coordinate requests. On error, nothing has been
+    /// sent.
     fn start_machine(
         &mut self,
         id: RequestId,

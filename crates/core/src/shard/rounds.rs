@@ -1,5 +1,5 @@
-//! Recovers the collection rounds that this node doesn't know from the other owners, after it has lost its
-//! store or gained a partition (rule 13, collection).
+//! Fetches unknown collection rounds from the other owners after this node loses its store or gains a
+//! partition (safety rule 13, collection).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,8 +53,7 @@ impl LostRounds {
     }
 }
 
-/// Requests the collection rounds that were lost with the store, from the connected owners that match
-/// `filter`.
+/// Asks the connected owners that match `filter` for any collection rounds that were lost with the store.
 pub(super) fn request_rounds(filter: impl Fn(NodeId) -> bool, cx: &mut StepContext<'_>) {
     let unknown: Vec<Partition> = cx.replica.rounds.unknown().take(MAX_ROUND_REQUESTS).collect();
     for partition in unknown {

@@ -10,8 +10,9 @@ use crate::protocol::observe::Observation;
 use crate::replica::ScrubProgress;
 use crate::step::StepContext;
 
-/// Maximum number of partitions scrubbed per step. The step also ends after reading `SMALL_PARTITION_BYTES`.
+/// Maximum number of partitions scrubbed per step.
 const MAX_SCRUBBED_PARTITIONS: usize = 16;
+/// A step moves on to another partition only if it has read fewer bytes than this.
 const SMALL_PARTITION_BYTES: u64 = 64 << 10;
 /// Maximum bytes read per scrub step in production.
 pub const MAX_SCRUB_BYTES: u64 = 4 << 20;
@@ -40,14 +41,14 @@ impl Scrubber {
     pub(super) fn step(&mut self, cx: &mut StepContext<'_>) -> bool {
         cx.replica.recompute_dirty_leaves(cx.store);
         let (spent, mut has_more) = (cx.budget.spent(), self.scrub_page(cx));
-        // Scrub small partitions back to back, or a thousand of them would take seconds.
+        // Scrub small partitions back to back. At one per step, a thousand of them would take seconds.
         for _ in 1..MAX_SCRUBBED_PARTITIONS {
             let is_small =
                 !cx.replica.scrub.is_active() && cx.budget.spent() - spent < SMALL_PARTITION_BYTES;
             if !has_more || !is_small || self.read_ahead.is_pending() {
                 break;
             }
-            // Without budget this does nothing, and the next slice continues.
+            // If the budget is exhausted, this is a no-op and the scrub resumes in the next slice.
             has_more = self.scrub_page(cx) || cx.replica.trees.needs_recount();
         }
         has_more

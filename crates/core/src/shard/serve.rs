@@ -37,7 +37,7 @@ pub(super) struct IncomingWrite {
 type AckResult = Result<AckStage, ReplicateRefusal>;
 
 impl Shard {
-    /// Replaces the default limits, before the first step.
+    /// Overrides the default limits. Must be called before the first step.
     #[must_use]
     pub const fn with_replica_limits(mut self, limits: ReplicaLimits) -> Self {
         self.shared.replica.set_limits(limits);
@@ -128,8 +128,8 @@ impl Shard {
         }
     }
 
-    /// The owner for which this node would store a state as a hint. `None` if the state becomes its own copy,
-    /// as all states do at a replica.
+    /// The hint owner under which this node would store a state, or `None` if it would store the state as its
+    /// own copy. A replica of the partition always does the latter.
     pub(super) fn hint_owner(&self, purpose: Purpose, partition: Partition) -> Option<NodeId> {
         match purpose {
             Purpose::Hint { owner } if !self.shared.view.is_replica(partition) => Some(owner),
@@ -170,8 +170,8 @@ impl Shard {
         !placement.rings().any(|ring| ring.fallbacks(partition, n).contains(&self.config.me))
     }
 
-    /// Whether the state contains a value and the disk is down to its reserve. Deletes are always accepted,
-    /// and repairs as long as the engine has space to compact.
+    /// Whether a state must be refused because it contains a value and the disk is down to its reserve.
+    /// Deletes are always accepted. Repairs are accepted as long as the engine has room to compact.
     fn is_disk_full_for(&self, purpose: Purpose, state: &EncodedState) -> bool {
         match self.shared.disk {
             DiskLevel::Enough => return false,
@@ -230,7 +230,7 @@ impl Shard {
         self.shared.context(env).list(&ring, sender_epoch, request)
     }
 
-    /// Lists keys in key order, from those requested partitions that are readable here.
+    /// Lists keys in key order, skipping any requested partitions that aren't readable on this node.
     pub(super) fn serve_keys(
         &mut self,
         request: &KeysRequest,

@@ -1,5 +1,5 @@
-//! The state that all parts of a shard work on. It is separate from the parts, so that each can borrow it
-//! while it changes its own state.
+//! State shared by all parts of a shard. It is kept in a separate struct so that each part can borrow it
+//! while mutating its own state.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::ring::view::View;
 use crate::step::{Env, Phase, StepContext};
 use crate::token::{Partition, ShardSlot};
 
-/// The owner of everything in a [`StepContext`], which documents the fields.
+/// Owns the state that a [`StepContext`] borrows. See that type for field documentation.
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
     pub(super) slot: ShardSlot,

@@ -56,7 +56,7 @@ impl Shard {
             .filter(|&partition| !self.tasks.transfers.is_released(partition, view))
     }
 
-    /// When this replica was last found to be equal to those of the other owners.
+    /// When this replica was last known to match the other owners' replicas.
     fn last_comparison(&self, partition: Partition) -> LastComparison {
         let me = self.config.me;
         let owners = self.shared.view.ring.iter().flat_map(|ring| &ring.table[partition.index()]);
@@ -183,8 +183,8 @@ impl Shard {
         self.shared.replica.trees.usage(ring.replicas, replicas, partitions)
     }
 
-    /// Whether a put and a get of any key of this shard would succeed now with default settings: enough
-    /// replicas can be reached, in both rings while a partition moves.
+    /// Whether a put or get with default settings would currently succeed for every key on this shard. This
+    /// requires enough reachable replicas, in both rings if a partition is moving.
     pub fn is_ready(&self) -> bool {
         let is_running = self.shared.phase == Phase::Running && self.witness.is_open();
         let Some(ring) = self.shared.view.ring_as_member().filter(|_| is_running) else {
@@ -224,14 +224,15 @@ impl Shard {
         available >= usize::from(read_quorum.r().max(write_quorum.w()))
     }
 
-    /// For checkers: whether listings would skip this row, because its bucket's count is zero.
+    /// Whether listings would skip this row because its bucket's count is zero. Used by the simulator's
+    /// checkers.
     pub fn is_skipped_by_listings(&self, key: &ObjectKey) -> bool {
         self.shared.replica.is_bucket_empty(partition_of(&self.shared.view, key), key.bucket())
             && !self.shared.view.lifecycles.is_dropped(key)
     }
 
-    /// For checkers: the version that writes to a strong key must exceed on this owner. `None` if the owner
-    /// doesn't serve the key.
+    /// The version that writes to a strong key must exceed on this owner, or `None` if it doesn't serve the
+    /// key. Used by the simulator's checkers.
     pub fn version_floor(&self, key: &ObjectKey) -> Option<u64> {
         let partition = partition_of(&self.shared.view, key);
         let is_serving = self.shared.phase == Phase::Running

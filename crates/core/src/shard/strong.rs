@@ -1,8 +1,8 @@
-//! Strong keys ([`crate::strong`]): acts as the proposer for clients, and as an acceptor for the keys that it
-//! owns.
+//! A shard's handling of strong keys ([`crate::strong`]). The shard acts as a proposer for client requests,
+//! and as an acceptor for the keys that it owns.
 //!
-//! Any node may propose; `routing` chooses one. [`StrongKeys`] has all the state, and reaches the rest of its shard only
-//! through a [`Host`].
+//! Any node may propose, and `routing` chooses which one does. [`StrongKeys`] holds all of the state, and
+//! accesses the rest of the shard only through a [`Host`].
 
 mod fast_read;
 mod host;
@@ -42,7 +42,7 @@ pub(super) use request::{Origin, ParsedRequest};
 /// Number of idle proposers kept, so that the next write to their keys needs only one round trip.
 const MAX_IDLE_PROPOSERS: usize = 4096;
 
-/// The strong keys of a shard.
+/// A shard's proposer and acceptor state for strong keys.
 #[derive(Clone, Debug)]
 pub(super) struct StrongKeys {
     random: Random,
@@ -51,7 +51,7 @@ pub(super) struct StrongKeys {
     pending_ceiling: Option<owner::PendingCeiling>,
     proposers: Table<RequestId, Box<ProposerEntry>>,
     by_key: Table<ObjectKey, RequestId>,
-    /// The highest round that owners have promised to others, by partition.
+    /// The highest ballot round that owners have promised to competing proposers, by partition.
     highest_rounds: BTreeMap<Partition, u64>,
     requests: Table<RequestId, PendingRequest>,
 }
@@ -63,7 +63,7 @@ struct ProposerEntry {
     proposer: Proposer,
     /// The epoch at which the key's owners were determined.
     epoch: Epoch,
-    /// The epoch that an owner has required.
+    /// A later epoch required by one of the owners.
     required_epoch: Option<Epoch>,
     /// The due time of the active timer. Other timers are stale.
     timer: Option<Instant>,
@@ -171,7 +171,7 @@ impl StrongKeys {
         self.start(RequestInfo { id, started_at, deadline }, Origin::Task(task), request, host);
     }
 
-    /// Handles an event of the request or proposer with this id.
+    /// Handles an event for the request or proposer with this id.
     pub(super) fn on_event(&mut self, id: RequestId, event: Event, host: &mut Host<'_, '_>) {
         match event {
             Event::Response(from, ShardMessage::PaxosResponse { number, response, .. }) => {
@@ -187,7 +187,7 @@ impl StrongKeys {
         }
     }
 
-    /// The view has changed, so keys may have other owners.
+    /// Refreshes every proposer's owners after a view change.
     pub(super) fn on_view_changed(&mut self, host: &mut Host<'_, '_>) {
         for id in self.proposers.keys(|_| true) {
             self.refresh_owners(id, host);
@@ -335,7 +335,7 @@ impl StrongKeys {
         }
     }
 
-    /// The timer of a proposer, or of a slow read, has fired.
+    /// Handles a proposer's retry timer or a slow read's hedge timer.
     fn on_retry(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
         let Some(entry) = self.proposers.get_mut(&id) else {
             return self.hedge_read(id, host);
@@ -428,9 +428,9 @@ fn voters(
     (placement.epoch, owners.collect())
 }
 
-/// Returns the voter sets for one ring: normally a single set of all owners. If no majority of them is alive,
-/// any survivor may hold the only copy of the last write. Each survivor then forms its own set, so that all
-/// must respond.
+/// Returns the voter sets for one ring: normally a single set of all owners. If fewer than a majority are
+/// alive, any survivor may hold the only copy of the last write. Each survivor then forms its own set, so
+/// that all must respond.
 fn voters_among(view: &View, owners: &[NodeId]) -> SmallVec<[NodeSet; 1]> {
     let live = owners.iter().copied().filter(|owner| !view.dead.contains(owner));
     if (1..=owners.len() / 2).contains(&live.clone().count()) {

@@ -1,8 +1,8 @@
 //! Starts a shard's background tasks, passes them events and records their results. Like requests, tasks are
 //! state machines that handle one event at a time.
 //!
-//! The paper, 4.7 and 6.5; rules 12 and 19. A task never delays a request: it does a limited amount of work for each
-//! event and continues with the next one.
+//! See sections 4.7 and 6.5 of the paper, and safety rules 12 and 19. Tasks never delay requests, because
+//! they do a bounded amount of work per event and resume on the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use crate::ring::{Ring, RingVersion};
 use crate::step::{Event, StepContext, TaskStep};
 use crate::token::Partition;
 
-/// At this many tasks, read repair stops waiting for late responses.
+/// Once this many tasks are running, new read repairs don't wait for late responses.
 const MAX_TASKS: usize = 1024;
 
 /// A background task in progress.
@@ -118,7 +118,7 @@ const MOVING_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(super) struct Tasks {
     running: BTreeMap<RequestId, Task>,
     schedule: Schedule,
-    /// Responses to old owners that are handing over a partition.
+    /// Exchange responses to departing owners, held back until local writes have synced.
     exchange_responses: AfterSync,
     pub(super) collections: Collections,
     pub(super) transfers: Transfers,
@@ -143,7 +143,7 @@ impl Tasks {
         self.running.contains_key(&id)
     }
 
-    /// Continues a finished read as a task, unless there are too many.
+    /// Runs a finished read's repair as a background task, unless the task limit is reached.
     pub(super) fn add_read_repair(&mut self, id: RequestId, repair: ReadRepair) {
         if self.running.len() < MAX_TASKS {
             self.running.insert(id, Task::ReadRepair(repair));
@@ -166,7 +166,8 @@ impl Tasks {
         self.exchange_responses.release(ticket, out);
     }
 
-    /// The (partition, peer) pairs that this shard must compare, including those of a move.
+    /// The (partition, peer) pairs that this shard must compare, including those needed for partition
+    /// transfers.
     fn pairs(&self, cx: &StepContext<'_>) -> Vec<Pair> {
         let mut all: Vec<Pair> = (cx.view.ring.iter())
             .flat_map(|ring| pairs(ring, cx.view.me, cx.slot.index, cx.slot.count))
@@ -186,7 +187,8 @@ impl Tasks {
         }
     }
 
-    /// Peers that are considered down miss writes even if their connection is still up.
+    /// Schedules catch-up exchanges with peers that are considered down, since they miss writes even if their
+    /// connection is still up.
     fn mark_silent_peers(&mut self, cx: &StepContext<'_>) {
         let is_down = |(_, suspicion): &(&NodeId, &Suspicion)| **suspicion == Suspicion::Down;
         for (&peer, _) in cx.view.suspected.iter().filter(is_down) {
@@ -242,7 +244,7 @@ impl Tasks {
             _ if self.transfers.is_moving() => 2 * MAX_EXCHANGES,
             _ => MAX_EXCHANGES,
         };
-        // An exchange with a distant peer mostly waits, so it counts for less.
+        // An exchange with a distant peer mostly waits on the network, so it counts less towards the limit.
         let weight = |peers: &Peers, peer| MAX_SCALE / peers.scale(peer);
         let mut running: usize =
             self.exchanges().map(|exchange| weight(cx.peers, exchange.peer())).sum();
@@ -250,7 +252,7 @@ impl Tasks {
             let Some(pair) = self.schedule.pop_due(cx.now.instant) else { return };
             let (partition, peer) = pair;
             if !cx.peers.is_connected(peer) {
-                // When the peer is back, the exchange is scheduled again.
+                // The exchange is rescheduled when the peer reconnects.
                 continue;
             }
             if !cx.peers.is_healthy(cx.view, cx.now.instant, peer) {
@@ -379,8 +381,8 @@ impl Tasks {
         let (now, is_refill) = (cx.now.instant, matches!(body, ExchangeRequest::Ranges { .. }));
         let max_bytes =
             if is_refill { cx.budget.refill_available(now) } else { cx.budget.available(now) };
-        // A node serves an exchange only if it knows the sender's ring, and from then on it refuses requests
-        // based on an older one. New owners rely on this (rule 17, moving partitions).
+        // Serve an exchange only after learning the sender's ring, at which point this node refuses requests
+        // based on older rings. New owners rely on this (safety rule 17, moving partitions).
         let can_serve = |ring: &&Arc<Ring>| {
             partition.get() < ring.partitions.get()
                 && sender_ring <= ring.version
@@ -417,8 +419,8 @@ impl Tasks {
         };
         let round = cx.replica.rounds.get(partition);
         let message = ShardMessage::ExchangeResponse { request, round, completeness, response };
-        // Trees include unsynced writes, and a departing owner drops any data that it sees here, so wait for
-        // the sync (rule 17).
+        // A departing owner drops its data once it sees that this node has it. Trees include unsynced writes,
+        // so hold the response until they are on disk (safety rule 17).
         let is_leaving = cx
             .view
             .transition
@@ -432,8 +434,8 @@ impl Tasks {
         }
     }
 
-    /// Whether a peer's new exchange must wait because this node is running one for the same partition. If
-    /// two nodes start one with each other simultaneously, the lower node id wins.
+    /// Whether a peer's new exchange must wait because this node is already running an exchange for the same
+    /// partition. If two nodes initiate with each other simultaneously, the lower node id wins.
     fn is_busy_with(
         &self,
         partition: Partition,
@@ -457,8 +459,8 @@ impl Tasks {
         }
     }
 
-    /// Finds the task that sent a sub-request with its own id. Kept out of [`Self::contains`], since every
-    /// late response would then scan all tasks.
+    /// Finds the task that is waiting for the sub-request with this id. This is separate from
+    /// [`Self::contains`] so that late responses don't each scan all tasks.
     pub(super) fn awaiting(&self, message: RequestId) -> Option<RequestId> {
         self.running.iter().find(|(_, task)| task.awaits(message)).map(|(id, _)| *id)
     }

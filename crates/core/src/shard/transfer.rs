@@ -22,7 +22,7 @@ use crate::ring::view::View;
 use crate::step::StepContext;
 use crate::token::{Partition, ShardSlot};
 
-/// How often a shard polls moving partitions. Short, because each level of a move waits for some node.
+/// How often a shard polls moving partitions. Kept short, because a move waits on some node at every level.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The poll interval while there is more to read or drop.
 pub(super) const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -41,7 +41,8 @@ pub(super) struct Transfers {
 }
 
 impl Transfers {
-    /// Loads the earlier handovers of the change to `ring`. Returns `false` if they were already loaded.
+    /// Loads the handovers already completed in the transition to `ring`. Returns `false` if they were
+    /// already loaded.
     pub(super) fn load_handovers(&mut self, ring: RingVersion, store: &dyn ReadStore) -> bool {
         let is_new = self.outbound.handed_over().ring() != ring;
         if is_new {
@@ -81,14 +82,14 @@ impl Transfers {
         self.is_moving
     }
 
-    /// Handles [`Timer::Move`]. If partitions are still moving afterwards, the caller must set it again.
+    /// Handles [`Timer::Move`]. The caller must rearm the timer if partitions are still moving afterwards.
     pub(super) fn on_timer(&mut self, view: &View, out: &mut Effects) {
         self.report_new_progress(view, out);
         self.is_moving =
             view.transition.as_ref().is_some_and(|transition| !transition.is_marked_settled());
     }
 
-    /// The (partition, peer) pairs that the move needs compared. May contain duplicates.
+    /// The (partition, peer) pairs that must be compared during the move. May contain duplicates.
     pub(super) fn pairs(&self, cx: &StepContext<'_>) -> Vec<Pair> {
         [old_pairs(cx.slot, cx.view), self.inbound.pairs(cx), self.outbound.pairs(cx)].concat()
     }
@@ -129,13 +130,14 @@ impl Transfers {
         self.outbound.drop_handed_over(cx)
     }
 
-    /// Whether the change to the view's ring has dropped a partition's data, or is about to.
+    /// Whether a partition's local data has been or is about to be dropped as part of the current ring
+    /// change.
     pub(super) fn is_released(&self, partition: Partition, view: &View) -> bool {
         self.outbound.handed_over().ring() == view.ring_version()
             && self.outbound.is_released(partition)
     }
 
-    /// Whether this shard may still have hints that don't belong here in the view's ring.
+    /// Whether this shard may still hold hints that the current ring assigns to other nodes.
     pub(super) fn has_misplaced_hints(&self, view: &View) -> bool {
         self.hints_placed_ring != view.ring.as_ref().map(|ring| ring.version)
     }
@@ -186,8 +188,8 @@ impl Transfers {
     }
 }
 
-/// Whether this node and the peer are both old owners of a partition that moves. They continue to repair
-/// each other as long as they may be read, or new owners pull from them.
+/// Whether this node and the peer are both old owners of a moving partition. Old owners keep repairing each
+/// other for as long as they may serve reads or be pulled from by new owners.
 pub(super) fn is_old_pair(partition: Partition, peer: NodeId, view: &View) -> bool {
     let are_old_owners = |transition: &Transition| {
         let old = transition.old_owners(partition);
@@ -207,7 +209,7 @@ fn old_pairs(slot: ShardSlot, view: &View) -> Vec<Pair> {
         .collect()
 }
 
-/// Whether hints may still arrive that will be misplaced once the move is complete.
+/// Whether this shard may still receive hints that will be misplaced once the move is complete.
 fn may_receive_stray_hints(cx: &StepContext<'_>) -> bool {
     let mut moving = cx.view.transition.iter().flat_map(|transition| transition.moving());
     moving.any(|(partition, level)| cx.slot.owns(partition) && level < MoveLevel::New)

@@ -5,7 +5,7 @@
 //! follows its own writes with a probe: immediately if it was idle, and at most once per probe interval.
 //!
 //! A starting shard keeps its *gate* closed until it has probed every shard of all reachable peers. Until
-//! then it does not vote, serve requests or repair. Peers that connect later are probed when they do.
+//! then it does not vote, serve requests or repair. Other peers are probed when they connect.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -81,15 +81,17 @@ pub(super) enum ReportCheck {
 
 #[derive(Clone, Debug, Default)]
 struct PeerMarks {
-    /// The peer's highest mark, and the highest from its previous run.
+    /// The peer's highest mark.
     latest: Mark,
+    /// The highest mark from the peer's previous run.
     previous: Mark,
     saved: Mark,
     /// The peer's shards that have not yet reported their witnessed mark of this store; `None` until the
     /// first report.
     pending_shards: Option<BTreeSet<u8>>,
-    /// The highest mark of this store sent to the peer, and when.
+    /// The highest local mark sent to the peer.
     sent: Mark,
+    /// When the mark in `sent` was first sent.
     sent_at: Option<Instant>,
     /// The last batch of a write that involved the peer. The peer must be sent a mark that covers it.
     unannounced: Option<Ticket>,
@@ -143,14 +145,14 @@ impl Witness {
         peer.latest = peer.latest.max(mark);
     }
 
-    /// The highest mark of a peer that is not from its run `boot`.
+    /// The peer's highest mark from a run other than `boot`.
     pub(super) fn mark_from_other_run(&self, peer: NodeId, boot: BootNumber) -> Mark {
         let select =
             |peer: &PeerMarks| if peer.latest.boot == boot { peer.previous } else { peer.latest };
         self.peers.get(peer).map(select).unwrap_or_default()
     }
 
-    /// The mark for a message to a peer.
+    /// Returns the mark to attach to a message for `peer`, and records it as sent.
     pub(super) fn mark_for(&mut self, now: Instant, peer: NodeId) -> Mark {
         if self.mark.syncs > 0 {
             let peer = self.peers.get_or_default(peer);
@@ -213,8 +215,8 @@ impl Witness {
         pending_shards.into_iter().flatten().copied().collect()
     }
 
-    /// Closes the gate for the startup checks, once the ring is known. The clock is checked too, before a
-    /// wrong one can expire a lock. Returns whether any check is needed.
+    /// Closes the gate for the startup checks, once the ring is known. These include a clock check, so that a
+    /// wrong clock can't expire a lock. Returns whether any check is needed.
     pub(super) fn start_check(&mut self, now: Instant, view: &View) -> bool {
         let is_needed = self.has_run_before() || !view.clock.is_checked;
         if is_needed {
@@ -248,7 +250,8 @@ impl Witness {
         GateCheck::Opened
     }
 
-    /// Checks the mark that a peer's shard has witnessed of this store. A rollback closes the gate for good.
+    /// Checks this store against the mark that a peer's shard has witnessed. A rollback closes the gate
+    /// permanently.
     pub(super) fn check_report(
         &mut self,
         boot: BootNumber,

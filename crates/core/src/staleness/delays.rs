@@ -120,7 +120,7 @@ pub struct WriteDelays {
 pub struct ReplicaDelays {
     /// Network round-trip times, excluding the time spent at the replica.
     pub round_trips: DelayHistogram,
-    /// From the arrival of a state until it was on disk, by the replica's own clock.
+    /// The time from a state's arrival until it is on disk, as measured by the replica.
     pub syncs: DelayHistogram,
 }
 

@@ -22,9 +22,9 @@ impl Distribution {
         Self::from_weights(&weights)
     }
 
-    /// The most likely one-way distribution, assuming that both directions of a round trip share it. Uses
-    /// expectation maximisation: each iteration splits all round trips according to the last guess, and the
-    /// parts form the next guess.
+    /// Derives the most likely one-way distribution, assuming that both directions of a round trip share it.
+    /// Uses expectation maximisation: each iteration splits all round trips according to the previous guess,
+    /// and the resulting one-way delays form the next guess.
     pub fn from_round_trips(round_trips: &DelayHistogram) -> Option<Self> {
         let mut weights = initial_guess(round_trips);
         for _ in 0..EM_ITERATIONS {
@@ -63,8 +63,9 @@ fn midpoint(bucket: usize) -> f64 {
     width.mul_add(0.5, start)
 }
 
-/// Splits every round trip at all points, weighted towards the middle. Otherwise, constant delays could be
-/// mistaken for a mixture of shorter and longer ones with the same sum.
+/// Builds the initial guess by splitting every round trip at evenly spaced points, weighted towards the
+/// middle. Without the weighting, constant delays could be mistaken for a mix of shorter and longer delays
+/// with the same sum.
 fn initial_guess(round_trips: &DelayHistogram) -> Vec<f64> {
     let mut weights = vec![0.0; DelayHistogram::BUCKETS];
     for (bucket, &count) in round_trips.counts().iter().enumerate().filter(|(_, count)| **count > 0)

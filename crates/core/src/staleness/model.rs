@@ -35,7 +35,7 @@ impl QuorumSetting {
         Self::from_options(n, &options)
     }
 
-    /// A setting with `n` replicas and the quorums of a request, with the usual defaults.
+    /// Creates a setting with `n` replicas from a request's quorum options, applying the usual defaults.
     pub fn from_options(n: u8, options: &QuorumOptions) -> Result<Self, ImpossibleQuorum> {
         let count = ReplicaCount { configured: n, existing: n };
         let read = ReadQuorum::resolve(count, options, &QuorumOptions::default())?;
@@ -155,7 +155,7 @@ impl StalenessModel {
         Estimate { stale_windows }
     }
 
-    /// Simulates a write coordinated by this node, whose copy comes first.
+    /// Simulates a write coordinated by this node. The local copy comes first in `copies`.
     fn sample_write(
         &self,
         setting: QuorumSetting,
@@ -204,9 +204,9 @@ fn nth_smallest(nth: u8, values: impl Iterator<Item = f64>) -> f64 {
     *values.select_nth_unstable_by(usize::from(index), f64::total_cmp).1
 }
 
-/// Picks the replicas that a get queries if its coordinator differs from the write's
-/// ([`crate::coordinator::get`]). If that coordinator is a replica, it comes first and its index is returned.
-/// The others are random. The write's coordinator has index 0.
+/// Picks the replicas that a get queries ([`crate::coordinator::get`]), assuming that it has a different
+/// coordinator than the write. If the get's coordinator is a replica, it comes first and its index is
+/// returned. The other replicas are picked at random. The write's coordinator has index 0.
 fn sample_read_set(
     setting: QuorumSetting,
     members: usize,

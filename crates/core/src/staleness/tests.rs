@@ -50,7 +50,7 @@ fn fraction_above(distribution: &Distribution, seconds: f64) -> f64 {
         / f64::from(samples)
 }
 
-/// A node that syncs in 1 ms, as its two peers do. The delays between the nodes are exponential.
+/// A model of three nodes that each sync in 1 ms, with exponentially distributed network delays.
 fn model() -> StalenessModel {
     let constant = |delay| {
         let mut delays = DelayHistogram::default();
@@ -125,8 +125,8 @@ fn one_way_distribution_preserves_tail() {
     );
 }
 
-/// For exponential delays with mean m, and syncs that take s, there is a formula for the probability that a
-/// read is stale t after the acknowledgement.
+/// With exponential network delays and constant sync times, the probability of a stale read at a given time
+/// after the acknowledgement has a closed form.
 #[test]
 fn estimates_match_closed_form() {
     let model = model();
@@ -138,8 +138,8 @@ fn estimates_match_closed_form() {
             (setting(3, 1, 1), miss_probability(delay)),
             // Another replica has acknowledged. Each direction of its round trip halves the probability.
             (setting(3, 1, 2), miss_probability(delay) / 4.0),
-            // The reader queries itself and one other replica. That may be the second one without the write,
-            // which the read reaches after a one-way delay.
+            // The reader queries itself and one other replica. The read is stale only if that replica also
+            // lacks the write when the read arrives, after a one-way delay.
             (setting(3, 2, 1), miss_probability(delay).powi(2) / 4.0),
             (setting(3, 2, 2), 0.0),
             (setting(3, 3, 1), 0.0),
@@ -172,8 +172,8 @@ fn lower_dw_increases_staleness() {
     assert!(dw1_stale > dw2_stale && dw1_stale < dw2_stale * 1.5, "{dw1_stale}, {dw2_stale}");
 }
 
-/// In a larger cluster, most reads come to a node that is not a replica. Such a read first travels to a
-/// replica, and may reach the writer's own copy.
+/// In a larger cluster, most reads arrive at a non-replica, so they take an extra hop and may reach the
+/// writer's own copy.
 #[test]
 fn estimate_includes_extra_hop_of_non_replica_readers() {
     let model = model();

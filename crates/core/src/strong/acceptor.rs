@@ -10,9 +10,10 @@ use super::{EncodedStrong, PaxosRequest, PaxosResponse};
 use crate::collections::Table;
 use crate::object::Ballot;
 
-/// The increment by which the ceiling is raised. Versions jump by this much on each restart, and a restore
-/// continues from the time in microseconds. One step equals 4 ms, less than any restart takes, so restarts
-/// can't push versions ahead of that time.
+/// The increment by which the ceiling is raised, and so the jump in versions on each restart.
+///
+/// After a restore, versions continue from the current time in microseconds, so they must not overtake the
+/// clock. One step corresponds to 4 ms, which is less than any restart takes.
 const CEILING_STEP: u64 = 1 << 12;
 /// Maximum number of promises kept. Beyond it, they are replaced by the highest one, which then applies to
 /// all keys.

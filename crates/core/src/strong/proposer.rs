@@ -17,7 +17,7 @@ use crate::object::{Ballot, Content, StrongState, WriteRecord};
 use crate::time::{ClockOrigin, Deadline, Instant, Now, WallTime};
 use read::{ReadAttempt, Scope};
 
-/// The maximum number of writes in one accept. A state must be able to remember all of them.
+/// The maximum number of writes in one accept. All of them must fit in the state's list of recent writes.
 const MAX_BATCH_WRITES: usize = StrongState::MAX_RECENT_WRITES;
 /// The largest value that is cached for the next write. After a larger value, the next write starts with a
 /// prepare.
@@ -108,7 +108,7 @@ pub struct Proposer {
     owners: Vec<NodeSet>,
     /// The highest round seen so far.
     highest_round: u64,
-    /// The ballot that a majority has promised for the next write, and the state that it follows.
+    /// The ballot that a majority has promised for the next write, and that write's base state.
     prepared: Option<(Ballot, StrongState)>,
     /// Requests that only need a read, unless a partially accepted write is found.
     queued_reads: Vec<Request>,
@@ -120,7 +120,7 @@ pub struct Proposer {
     last_rpc_id: u64,
     /// The round trip to the most distant owner, which extends the timeouts.
     pub round_trip: Duration,
-    /// A repair deletes only a value that has expired by this time (rule 25).
+    /// Repairs only delete values that have expired by this time (safety rule 25).
     pub safe_time: WallTime,
     /// See [`Now::undisputed_time`].
     pub dissent: Option<ClockOrigin>,
@@ -163,8 +163,8 @@ enum Phase {
     Backoff,
 }
 
-/// The deadline of an attempt that starts now. An owner that loses its store relies on this bound (rule 19,
-/// lost data): afterwards, no proposer counts the responses that it sent before the loss.
+/// The deadline of an attempt that starts now. It bounds how long a proposer can count responses that an
+/// owner sent before losing its store (safety rule 19, lost data).
 fn attempt_deadline(now: Now) -> Instant {
     now.instant.after(Deadline::MAX_TIMEOUT)
 }
@@ -216,8 +216,8 @@ impl Proposer {
         match &request.work {
             Work::Read => self.queued_reads.push(request),
             Work::Repair => self.queued_repairs.push(request),
-            // The condition probably fails. A read can confirm that, unless it finds a partially accepted
-            // write.
+            // The write's condition will probably fail. A read is enough to confirm that, unless it finds a
+            // partially accepted write.
             Work::Write(write) if self.would_refuse(write, now) => self.queued_reads.push(request),
             Work::Write(_) => self.queued_writes.push_back(request),
         }
@@ -323,8 +323,8 @@ impl Proposer {
             let count = self.queued_writes.len().min(MAX_BATCH_WRITES);
             let requests = self.queued_writes.drain(..count).collect();
             match self.prepared.take() {
-                // Another node may have written since. Only a majority accepting the next state rules that
-                // out.
+                // Another node may have written since `base` was cached. Only a successful accept phase rules
+                // that out.
                 Some((ballot, base)) => {
                     let promised = Promised { ballot, base, is_committed: false };
                     self.decide(requests, 0, promised, now, step);
@@ -483,7 +483,7 @@ impl Proposer {
             && (requests.iter().any(Request::is_from_client) || state.has_expired(self.safe_time))
     }
 
-    /// Applies `requests` to the newest state among a majority.
+    /// Applies `requests` to the base state and, if needed, starts the accept phase.
     fn decide(
         &mut self,
         mut requests: Vec<Request>,

@@ -39,19 +39,21 @@ pub enum Condition {
     Exists,
     /// The value equals these bytes.
     Equals(Bytes),
-    /// Nothing was written since a read.
+    /// The key has not been written since this revision was read.
     Unchanged(Revision),
 }
 
-/// Identifies a state of a key. The client-visible version is not enough: changing the expiry keeps it, since
-/// it is the fencing token, and it is 0 both before a key is created and after it is deleted.
+/// Identifies a state of a key.
+///
+/// The client-visible version is not enough for this. It doubles as the fencing token, so it stays the same
+/// when only the expiry changes. It is also 0 both before a key is created and after it is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revision {
-    /// The stored version, which a tombstone has too.
+    /// The stored version. Unlike the visible version, it is also set for tombstones.
     pub version: u64,
     pub has_value: bool,
     pub expires_at: Option<WallTime>,
-    /// Differs even if an expiry was set and then removed again.
+    /// The id of the last applied write. Detects an expiry that was set and then removed again.
     pub last_write: WriteId,
 }
 
@@ -159,7 +161,7 @@ impl Write {
         }
     }
 
-    /// False for the first attempt of a put or a delete without conditions.
+    /// Whether the write can be refused. False only for the first attempt of an unconditional put or delete.
     pub(super) fn may_be_refused(&self) -> bool {
         !matches!(self.change, Change::Put(_) | Change::Delete)
             || self.condition != Condition::None
@@ -254,8 +256,8 @@ impl Write {
             state.written_at = now;
         }
         let (id, requested_at) = (self.id, self.requested_at);
-        // Keep the record of a retry as long as that of a write with a client id: the first attempt may still
-        // arrive.
+        // The first attempt may still arrive after a retry, so retries are remembered for as long as writes
+        // with client-chosen ids.
         let is_retryable = self.has_client_id || self.may_be_applied;
         let version = if is_refused { 0 } else { state.visible_version() };
         state.remember(WriteRecord { id, is_retryable, is_refused, requested_at, version, sum });

@@ -16,8 +16,8 @@ use crate::object::{
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
-/// The maximum size of a row's values. Rows sent between nodes are limited to 64 MiB, and a merge can double
-/// one.
+/// The maximum total size of a row's values. This is half the 64 MiB limit on rows sent between nodes,
+/// because a merge can double a row's size.
 const MAX_ROW_BYTES: usize = 32 << 20;
 /// The maximum number of edits in a change. Each takes a pass over the row's entries.
 const MAX_EDITS: usize = 8 * MAX_ENTRIES;
@@ -30,7 +30,7 @@ pub struct Change {
     /// The row as read from a quorum. The minting replica merges it first, so that the edits apply on top of
     /// it.
     pub seen: Option<Seen>,
-    /// For the row of a member: the floor of its head, and the stamp that the head got from this update.
+    /// Set for member rows: the head's floor, and the stamp that this update gave the head.
     pub head_stamps: Option<(Stamp, Stamp)>,
     /// When the object expires, if this change creates it.
     pub expires_at: Option<WallTime>,
@@ -43,7 +43,8 @@ pub struct Change {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     pub round: u64,
-    /// The bucket's generation. The first shard checks it, so it is not forwarded (rule 27).
+    /// The bucket's generation. Not forwarded, because the shard that first receives the change checks it
+    /// (safety rule 27).
     pub generation: Option<Generation>,
     pub state: ObjectState,
 }
@@ -65,9 +66,10 @@ impl Edit {
 
 /// The dots and times that the minting replica supplies to a change.
 pub struct Minter<'a> {
-    /// Returns the next dot, always of the same actor.
+    /// Returns the next dot. All dots must come from the same actor.
     pub next_dot: &'a mut dyn FnMut() -> Dot,
-    /// At least two above all stamps in the row, which leaves room for a tombstone in between.
+    /// The stamp for new entries. It exceeds all stamps in the row by at least two, to leave room for a
+    /// tombstone in between.
     pub stamp: Stamp,
     pub wall: WallTime,
 }
@@ -96,8 +98,8 @@ impl Change {
     }
 
     /// Whether the change replaces a collection with another type and would remove a value that its read
-    /// didn't see. For example, two clients find a set empty and increment its key: the second must read
-    /// again, or it would undo the first.
+    /// didn't see. For example, if two clients both find an empty set and increment that key, the second must
+    /// read again, or it would undo the first client's increment.
     fn retypes_unseen_value(&self, state: &ObjectState, wall: WallTime) -> bool {
         let (Some(seen), [Edit::Clear(None), .., Edit::Write(None, cell)]) =
             (&self.seen, &self.edits[..])
@@ -146,7 +148,7 @@ impl Change {
                 })
             }
             Update::Tally(tally) => {
-                // One client may count in several slots of a row.
+                // One client may increment several slots of a row, so each slot needs its own run.
                 let run = slot
                     .as_ref()
                     .map_or(tally.writer, |name| xxh3_64_with_seed(name, tally.writer));
@@ -179,7 +181,7 @@ impl Change {
                 self.edits.push(Edit::Clear(slot.clone()));
                 match document {
                     Document::Counter(amount) => {
-                        // The initial value is a register, so that two concurrent sets don't add up.
+                        // The initial value is a register, so that two concurrent `Set` updates don't add up.
                         self.edits.push(Edit::Write(
                             slot.clone(),
                             Cell::Register(amount.to_string().into()),
@@ -217,7 +219,8 @@ impl Change {
         Ok(())
     }
 
-    /// Applies the change to a row into which [`Self::seen`] was merged. After an error the state must be dropped.
+    /// Applies the change to a row. [`Self::seen`] must already be merged into `state`. On error, the caller
+    /// must discard `state`.
     pub fn apply(&self, state: &mut ObjectState, minter: Minter<'_>) -> Result<(), TypeError> {
         self.check()?;
         let wall = minter.wall;
@@ -250,7 +253,7 @@ impl Change {
         if is_full { Err(TypeError::Full) } else { Ok(()) }
     }
 
-    /// Adds a delete marker for those of `old_entries` that a plain write has replaced.
+    /// Adds a delete marker for the entries in `old_entries` that a plain write has replaced.
     pub fn mark_overwritten(
         state: &mut ObjectState,
         old_entries: Vec<Entry>,
@@ -334,12 +337,14 @@ impl Change {
     }
 }
 
-/// Whether a head's typed value has expired or, if it has none, all its plain values have.
+/// Whether the head's typed value has expired. Without a typed value, checks whether all plain values have
+/// expired.
 fn has_expired(head: &Head, state: &ObjectState, at: WallTime) -> bool {
     head.has_any_value(state) && head.row_expiry(state).is_some_and(|expiry| expiry <= at)
 }
 
-/// The head after a collection round has deleted its expired value. Its floor deletes the members.
+/// Deletes a head's expired value during a collection round. This raises the head's floor, which deletes the
+/// members too.
 pub fn without_expired(
     mut state: ObjectState,
     wall: WallTime,
@@ -353,9 +358,9 @@ pub fn without_expired(
     state
 }
 
-/// The number of client-created entries in a row, and the size of their values. A client id that can no
-/// longer be retried counts only towards the size, since collection rounds can't fold it while a node is
-/// down. The same goes for ids kept in delete markers.
+/// The number of client-created entries in a row, and the size of their values. Client ids that are too old
+/// to be retried count only towards the size, because collection rounds can't fold them while a node is down.
+/// Ids kept in delete markers also count only towards the size.
 fn size(state: &ObjectState, wall: WallTime) -> (usize, usize) {
     let is_node_count =
         |cell: &Cell| matches!(cell, Cell::Count(step) if step.writer != Writer::Client);
@@ -390,7 +395,8 @@ impl Editor<'_, '_> {
         Row::new(self.state, self.change.head_stamps.map(|(floor, _)| floor))
     }
 
-    /// Removes the entries that were deleted with the whole object. A client may continue its run, which needs a marker.
+    /// Removes the entries that were deleted along with the whole object. Client runs are recorded in a
+    /// delete marker, because a client may continue its run.
     fn prepare_member(&mut self, floor: Stamp) {
         let mut removed =
             self.state.take_entries(|entry| entry.cell.is_value() && entry.since <= floor);
@@ -406,12 +412,12 @@ impl Editor<'_, '_> {
         }
     }
 
-    /// Removes an expired value, and the leftovers of earlier ones.
+    /// Removes the head's value if it has expired, along with any leftovers of earlier values.
     fn prepare_head(&mut self) -> Result<(), TypeError> {
         let (head, wall) = (Head::from_state(self.state), self.minter.wall);
         let has_expired = has_expired(&head, self.state, wall);
         if has_expired && self.change.seen.is_none() {
-            // This replica may have missed a later expiry.
+            // This replica may have missed a write that extended the expiry.
             return Err(TypeError::Unsure);
         }
         if self.change.is_expiry_only()
@@ -463,7 +469,7 @@ impl Editor<'_, '_> {
         if slot.is_none()
             && self.state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone)
         {
-            // Stamp it just above the plain value, so that it doesn't undo concurrent writes.
+            // Stamp the tombstone just above the plain value, so that it doesn't undo concurrent writes.
             let stamp = self.state.overwritten_up_to().unwrap_or_default().next();
             let tombstone =
                 Sibling { dot: (self.minter.next_dot)(), stamp, content: Content::Tombstone };

@@ -1,5 +1,5 @@
-//! Compacts a row on which all owners agree during a collection round (rule 13), so that it doesn't grow with
-//! every actor and client that has ever written it.
+//! Row compaction, which keeps a row from growing with every actor and client that has ever written to it. It
+//! runs during collection rounds, on rows that all owners agree on (safety rule 13).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ pub fn retention_end(state: &ObjectState) -> WallTime {
     newest.map_or_else(WallTime::default, |stamp| stamp.wall().after(DEDUP_RETENTION))
 }
 
-/// A member's row without the values that were deleted with its object, or `None` if there are none. Rows
-/// with increments are left alone, since their writers may retry.
+/// Strips a member row of the values that were deleted along with its object. Returns `None` if there is
+/// nothing to strip. Rows with increments are left alone, since their writers may retry.
 pub fn without_deleted(state: &ObjectState, floor: Stamp) -> Option<ObjectState> {
     let is_deleted = |entry: &Entry| entry.cell.is_value() && entry.since <= floor;
     let entries = state.entries();
@@ -40,11 +40,11 @@ pub fn is_past_retention(state: &ObjectState, wall: WallTime) -> bool {
     state.entries().iter().all(|entry| is_old(entry.stamp, wall))
 }
 
-/// Folds a row's ended runs into one sum. Returns `None` if nothing changes. `floor` comes from a member's
-/// head, and `live_actors` are those that still mint.
+/// Folds a row's ended runs into one sum. Returns `None` if nothing changes. For a member row, `floor` is the
+/// head's floor. `live_actors` are the actors that still mint dots.
 ///
-/// Only one node may do this in a round, since two sums would both count. It must not prune the vector in the same
-/// round, or a replica that still has the runs would bring them back.
+/// Only one node may compact a row per round, or the runs would be counted twice. That node must not prune
+/// the version vector in the same round, or a replica that still has the runs would resurrect them.
 pub fn compact_row(
     state: &ObjectState,
     floor: Option<Stamp>,
@@ -78,7 +78,8 @@ pub fn compact_row(
         compacted.take_entries(|entry| entries.iter().any(|ended| ended.dot == entry.dot));
         let live_entries = || entries.iter().copied().filter(|entry| row.is_live(entry));
         let Some(total) = row.sum(live_entries()) else { continue };
-        // No delete so far has seen these increments, and any that sees them from now on has seen this stamp.
+        // No delete has seen these increments yet, so stamp the sum above all existing deletes. Any future
+        // delete that sees the increments will also cover this stamp.
         let stamp = live_entries()
             .map(|entry| entry.stamp)
             .fold(row.cleared_upto(slot.as_ref()).next(), Stamp::max);
@@ -95,8 +96,9 @@ pub fn compact_row(
     compacted
 }
 
-/// Removes ended runs from a row's delete markers. Returns `None` if there are none. All replicas know of the
-/// deletes, so no node continues a run that has no entry. A client may do so until its id expires.
+/// Removes ended runs from a row's delete markers, or returns `None` if there is nothing to remove. All
+/// replicas know of the deletes, so no node will continue a run that has no entry. A client still can, so its
+/// run is kept until its id expires.
 fn prune_markers(
     state: &ObjectState,
     wall: WallTime,

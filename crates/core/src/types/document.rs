@@ -79,7 +79,8 @@ pub enum Document {
     Distinct(Sketch),
     /// An insertion wins over a concurrent removal.
     Set(BTreeSet<Bytes>),
-    /// Members with their [`parse_score`] as text. Each merges like a register to which numbers can be added.
+    /// Maps members to their scores, stored as text (see [`parse_score`]). Each score merges like a register
+    /// that also supports increments.
     Sorted(BTreeMap<Bytes, Bytes>),
     /// Each field merges by its own type.
     Map(BTreeMap<Bytes, Document>),
@@ -100,7 +101,7 @@ pub enum Update {
     Observe(Sketch),
     /// For each member of a set, whether it is inserted or removed.
     Members(BTreeMap<Bytes, bool>),
-    /// For each field of a map, its update; none removes it.
+    /// The update for each field of a map. `None` removes the field.
     Fields(BTreeMap<Bytes, Option<Update>>),
     /// For each member of a sorted set: a register with its score, an increment, or `None` to remove it.
     Scores(BTreeMap<Bytes, Option<Update>>),
@@ -113,10 +114,11 @@ pub enum Update {
 pub struct Tally {
     /// A random id, unique to the client.
     pub writer: u64,
-    /// Counts the writer's increments, from 1.
+    /// The sequence number of this increment, starting at 1.
     pub sequence: u64,
     pub total: Amount,
-    /// When the writer first sent its last acknowledged increment, or this increment if it is the first.
+    /// When the writer's last acknowledged increment was first sent. For the writer's first increment, this
+    /// is its own send time.
     pub since: WallTime,
 }
 
@@ -140,7 +142,7 @@ pub enum TypeError {
         "a counter remembers at most {MAX_ENTRIES} writers with ids, and a set or map within a map has at most as many members and 32 MiB: let each client keep its id, or move members to an object of their own"
     )]
     Full,
-    /// The minting replica's own copy is insufficient to decide, or has no value to renew.
+    /// The minting replica can't decide from its own copy, or has no value whose expiry it could renew.
     #[error("the replicas differ: try again")]
     Unsure,
     /// The request is invalid, for the given reason.
@@ -152,9 +154,10 @@ pub enum TypeError {
 }
 
 impl TypeError {
-    /// Refuses a put without a context to a counter, and recommends [`Update::Set`].
+    /// The error for a put to a counter without a context. It recommends [`Update::Set`].
     ///
-    /// The advice can't be added by an API: released nodes and clients print this text as they receive it.
+    /// The advice has to be in this message rather than added by the API layer, because released nodes and
+    /// clients print the text verbatim.
     pub(crate) fn blind_put_to_counter() -> Self {
         let message = r#"this is a counter, which a put without a context can't replace: read it and put with its context, or send the update {"set": N}"#;
         Self::Invalid(message.to_owned())
@@ -256,7 +259,7 @@ impl Document {
         }
     }
 
-    /// The value of a sorted set's member, as its score.
+    /// Formats the value of a sorted set member as a score.
     pub(super) fn score_text(&self) -> Bytes {
         match self {
             Self::Register(text) => text.clone(),
@@ -388,7 +391,7 @@ impl Update {
         }
     }
 
-    /// The value after this update in the absence of concurrent writes, or `None` if it is empty. A tally
+    /// Applies this update, assuming no concurrent writes. Returns `None` if the result is empty. A tally
     /// adds nothing here, since only the row's entries show how much of it is new.
     pub fn apply(&self, before: Option<Document>) -> Result<Option<Document>, TypeError> {
         let number = || before.as_ref().map_or(Ok(Amount::default()), Document::number);

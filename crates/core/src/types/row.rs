@@ -57,7 +57,7 @@ impl<'a> Row<'a> {
     pub(super) fn is_live(&self, entry: &Entry) -> bool {
         let is_cleared = |step: &CounterStep| {
             self.cleared.get(&step.run).is_some_and(|cleared| cleared.sequence >= step.sequence)
-                // A delete may have seen the runs, and not yet their sum.
+                // A delete may have seen the original runs but not their folded sum.
                 || step.writer == Writer::Folded && entry.stamp <= self.cleared_upto(entry.slot.as_ref())
         };
         entry.cell.is_value()
@@ -116,7 +116,7 @@ impl<'a> Row<'a> {
         )
     }
 
-    /// The value of the entries of one slot.
+    /// Merges the entries of one slot into a value.
     fn merge_slot(&self, entries: &[&'a Entry], base: Option<Amount>) -> Option<Document> {
         let mut oldest_first = entries.to_vec();
         oldest_first.sort_by_key(|entry| (entry.stamp, entry.dot));
@@ -162,9 +162,9 @@ pub fn member_value(state: &ObjectState, floor: Stamp) -> Option<Document> {
     Row::new(state, Some(floor)).value(None)
 }
 
-/// The plain value to which increments are added, and its amount. Once a counter has started, this is the
-/// oldest sibling, so that the total doesn't drop when another appears. Values written after the counter
-/// expired are ignored.
+/// The plain value that a counter starts from, and its numeric amount. Once there are increments, the oldest
+/// sibling is used, so that the total doesn't drop when a new sibling appears. Values written after the
+/// counter expired are ignored.
 pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     if state.entries().iter().any(|entry| matches!(entry.cell, Cell::Register(_))) {
         return None;
@@ -230,12 +230,13 @@ impl Head {
             || state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone)
     }
 
-    /// When the typed value expires or, without one, the last plain value.
+    /// When the typed value expires or, if there is no typed value, when the last plain value expires.
     pub fn row_expiry(&self, state: &ObjectState) -> Option<WallTime> {
         if self.value.is_some() { self.expires_at } else { state.last_expiry() }
     }
 
-    /// The siblings that are independent of the typed value: it neither adds to them nor outranks them.
+    /// The siblings that are independent of the typed value, excluding a counter's base and any siblings that
+    /// lose under last-write-wins.
     pub(super) fn independent_siblings<'a>(
         &self,
         state: &'a ObjectState,
@@ -248,7 +249,7 @@ impl Head {
         state.siblings().iter().filter(move |sibling| !is_outranked && !is_base(sibling))
     }
 
-    /// Whether readers see a plain value at this time, regardless of the typed one.
+    /// Whether readers see a plain value at time `at`, independent of the typed value.
     pub fn has_plain_value(&self, state: &ObjectState, at: WallTime) -> bool {
         self.independent_siblings(state).any(|sibling| sibling.live(at).is_some())
     }
@@ -261,13 +262,13 @@ impl Head {
         self.value.as_ref().filter(|_| !self.has_expired(at))
     }
 
-    /// Whether the object is a set or a map at this time.
+    /// The object's container type, if it is a live set or map at time `at`.
     pub fn container(&self, at: WallTime) -> Option<Container> {
         self.live(at)?.kind().container()
     }
 
-    /// The state as clients of plain objects see it, with all entries replaced by one sibling that has this
-    /// content.
+    /// Converts the state for clients of plain objects, replacing all entries with a single sibling that
+    /// holds `content`.
     pub fn to_plain_state(&self, state: &ObjectState, content: Content) -> ObjectState {
         let Some(newest) = state.entries().iter().max_by_key(|entry| (entry.stamp, entry.dot))
         else {

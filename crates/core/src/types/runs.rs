@@ -15,10 +15,12 @@ use crate::object::{Cell, CounterStep, Entry, ObjectState, Writer};
 use crate::time::Stamp;
 use crate::version::Dot;
 
-/// Two ids this close belong to one actor and slot. Unrelated ids are this close with a probability of 2^-41.
+/// Run ids within this distance are assumed to belong to the same actor and slot. The probability of a false
+/// match is 2^-41.
 const MAX_SUCCESSOR_DISTANCE: u64 = 1 << 22;
 
-/// The id of a node's run that begins with this dot. The ids of one actor and slot ascend from a random origin.
+/// The id of the node run that begins with `dot`. For a given actor and slot, ids increase from a
+/// pseudorandom base.
 pub(super) fn id(dot: Dot, slot: Option<&Bytes>) -> u64 {
     let actor = xxh3_64_with_seed(&[], dot.actor.get());
     slot.map_or(actor, |name| xxh3_64_with_seed(name, actor)).wrapping_add(dot.counter)

@@ -47,7 +47,7 @@ pub struct ScoreRange {
     pub max: Score,
     /// Whether the highest score comes first.
     pub is_descending: bool,
-    /// Only members after this one, in the order of the range.
+    /// If set, the range resumes after this member, in iteration order.
     pub after: Option<Rank>,
 }
 
@@ -80,7 +80,7 @@ impl ScoreRange {
             && self.after.as_ref().is_none_or(|after| self.precedes(after, rank))
     }
 
-    /// The first `limit` of these members that are in the range, in its order.
+    /// Returns the first `limit` members within the range, in iteration order.
     pub fn select(&self, mut members: Vec<Rank>, limit: usize) -> Vec<Rank> {
         members.retain(|rank| self.contains(rank));
         members.sort_unstable();

@@ -136,7 +136,7 @@ proptest! {
     fn sequential_updates_match_model(history in history(any_update())) {
         let (mut replicas, mut model) = (Replicas::new(3), None);
         for (replica, update, ..) in history {
-            // The coordinator refuses these before they reach a row.
+            // Skip invalid updates, which the coordinator refuses before they reach a row.
             let Ok(expected) = update.as_ref().map_or(Ok(None), |update| update.apply(model.clone())) else { continue };
             prop_assert_eq!(replicas.write(replica, update.as_ref()), Ok(()));
             model = expected;

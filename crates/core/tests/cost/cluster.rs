@@ -34,7 +34,7 @@ use self::driver::{Driver, next_timer};
 
 /// A bucket that keeps siblings.
 pub(crate) const SIBLINGS_BUCKET: &[u8] = b"carts";
-/// A database of the Redis protocol, in which the last write wins.
+/// A Redis database, which uses last-write-wins.
 pub(crate) const LWW_BUCKET: &[u8] = b"redis.0";
 /// The size of each value.
 pub(crate) const VALUE_BYTES: usize = 1024;
@@ -70,7 +70,7 @@ pub(crate) struct Cluster<W> {
     nodes: BTreeMap<NodeId, Driver>,
     ring: Arc<Ring>,
     in_flight: VecDeque<(NodeId, NodeId, Bytes)>,
-    /// Once it has stopped, timers are discarded.
+    /// New timers are discarded once the clock has stopped.
     is_clock_running: bool,
     now: Instant,
     effects: Effects,

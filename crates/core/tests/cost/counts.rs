@@ -117,8 +117,8 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// Asserts that requests of one kind stay within these bounds. `label` tells the reader of a failure
-    /// where the bounds are defined.
+    /// Asserts that requests of one kind stay within these bounds. `label` appears in failure messages, to
+    /// show where the bounds are defined.
     #[track_caller]
     pub(crate) fn check(&self, label: &str, requests: &[Counts]) {
         for counts in requests {

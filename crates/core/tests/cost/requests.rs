@@ -1,8 +1,8 @@
 //! The cost bounds of each kind of request (N=3, R=2, W=2, 1 KiB values), with their rationale.
 //!
-//! Byte and allocation bounds are the values measured when they were last lowered. A change that needs more
-//! raises the bound in the same commit, whose message states the benefit and the cost according to
-//! `cargo bench --bench hot`. A change that needs less lowers it.
+//! Byte and allocation bounds are measured values. A commit that needs more must raise the bound, and state
+//! the benefit and the cost (per `cargo bench --bench hot`) in its message. A commit that needs less should
+//! lower the bound.
 
 use bytes::Bytes;
 use stator_core::object::ObjectKey;
@@ -17,13 +17,14 @@ const VALUE_SIZE: u64 = VALUE_BYTES as u64;
 
 /// An overwrite with a context, coordinated by one of the object's replicas.
 const PUT: Bounds = Bounds {
-    // The state goes to both other primaries, although one would suffice for W=2 (the paper, 4.5), and each
-    // acknowledges once, when it is durable. Any further message would add a round trip to the client's
-    // latency.
+    // The state goes to both other primaries, although one would suffice for W=2 (section 4.5 of the paper).
+    // Each acknowledges once, when the write is durable. Any further message would add a round trip to the
+    // client's latency.
     messages: &[("acknowledged", 2), ("write", 2)],
-    // Two copies of the value, plus the key, an epoch, a round and two versions in the four messages. No
-    // state should carry more than one value. Each write includes the token and a manifest, which spare the
-    // replica all hashing. Here each message has its own frame, and so a full header.
+    // The four messages carry two copies of the value, plus the key, an epoch, a round and two versions. No
+    // state should carry more than one value. Each write includes the token and a manifest, so the replica
+    // doesn't have to hash anything. In this test each message has its own frame, and therefore a full
+    // header.
     max_message_bytes: 2 * VALUE_SIZE + 308,
     // One per replica, since object, tree and cache change together (rule 12). A second batch would mean a
     // second journal record, and perhaps a second sync.
@@ -38,18 +39,19 @@ const PUT: Bounds = Bounds {
     // fully superseded. A lookup costs 3 to 10 us of CPU, so this bound matters most: code that needs the
     // previous state must get it from the cache.
     lookups: 0,
-    // The deadline. Three nodes leave no fallback for a slow replica, so there is no timer for that. Timers
-    // are never cancelled, so each has a cost both when set and when it fires.
+    // Only the deadline timer. There is no fallback timer, because a three-node cluster has no fallback for a
+    // slow replica. Timers are never cancelled, so each has a cost both when set and when it fires.
     timers: 1,
     // Covers all three replicas and the request. `cargo bench --bench hot -- shards` measures the resulting
     // time per put.
     max_step_allocations: 11,
-    // None for encoding into a preallocated buffer. Three for decoding each state: one to share the frame's
-    // bytes, and one each for the key and the manifest, to keep messages small. More would indicate a copy.
+    // Encoding into a preallocated buffer doesn't allocate. Decoding a state allocates three times: once to
+    // share the frame's bytes, and once each for the key and the manifest, which live on the heap to keep
+    // messages small. More would indicate a copy.
     max_codec_allocations: 6,
 };
 
-/// A put without a context where the last write wins.
+/// A put without a context to a last-write-wins bucket.
 const LWW_PUT: Bounds = Bounds {
     // The bucket's name is longer.
     max_message_bytes: PUT.max_message_bytes + 4,
@@ -61,7 +63,7 @@ const FIRST_PUT: Bounds = Bounds {
     // Absent keys aren't cached, so each replica needs exactly one lookup, which the engine serves from its
     // filters.
     lookups: 3,
-    // The manifests name no superseded state.
+    // There is no superseded state for the manifests to refer to.
     max_message_bytes: PUT.max_message_bytes - 32,
     // Measured.
     max_step_allocations: 14,
@@ -70,7 +72,7 @@ const FIRST_PUT: Bounds = Bounds {
 
 /// The first put in a new cluster. The clock is stopped in these tests, so no later request may send a probe.
 const PUT_AFTER_PAUSE: Bounds = Bounds {
-    // The coordinator sends its mark to both replicas, which respond (rule 19).
+    // The coordinator sends its sync mark to both replicas, which respond (safety rule 19).
     messages: &[("acknowledged", 2), ("probe", 4), ("write", 2)],
     max_message_bytes: FIRST_PUT.max_message_bytes + 50,
     // The deadline, and the coordinator's timer for probes.
@@ -84,8 +86,8 @@ const PUT_AFTER_PAUSE: Bounds = Bounds {
 const FORWARDED_PUT: Bounds = Bounds {
     // The messages of a put, plus a round trip between the coordinator and the minting replica.
     messages: &[("acknowledged", 2), ("forward", 1), ("forward answered", 1), ("write", 2)],
-    // The value is sent once more. Minting rotates among the replicas, so a state may have two actors. The
-    // deadline on the replica's clock takes 9 bytes (rule 2).
+    // Forwarding sends a third copy of the value. Minting rotates among the replicas, so a state may have two
+    // actors. The deadline, expressed on the replica's clock, takes 9 bytes (safety rule 2).
     max_message_bytes: 3 * VALUE_SIZE + 491,
     max_written_bytes: 3 * (VALUE_SIZE + 76),
     // The deadlines of the coordinator and the replica, plus a fallback timer, since the fourth node can
@@ -100,8 +102,8 @@ const FORWARDED_PUT: Bounds = Bounds {
 
 /// A get at a node that is one of the object's replicas.
 const GET: Bounds = Bounds {
-    // Only one other replica is queried, and only for a digest (rule 10, reads). A full state would add 1 KiB
-    // on the wire, and a third replica a third more work.
+    // Only one other replica is queried, and only for a digest (safety rule 10, reads). A full state would
+    // add 1 KiB on the wire, and querying the remaining replica would increase the work by a third.
     messages: &[("digest", 1), ("read digest", 1)],
     // The request has the key and its token, and the response a digest.
     max_message_bytes: 76,
@@ -111,11 +113,12 @@ const GET: Bounds = Bounds {
     // State and digest come from the object caches. A lookup would mean that they are bypassed or evict too
     // early.
     lookups: 0,
-    // The hedge timer for querying the third replica. The deadline's timer is set only after it fires.
+    // Only the hedge timer for querying the third replica. The deadline timer isn't set until the hedge timer
+    // fires.
     timers: 1,
     // Covers both replicas and the request, including the copy returned by the cache.
     max_step_allocations: 6,
-    // The request's key, and the frame whose bytes it shares.
+    // One for the request's key, and one to share the frame's bytes.
     max_codec_allocations: 2,
 };
 
@@ -136,7 +139,7 @@ const NON_REPLICA_GET: Bounds = Bounds {
 
 /// An overwrite of an object that no replica has cached.
 const UNCACHED_PUT: Bounds = Bounds {
-    // One per replica, to read the versions. From there on it is like a cache hit.
+    // One per replica, to read the versions. The rest of the put proceeds as on a cache hit.
     lookups: 3,
     // Measured. Each replica reads and decodes its state.
     max_step_allocations: 34,

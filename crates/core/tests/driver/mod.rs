@@ -18,8 +18,8 @@ use stator_core::time::{Instant, Now};
 
 pub(crate) use self::disk::Disk;
 
-/// The invariants are checked after each of a shard's first steps, and then once in as many steps, so that
-/// long tests stay quick.
+/// Invariants are checked on each of the first `CHECK_INTERVAL` steps, and then only every `CHECK_INTERVAL`
+/// steps, to keep long tests fast.
 const CHECK_INTERVAL: u64 = 256;
 
 pub(crate) struct Driver {
@@ -46,7 +46,8 @@ impl Driver {
         Self { shard, disk, config, timers: BTreeSet::new(), steps: 0 }
     }
 
-    /// Replaces the shard as after a crash. The unsynced writes are gone, or all if the store is lost.
+    /// Simulates a crash and restart. Discards unsynced writes, or all data if the store is configured as
+    /// lost.
     pub(crate) fn restart(&mut self, view: View, configure: impl FnOnce(&mut ShardConfig)) {
         let mut config = ShardConfig { store: StoreCondition::Intact, ..self.config.clone() };
         config.boot.0 += 1;
@@ -67,7 +68,8 @@ impl Driver {
         out.drain().filter_map(|effect| self.execute(effect)).collect()
     }
 
-    /// Only steps the shard, for callers that measure it.
+    /// Steps the shard without checking invariants or executing effects, so that callers can measure the step
+    /// alone.
     pub(crate) fn bare_step(&mut self, now: Now, input: Input, out: &mut Effects) {
         self.steps += 1;
         self.shard.step(now, input, &self.disk, out);
@@ -97,7 +99,7 @@ impl Driver {
     }
 }
 
-/// The due time and the node of a cluster's earliest timer.
+/// When the cluster's earliest timer is due, and on which node.
 pub(crate) fn next_timer(nodes: &BTreeMap<NodeId, Driver>) -> Option<(Instant, NodeId)> {
     nodes.iter().filter_map(|(&id, node)| Some((node.timers.first()?.0, id))).min()
 }

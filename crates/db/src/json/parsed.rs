@@ -1,4 +1,5 @@
-//! JSON whose numbers keep their digits. `serde_json::Value` would round a counter to a double.
+//! A JSON tree that preserves the exact digits of numbers, because `serde_json::Value` would round a counter
+//! to a double.
 
 use std::collections::BTreeMap;
 

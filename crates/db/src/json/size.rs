@@ -9,7 +9,7 @@ const ITEM_BYTES: usize = 192;
 const CONTAINER_BYTES: usize = 2048;
 /// The maximum length of a number, including a `$min` or `$max` marker.
 const MAX_NUMBER_LENGTH: usize = 48;
-/// Quotes, a separator, and the prefix and padding of base64.
+/// The overhead per string: quotes, a separator, and the base64 prefix and padding.
 const TEXT_OVERHEAD: usize = 16;
 
 pub(crate) fn max_parsed_bytes(json: &[u8]) -> usize {

@@ -1,5 +1,5 @@
-//! Finalises a merged page for the client. Keys that the replicas' outlines leave in dispute are resolved
-//! with a strict get (rule 26).
+//! Finalises a merged page for the client. If the replicas' outlines don't determine a key's state, it is
+//! resolved with a strict get (safety rule 26).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Counts the members of a collection and reads them by score, from the replicas' indexes (rule 26, indexes).
+//! Uses the replicas' indexes to count a collection's members and to read them by score (safety rule 26,
+//! indexes).
 //!
 //! ```text
 //! query a quorum's indexes -> compare their filters -> read the members that differ -> correct the first response
@@ -89,7 +90,8 @@ impl TypedObject<'_> {
         Ok(None)
     }
 
-    /// Returns the first replica's response and those of the others.
+    /// Queries the replicas' indexes, retrying while they are being built. Returns the first replica's page
+    /// separately from the rest.
     async fn fetch_index_pages(
         &self,
         query: IndexQuery,

@@ -55,7 +55,8 @@ pub(crate) async fn update(
     }
 }
 
-/// Sets when a typed object expires. Fails with [`Error::NotFound`] if it is gone by the time the change is minted.
+/// Sets a typed object's expiry. Fails with [`Error::NotFound`] if the object no longer exists when the
+/// change is minted.
 pub(crate) async fn expire(
     db: &Db<'_>,
     key: &ObjectKey,
@@ -117,7 +118,7 @@ impl<'a> Updater<'a> {
                 row_bytes += MEMBER_BYTES / 2 + change.bytes();
             }
         }
-        // The new values are slices of the written rows.
+        // Reserve memory for the written rows, because the returned values are slices that keep them alive.
         self.db.budget.reserve(row_bytes).await?;
         // A replace raises the floor, which removes all old members, so their rows need not be read.
         let (mut object, rows) =
@@ -169,8 +170,8 @@ impl<'a> Updater<'a> {
             && object.head.expires_at.is_some()
             && object.is_empty_collection().await == Ok(true)
         {
-            // Reset the expiry, since members added later form a new object. If this fails, they expire with
-            // the old one.
+            // The collection is now empty, so reset its expiry: members added later belong to a new object.
+            // If this fails, they inherit the old expiry.
             let _ = expire(self.db, self.key, self.expires_at).await;
         }
         Ok(UpdateOutcome { after: Some(after).filter(|after| !after.is_empty()), ..outcome })
@@ -256,7 +257,7 @@ fn is_add_only(update: &Update) -> bool {
         Update::Members(members) => members.values().all(|is_inserted| *is_inserted),
         Update::Fields(fields) | Update::Scores(fields) => {
             fields.values().all(|field| match field {
-                // The later of two registers wins.
+                // Setting a register needs no read, because the last write wins.
                 Some(Update::Set(Document::Register(_))) => true,
                 Some(update) => is_add_only(update),
                 None => false,

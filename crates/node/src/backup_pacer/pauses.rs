@@ -8,18 +8,20 @@ use std::time::Duration;
 use stator_core::protocol::effect::Headroom;
 use tokio::time::Instant;
 
-/// The pause after a page as a multiple of the time that the page took, on a busy shard and on an idle one.
+/// The pause after a page, as a multiple of the time that the page took: `(busy shard, idle shard)`.
 const PAUSE_FACTOR: (u64, u64) = (15, 1);
-/// The longest pause on a busy shard and on an idle one. Without a limit, a backup from a slow disk would never end.
+/// The longest pause: `(busy shard, idle shard)`. Without a limit, a backup from a slow disk would never
+/// finish.
 const MAX_PAUSE_MICROS: (u64, u64) = (20_000, 2_000);
-/// A read is a stall if it exceeds both this duration and this multiple of the typical read time.
+/// `(minimum, factor)`: a read counts as a stall if it takes longer than both `minimum` and `factor` times
+/// the typical read.
 const STALL_THRESHOLD: (Duration, u32) = (Duration::from_millis(20), 8);
-/// The backoff as a multiple of the stall. This keeps stalls to 1% of the time, and so out of the 99th
-/// percentile.
+/// The backoff, as a multiple of the stall's duration. This limits stalls to 1% of the time, which keeps them
+/// out of the p99 latency.
 const BACKOFF_FACTOR: u32 = 100;
 /// The limit for a single backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
-/// Backoffs may take half of the elapsed time, plus this allowance.
+/// Total backoff time is limited to half of the elapsed time, plus this allowance.
 const MAX_BACKOFF_DEBT: Duration = Duration::from_mins(1);
 /// The inverse weight of each read in the moving average of read times.
 const SMOOTHING_DIVISOR: u32 = 16;
@@ -75,7 +77,8 @@ impl PauseSchedule {
 mod tests {
     use super::*;
 
-    /// The pauses after reads, both in milliseconds.
+    /// Simulates reads of the given durations and returns the pause after each. All times are in
+    /// milliseconds.
     fn pauses_after(reads: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let (mut pauses, mut now) = (PauseSchedule::default(), Instant::now());
         let pause = |millis| {

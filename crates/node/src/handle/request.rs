@@ -21,8 +21,8 @@ pub struct ResponseFuture<'a> {
     handle: &'a NodeHandle,
     started_at: Instant,
     kind: OperationKind,
-    /// Change feed polls are excluded from metrics. They run constantly, even against nodes that are down,
-    /// and would skew them.
+    /// Whether this is a change feed poll. Polls run constantly, even against nodes that are down, so they
+    /// are excluded to avoid skewing the metrics.
     is_poll: bool,
     access: Option<top::KeyAccess>,
     submission: Result<Submission<'a>, RequestError>,

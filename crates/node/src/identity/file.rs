@@ -19,7 +19,7 @@ const HEADER_LEN: usize = 2;
 const CHECKSUM_LEN: usize = 4;
 const TEMP_EXTENSION: &str = "tmp";
 const SPARE_EXTENSION: &str = "spare";
-/// The minimum amount by which a file can grow on a full disk.
+/// The minimum extra space in a spare file, which lets the file grow even on a full disk.
 const SPARE_BYTES: u64 = 4096;
 
 /// The files of `identity/`.
@@ -72,7 +72,7 @@ pub(super) enum ReadError {
     Damaged(&'static str),
 }
 
-/// Reads the payload of a file; none if there is no such file.
+/// Reads a file's payload, or returns `None` if the file doesn't exist.
 pub(super) fn read(directory: &Path, kind: FileKind) -> Result<Option<Vec<u8>>, ReadError> {
     let bytes = match fs::read(directory.join(kind.name())) {
         Ok(bytes) => bytes,
@@ -143,7 +143,7 @@ pub(super) fn reserve(directory: &Path, kind: FileKind) {
         (length(&directory.join(kind.name())) + SPARE_BYTES).next_multiple_of(SPARE_BYTES);
     let missing = target_len.saturating_sub(length(&spare));
     let extend = || {
-        // As above, only a synced directory shows which file is the spare.
+        // Until the last swap is durable, the spare is still the live file on disk.
         sync_directory(directory)?;
         let mut file = File::options().create(true).append(true).open(&spare)?;
         file.write_all(&vec![0; missing as usize])?;
@@ -156,7 +156,7 @@ pub(super) fn reserve(directory: &Path, kind: FileKind) {
     }
 }
 
-/// Makes new names in a directory durable.
+/// Syncs a directory, making newly created and renamed entries durable.
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }

@@ -1,4 +1,5 @@
-//! When the last complete backup ended. It is kept on disk, so that a restart raises no alert.
+//! The completion time of the last backup. It is persisted so that a restart doesn't trigger a missed-backup
+//! alert.
 
 use std::io;
 use std::path::PathBuf;

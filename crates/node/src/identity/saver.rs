@@ -1,4 +1,4 @@
-//! The thread that writes `identity/` for membership, which itself never waits for a disk.
+//! A thread that writes `identity/` on behalf of membership, so that membership never blocks on the disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,12 +13,13 @@ use super::write_save;
 use crate::failure::Failure;
 use crate::open_files;
 
-/// The retry limit for a save while file descriptors are exhausted, and the delay between retries.
+/// How many times a save is retried while file descriptors are exhausted.
 const MAX_RETRIES: u32 = 100;
+/// The delay between retries of a save.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Membership's queue of saves. It needs no limit of its own: membership sends nothing that depends on a
-/// save before it is done.
+/// Membership's queue of saves. It doesn't need a bound, because membership holds back any message that
+/// depends on a save until that save completes.
 #[derive(Debug)]
 pub(crate) struct Saver {
     saves: mpsc::Sender<(SaveId, Save)>,
@@ -34,8 +35,8 @@ impl Saver {
     }
 }
 
-/// Writes a save. Retries for a while if file descriptors are exhausted, and on a full disk until
-/// `is_stopping`. Returns whether it was written.
+/// Writes a save, and returns whether it was written. Retries up to `MAX_RETRIES` times if file descriptors
+/// are exhausted. If the disk is full, retries until `is_stopping` returns true.
 fn write_with_retry(
     directory: &Path,
     save: &Save,

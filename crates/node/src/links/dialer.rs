@@ -106,8 +106,8 @@ impl Dialer {
         }
     }
 
-    /// Mirrors the trunk's state until `dial_trigger` fires and a dedicated connection is established, and
-    /// then maintains that one.
+    /// Mirrors the trunk's state until `dial_trigger` fires and a dedicated connection is established. From
+    /// then on, behaves like `Self::run`.
     pub(super) async fn run_on_demand(self, trunk: Arc<Trunk>, dial_trigger: Arc<Notify>) {
         let _guard = self.me.failure.guard();
         let mut is_up = false;
@@ -182,7 +182,8 @@ impl Dialer {
     }
 }
 
-/// Waits until the peer closes the connection, on which it must never send anything.
+/// Waits until the peer closes the connection, and returns the reason. The connection is one-way, so
+/// receiving data also ends it.
 async fn wait_for_close(stream: &TcpStream) -> String {
     loop {
         if let Err(error) = stream.readable().await {

@@ -26,16 +26,17 @@ pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a handshake with a restarted peer waits for the connections of its previous process to close.
 const PREVIOUS_BOOT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// If peers report for this long that its previous boot is still up, a process concludes that it is a
-/// duplicate.
+/// A process concludes that it is a duplicate if peers keep reporting for this long that its previous boot is
+/// still up.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// TCP keepalive: the idle time before the first probe, and the interval between probes.
+/// The idle time before the first TCP keepalive probe.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(10);
+/// The interval between TCP keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The kernel closes a connection whose peer has acknowledged or accepted no data for this long. A peer that
-/// stalls for a few seconds, or reads slowly, stays connected.
+/// The kernel closes a connection if the peer doesn't acknowledge or accept any data for this long. A peer
+/// that stalls for a few seconds, or reads slowly, stays connected.
 #[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -162,7 +163,7 @@ async fn accept_peer(
     Ok(AcceptedConnection { stream, decoder, hello })
 }
 
-/// Accepts a client and hands it to the native API. Its first message may be a replay, so this first waits
+/// Accepts a client and hands it to the native API. The client's hello may be a replay, so the handover waits
 /// for a record encrypted with this connection's keys.
 async fn accept_client(
     mut stream: TcpStream,
@@ -189,7 +190,7 @@ async fn accept_client(
         }
     }
     let (remote_addr, stream) = (stream.peer_addr()?, stream.into_std()?);
-    // Without a common version, the handshake has failed above.
+    // This can't fail: without a common version, the handshake above would have failed.
     let protocol = CLIENT_PROTOCOLS.negotiate(hello.protocols).unwrap_or(CLIENT_PROTOCOLS.min);
     let name = hello.name;
     let client = ClientConnection {
@@ -217,8 +218,8 @@ async fn wait_for_previous_boot(peer_hello: &Hello, me: &Me) {
     }
 }
 
-/// Stops this node if a peer refuses its identity. An identity that is in use twice, or older than peers
-/// remember, may have forgotten votes (rule 19, lost data).
+/// Stops this node if a peer refuses its identity, because a duplicated or outdated identity may be missing
+/// votes (safety rule 19, lost data).
 fn handle_refusal(error: &HandshakeError, me: &Me) {
     let HandshakeError::Refused { code, text } = error else { return };
     let is_fatal = match code {

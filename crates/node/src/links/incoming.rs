@@ -17,7 +17,7 @@ const SMALL_READ_BYTES: usize = 8 * 1024;
 /// The read size for a connection that fills every read.
 const LARGE_READ_BYTES: usize = 64 * 1024;
 
-/// Why reading a connection ended.
+/// An error while reading from a connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error(transparent)]
@@ -52,14 +52,14 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// Starts after the handshake; `raw` has the bytes received beyond it.
+    /// Creates a decoder after the handshake. `raw` holds any bytes received after the handshake message.
     pub(super) fn new(opener: Opener, raw: BytesMut, protocol: u32) -> Self {
         let chunking = supports(PeerVersion::Protocol(protocol), Feature::Chunking);
         Self { opener, raw, frames: FrameReader::new().with_chunking(chunking) }
     }
 
-    /// Reads until a first record has been decrypted, which proves that the peer is live and has the
-    /// secret. False if the connection ends first.
+    /// Reads until the first record has been decrypted, which proves that the peer is live and has the
+    /// secret. Returns false if the connection closes before that.
     pub(super) async fn authenticate_peer(
         &mut self,
         stream: &mut TcpStream,
@@ -82,18 +82,19 @@ impl Incoming {
         Self { stream, write_half: Some(write_half), decoder, read_size: SMALL_READ_BYTES }
     }
 
-    /// Takes the write half, whose closing signals the peer to stop sending. Data sent before that is still
-    /// read.
+    /// Takes the write half. Closing it tells the peer to stop sending, but data that was already sent can
+    /// still be read.
     pub(crate) const fn take_write_half(&mut self) -> Option<OwnedWriteHalf> {
         self.write_half.take()
     }
 
-    /// The next buffered frame. Returns `None` if there is none or on error; then call [`Self::next_frame`].
+    /// Returns the next buffered frame without waiting. On `None`, call [`Self::next_frame`], which waits for
+    /// more data or reports the error.
     pub(crate) fn try_next_frame(&mut self) -> Option<Bytes> {
         self.decoder.frames.next_frame().ok()?
     }
 
-    /// The next frame; none if the peer closed the connection between two frames.
+    /// Reads the next frame. Returns `None` if the peer closed the connection at a frame boundary.
     pub(crate) async fn next_frame(&mut self) -> Result<Option<Bytes>, ReadError> {
         let Decoder { opener, raw, frames } = &mut self.decoder;
         loop {

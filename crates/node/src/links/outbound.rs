@@ -2,8 +2,8 @@
 //! write. Large messages are sent in chunks as the socket accepts them, and newer frames overtake the
 //! remaining chunks. Between chunks, the thread serves its other connections.
 //!
-//! Invariant: a frame is either refused at once and completely, or queued on a live connection. If the
-//! connection breaks, queued frames may or may not have arrived, and are never sent again.
+//! Invariant: a frame is either refused immediately, with no part of it sent, or queued on a live connection.
+//! If the connection breaks, queued frames may or may not have arrived, and are never resent.
 
 use std::io;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use tokio::task::yield_now;
 
 use crate::me::Me;
 
-/// Messages are refused once all shards together have queued this many bytes for one peer. The new message
-/// itself doesn't count, so that one of any size can be sent.
+/// The limit on bytes queued for one peer, divided among the shards. Only bytes that are already queued
+/// count, so that a message of any size can be sent.
 const QUEUE_LIMIT: usize = 64 * 1024 * 1024;
 
 /// The queue limit for pub/sub, whose messages are copied for every peer.
@@ -43,7 +43,7 @@ pub(crate) enum SendError {
     TooLong,
 }
 
-/// The queue of one shard to one peer, shared by the sender and the task that maintains the connection.
+/// One shard's send queue for one peer, shared by the sender and the task that maintains the connection.
 #[derive(Debug)]
 pub(crate) struct Outbound {
     connection: Mutex<Option<Connection>>,
@@ -98,7 +98,7 @@ impl Outbound {
     pub(crate) fn flush(&self) {
         let mut connection = self.connection.lock();
         let Some(connection) = connection.as_mut() else { return };
-        // If earlier bytes still wait for the socket, `drive` is waiting for it already.
+        // If earlier bytes are still unwritten, `drive` is already waiting for the socket.
         if connection.queue.is_empty() || !connection.sealed.is_empty() {
             return;
         }
@@ -108,8 +108,8 @@ impl Outbound {
         }
     }
 
-    /// Starts to use a new connection, and sends the empty record that proves to the peer that this side
-    /// is live, as the handshake requires.
+    /// Attaches a new connection, and completes the handshake by sending an empty record as proof of
+    /// liveness.
     pub(super) fn connect(&self, stream: Arc<TcpStream>, mut sealer: Sealer, protocol: u32) {
         let mut sealed = BytesMut::new();
         let proof = sealer.seal(&[], &mut sealed);
@@ -173,7 +173,8 @@ impl Connection {
         self.broken.is_none() && !(self.sealed.is_empty() && self.queue.is_empty())
     }
 
-    /// Encrypts and writes until the queue is empty, the socket takes no more, or [`MAX_BYTES_PER_WRITE`] is reached.
+    /// Encrypts and writes until the queue is empty, the socket would block, or [`MAX_BYTES_PER_WRITE`] is
+    /// reached.
     fn write(&mut self) {
         let mut total_written = 0;
         while self.broken.is_none() && total_written < MAX_BYTES_PER_WRITE {

@@ -1,7 +1,8 @@
 //! The first shard's connection to a peer, which other shards share until they need their own.
 //!
-//! Every shard probes every peer, but in a large cluster it shares partitions with few of them. The receiver routes
-//! each message by its content, so any connection can carry it.
+//! Every shard probes every peer, but in a large cluster it shares partitions with only a few, so most
+//! dedicated connections would sit idle. Sharing works because the receiver routes each message by its
+//! content, whichever connection it arrives on.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

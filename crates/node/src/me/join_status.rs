@@ -33,7 +33,7 @@ impl JoinStatus {
         self.seed_errors.lock().clear();
     }
 
-    /// Explains why no seed could be reached, if that is the case.
+    /// Explains why no seed could be reached, or returns `None` if there are no seed errors.
     pub(crate) fn seed_error_message(&self) -> Option<String> {
         let reasons = self.seed_errors.lock();
         let reasons: Vec<String> =

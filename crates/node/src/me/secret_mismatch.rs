@@ -13,8 +13,8 @@ const EVIDENCE_TTL: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(crate) struct SecretMismatch(Mutex<Evidence>);
 
-/// Both signals are required: a proxy may hang up on behalf of a dead node, and any outsider may dial this
-/// one.
+/// Signs of a secret mismatch. Both are required, because neither is conclusive: a proxy may hang up on
+/// behalf of a dead node, and any outsider may dial this node with a wrong secret.
 #[derive(Debug, Default)]
 struct Evidence {
     /// When a node with a different secret last dialled this one.

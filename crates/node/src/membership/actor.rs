@@ -31,7 +31,7 @@ pub(super) struct Actor {
     timer: Option<Instant>,
     /// Peers whose shards have connected to this node.
     dialled_by: BTreeSet<NodeId>,
-    /// A cluster id that is being saved. The rest of the node learns it once it is on disk.
+    /// A cluster id that is being saved. It is published to the rest of the node only once it is on disk.
     pending_cluster: Option<(SaveId, ClusterId)>,
     callers: HashMap<AdminId, Caller>,
     next_admin_id: u64,
@@ -76,7 +76,7 @@ impl Actor {
             let wake_at = self.timer.map(|at| self.setup.me.clock.wake_at(at));
             tokio::select! {
                 biased;
-                // Clients can keep the event queue busy, so it comes after new connections. The timer can
+                // Clients can keep the event queue busy, so poll for new connections first. The timer can
                 // come last, since every step runs any work that is due.
                 Some(connection) = connections.recv() => self.on_connection(connection).await,
                 Some(event) = self.setup.events.recv() => self.on_thread_event(event).await,

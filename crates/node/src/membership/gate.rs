@@ -1,6 +1,5 @@
-//! Delays readiness until the node has contacted all members: it has dialled each one, and every reachable
-//! one has connected back. Responses travel on connections that the responder dials, so earlier requests
-//! would time out.
+//! Delays readiness until the node has dialled every member, and every reachable member has connected back.
+//! Responses travel on connections that the responder dials, so requests sent before then would time out.
 //!
 //! Once open, the gate stays open: a member that fails or joins later is no reason to take a node out of
 //! service.
@@ -12,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use stator_core::identity::NodeId;
 use stator_core::ring::view::View;
 
-/// Shared with the code that reports readiness.
+/// A flag that membership sets and readiness checks read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadinessGate(Arc<AtomicBool>);
 
@@ -21,8 +20,8 @@ impl ReadinessGate {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Opens the gate if every other member of the ring is in `tried` and has also dialled this node,
-    /// unless it is suspected.
+    /// Opens the gate if every other ring member is in `tried`, and either has dialled this node or is
+    /// suspected.
     pub(super) fn check(
         &self,
         view: &View,

@@ -143,7 +143,7 @@ impl Peers {
         introduction
     }
 
-    /// Closes the connections of expelled nodes. They redial and are refused with the reason.
+    /// Closes the connections of expelled nodes. When they redial, the refusal tells them why.
     pub(super) fn disconnect_expelled(&mut self, view: &View) {
         for (_, reader) in self.readers.extract_if(.., |node, _| is_expelled(view, *node)) {
             reader.abort();

@@ -51,7 +51,7 @@ use crate::store_writer::{ShardIndex, WriteQueue, Writer};
 use crate::top::HotKeys;
 use crate::watchdog::Watchdog;
 
-/// The amount of the store's preallocated space that each attempt to start on a full disk releases.
+/// How much of the store's preallocated space is released before each retry of a start on a full disk.
 const RELEASE_STEP_BYTES: u64 = 256 * 1024;
 
 /// The blocking part of startup.
@@ -66,7 +66,7 @@ pub(super) fn start(config: &NodeConfig) -> Result<Node, StartError> {
     }
 }
 
-/// Returns whether any space was released.
+/// Releases some of the store's preallocated space. Returns whether there was any to release.
 fn release_space(config: &NodeConfig) -> bool {
     let Ok(data_dir) = DataDir::lock(&config.data_dir) else { return false };
     let bytes = release_spare(&data_dir.store(), RELEASE_STEP_BYTES).unwrap_or(0);
@@ -168,7 +168,8 @@ fn warn_ignored_settings(config: &NodeConfig, ring: &Ring) {
     }
 }
 
-/// A member's name, zone and weight in the ring take precedence over its configuration.
+/// Reconciles the configuration with the ring. The ring's name, zone and weight for this member take
+/// precedence, and differences are logged.
 fn reconcile_with_ring(config: &mut NodeConfig, identity: &Identity) {
     let Some(Member { name, zone, weight }) = identity.member() else { return };
     if let Some(ring) = identity.ring() {
@@ -337,8 +338,8 @@ impl NodeParts {
             restored_signal: Some(restored_tx),
         })
         .map_err(spawn_error)?;
-        // Wait for membership to restore its state, or a restarted member would report that it isn't one. The
-        // sender signals by being dropped.
+        // Wait for membership to restore its state. Otherwise a restarted member would briefly report that it
+        // isn't a member. Dropping the sender is the signal.
         let _ = restored_rx.recv();
         let top = HotKeys::new(me.shards);
         let backup_pacers = (0..me.shards).map(|_| BackupPacer::default()).collect();

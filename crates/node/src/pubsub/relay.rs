@@ -112,7 +112,7 @@ impl Relay {
         self.pending.retain(|(node, _), _| self.readers.contains_key(node));
     }
 
-    /// Returns the approximate number of bytes queued per peer.
+    /// Executes a local request. Returns the approximate number of bytes queued per peer.
     fn execute(&mut self, request: Request) -> usize {
         const MESSAGE_OVERHEAD_BYTES: usize = 256;
         let peers: Vec<NodeId> = self.readers.keys().copied().collect();
@@ -160,7 +160,7 @@ impl Relay {
         }
     }
 
-    /// Returns whether the message was queued.
+    /// Queues a message for a peer, and returns whether that succeeded.
     fn send(&mut self, to: NodeId, message: &PubSubMessage) -> bool {
         let result = self.links.send(to, |out| encode_pubsub(message, out));
         if result == Err(SendError::Full)

@@ -1,4 +1,5 @@
-//! Accepts the loss of data that no other replica has, in the data directory of a stopped node (rule 19, lost data).
+//! Offline acceptance of data loss, for when no other replica has a stopped node's lost data (safety rule 19,
+//! lost data).
 
 use std::path::{Path, PathBuf};
 
@@ -14,13 +15,14 @@ use crate::identity::{DataDir, Identity};
 /// The outcome of [`accept_loss`].
 #[derive(Debug)]
 pub struct AcceptedLoss {
-    /// Where the damaged store is now, if it was replaced by a copy of its readable part.
+    /// The damaged store's new path, if it was replaced by a copy of its readable part.
     pub quarantine_path: Option<PathBuf>,
     /// The names of the objects known to be lost, which now read as absent.
     pub dropped: Vec<String>,
 }
 
-/// Lets a stopped node continue with the readable data of the partitions that only it has.
+/// Accepts data loss in the partitions that only this stopped node owns, so that it can restart with whatever
+/// is still readable.
 pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     let data_dir = DataDir::lock_existing(path)?;
     let identity = Identity::peek(&data_dir.identity())?;

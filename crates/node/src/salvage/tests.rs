@@ -68,7 +68,8 @@ impl Fixture {
             store.write(&[batch]).expect("written");
         }
         store.sync().expect("synced");
-        // The engine writes tables in a thread of its own; the latest entries may stay in the journal.
+        // The engine flushes tables in the background, so wait for them. The latest entries may stay in the
+        // journal.
         let deadline = Instant::now() + Duration::from_secs(30);
         for kind in ["objects", "hints", "owner", "tree"] {
             while self.tables_with(&value(kind, DAMAGED_PARTITION, PER_PARTITION / 2)).is_empty() {
@@ -91,7 +92,7 @@ impl Fixture {
             .collect()
     }
 
-    /// Changes a byte of one value in each table that has it, and lets the store find the damage.
+    /// Corrupts one value in every table that contains it, then scans so that the store detects the damage.
     fn damage(&self, kind: &str, partition: Partition) {
         let tables = self.tables_with(&value(kind, partition, PER_PARTITION / 2));
         assert!(!tables.is_empty(), "no table contains the value");

@@ -1,8 +1,9 @@
 //! A shard's wake-up timer: a single runtime timer, reused across loop iterations.
 //!
-//! Invariant: the alarm fires at the requested time or earlier, never later. If each wait created and dropped
-//! its own timer, the runtime would have none in between. Each timer that a request sets would then be the
-//! runtime's earliest, and cost a system call to wake the thread.
+//! Invariant: the alarm may fire early, but never late.
+//!
+//! If each wait created and dropped its own timer, the runtime would have no timer between waits. Any timer
+//! that a request set would then become the runtime's earliest, which costs a system call to wake the thread.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -47,7 +48,7 @@ mod tests {
         const SHORT: Duration = Duration::from_millis(10);
         const LONG: Duration = Duration::from_mins(1);
         let mut alarm = Alarm::new();
-        // The first wait may end at once, since the alarm is created for now.
+        // The first wait may end at once, since a new alarm is already due.
         assert!(measure_wait(&mut alarm, SHORT).await <= SHORT);
         assert_eq!(measure_wait(&mut alarm, LONG).await, LONG);
         assert!(tokio::time::timeout(SHORT, measure_wait(&mut alarm, LONG)).await.is_err());

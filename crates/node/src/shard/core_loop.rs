@@ -37,10 +37,10 @@ use stator_core::identity::NodeId;
 
 /// The number of queued inputs at which reading from peers stops.
 const INBOX_CAPACITY: usize = 4096;
-/// The maximum number of events or calls per source and iteration, so that no source starves another.
+/// The maximum number of inputs taken from each source per iteration, so that no source starves another.
 const MAX_INPUTS_PER_SOURCE: usize = 1024;
-/// An iteration takes no more calls after this time. Otherwise a thousand reads would load their values
-/// before the first response is sent.
+/// An iteration stops taking calls after running this long. Otherwise a thousand reads could load their
+/// values before the first response is sent.
 const MAX_ITERATION_TIME: Duration = Duration::from_millis(5);
 /// The number of calls processed between two clock checks.
 const CALL_BATCH_SIZE: usize = 8;
@@ -67,8 +67,9 @@ pub(super) struct CoreLoop {
     alarm: Alarm,
     unsynced: UnsyncedWrites,
     headroom: HeadroomGauge,
-    /// This iteration's batches, and the ticket of the last one.
+    /// This iteration's write batches.
     batches: Vec<Batch>,
+    /// The ticket of the last batch.
     ticket: Ticket,
     /// A reusable buffer for batches of client requests.
     requests: Vec<ClientRequest>,
@@ -153,7 +154,8 @@ impl CoreLoop {
         }
         self.drain().await;
         self.readers.stop();
-        // This is the core's last input that writes. Afterwards the shard only waits for pending syncs.
+        // This is the last input that makes the core write. Afterwards the shard only waits for pending
+        // syncs.
         self.pending.push_back(Input::Stopping);
         self.run_once();
         // Everything accepted is synced and acknowledged before the thread ends.
@@ -166,8 +168,9 @@ impl CoreLoop {
         .await;
     }
 
-    /// Drains requests from peers. Membership has stopped, so they will send new ones elsewhere. Those
-    /// already sent must not end as indeterminate: active puts finish, and late arrivals are refused.
+    /// Drains requests from peers. Membership has stopped, so peers will send new requests elsewhere. To keep
+    /// requests already sent from ending as indeterminate, active puts are allowed to finish and late
+    /// arrivals are refused.
     async fn drain(&mut self) {
         self.is_draining = true;
         let _ = timeout(DRAIN_TIMEOUT, async {
@@ -279,8 +282,8 @@ impl CoreLoop {
         }
     }
 
-    /// Checks free space and the store's health, since a failed read must stop the node even while nothing is
-    /// being written.
+    /// Checks free space and the store's health. Health is polled here because a failed read must stop the
+    /// node even while nothing is being written.
     fn check_disk(&mut self, iteration: &mut Iteration) {
         let store = &*self.setup.parts.store;
         if let Err(error) = store.health() {
@@ -363,7 +366,7 @@ impl CoreLoop {
 
     fn on_query(&mut self, query: Query, reply: oneshot::Sender<QueryResponse>) {
         if matches!(query, Query::Status) {
-            // Metrics read these gauges right after the status.
+            // Refresh the gauges, since the metrics endpoint reads them right after a status query.
             let (messages, links) = (self.inbox.len(), self.links.connected_count());
             self.setup.counters.set_queue_gauges(messages, self.unsynced.bytes(), links);
         }
@@ -434,7 +437,7 @@ impl CoreLoop {
         let (store, inbox) = (Arc::clone(&self.setup.parts.store), Arc::clone(&self.inbox));
         let task = tokio::task::spawn_blocking(move || page.read_ahead(&store));
         tokio::spawn(async move {
-            // Ignore a panic here: the shard will hit the same one when it reads the page.
+            // Ignore a panic here: the shard will panic in the same way when it reads the page.
             let _ = task.await;
             inbox.push(Input::ReadAhead(scan));
         });
@@ -445,7 +448,7 @@ impl CoreLoop {
         self.timers.set(at, timer);
     }
 
-    /// Queues a message. A message that can't be queued returns at once as [`Input::NotSent`].
+    /// Queues a message. If that fails, the message is fed straight back to the core as [`Input::NotSent`].
     fn send(&mut self, to: NodeId, message: ShardMessage) {
         self.tracer.on_send(to, &message);
         match self.links.send_shard(to, &message) {

@@ -1,4 +1,4 @@
-//! Measures the idle time of a shard's thread, which refills, backups and collection may use.
+//! Measures how much idle time a shard's thread has available for refills, backups and collection.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ pub(super) struct HeadroomGauge {
 }
 
 impl HeadroomGauge {
-    /// The headroom since the last call. Sockets and HTTP requests count too, since they run on the same thread.
+    /// Measures the headroom since the previous call. Time spent on sockets and HTTP requests counts as busy,
+    /// since they run on the same thread.
     pub(super) fn measure(&mut self, now: Instant) -> Option<Headroom> {
         let busy = Handle::current().metrics().worker_total_busy_duration(0);
         let (last_at, last_busy) = self.last.replace((now, busy))?;

@@ -33,8 +33,8 @@ struct ReaderTask {
     write_half: SharedWriteHalf,
 }
 
-/// A connection's write half. Closing it signals the peer to stop sending, which happens at the latest when
-/// the reader task ends.
+/// A connection's write half. Closing it tells the peer to stop sending. It is closed when the reader task
+/// ends, if not before.
 #[derive(Clone, Debug, Default)]
 struct SharedWriteHalf(Arc<Mutex<Option<OwnedWriteHalf>>>);
 
@@ -120,7 +120,7 @@ impl Reader {
             let result = self.route(from, frames, &mut local_inputs, &mut foreign_inputs);
             self.inbox.append(&mut local_inputs);
             for (ShardIndex(shard), input) in foreign_inputs.drain(..) {
-                // The other shard's queue is bounded. Only this connection waits for it, not this shard.
+                // If the other shard's queue is full, this blocks only this connection, not the whole shard.
                 let _ = self.shards[usize::from(shard)].events.send(ShardEvent::Input(input)).await;
             }
             if let Err(error) = result {
@@ -130,7 +130,8 @@ impl Reader {
         }
     }
 
-    /// Decodes frames up to the first invalid one, and sorts them into this shard's inputs and those of others.
+    /// Decodes frames and splits their messages into inputs for this shard and for other shards. Stops at the
+    /// first invalid frame.
     fn route(
         &self,
         from: NodeId,

@@ -9,7 +9,7 @@ use crate::store_writer::ShardIndex;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RouteTarget {
     Shard(ShardIndex),
-    /// Any shard: without a ring no shard owns anything, and each refuses the request.
+    /// Any shard will do. The node has no ring, so every shard would refuse the request.
     Any,
     /// No shard: the message is a response to a shard that this node doesn't have.
     Unknown,

@@ -82,9 +82,10 @@ pub(super) fn spawn(setup: Setup, receiver: ShardReceiver) -> io::Result<(JoinHa
     let builder = std::thread::Builder::new().name(format!("stator-shard-{}", setup.index.0));
     let thread = builder.spawn(move || {
         let _guard = failure.guard();
-        // Run the core as a spawned task, like its sockets. It is then queued behind tasks that are already
-        // ready, so its next iteration includes their inputs. A `block_on` future would also need a system
-        // call per wake-up. Boxed, since the future is large in builds with spans.
+        // Run the core as a spawned task, like the socket tasks, so that it is queued behind those that are
+        // already ready and its next iteration includes their inputs. Running it directly in `block_on` would
+        // also cost a system call per wake-up. The future is boxed because it is large in builds with tracing
+        // spans.
         let core =
             runtime.spawn(async move { Box::pin(CoreLoop::new(setup, receiver).run()).await });
         if let Err(error) = runtime.block_on(core) {

@@ -7,15 +7,15 @@ use std::collections::{BinaryHeap, VecDeque};
 use stator_core::protocol::effect::Timer;
 use stator_core::time::Instant;
 
-/// The number of queues. Deadlines and hedges are set roughly in order of time, since most requests
-/// share a few delays.
+/// The number of FIFO queues. A few are enough: most requests use the same few delays, so deadline and hedge
+/// timers are set roughly in time order.
 const QUEUE_COUNT: usize = 4;
 
 /// Timers ordered by time, with ties in no particular order. Nearly every timer is later than its
 /// predecessors and just passes through a FIFO queue, which is cheaper than a heap.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    /// Each queue is in order of time.
+    /// Each queue is sorted by time.
     queues: [VecDeque<(Instant, Timer)>; QUEUE_COUNT],
     /// Timers that can't be appended to any queue in order.
     heap: BinaryHeap<Reverse<(Instant, Timer)>>,
@@ -23,7 +23,8 @@ pub(super) struct Timers {
 
 impl Timers {
     pub(super) fn set(&mut self, at: Instant, timer: Timer) {
-        // The first queues get the latest timers, which leaves the others for earlier ones.
+        // Use the first queue that stays sorted. The most distant timers end up in the first queues, which
+        // leaves the rest free for nearer timers.
         let fits = |queue: &&mut VecDeque<_>| queue.back().is_none_or(|(last, _)| *last <= at);
         match self.queues.iter_mut().find(fits) {
             Some(queue) => queue.push_back((at, timer)),
@@ -31,7 +32,8 @@ impl Timers {
         }
     }
 
-    /// The time of the next timer for which `is_needed` holds. Drops any earlier ones.
+    /// Returns the due time of the next timer that satisfies `is_needed`, dropping any obsolete timers ahead
+    /// of it.
     pub(super) fn wake_at(&mut self, is_needed: impl Fn(Timer) -> bool) -> Option<Instant> {
         for queue in &mut self.queues {
             while queue.front().is_some_and(|(_, timer)| !is_needed(*timer)) {

@@ -1,5 +1,5 @@
-//! Counts the bytes of messages that background work sends. Only the shell can, since the core encodes
-//! nothing.
+//! Counts the bytes that background work sends to peers. This is done in the shell because the core doesn't
+//! encode messages.
 
 use stator_core::protocol::message::{Purpose, ShardMessage};
 use stator_core::protocol::status::BackgroundCounts;
@@ -26,7 +26,7 @@ impl Traffic {
         }
     }
 
-    /// Adds these counts to the core's status of the shard.
+    /// Adds these counts to the shard status reported by the core.
     pub(super) fn add_to(self, counts: &mut BackgroundCounts) {
         counts.exchange_bytes_sent += self.exchange_bytes;
         counts.repair_bytes_sent += self.repair_bytes;

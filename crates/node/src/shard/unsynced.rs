@@ -14,7 +14,7 @@ pub(super) struct UnsyncedWrites {
 }
 
 impl UnsyncedWrites {
-    /// Adds a batch that was handed to the store writer. Returns its bytes.
+    /// Adds a batch that was handed to the store writer. Returns its size in bytes.
     pub(super) fn add(&mut self, ticket: Ticket, batch: &Batch) -> usize {
         let bytes = batch.ops().iter().map(size).sum();
         self.batches.push_back((ticket, bytes));
@@ -22,7 +22,7 @@ impl UnsyncedWrites {
         bytes
     }
 
-    /// Removes everything up to `ticket`, which is on disk.
+    /// Removes all batches up to and including `ticket`, now that they are on disk.
     pub(super) fn on_synced(&mut self, ticket: Ticket) {
         while let Some(&(oldest, bytes)) = self.batches.front()
             && oldest <= ticket

@@ -7,8 +7,9 @@ use stator_core::identity::NodeId;
 use stator_core::protocol::message::RequestId;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
-/// Hash seeds that distinguish a request's two derived span ids.
+/// The hash seed for a request's root span id.
 const ROOT_SEED: u64 = 1;
+/// The hash seed for a request's coordinator span id.
 const COORDINATOR_SEED: u64 = 2;
 
 /// The id of one request's trace. Never zero.
@@ -26,7 +27,7 @@ pub struct SpanName {
 }
 
 impl TraceId {
-    /// The trace with these bits; none for zero, which is not a valid id.
+    /// Creates a trace id. Returns `None` for zero, which is not a valid id.
     pub const fn new(bits: u128) -> Option<Self> {
         if bits == 0 { None } else { Some(Self(bits)) }
     }
@@ -39,7 +40,7 @@ impl TraceId {
         Self(xxh3_128(&request_key(coordinator, request)).max(1))
     }
 
-    /// The 56 bits that W3C Trace Context declares random, which decide whether a request is sampled.
+    /// The 56 bits that W3C Trace Context defines as random. They determine whether a request is sampled.
     pub(crate) const fn random_bits(self) -> u64 {
         self.0 as u64 & ((1 << Self::RANDOM_BITS) - 1)
     }
@@ -48,7 +49,7 @@ impl TraceId {
 }
 
 impl SpanId {
-    /// The span with these bits; none for zero, which is not a valid id.
+    /// Creates a span id. Returns `None` for zero, which is not a valid id.
     pub const fn new(bits: u64) -> Option<Self> {
         if bits == 0 { None } else { Some(Self(bits)) }
     }
@@ -64,7 +65,7 @@ impl SpanId {
 }
 
 impl SpanName {
-    /// The span of the whole request, as the client's API saw it.
+    /// The span that covers the whole request, as seen by the client API.
     pub(crate) fn root(coordinator: NodeId, request: RequestId) -> Self {
         Self::seeded(ROOT_SEED, coordinator, request)
     }
@@ -74,7 +75,7 @@ impl SpanName {
         Self::seeded(COORDINATOR_SEED, coordinator, request)
     }
 
-    /// A new span of the same trace.
+    /// Generates the name of a new span in the same trace.
     pub(crate) fn new_span(self) -> Self {
         Self { span: SpanId::random(), ..self }
     }
@@ -85,7 +86,7 @@ impl SpanName {
     }
 }
 
-/// A cluster-wide unique key for a request: its coordinator and its id there.
+/// A cluster-wide unique key for a request, made of the coordinator id and the request id.
 fn request_key(coordinator: NodeId, request: RequestId) -> [u8; 16] {
     let bits = u128::from(coordinator.get()) << 64 | u128::from(request.to_bits());
     bits.to_be_bytes()
@@ -107,7 +108,7 @@ impl fmt::Debug for SpanId {
 mod tests {
     use super::*;
 
-    /// Nodes of different builds must agree on these.
+    /// Nodes running different builds must derive the same ids.
     #[test]
     fn derived_ids_are_stable() {
         let (node, request) = (NodeId::new(0x0123_4567_89ab_cdef), RequestId::new(3, 77));

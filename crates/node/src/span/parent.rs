@@ -12,8 +12,8 @@ pub struct TraceParent {
 }
 
 impl TraceParent {
-    /// Parses `version-trace-span-flags`; none if it is anything else. For later versions only the first
-    /// four fields are read, as the standard requires.
+    /// Parses `version-trace-span-flags`, or returns `None` if the header is malformed. For future versions,
+    /// only the first four fields are read, as the standard requires.
     pub fn parse(value: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(value).ok()?;
         let mut fields = text.split('-');

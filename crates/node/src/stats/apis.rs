@@ -82,8 +82,8 @@ pub enum RequestOutcome {
     NotFound,
     /// A get found several versions.
     Conflict,
-    /// The request would fail on any node, because of its context, its condition, its quorum, or too many
-    /// siblings.
+    /// The request would fail on any node: it has an invalid context or quorum, its condition is unmet, or
+    /// there are too many siblings.
     Invalid,
     /// The cluster could not execute the request, and it had no effect.
     Refused,

@@ -8,7 +8,7 @@ use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use stator_core::object::BucketName;
 
-/// The number of buckets that are tracked individually, in order of first use since startup.
+/// The number of buckets tracked individually. The first buckets used after startup get the slots.
 const MAX_BUCKETS: usize = 200;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl BucketLoad {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BucketStats {
     pub by_name: BTreeMap<BucketName, BucketLoad>,
-    /// Buckets that don't exist, and those beyond the bound.
+    /// The combined load on nonexistent buckets and on buckets beyond the tracking limit.
     pub other: BucketLoad,
 }
 
@@ -47,7 +47,7 @@ struct ShardCounts(Mutex<Counts>);
 #[derive(Debug)]
 pub(crate) struct BucketCounters {
     shards: Box<[ShardCounts]>,
-    /// The buckets that all shards count by name.
+    /// The individually tracked buckets, shared by all shards.
     admitted: Mutex<HashSet<BucketName>>,
     /// A copy of `admitted`, set once it is full, so that untracked buckets take no shared lock.
     frozen: OnceLock<HashSet<BucketName>>,

@@ -27,7 +27,7 @@ impl Default for SiblingHistogram {
     }
 }
 
-/// Counts each value in the bucket of the smallest bound that it does not exceed.
+/// A histogram with fixed, inclusive upper bounds for its buckets.
 #[derive(Debug)]
 pub(crate) struct Histogram<const N: usize> {
     bounds: &'static [u64; N],
@@ -70,8 +70,8 @@ impl Distribution {
         self.counts.iter().sum()
     }
 
-    /// The count of each non-empty bucket, by its upper bound. Values above every bound are counted with
-    /// the last one.
+    /// The count of each non-empty bucket, keyed by upper bound. Values above the highest bound are counted
+    /// under that bound.
     pub fn nonempty_buckets(&self) -> BTreeMap<u64, u64> {
         let mut buckets = BTreeMap::new();
         let bounds = self.bounds.iter().chain(self.bounds.last());

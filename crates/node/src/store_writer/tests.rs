@@ -76,7 +76,7 @@ fn job(shard: u8, ticket: u64) -> Job {
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts a writer. The receiver gets the shard and the ticket of everything that is reported as synced.
+/// Starts a writer. The returned receiver yields the shard and ticket of each sync notification.
 fn spawn_writer(
     queue: &WriteQueue,
     store: &Arc<ScriptedStore>,

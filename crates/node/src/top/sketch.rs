@@ -123,7 +123,7 @@ const fn cell(token: Token) -> usize {
     token.get() as usize % CELLS
 }
 
-/// Tracks the keys with the largest latest value.
+/// Tracks the keys whose most recently recorded values are the largest.
 #[derive(Debug, Default)]
 pub(super) struct TopValues {
     entries: HashMap<Token, (u64, Arc<KeyName>), RandomState>,

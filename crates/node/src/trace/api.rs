@@ -9,8 +9,8 @@ use crate::span::{Span, SpanName, Traces};
 use crate::stats::RequestOutcome;
 
 impl Traces {
-    /// Emits the spans of a completed client request. If the request is sampled, its span is the root of the
-    /// trace. If the client records its own trace, that one also gets a span, as a child of the client's. The
+    /// Emits the spans of a completed client request. If the request is sampled, its span is the root of a
+    /// new trace. If the client is recording its own trace, a child of the client's span is emitted too. The
     /// two traces link to each other.
     pub(crate) fn record_request(
         &self,

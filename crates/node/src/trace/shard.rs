@@ -25,9 +25,11 @@ const MAX_SPAN_AGE: Duration = Deadline::MAX_TIMEOUT.saturating_mul(2);
 pub(crate) struct ShardTracer {
     me: Arc<Me>,
     step: StepScope,
-    /// The batch emitted in this step. A put is minted before its request gets an id and a deadline.
+    /// The ticket of a batch written in this step that has no span yet, because a put is minted before its
+    /// request gets an id and a deadline.
     unassigned_ticket: Option<Ticket>,
-    /// A request has several consecutive ids if it is retried, or is a delete that reads first.
+    /// One span per request id. A request gets a new id if it is retried, or if it is a delete that reads
+    /// first.
     coordinator_spans: HashMap<Origin, Vec<CoordinatorSpan>>,
     origins: HashMap<RequestId, Origin>,
     replica_spans: HashMap<(NodeId, RequestId), ReplicaSpan>,
@@ -129,7 +131,7 @@ impl ShardTracer {
             ShardMessage::List { request, .. } => (*request, "list keys", None, None),
             ShardMessage::ForwardPut { request, body, .. } => {
                 self.start_replica_span(from, *request, "forwarded put", Some(&body.key), None);
-                // The coordination here has its own id and trace.
+                // This node coordinates the forwarded put under a new request id, in a separate trace.
                 return StepScope::NewRequest(
                     Origin::Node(from, *request),
                     coordinator_title(OperationKind::Put),
@@ -192,7 +194,7 @@ impl ShardTracer {
         }
     }
 
-    /// Starts a span for a sampled request's first or next id.
+    /// Starts a span for a sampled request, and ends the span of its previous id, if any.
     fn start_coordinator_span(
         &mut self,
         origin: Origin,
@@ -225,7 +227,7 @@ impl ShardTracer {
         self.syncs.push_back((ticket, SyncSpan { parent, started_at }));
     }
 
-    /// Ends the spans of writes up to this ticket, which are on disk.
+    /// Ends the sync spans of all writes up to and including `ticket`.
     fn end_sync_spans(&mut self, ticket: Ticket) {
         while let Some((_, sync)) = self.syncs.pop_front_if(|(oldest, _)| *oldest <= ticket) {
             let name = sync.parent.new_span();
@@ -323,7 +325,7 @@ impl ShardTracer {
                 span.ended_at = self.me.clock.to_system_time(ended_at);
             }
             span = match origin {
-                // Only the first id's span has a root. Those of later ids link to the first.
+                // Only the first attempt is a child of the root span. Later attempts link to the first.
                 Origin::Client(_) if attempt.request == first_id => {
                     span.with_parent(SpanName::root(me, first_id))
                 }
@@ -360,7 +362,7 @@ impl ShardTracer {
         });
     }
 
-    /// A span that ends now.
+    /// Creates a span that ends now.
     fn span(&self, name: SpanName, title: &'static str, started_at: Instant) -> Span {
         let clock = &self.me.clock;
         let span = Span::new(name, title, started_at, clock.instant(), clock);

@@ -179,7 +179,7 @@ fn copy_identity(data_dir: &Path) -> TempDir {
     copy_dir
 }
 
-/// After its first start, which peers refuse, the copy has a higher boot number than the original.
+/// Peers refuse the copy's first start, but that start leaves it with a higher boot number than the original.
 #[tokio::test]
 async fn repeatedly_started_copy_does_not_stop_original() {
     let cluster = start_cluster().await;

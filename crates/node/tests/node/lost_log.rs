@@ -19,8 +19,8 @@ use crate::rig::{
     temp_dir, values, w, wait_for_replicas, wait_until,
 };
 
-/// Returns a value that is large enough to stay in the log, where it can be found by `text`. It also keeps
-/// its segment too full to be cleaned.
+/// Returns a value that contains `text` and is large enough to stay in the log. Its size also keeps its
+/// segment too full to be cleaned.
 fn large_value(text: &str) -> Vec<u8> {
     format!("<{text}>{:16000}", "").into_bytes()
 }
@@ -95,7 +95,7 @@ async fn single_node_with_lost_log_tail_requires_accept_loss() {
     put(&node.handle(), "early", b"milk").await.expect("acknowledged");
     fill_segment(&node.handle(), "filler").await;
     node.stop().await;
-    // The record of this start is lost too.
+    // The record of this restart will be lost along with the log's tail.
     let node = start_ready(config()).await;
     let version = write_strong(&node.handle(), Condition::None, "late").await.expect("agreed");
     node.stop().await;

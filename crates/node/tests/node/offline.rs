@@ -9,7 +9,7 @@ use stator_store::{DiskEngine, DiskSettings};
 
 use crate::rig::{disk_config, key, put, start_ready, temp_dir};
 
-/// The number of objects whose names will be lost. Exceeds one read batch.
+/// The number of objects whose names will be lost: more than fit in one read batch.
 const LONG_KEY_COUNT: usize = 100;
 const DAMAGED_VALUE: &[u8] = b"a value that the disk will damage";
 /// Limits the search: log files are zero-padded, and all values lie within this prefix.
@@ -37,7 +37,7 @@ async fn unreadable_objects_are_reported_without_hiding_others() {
     let dir = temp_dir();
     let engine = Engine::Disk(DiskSettings { engine: DiskEngine::Log, ..DiskSettings::default() });
     let node = start_ready(NodeConfig { engine, ..disk_config("n1", dir.path()) }).await;
-    // Names too long for the store's keys are lost with their values.
+    // A name that is too long for a store key is kept in the value, so it is lost when the value is damaged.
     let long_names: Vec<String> =
         (0..LONG_KEY_COUNT).map(|number| format!("{number:02048}")).collect();
     let max_token = long_names.iter().map(|name| key(name).token()).max().expect("there are some");

@@ -1,5 +1,5 @@
-//! A relay that makes two nodes see each other as a different version. It adds fields to every message,
-//! injects messages of an unknown kind, and advertises a different protocol range.
+//! A relay that makes each of two nodes appear to the other as a different version. It adds fields to every
+//! message, injects messages of an unknown kind, and advertises a different protocol range.
 //!
 //! The relay knows the cluster secret and acts as the peer of both sides: it decrypts each message, modifies
 //! it and encrypts it again.

@@ -95,7 +95,8 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// Whether the expiry may change from `old` to `new`. No expiry counts as infinitely late.
+    /// Whether the expiry may change from `old` to `new`. A key without an expiry is treated as having an
+    /// infinite TTL.
     fn allow(self, old: Option<WallTime>, new: WallTime) -> bool {
         (!self.if_no_expiry || old.is_none())
             && (!self.if_has_expiry || old.is_some())

@@ -88,9 +88,11 @@ async fn flush_database(
     (deleted, outcome)
 }
 
-/// Keeps a string that was set after the flush started, since the node can't always detect that the client
-/// has disconnected. Other types are always deleted, since they may contain older data, such as a counter's
-/// total.
+/// Deletes a listed key, and returns whether it was deleted.
+///
+/// Strings set after the flush started are kept, because the flush may still be running after its client has
+/// disconnected, which the node can't always detect. Other types are always deleted, since they may contain
+/// older data, such as a counter's total.
 async fn delete_unless_newer(
     call: Call<'_>,
     entry: ListEntry,

@@ -93,8 +93,8 @@ async fn hincrby(call: Call<'_>) -> CommandResult {
     let outcome = add(call, Update::Add { amount, is_whole: true }, NOT_AN_INTEGER).await?;
     let [before, after] =
         [outcome.before, outcome.after].map(|map| members::value_of(map.as_ref(), call.arg(2)));
-    // Redis rejects leading zeros. Only strong keys can match that: elsewhere the increment is already
-    // stored.
+    // Redis refuses to increment a value with leading zeros. This can be enforced only for strong keys,
+    // because for other keys the increment has already been stored.
     if call.is_strong() && before.is_some_and(|text| parse_integer(&text).is_none()) {
         return Err(Failure::err(NOT_AN_INTEGER));
     }

@@ -36,7 +36,7 @@ pub(super) fn from_document(document: Option<Document>) -> Vec<Member> {
     }
 }
 
-/// All members of the key in the first argument.
+/// Reads all members of the key in the first argument.
 pub(super) async fn read_all(call: Call<'_>, kind: Kind) -> Result<Vec<Member>, Failure> {
     Ok(from_document(call.document(call.arg(1), kind).await?))
 }
@@ -90,7 +90,7 @@ pub(super) fn pairs(members: Vec<Member>) -> Vec<(Reply, Reply)> {
     members.into_iter().map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value))).collect()
 }
 
-/// The optional count after the key of a command that pops members.
+/// Parses the optional count argument of a pop command.
 pub(super) fn pop_count(call: Call<'_>) -> Result<Option<i64>, Failure> {
     match call.args_from(2) {
         [] => Ok(None),
@@ -125,7 +125,7 @@ pub(super) async fn sample(call: Call<'_>, kind: Kind, count: i64) -> Result<Vec
     Ok(members)
 }
 
-/// The name of one random member, or a null.
+/// Replies with the name of a random member, or null if there are no members.
 pub(super) async fn sample_one(call: Call<'_>, kind: Kind) -> CommandResult {
     Ok(Reply::bulk(sample(call, kind, 1).await?.pop().map(|(name, _)| name)))
 }

@@ -6,8 +6,8 @@ use crate::{Failure, Handler};
 pub(super) const UNSUPPORTED: Handler =
     Handler::Unsupported("changes several keys in one step: this is not supported");
 
-/// The number of changed keys, or the error to report if some keys failed. The command counts as
-/// refused only if nothing at all was written (rule 9, three outcomes).
+/// Returns the number of changed keys, or an error if any key failed. The command counts as refused only if
+/// nothing was written (safety rule 9, three outcomes).
 pub(super) fn count_changed(outcomes: Vec<Result<bool, Failure>>) -> Result<usize, Failure> {
     let (mut changed, mut succeeded, mut failures) = (0, 0_usize, Vec::new());
     for outcome in outcomes {

@@ -72,9 +72,9 @@ fn context_reply(context: &SealedContext) -> Reply {
     Reply::text(context::encode(context))
 }
 
-/// `STATOR.GET bucket key [R n] [PR n] [QUORUM sloppy|strict] [TIMEOUT ms]`: returns the context,
-/// then the value or all siblings. Among several siblings, a deleted or expired one is null. The
-/// context is null if the object was never written.
+/// `STATOR.GET bucket key [R n] [PR n] [QUORUM sloppy|strict] [TIMEOUT ms]`: returns the context, followed by
+/// the value or all siblings. Deleted or expired siblings appear as null. The context is null if the object
+/// was never written.
 async fn get(call: Call<'_>) -> CommandResult {
     let options = Options::parse(call.args_from(3), GET_OPTIONS)?;
     let reply = db(call, &options).get(&key(call)?).await?;

@@ -25,7 +25,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Parses pairs of an option and its value. Each option must be known, and may appear only once.
+    /// Parses name-value pairs. Each name must be in `allowed`, and may appear only once.
     pub(super) fn parse(args: &[Bytes], allowed: &[&'static str]) -> Result<Self, Failure> {
         let mut options = Self { quorum: QuorumOptions::default(), timeout: None, ttl: None };
         let mut seen: Vec<&str> = Vec::new();

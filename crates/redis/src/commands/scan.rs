@@ -54,8 +54,9 @@ const KEY_OVERHEAD: usize = 96;
 const PAGE_SIZE: u32 = 256;
 /// One `SCAN` examines at most a quarter of the partitions, clamped to these bounds.
 const PARTITIONS_PER_SCAN: (usize, usize) = (64, 256);
-/// The number of partitions that `DBSIZE` samples across the ring, and the total number of keys it reads.
+/// The maximum number of partitions that `DBSIZE` samples across the ring.
 const SAMPLED_PARTITIONS: u32 = 1024;
+/// The maximum total number of keys that `DBSIZE` reads.
 const SAMPLED_KEYS: u32 = 96 * SAMPLED_PARTITIONS;
 /// An estimate takes about this many round trips.
 const SAMPLE_ROUNDS: u32 = 16;
@@ -132,7 +133,7 @@ impl Options {
     }
 }
 
-/// Whether the key has a value at this time.
+/// Whether the key has a live value at `now`.
 pub(super) fn is_live(entry: &ListEntry, now: WallTime) -> bool {
     entry.outline.siblings().iter().any(|sibling| sibling.live(now).is_some())
 }
@@ -150,7 +151,7 @@ fn halves(token: Token) -> [u64; 2] {
     [half(0), half(8)]
 }
 
-/// The first token with this upper half, and the position before all keys of such tokens.
+/// Returns the lowest token whose upper half is `high_bits`, and the list position just before its keys.
 fn range_start(high_bits: u64) -> (Token, ListPosition) {
     let token = Token::new(u128::from(high_bits) << 64);
     (token, ListPosition(Bytes::copy_from_slice(&token.to_be_bytes())))
@@ -245,7 +246,7 @@ async fn scan_batch(call: Call<'_>, ring: &Ring, options: &Options) -> Result<Ke
     let (mut scanned_keys, mut partitions, mut last_group) = (0, 0, None);
     let max_partitions = (ring.table.len() / 4).clamp(PARTITIONS_PER_SCAN.0, PARTITIONS_PER_SCAN.1);
     while !scan.is_done() {
-        // A group is never split between two partitions: there are fewer partitions than groups.
+        // It is safe to stop at a partition boundary: groups are finer than partitions, so none spans two.
         let partition = scan.partition();
         if partitions >= max_partitions && scan.is_between_partitions() {
             let start = high_bits(ring.partitions.range_of(partition).0);
@@ -263,7 +264,7 @@ async fn scan_batch(call: Call<'_>, ring: &Ring, options: &Options) -> Result<Ke
             let name = entry.key.key().as_bytes();
             if options.matches_type(&entry, now) && options.matches(call, name).await {
                 call.reserve(KEY_OVERHEAD + name.len()).await?;
-                // A slice would keep the key's value in memory.
+                // Copy the name, because a slice would keep the key's value in memory.
                 batch.keys.push(Bytes::copy_from_slice(name));
             }
             (scanned_keys, last_group) = (scanned_keys + 1, Some(group));
@@ -297,7 +298,7 @@ async fn dbsize(call: Call<'_>) -> CommandResult {
     Ok(Reply::Integer(estimate.round() as i64))
 }
 
-/// The number of keys in a partition, estimated from its first `limit` keys.
+/// Estimates the number of keys in a partition from its first `limit` keys.
 async fn estimate_keys(
     call: Call<'_>,
     ring: &Ring,
@@ -307,7 +308,7 @@ async fn estimate_keys(
     let (first, end) = ring.partitions.range_of(partition);
     let (mut from, mut listed_count, mut live_count, now) =
         (range_start(high_bits(first)), 0, 0.0, call.now());
-    // A page may be short or even empty if the partition has many rows of other buckets.
+    // Loop, because a page may be short or even empty if the partition has many rows from other buckets.
     let last = loop {
         let mut scan = Scan::new(ring, database::bucket(call.client.database), Some(from));
         let mut page = scan.next_page(call.db, limit - listed_count).await?;

@@ -1,4 +1,5 @@
-//! Scripts, which many libraries use for locks and limits. A script runs on a draft of its key, so it is one atomic step.
+//! Lua scripts, which many libraries use for locks and rate limits. A script runs on a draft of its key,
+//! which makes it atomic.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -51,10 +52,10 @@ impl ScriptMemory {
     /// An upper bound on the memory that a run uses beyond `total`: the thread's stack, and errors with their
     /// tracebacks.
     pub const MAX_OVERHEAD_BYTES: usize = 16 << 20;
-    /// Enough for most scripts. Few run at a time, so this needs no reservation and counts as a fixed cost of
-    /// the node.
+    /// The limits for a first attempt, enough for most scripts. Only a few scripts run at once, so this
+    /// memory counts as fixed node overhead and needs no reservation.
     const SMALL: Self = Self { interpreter: 4 << 20, total: 8 << 20, is_reserved: false };
-    /// Leaves space for the key's value within [`stator_db::MAX_REQUEST_BYTES`].
+    /// The limits for a rerun. They leave room for the key's value within [`stator_db::MAX_REQUEST_BYTES`].
     const FULL: Self = Self { interpreter: 64 << 20, total: 160 << 20, is_reserved: true };
 
     /// The error for a run that exceeds these limits. A script can't forge it.
@@ -147,8 +148,9 @@ async fn run(call: Call<'_>, source: &Bytes) -> CommandResult {
     Ok(reply)
 }
 
-/// Runs a script with the small memory limit, and reruns it with a reservation if that isn't enough. Reserves
-/// and returns the reply's memory before the commit, so that a write never succeeds without a reply.
+/// Runs a script with the small memory limit, and reruns it with a reservation if that isn't enough. Returns
+/// the reply and its reservation, which is made before the commit so that a successful write always gets a
+/// reply.
 async fn run_with_budget<'a>(
     budget: &RequestBudget,
     draft: Draft,

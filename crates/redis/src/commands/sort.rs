@@ -89,7 +89,7 @@ async fn lookup_all(
             scope.reserve(2 * (pattern.len() + member.len())).await?;
             let value = lookup(call.with_db(&db), &pattern, member).await?;
             call.reserve(VALUE_OVERHEAD + value.as_ref().map_or(0, Bytes::len)).await?;
-            // A slice would keep its whole row in memory.
+            // Copy the value, because a slice would keep the whole row in memory.
             Ok::<_, Failure>(value.map(|value| Bytes::copy_from_slice(&value)))
         }
     };

@@ -251,8 +251,8 @@ async fn zincrby(call: Call<'_>) -> CommandResult {
     .await
 }
 
-/// A strong key adds doubles, as Redis does. Mergeable increments must give the same sum in any order, so
-/// they use decimals.
+/// Adds `delta` to a member's score. Strong keys use floating-point addition, as Redis does. Other keys use
+/// decimals, because mergeable increments must give the same sum in any order.
 async fn increment(
     call: Call<'_>,
     options: AddOptions<'_>,
@@ -384,7 +384,8 @@ fn parse_weights(mut args: &[Bytes], key_count: usize) -> Result<(Vec<f64>, Aggr
     Ok((weights, aggregate))
 }
 
-/// `ZINTERSTORE` and `ZUNIONSTORE destination count key …`. They read one key after the other, so they are not atomic.
+/// `ZINTERSTORE` and `ZUNIONSTORE destination count key …`. Keys are read one at a time, so these commands
+/// are not atomic.
 async fn store(call: Call<'_>, op: SetOp) -> CommandResult {
     let count = call
         .integer(2)

@@ -1,7 +1,7 @@
 //! Commands on strings.
 //!
-//! A `SET` has no context. The replica that mints the write gives it a higher stamp than any that this replica has seen, and
-//! the highest stamp wins on all replicas (rule 7).
+//! A `SET` has no context. The minting replica gives the write a stamp higher than any it has seen, and the
+//! highest stamp wins on all replicas (safety rule 7).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -103,7 +103,8 @@ async fn get(call: Call<'_>) -> CommandResult {
     }
 }
 
-/// `MGET key …`. If one key can't be read, the whole command fails, since an unreadable value is not an absent one.
+/// `MGET key …`. If any key can't be read, the whole command fails, since a null would wrongly report the key
+/// as absent.
 async fn mget(call: Call<'_>) -> CommandResult {
     call.args_from(1).iter().try_for_each(|name| call.key_to_read(name).map(drop))?;
     let mut lookups = stream::iter(1..call.arguments.len())
@@ -243,7 +244,7 @@ async fn setnx(call: Call<'_>) -> CommandResult {
     Ok(Reply::flag(call.db.set_if(&key, Condition::absent(), bytes, Expiry::Default).await?))
 }
 
-/// `MSET key value …`. The keys are written independently. If a key is repeated, its last value counts.
+/// `MSET key value …`. The keys are written independently. If a key is repeated, its last value wins.
 async fn mset(call: Call<'_>) -> CommandResult {
     let (pairs, []) = call.args_from(1).as_chunks() else {
         return Err(Failure::wrong_arity("mset"));

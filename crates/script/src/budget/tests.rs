@@ -10,7 +10,8 @@ use crate::{Limits, ScriptError, run};
 const SMALL_LIMITS: Limits = Limits { memory: 4 << 20, total_memory: 5 << 20, ..LIMITS };
 /// An allowance for the interpreter's own structures and one error message.
 const SLACK_BYTES: usize = 512 * 1024;
-/// `text` has 100 KB, and `many(value)` is a table that holds a value 5,000 times.
+/// Defines `text`, a 100 KB string, and `many(value)`, which returns a table with `value` repeated 5,000
+/// times.
 const SETUP: &str = "
     local text = string.rep('a', 100000)
     local function many(value, count)

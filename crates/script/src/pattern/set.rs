@@ -41,7 +41,7 @@ impl ByteSet {
             b'd' => Self::from_fn(|byte| byte.is_ascii_digit()),
             b'l' => Self::from_fn(|byte| byte.is_ascii_lowercase()),
             b'p' => Self::from_fn(|byte| byte.is_ascii_punctuation()),
-            // A vertical tab is a space, too.
+            // Unlike Rust, Lua counts the vertical tab as whitespace.
             b's' => Self::from_fn(|byte| byte.is_ascii_whitespace() || byte == 11),
             b'u' => Self::from_fn(|byte| byte.is_ascii_uppercase()),
             b'w' => Self::from_fn(|byte| byte.is_ascii_alphanumeric()),

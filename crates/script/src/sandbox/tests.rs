@@ -27,7 +27,7 @@ const SETUP: &str = "
     local text, numerals = string.rep('a', 2000), {}
     local numeral = string.rep('0', 100000)
     for i = 1, 1000 do numerals[i] = numeral end";
-/// Enough for the setup, but not for the work of any script below.
+/// Enough deadline checks for the setup, but not for the work of any script below.
 const MAX_CHECKS: usize = 200;
 
 /// Every function that a script can reach.

@@ -1,8 +1,8 @@
 //! The audit log, as JSON lines. It records changes to users, permissions, buckets and the ring, as well as
 //! backups and refused requests.
 //!
-//! A dedicated thread writes the lines, so that a slow disk delays no request. If it falls behind, lines are
-//! dropped, and the next line reports how many.
+//! A dedicated thread writes the lines, so that a slow disk doesn't delay requests. If the thread falls
+//! behind, lines are dropped, and the next line reports how many.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -29,8 +29,9 @@ use super::Caller;
 const QUEUE_CAPACITY: usize = 10_000;
 /// Longer string fields are truncated.
 const MAX_FIELD_BYTES: usize = 4096;
-/// The minimum interval between "limited" events for one user, and how long that user's state is kept.
+/// The minimum interval between "limited" events for one user.
 const LIMIT_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a user's [`LimitState`] is kept after the last "limited" event.
 const LIMIT_STATE_TTL: Duration = Duration::from_mins(1);
 /// The minimum interval between a client's "read objects" events, since a backup makes thousands of requests.
 const BACKUP_INTERVAL: Duration = Duration::from_mins(1);
@@ -59,7 +60,7 @@ pub struct Audit {
     backups: Arc<Mutex<HashMap<Client, Instant>>>,
 }
 
-/// The state of a user who hit a limit: when that was last logged, and how many requests were refused since.
+/// Tracks when a user's last "limited" event was logged, and how many requests have been refused since.
 #[derive(Debug, Default)]
 struct LimitState {
     logged_at: Option<Instant>,
@@ -202,7 +203,8 @@ impl Audit {
                     rest = tail;
                 }
             }
-            // Don't log the name: it may be a token that was entered by mistake in an attempt to revoke it.
+            // Don't log the unknown name: someone trying to revoke a token may have entered the token instead
+            // of a user name.
             Some(AdminError::User(ChangeError::Unknown(_))) => {
                 let fields = json!({ "what": "change or remove a user", "why": "no such user" });
                 self.log("change-failed", caller.name(), client_ip, fields);
@@ -305,8 +307,8 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if path == Path::new("-") {
         return io::stderr().write_all(bytes);
     }
-    // Set the mode explicitly. The umask follows the data directory, whose group may not be allowed to read
-    // the audit log.
+    // Set the mode explicitly. The umask is derived from the data directory's permissions, but that
+    // directory's group shouldn't necessarily be able to read the audit log.
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.write_all(bytes)
 }
 

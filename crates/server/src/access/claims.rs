@@ -4,10 +4,10 @@
 //! text = base64url(expires (8 bytes, seconds), claims, keyed hash (32 bytes))
 //! ```
 //!
-//! The key is derived from the cluster's secret, so every node accepts tokens signed by any other. Without a
-//! secret, it is derived from the stored password and token hashes, which only nodes know, and sessions end
-//! when a password changes. That is no weaker than such a cluster itself: it runs on loopback, and any local
-//! process can connect as a node.
+//! The signing key is derived from the cluster secret, so every node accepts tokens signed by any other.
+//! Without a secret, the key is derived from the stored password and token hashes, which only nodes know, so
+//! sessions end when a password changes. This doesn't weaken security: a cluster without a secret runs on
+//! loopback, where any local process can already connect as a node.
 //!
 //! A session is identified by its user and `expires`, which is also how sign-outs are recorded
 //! ([`stator_core::access::SignOuts`]).
@@ -140,7 +140,7 @@ impl Claims {
 
 #[derive(Debug)]
 pub(super) struct Signer {
-    /// The keys of the accepted secrets, the current one first.
+    /// The keys derived from the accepted secrets, starting with the current one.
     keys: Vec<Key>,
 }
 

@@ -44,7 +44,7 @@ fn required_permissions(operation: &Operation) -> &'static [Permission] {
         Operation::Put(put) => match put.value {
             NewValue::Value(_) => &[Permission::Write],
             NewValue::Tombstone => &[Permission::Delete],
-            // The response contains the value.
+            // A typed update also needs read permission, because the response contains the value.
             NewValue::Typed(_) => &[Permission::Read, Permission::Write],
         },
         Operation::Delete { .. } => &[Permission::Delete],
@@ -57,8 +57,8 @@ fn required_permissions(operation: &Operation) -> &'static [Permission] {
                     || write.fence.is_some()
                     || request.context.is_some();
                 match (&write.change, is_conditional) {
-                    // Removing a set's last member deletes its key. Explicit delete commands have already
-                    // checked the delete permission.
+                    // Don't require delete permission here, because removing a set's last member also deletes
+                    // its key. Explicit delete commands have already checked that permission.
                     (Change::Delete, _) if matches!(write.condition, Condition::Unchanged(_)) => {
                         &[Permission::Read, Permission::Write]
                     }
@@ -171,7 +171,8 @@ impl GuardedBackend {
         })
     }
 
-    /// Checks a permission that the client may never use, without auditing a refusal.
+    /// Checks a permission ahead of time. A refusal is not audited, since the client may never need the
+    /// permission.
     pub(crate) fn authorize_unaudited(
         &self,
         permission: Permission,
@@ -255,7 +256,7 @@ impl GuardedBackend {
         }))
     }
 
-    /// The node itself, which checks no permissions.
+    /// Returns the underlying backend, which doesn't check permissions.
     pub(crate) fn unguarded(&self) -> Arc<dyn Backend> {
         Arc::clone(&self.node)
     }

@@ -18,7 +18,7 @@ use super::rate_limit::Demand;
 use crate::freeze::Arrival;
 use crate::memory::Memory;
 
-/// How many requests a batch counts as in each bucket.
+/// The number of requests to charge to each bucket for a batch.
 pub(crate) type RequestCounts = BTreeMap<BucketName, u32>;
 
 /// The admission state of one client request.
@@ -142,7 +142,7 @@ impl Admission {
 }
 
 /// The size of the value that an operation stores, or `None` if it only reads or removes. An empty value
-/// counts, since its key is stored.
+/// yields `Some(0)`, since its key still takes up space.
 fn stored_bytes(operation: &Operation) -> Option<u64> {
     match operation {
         Operation::Put(put) => Some(put.value.bytes() as u64)
@@ -188,7 +188,7 @@ impl GuardedBackend {
         let (counts, access, caller) =
             (counts(), Arc::clone(&self.node.view().access), self.caller());
         let user_charge = self.user_limits().map(|limits| (limits, counts.values().sum()));
-        // A user without access to a bucket must not use up its limit.
+        // Skip buckets that the user can't access, so that the user can't exhaust their rate limits.
         let buckets = counts.iter().filter(|(bucket, _)| {
             !access.is_enforced() || has_any_permission(&caller, &access, bucket)
         });
@@ -209,7 +209,7 @@ impl GuardedBackend {
             .map_err(|denied| self.audit_limit(denied))
     }
 
-    /// Refuses a value above the limit of the user or the bucket.
+    /// Rejects a value that exceeds the user's or the bucket's size limit.
     pub(crate) fn check_value(&self, bucket: &BucketName, bytes: u64) -> Result<(), Denied> {
         if bytes == 0 || !self.node.is_restricted() {
             return Ok(());

@@ -19,14 +19,14 @@ pub(crate) struct InputAge {
     freezes: FreezeDetector,
     next_freeze: AtomicU64,
     is_consumed: AtomicBool,
-    /// Whether the protocol has parsed all complete requests, and waits for a read.
+    /// Whether the protocol has parsed all complete requests and is waiting for more input.
     is_waiting: AtomicBool,
     /// The `next_freeze` value of the last read that the protocol waited for.
     last_read: AtomicU64,
 }
 
 impl InputAge {
-    /// The arrival of a request that is parsed now.
+    /// The earliest possible arrival time of the request being parsed.
     pub(crate) fn arrival(&self) -> Arrival {
         self.freezes.arrival(self.next_freeze.load(Ordering::Relaxed))
     }
@@ -44,8 +44,9 @@ impl InputAge {
         self.is_waiting.store(true, Ordering::Relaxed);
     }
 
-    /// Records that a request was completed since the last wait, so only newer bytes remain. Needed because a
-    /// streaming client may never pause between requests.
+    /// Advances the age to that of the last awaited read. Call this once that read has completed a request,
+    /// so that no older bytes remain buffered. Needed because a streaming client may never pause between
+    /// requests.
     pub(crate) fn renew(&self) {
         self.next_freeze.store(self.last_read.load(Ordering::Relaxed), Ordering::Relaxed);
     }
@@ -60,7 +61,7 @@ pub(crate) struct TrackedSocket<S = TcpStream> {
 }
 
 impl<S: AsRef<TcpStream>> TrackedSocket<S> {
-    /// `arrival` is the arrival time of the connection itself.
+    /// Wraps `stream`. `arrival` is the arrival time of the connection itself.
     pub(crate) fn new(stream: S, arrival: Arrival) -> Self {
         let input = Arc::new(InputAge {
             freezes: arrival.freezes.clone(),
@@ -94,7 +95,8 @@ impl<S: AsRef<TcpStream>> TrackedSocket<S> {
         self.tcp().try_write(bytes)
     }
 
-    /// Also runs before each write, so that a request which follows a response counts as new.
+    /// Checks whether the receive queue has drained since the last freeze. This also runs before each write,
+    /// so that a request sent after a response counts as new.
     fn refresh(&mut self) {
         // Ask the kernel directly, since the runtime may not have polled the socket since the freeze.
         self.backlog.refresh(|| ioctl_fionread(self.stream.as_ref()) == Ok(0));

@@ -30,15 +30,15 @@ use crate::workers::Placement;
 
 pub(super) type SharedApi = Arc<ApiState>;
 
-/// The API state for one client, whose permissions apply to every request to the node.
+/// Per-client API state. The client's permissions apply to every request made through it.
 pub(super) struct ApiState {
     pub(super) backend: Arc<dyn Backend>,
     /// `backend` as its concrete type, for permission checks.
     pub(super) client: Arc<GuardedBackend>,
-    /// Memory, limited to the user's share.
+    /// The request memory pool, limited to the user's share.
     pub(super) memory: Memory,
     node: LocalNode,
-    /// Only enforced inside [`Self::execute`].
+    /// The request's budget, which is only enforced inside [`Self::execute`].
     budget: RequestBudget,
     common: Arc<CommonState>,
 }
@@ -102,9 +102,9 @@ impl ApiState {
         Arc::new(Self { backend, client, memory, node, budget: RequestBudget::default(), common })
     }
 
-    /// Executes a request within the client's limits and the node's memory, moving long work to a worker. A
-    /// nested request, such as an operation in a batch, shares its parent's admission. The returned workspace
-    /// holds the result's memory.
+    /// Executes a request subject to the client's limits and the node's memory limit, offloading expensive
+    /// work to a worker. A nested request, such as an operation in a batch, shares its parent's admission.
+    /// The returned workspace holds the memory reserved for the result.
     pub(super) fn execute<T: Send + 'static, F: FnOnce(SharedApi) -> BoxFuture<'static, T>>(
         &self,
         is_next: Option<IsNext>,
@@ -166,7 +166,7 @@ impl ApiState {
         if let Some(timeout) = options.timeout { db.with_total_timeout(timeout) } else { db }
     }
 
-    /// Refuses the old bucket of a Redis database that was made strong.
+    /// Fails if `bucket` was replaced when its Redis database was made strong.
     pub(super) fn check_not_replaced(&self, bucket: &BucketName) -> Result<(), Problem> {
         let Some(strong) = self.backend.view().lifecycles.replacement(bucket) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The routes that `stator backup` reads, and those that `stator restore` needs for data other than objects.
+//! Routes that `stator backup` reads from, and routes that `stator restore` uses for non-object data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 use crate::http::{body, json};
 
-/// Query parameters of a request for a replica.
+/// Query parameters of `GET /v1/backup/{partition}`.
 pub(super) const PARAMS: &[&str] = &["round", "leaves", "from"];
 const ADMIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 

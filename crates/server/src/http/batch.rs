@@ -1,5 +1,5 @@
-//! Many gets, puts and deletes in one request. Each has its own outcome, and the outcomes are in the
-//! order of the request.
+//! Batches of gets, puts and deletes. Each operation has its own outcome, and outcomes are returned in
+//! request order.
 //!
 //! A batch is not a transaction: each operation executes as if it had been sent alone. Operations run
 //! concurrently, except that those on the same object keep their order. A batch that is malformed or exceeds
@@ -41,7 +41,7 @@ use crate::memory::{Reservation, with_guard};
 
 pub(super) const MAX_OPERATIONS: usize = 1000;
 
-/// How many operations of one batch run at the same time.
+/// The maximum number of concurrent operations per batch.
 const MAX_CONCURRENCY: usize = 32;
 
 /// `POST /v1/batch`.
@@ -70,7 +70,7 @@ async fn parse_batch(
     headers: &HeaderMap,
     content: &mut Body,
 ) -> Result<(Vec<ParsedOperation>, Reservation), Problem> {
-    // Errors in the request's own parameters are reported once, not for each operation.
+    // Validate the query parameters up front, so that an error is reported once rather than per operation.
     params.quorum()?;
     let BufferedBody { bytes, reservation } = body::read_batch(api, headers, content).await?;
     api.budget().spend(bytes.len()).await;
@@ -129,7 +129,7 @@ fn execute_all(
         }
     });
     lines.buffered(MAX_CONCURRENCY).inspect(move |_| {
-        // The operations' bytes, and the memory reserved for them, are held until the last outcome.
+        // Hold the memory reservation for the operations until the last outcome is sent.
         let _reservation = &reservation;
         sent_count.fetch_add(1, Ordering::Relaxed);
     })
@@ -146,7 +146,8 @@ impl Ticket {
     /// Runs `work` once the earlier operations on the object are done.
     async fn run_in_order<T>(self, work: impl Future<Output = T>) -> T {
         if let Some(predecessor) = self.predecessor {
-            // Nothing is ever sent here: this always ends with an error, when the sender is dropped.
+            // Nothing is ever sent on this channel. It signals completion by closing, so the error is
+            // expected.
             let _ = predecessor.await;
         }
         work.await

@@ -26,7 +26,7 @@ const SMALL_BODY_BYTES: usize = 64 * 1024;
 /// The minimum upload rate, enforced after the initial timeout. Without it, a client could hold a request
 /// open for hours by trickling bytes.
 const MIN_BYTES_PER_SECOND: u64 = 1024;
-/// Some programs put this at the beginning of UTF-8 files.
+/// The byte order mark that some programs prepend to UTF-8 files.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The largest accepted JSON document, in bytes.
 const MAX_DOCUMENT_BYTES: usize = 256 * 1024;
@@ -139,8 +139,8 @@ async fn read(
     Ok(BufferedBody { bytes: buffer.finish(), reservation })
 }
 
-/// Tracks an upload's progress. Beyond `SMALL_BODY_BYTES`, it is aborted if it stalls while other requests
-/// need its memory.
+/// Tracks an upload's progress. An upload larger than `SMALL_BODY_BYTES` is aborted if it stalls while other
+/// requests need its memory.
 #[derive(Default)]
 struct UploadTracker(Option<Arc<StallTracker>>);
 
@@ -166,7 +166,7 @@ fn too_slow() -> Problem {
     Problem::new(kind::BODY_TIMEOUT, detail)
 }
 
-/// The deadline for the next chunk of a body, of which `bytes` have arrived since `started_at`.
+/// Returns the deadline for a body's next chunk, given that `bytes` have arrived since `started_at`.
 fn chunk_deadline(timeout: Duration, started_at: Instant, bytes: usize) -> Instant {
     let allowance = Duration::from_millis(bytes as u64 * 1000 / MIN_BYTES_PER_SECOND);
     (Instant::now() + timeout).min(started_at + timeout + allowance)

@@ -1,4 +1,4 @@
-//! Reads and sets the properties of a bucket, drops it, and makes a Redis database strong.
+//! Routes for reading and setting bucket properties, dropping buckets and making Redis databases strong.
 
 pub(super) mod list;
 pub(super) mod properties;
@@ -23,8 +23,9 @@ use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 use crate::http::{body, json};
 
-/// How long, and at what interval, a change is retried while no majority is reachable.
+/// How long a change is retried while no majority is reachable.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay between attempts to reach a majority.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) const DROP_PARAMS: &[&str] = &[CONFIRM, "timeout"];
@@ -48,7 +49,7 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     }
 }
 
-/// The name must be given twice, so that a mistyped URL deletes nothing.
+/// Drops a bucket. The name must be repeated in `confirm`, so that a mistyped URL can't delete data.
 async fn drop_bucket(api: &ApiState, bucket: BucketName, target: Target<'_>) -> HandlerResult {
     let params = QueryParams::parse(target.query, DROP_PARAMS)?;
     let allowed = api.client.authorize_admin(&AdminRequest::DropBucket(bucket.clone()));
@@ -129,7 +130,8 @@ async fn set(api: SharedApi, bucket: BucketName, request: Request) -> HandlerRes
     Ok(json::response(StatusCode::OK, &document))
 }
 
-/// Operators may exceed the bucket limit, so that one team's mistake doesn't lock out the others.
+/// Checks that the client may create `bucket`. Operators may exceed the bucket limit, so that one team's
+/// mistake doesn't lock out other teams.
 fn authorize_create(api: &ApiState, bucket: &BucketName) -> Result<(), Denied> {
     api.client.authorize(&[Permission::Admin], Resource::AllKeys(bucket))?;
     if api.client.allows(&[Permission::Cluster], Resource::Cluster) {

@@ -35,7 +35,7 @@ use crate::memory::Workspace;
 
 pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow", "members"];
 
-/// Lines that are ready are sent together, up to about this many bytes.
+/// The approximate maximum size of a chunk. Lines that are already available are batched up to this size.
 const FLUSH_BYTES: usize = 64 * 1024;
 /// Disables response buffering in nginx.
 const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
@@ -101,7 +101,7 @@ struct ChangeStream {
     watched: FeedSpec,
     is_sse: bool,
     follows: bool,
-    /// Whether the client wants all collections member by member.
+    /// Whether the client asked for member-level events for all collections.
     by_member: bool,
     /// Collection members to send before the next event.
     pending: Option<PendingMembers>,
@@ -134,7 +134,8 @@ impl ChangeStream {
         let not_member = || Problem::from_request(RequestError::NotMember, Intent::Read);
         let ring = view.ring_as_member().ok_or_else(not_member)?;
         let (cluster, watched) = (ring.cluster, FeedSpec { bucket, prefix, may_resume: true });
-        // A browser that reconnects repeats the URL, and adds the header.
+        // A reconnecting browser reuses the original URL and adds this header, so it takes precedence over
+        // `since`.
         let last_event = request.headers().get("last-event-id").and_then(|id| id.to_str().ok());
         let since = match last_event.or(params.get("since")) {
             None | Some("") => FeedStart::Beginning,
@@ -180,7 +181,7 @@ impl ChangeStream {
         }
     }
 
-    /// Waits for the next events.
+    /// Waits for the next batch of events and encodes them as lines.
     async fn next_lines(&mut self) -> Result<Bytes, Problem> {
         let mut lines = Vec::new();
         while lines.len() < FLUSH_BYTES && self.stage == Stage::Running {

@@ -1,5 +1,5 @@
-//! The members of the cluster and staged changes of its ring. Only an operator's explicit commit
-//! changes the ring (the paper, 4.8.1).
+//! Routes for cluster membership and staged ring changes. The ring only changes when an operator explicitly
+//! commits (the paper, 4.8.1).
 
 pub(super) mod change;
 pub(super) mod members;
@@ -139,7 +139,7 @@ fn commit_response(response: AdminResponse) -> Result<Committed, Problem> {
     }
 }
 
-/// `POST /v1/cluster/recover`. Without `{"force": true}` it does nothing.
+/// `POST /v1/cluster/recover`. Requires `{"force": true}`.
 pub(super) async fn recover(api: SharedApi, request: Request) -> HandlerResult {
     require_method(&request, &[Method::POST], "POST")?;
     let timeout = parse_timeout(&request)?;

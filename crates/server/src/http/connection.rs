@@ -45,7 +45,7 @@ use crate::tls::AppProtocol;
 /// Longer targets are extracted first ([`preamble`]).
 const MAX_HEAD_BYTES: usize = 128 * 1024;
 
-/// The largest head of an HTTP/2 request, in bytes. Its target can't be longer than 65,534 bytes.
+/// The maximum size of an HTTP/2 request head, in bytes. HTTP/2 targets are limited to 65,534 bytes.
 const MAX_HEADER_LIST_BYTES: u32 = 128 * 1024;
 
 /// The maximum number of concurrent requests per HTTP/2 connection.
@@ -214,7 +214,8 @@ impl Server {
         input.set_consumed(false);
         let io = TokioIo::new(Prefixed::new(buffered, stream));
         let mut http1 = self.http1.clone();
-        // After an extracted long target, the next request can't be distinguished from the body.
+        // Disable keep-alive after extracting a long target, because the start of the next request line can't
+        // be found without parsing the body.
         http1.keep_alive(target.is_none());
         let service = ConnectionService {
             router: TowerToHyperService::new(self.router.clone()),
@@ -240,7 +241,8 @@ impl Server {
         let mut serving = pin!(serving);
         let serving = poll_fn(|context| {
             let poll = serving.as_mut().poll(context);
-            // Before it reads again, hyper has started all requests in its buffer.
+            // hyper starts every buffered request before it reads again, so the input so far counts as
+            // consumed.
             input.set_consumed(true);
             poll
         });

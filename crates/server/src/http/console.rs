@@ -56,7 +56,8 @@ use crate::memory::Reservation;
 
 pub(super) use health::home;
 
-/// A form has a field for each entry of a value's metadata, and a few more.
+/// The maximum number of fields in a form. It is high because each metadata entry of a value has its own
+/// field.
 const MAX_FORM_FIELDS: usize = 10_000;
 
 /// `/console` and everything below it.
@@ -139,7 +140,7 @@ async fn read_form(api: &ApiState, request: Request) -> Result<(Form, Reservatio
     Ok((Form::parse(&buffered.bytes), buffered.reservation))
 }
 
-/// Whether an administrative form needs a field for the token. A form can't send `Authorization`.
+/// Whether administrative forms need an admin token field, since forms can't send an `Authorization` header.
 fn needs_token(api: &ApiState) -> bool {
     !api.config.is_loopback && !api.client.is_enforced()
 }

@@ -14,11 +14,12 @@ use tokio::sync::watch;
 use crate::tls::Tls;
 use tokio::time::Instant;
 
-/// The maximum number of live update streams per [`Audience`], and per user.
+/// The maximum number of live update streams per [`Audience`].
 const MAX_STREAMS: usize = 64;
+/// The maximum number of live update streams per user.
 const MAX_STREAMS_PER_USER: usize = 32;
 
-/// Administrators have a separate stream quota, so other users can't exhaust it.
+/// Selects a stream quota. Administrators have their own, so that other users can't lock them out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Audience {
     Administrators,
@@ -29,11 +30,11 @@ pub(super) enum Audience {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Viewer {
     pub(super) audience: Audience,
-    /// None in a cluster without users.
+    /// The user's name, or `None` if the cluster has no users.
     pub(super) user: Option<String>,
 }
 
-/// Counts as one of a viewer's streams until it is dropped.
+/// Counts towards a viewer's stream limits until dropped.
 pub(super) struct StreamPermit {
     _viewer: Arc<Viewer>,
 }
@@ -42,9 +43,10 @@ pub(super) struct Survey {
     pub(super) fetched_at: Instant,
     /// The cluster as this node sees it.
     pub(super) cluster: ClusterDocument,
-    /// In the order of the cluster's members.
+    /// One entry per member, in the same order as `cluster.members`.
     pub(super) nodes: Vec<SurveyEntry>,
-    /// The ids of the members whose replacement or removal is staged. Known only while a member is down.
+    /// The ids of members that are staged for replacement or removal. Only populated while some member is
+    /// down.
     pub(super) departing: Vec<String>,
 }
 
@@ -57,10 +59,10 @@ pub(super) struct SurveyEntry {
 /// A node's own report.
 pub(super) struct NodeReport {
     pub(super) node: NodeDocument,
-    /// None if the node stores in memory, or its version does not report it.
+    /// `None` if the node uses an in-memory store or is too old to report disk space.
     pub(super) disk: Option<DiskDocument>,
     pub(super) history: HistoryDocument,
-    /// None if the node's version does not estimate staleness.
+    /// `None` if the estimate timed out or the node is too old to provide one.
     pub(super) staleness: Option<StalenessDocument>,
 }
 
@@ -84,9 +86,9 @@ impl ConsoleState {
         }
     }
 
-    /// Streams end when the sender of `closing` is dropped, which happens when the node stops.
+    /// Sets the shutdown signal. Streams end when its sender is dropped.
     pub(super) fn set_closing(&self, closing: watch::Receiver<()>) {
-        // This is called only once.
+        // This can't fail, since it is only called once.
         let _ = self.closing.set(closing);
     }
 
@@ -129,7 +131,7 @@ impl ConsoleState {
         Ok(client)
     }
 
-    /// Drops the clients of addresses that no member has any more.
+    /// Drops cached clients whose addresses no longer belong to a member.
     pub(super) fn retain_clients(&self, is_member: impl Fn(&str) -> bool) {
         let mut clients = self.clients.lock();
         clients.retain(|address, _| is_member(address));

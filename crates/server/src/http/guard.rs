@@ -20,7 +20,7 @@ use crate::http::problem::{Intent, Problem, kind};
 
 /// The relation between the requesting page's site and the target, as reported by the browser.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-/// The host that a proxy received the request for.
+/// The original host of a proxied request.
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// The class of a route, which determines the checks that apply.
@@ -99,13 +99,13 @@ fn check_same_origin<B>(request: &Request<B>) -> Result<(), Problem> {
 /// Whether a browser request is same-origin, or `None` if it doesn't come from a web page. `authority` is the
 /// host in the request target, if any.
 pub(super) fn is_same_origin(headers: &HeaderMap, authority: Option<&str>) -> Option<bool> {
-    // Browsers send this header only to hosts with TLS and to loopback.
+    // Browsers only send this header over HTTPS or to loopback.
     if let Some(site) = headers.get(SEC_FETCH_SITE) {
         return Some(site == "same-origin" || site == "none");
     }
     let origin = headers.get(ORIGIN)?.to_str().unwrap_or_default();
     let Some((_, origin)) = origin.split_once("://") else { return Some(false) };
-    // A page can't set these two headers without a CORS preflight.
+    // The forwarding headers can be trusted here, because a page can't set them without a CORS preflight.
     let forwarded = headers.get_all(FORWARDED_HOST).iter().filter_map(|value| value.to_str().ok());
     let forwarded = forwarded.flat_map(|value| value.split(',')).map(str::trim);
     let standard = headers.get_all(FORWARDED).iter().filter_map(|value| value.to_str().ok());

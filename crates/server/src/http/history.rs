@@ -24,7 +24,7 @@ pub(super) use events::Event;
 pub(super) const MAX_SAMPLES: usize = 600;
 /// The number of samples in a step.
 pub(super) const SAMPLES_PER_STEP: usize = 5;
-/// Suspicion is recorded for at most this many peers.
+/// The maximum number of peers whose phi is recorded.
 const MAX_PEERS: usize = 256;
 /// The number of recent events that are kept.
 const MAX_EVENTS: usize = 100;
@@ -73,7 +73,7 @@ impl History {
         self.0.lock()
     }
 
-    /// Adds a sample, and an event for everything that has changed since the last one.
+    /// Records a sample, and an event for each change since the previous sample.
     pub(super) fn record(
         &self,
         id: NodeId,
@@ -89,7 +89,7 @@ impl History {
             hints_held: totals.hints.values().map(|hints| hints.objects).sum(),
             phi: cluster.members.iter().take(MAX_PEERS).map(|m| (m.id, m.phi as f32)).collect(),
         };
-        // An unresponsive shard's data would appear to have vanished.
+        // Skip the sample if a shard is unresponsive, since its data would appear to have vanished.
         if status.silent_shards > 0 {
             return;
         }
@@ -100,7 +100,7 @@ impl History {
         inner.push_events(events.into_iter().map(|text| Event { at, text }));
     }
 
-    /// The last events, newest first.
+    /// Returns the most recent events, newest first.
     pub(super) fn events(&self, limit: usize) -> Vec<Event> {
         self.lock().events.iter().rev().take(limit).cloned().collect()
     }

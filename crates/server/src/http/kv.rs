@@ -67,8 +67,8 @@ pub(super) async fn handle(api: SharedApi, request: Request) -> HandlerResult {
     }
 }
 
-/// The permissions that a method requires on its object. Conditional requests need more, which is checked
-/// once the request is parsed.
+/// The permissions that a method requires on its object. Conditional requests need additional permissions,
+/// which are checked after parsing.
 fn required_permissions(method: &Method) -> &'static [Permission] {
     match *method {
         Method::GET | Method::HEAD => &[Permission::Read],

@@ -1,4 +1,4 @@
-//! Where an object is stored, as JSON.
+//! Reports which nodes store an object.
 
 use axum::extract::Request;
 use http::{Method, StatusCode};

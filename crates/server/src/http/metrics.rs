@@ -36,7 +36,7 @@ use crate::http::problem::{HandlerResult, Intent, Problem};
 enum Format {
     /// The format that every version of Prometheus reads.
     Prometheus,
-    /// Its standardised successor, for clients that request it.
+    /// The standardised successor to the Prometheus format, used if the client requests it.
     OpenMetrics,
 }
 

@@ -3,9 +3,9 @@
 //! A slow client applies backpressure. On failure, the last line is a problem document and the connection is
 //! aborted, so that no client mistakes a partial response for a complete one.
 //!
-//! A proxy may turn an aborted connection into a clean end, so a client can request an end mark: a final line
-//! that only a complete response has. It uses a header, which older nodes ignore; they would reject an
-//! unknown query parameter.
+//! A proxy may turn an aborted connection into a clean end of stream, so a client can request an end mark: a
+//! final line that is only sent if the response is complete. The mark is requested with a header, because
+//! older nodes ignore unknown headers but reject unknown query parameters.
 
 use std::io;
 
@@ -76,7 +76,7 @@ pub(super) fn wants_end_mark(headers: &HeaderMap) -> bool {
 /// Appends the end mark to an NDJSON response. A failing body is aborted before the mark.
 pub(super) fn with_end_mark(mut response: Response) -> Response {
     let is_ndjson = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == MEDIA_TYPE);
-    // A stored value may have this type too, but its length is known.
+    // Leave stored NDJSON values unchanged. Unlike streams, they have a known length.
     if !is_ndjson || response.body().size_hint().exact().is_some() {
         return response;
     }

@@ -74,7 +74,7 @@ pub(super) async fn report(api: &ApiState, list_partitions: ListPartitions) -> N
     document(api, &status, list_partitions)
 }
 
-/// The space on this node's disk; none if the store is in memory.
+/// Returns this node's disk space, or `None` for an in-memory store.
 pub(super) fn disk(api: &ApiState) -> Option<DiskDocument> {
     let space = api.backend.stats().disk?;
     let mut disk = DiskDocument::default();
@@ -84,7 +84,7 @@ pub(super) fn disk(api: &ApiState) -> Option<DiskDocument> {
     Some(disk)
 }
 
-/// Whether each partition is listed, or only their number.
+/// Whether to list the individual partitions or only count them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ListPartitions {
     Yes,
@@ -222,8 +222,8 @@ fn hints(status: &NodeStatus, view: &View) -> Vec<HintsDocument> {
     documents.collect()
 }
 
-/// Returns the name of a member, including one that the current ring change removes. Falls back to the id for
-/// a former member.
+/// Returns a member's name, even if the ring change in progress is removing it. Falls back to the id for
+/// former members.
 pub(super) fn name_of(view: &View, node: NodeId) -> String {
     let change = view.transition.as_ref().filter(|change| !change.is_marked_settled());
     let mut rings = view.ring.iter().chain(change.map(|change| change.from()));

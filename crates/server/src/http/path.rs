@@ -1,13 +1,13 @@
-//! Parses the path of a request: buckets and keys are bytes, percent-encoded once.
+//! Request path parsing. Bucket names and keys are arbitrary bytes, percent-encoded once.
 //!
 //! The path is used exactly as it was sent. Nothing is normalised: dots and double slashes belong to
 //! the key, `+` is a plus, and nothing is decoded twice. The bucket ends at the first literal slash;
 //! every later slash belongs to the key. An invalid escape is refused, not guessed at.
 //!
-//! However, clients remove the segments `.` and `..` from a path before they send it (RFC 3986,
-//! 5.2.4), escaped or not, and some proxies merge double slashes. So keys are printed in a form that
-//! survives this. The keys `.` and `..`, which no path can carry, are sent in the query parameter
-//! `key`, which works for any other key, too.
+//! However, clients remove `.` and `..` segments before sending a path (RFC 3986, 5.2.4), even if they are
+//! escaped, and some proxies merge double slashes. Keys in responses are therefore encoded to survive this
+//! normalisation. The keys `.` and `..` can't appear in a path at all, so they are sent in the `key` query
+//! parameter, which also accepts any other key.
 
 use bytes::Bytes;
 use http::Request;
@@ -16,17 +16,17 @@ use stator_core::object::{BucketName, Key, NameError, ObjectKey};
 
 use crate::http::problem::{Problem, kind};
 
-/// The query parameter with an object's key, if the path names only the bucket.
+/// The query parameter that specifies the key when the path names only a bucket.
 pub(super) const KEY: &str = "key";
 
-/// The query parameter with a key prefix.
+/// The query parameter that specifies a key prefix.
 pub(super) const PREFIX: &str = "prefix";
 
 /// The query parameter that confirms a drop by repeating the bucket's name.
 pub(super) const CONFIRM: &str = "confirm";
 
-/// The complete target of a request, if it is longer than the 65,534 bytes that an [`http::Uri`] can
-/// hold. The request's own URI then has only the beginning, enough to find the route.
+/// A request target that is too long for [`http::Uri`], which holds at most 65,534 bytes. The request's URI
+/// keeps only enough of the target for routing.
 #[derive(Clone, Debug)]
 pub(super) struct LongTarget(pub(super) Bytes);
 
@@ -77,7 +77,7 @@ const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// Like `SEGMENT`, but keeps slashes. Used for keys whose segments clients won't normalise.
 const PATH: &AsciiSet = &SEGMENT.remove(b'/');
 
-/// The two keys that no path can carry, and how they are printed.
+/// The two keys that can't appear in a path, with their query string encodings.
 const DOT_KEYS: [(&[u8], &str); 2] = [(b".", "?key=%2E"), (b"..", "?key=%2E%2E")];
 
 /// Encodes a key so that appending it to `/v1/kv/BUCKET/` addresses the object from any client.
@@ -100,7 +100,7 @@ pub(super) fn encode_bucket(bucket: &[u8]) -> String {
     percent_encode(bucket, SEGMENT).to_string()
 }
 
-/// Undoes percent-encoding, once.
+/// Decodes one layer of percent-encoding.
 pub(super) fn decode(raw: &[u8]) -> Result<Bytes, Problem> {
     let mut decoded = Vec::with_capacity(raw.len());
     let mut rest = raw;
@@ -173,7 +173,7 @@ pub(super) fn query_bytes(raw: &[u8], name: &str) -> Result<Option<Bytes>, Probl
     decode(&spaced).map(Some)
 }
 
-/// Parses the path after a route's prefix. A key may have up to `max_key` bytes.
+/// Parses the path after a route's prefix. Keys are limited to `max_key` bytes.
 pub(super) fn parse_resource(raw: &[u8], max_key: usize) -> Result<Resource, Problem> {
     let Some(slash) = raw.iter().position(|&byte| byte == b'/') else {
         return bucket(raw).map(Resource::Bucket);
@@ -181,8 +181,8 @@ pub(super) fn parse_resource(raw: &[u8], max_key: usize) -> Result<Resource, Pro
     parse_object_key(&raw[..slash], &raw[slash + 1..], max_key).map(Resource::Object)
 }
 
-/// Parses an object's name from the raw bytes of its bucket and its key, which may have up to
-/// `max_key` bytes. The key may also be in its printed form.
+/// Parses a percent-encoded bucket name and key, limiting the key to `max_key` bytes. Also accepts the
+/// `?key=…` forms that `encode_key` produces for `.` and `..`.
 pub(super) fn parse_object_key(
     raw_bucket: &[u8],
     raw_key: &[u8],

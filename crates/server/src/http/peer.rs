@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of nodes queried concurrently.
 pub(super) const MAX_CONCURRENCY: usize = 16;
 
-/// The members, as this node sees them.
+/// Fetches this node's view of the cluster membership.
 pub(super) async fn cluster(api: &ApiState) -> Result<ClusterStatus, Problem> {
     match api.unguarded.admin(AdminRequest::Status, TIMEOUT).await {
         Ok(AdminResponse::Status(status)) => Ok(status),

@@ -24,7 +24,7 @@ use crate::http::json;
 /// The result of a route handler.
 pub(super) type HandlerResult = Result<Response, Problem>;
 
-/// The prefix of problem types. These are only names; nothing is served there.
+/// The prefix of problem type URIs. They are identifiers only and don't resolve.
 const TYPE_PREFIX: &str = "https://stator.invalid/problems/";
 
 /// Whether a request reads or writes.
@@ -35,7 +35,7 @@ pub(super) enum Intent {
 }
 
 impl Intent {
-    /// The intent of a method, as HTTP defines it.
+    /// Classifies safe HTTP methods as reads and all others as writes.
     pub(super) fn from_method(method: &Method) -> Self {
         if method.is_safe() { Self::Read } else { Self::Write }
     }
@@ -133,7 +133,7 @@ impl Problem {
         self.kind.status
     }
 
-    /// The title of its kind.
+    /// The title of the problem's kind.
     pub(super) fn title(&self) -> &'static str {
         self.kind.title
     }
@@ -153,7 +153,7 @@ impl Problem {
         self.kind.status >= 500 && self.kind != kind::UNSUPPORTED
     }
 
-    /// The document for a request with this intent.
+    /// Builds the problem document. The outcome is only included for writes.
     pub(super) fn document(&self, intent: Intent) -> Document {
         let outcome = match self.outcome {
             Outcome::Refused => "refused",

@@ -1,5 +1,5 @@
-//! Parses the query of a request. An unknown parameter is an error and never ignored: a client that
-//! writes `W=3` must not believe that three replicas have the write.
+//! Query string parsing. Unknown parameters are rejected rather than ignored. Otherwise, a client that
+//! mistypes `w=3` as `W=3` would wrongly believe that three replicas have its write.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -68,7 +68,7 @@ impl QueryParams {
         for pair in raw.split(|&byte| byte == b'&').filter(|pair| !pair.is_empty()) {
             let equals = pair.iter().position(|&byte| byte == b'=').unwrap_or(pair.len());
             let name = decode_text(&pair[..equals])?;
-            // These need not be text, so `path::query_bytes` parses them.
+            // These parameters may hold arbitrary bytes, so `path::query_bytes` parses them instead.
             if [KEY, PREFIX, CONFIRM].contains(&&*name) && known.contains(&&*name) {
                 continue;
             }
@@ -99,7 +99,7 @@ impl QueryParams {
         self.pairs.iter().find(|(param, _)| *param == name).map(|(_, value)| value.as_str())
     }
 
-    /// The value of a parameter that must be a number within these bounds.
+    /// Parses a numeric parameter and checks that it is within `bounds`.
     pub(super) fn number(
         &self,
         name: &'static str,
@@ -127,7 +127,7 @@ impl QueryParams {
         Ok(Some(index))
     }
 
-    /// Whether a parameter is `true`; it is `false` by default.
+    /// Parses a boolean parameter, which defaults to `false`.
     pub(super) fn flag(&self, name: &str) -> Result<bool, Problem> {
         Ok(self.choice(name, &["true", "false"])? == Some(0))
     }

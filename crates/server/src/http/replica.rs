@@ -22,9 +22,9 @@ use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::{NAME_PARAMS, QueryParams};
 use crate::http::{json, node, timestamp};
 
-/// How many bytes of each value are returned. For the whole value, read the object.
+/// The maximum number of bytes returned per value. Use an ordinary read to get the full value.
 pub(super) const MAX_VALUE_BYTES: usize = 1024;
-/// How many versions are returned.
+/// The maximum number of versions returned.
 const MAX_SIBLINGS: usize = 20;
 
 /// `GET /v1/replica/{bucket}/{key}`.

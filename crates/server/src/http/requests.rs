@@ -90,8 +90,8 @@ impl RequestTracker {
     }
 }
 
-/// The trace id of a `traceparent` (W3C Trace Context), which is the second field and must not be all
-/// zeros.
+/// Extracts the trace id from a `traceparent` header (W3C Trace Context). The id is the second field and must
+/// not be all zeros.
 fn trace_id(value: &[u8]) -> Option<RequestTag> {
     let id = value.split(|byte| *byte == b'-').nth(1)?;
     let is_valid = id.len() == 32

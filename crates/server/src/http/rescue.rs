@@ -1,4 +1,4 @@
-//! `POST /v1/cluster/rescue`: merges a row of a typed object that only a removed node has.
+//! `POST /v1/cluster/rescue`: merges a typed object's row that exists only on a removed node.
 
 use axum::extract::Request;
 use base64::Engine;

@@ -1,7 +1,7 @@
 //! The routes of the HTTP API.
 //!
-//! Routes whose path ends in a bucket or a key match only its beginning. They parse the rest
-//! themselves, from the raw bytes ([`crate::http::path`]).
+//! Routes that end in a bucket name or key are matched by prefix. Their handlers parse the rest of the path
+//! from the raw bytes ([`crate::http::path`]).
 
 use std::sync::Arc;
 
@@ -90,18 +90,19 @@ struct AccessRule {
 
 const SIGNED_IN: AccessRule =
     AccessRule { class: [RouteClass::Data, RouteClass::Data], needs: [Requirement::User; 2] };
-/// Console pages redirect anonymous users to the sign-in page themselves.
+/// Requires no sign-in, because console pages handle the redirect to the sign-in page themselves.
 const PAGES: AccessRule = AccessRule { needs: [Requirement::None; 2], ..SIGNED_IN };
 const PUBLIC: AccessRule =
     AccessRule { class: [RouteClass::Probe, RouteClass::Probe], needs: [Requirement::None; 2] };
-/// Reading the cluster's state is ordinary use; changing the cluster is administration.
+/// Treats reads as ordinary data access, and writes as administration.
 const BUCKETS: AccessRule =
     AccessRule { class: [RouteClass::Data, RouteClass::Admin], needs: [Requirement::User; 2] };
 const MONITOR: AccessRule =
     AccessRule { needs: [Requirement::Cluster(access::Permission::Monitor); 2], ..BUCKETS };
 const CLUSTER: AccessRule =
     AccessRule { needs: [Requirement::Cluster(access::Permission::Cluster); 2], ..BUCKETS };
-/// In a cluster without users, reporting a backup needs no more privileges than taking one.
+/// Doesn't require the admin token, so that in a cluster without users, anyone who can take a backup can also
+/// report its completion.
 const BACKUP: AccessRule =
     AccessRule { needs: [Requirement::Cluster(access::Permission::Backup); 2], ..SIGNED_IN };
 const BACKUP_OR_RESTORE: AccessRule =
@@ -112,7 +113,7 @@ type Handler = Arc<
     dyn Fn(SharedApi, Request) -> BoxFuture<'static, (HandlerResult, Arc<Workspace>)> + Send + Sync,
 >;
 
-/// Runs a handler on its connection's thread, unless its work turns out to be long.
+/// Runs a handler on the connection's thread, moving it to a worker if it turns out to be expensive.
 fn inline<F>(handler: fn(SharedApi, Request) -> F) -> Handler
 where
     F: Future<Output = HandlerResult> + Send + 'static,
@@ -149,7 +150,8 @@ fn route(rule: AccessRule, handler: Handler) -> MethodRouter<SharedApi> {
             guard::check(&anonymous.config, &request, class, is_enforced)?;
             let peer = request.extensions().get::<Peer>().copied();
             let (path, headers) = (request.uri().path(), request.headers());
-            // A probe that still sends an old token must not report a healthy node as failed.
+            // Skip authentication for probes, so that a stale token can't make a healthy node appear to have
+            // failed.
             let api = match class {
                 RouteClass::Probe => SharedApi::clone(&anonymous),
                 _ => sign_in::authenticate(&anonymous, peer, path, headers).await?,

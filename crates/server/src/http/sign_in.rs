@@ -11,7 +11,7 @@ use crate::access::{Caller, Credentials, Session};
 use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::problem::{Problem, auth_schemes, kind};
 
-/// The cookie of the console's sessions. Browsers send it only to the console.
+/// The name of the console's session cookie. Browsers only send it to console paths.
 pub(super) const SESSION_COOKIE: &str = "stator-session";
 
 /// The client at the other end of a connection.

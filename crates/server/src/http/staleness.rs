@@ -31,8 +31,9 @@ const MAX_REPLICAS: u64 = 32;
 
 /// The default times between a write's acknowledgement and the read, in milliseconds.
 const DEFAULT_AFTER_MS: [f64; 5] = [0.0, 1.0, 5.0, 10.0, 50.0];
-/// The maximum number of `after_ms` values in a request, and the maximum of each.
+/// The maximum number of `after_ms` values in a request.
 const MAX_DELAYS: usize = 16;
+/// The maximum value of `after_ms`.
 const MAX_DELAY_MS: f64 = 60_000.0;
 /// How long an estimate is cached. It costs several milliseconds of CPU, and its inputs change slowly.
 const CACHE_TTL: Duration = Duration::from_secs(5);
@@ -118,7 +119,7 @@ pub(super) async fn report(api: &ApiState) -> Arc<StalenessDocument> {
     document
 }
 
-/// The default number of replicas, or the number of nodes if there are fewer.
+/// Returns the default number of replicas, capped at the number of nodes.
 fn default_n(api: &ApiState) -> u8 {
     let view = api.backend.view();
     let Some(ring) = &view.ring else { return 1 };
@@ -192,7 +193,7 @@ fn percentiles(delays: &DelayHistogram) -> Option<SpreadDocument> {
     })
 }
 
-/// Rounded down to microseconds, since nothing is measured more precisely.
+/// Converts to milliseconds, truncating to the measurements' microsecond precision.
 fn millis(time: Duration) -> f64 {
     time.as_micros() as f64 / 1e3
 }

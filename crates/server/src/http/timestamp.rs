@@ -9,12 +9,12 @@ fn system_time(at: WallTime) -> SystemTime {
     human::clamp_time(UNIX_EPOCH + Duration::from_millis(at.as_millis()))
 }
 
-/// The format of `Last-Modified`.
+/// Formats a time as an HTTP date, for `Last-Modified`.
 pub(super) fn http_date(at: WallTime) -> String {
     httpdate::fmt_http_date(system_time(at))
 }
 
-/// The format in JSON: RFC 3339, in UTC, with milliseconds.
+/// Formats a time for JSON: RFC 3339 in UTC, with millisecond precision.
 pub(super) fn rfc3339(at: WallTime) -> String {
     human::rfc3339(system_time(at))
 }

@@ -11,7 +11,7 @@ use crate::http::path::{self, Target};
 use crate::http::problem::{HandlerResult, Problem};
 use crate::http::query::QueryParams;
 
-/// Query parameters of a request for the busiest keys.
+/// Query parameters of `GET /v1/cluster/top`.
 pub(super) const PARAMS: &[&str] = &["limit"];
 
 /// The default number of keys in a list.

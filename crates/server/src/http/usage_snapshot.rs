@@ -9,7 +9,7 @@ pub(super) struct UsageSnapshot {
     pub(super) part: PartialUsage,
     /// The number of partitions in the ring.
     pub(super) partitions: u64,
-    /// Whether a node of an older release omitted keys and member names from its sizes.
+    /// Whether any node runs an older version whose reported sizes exclude keys and member names.
     pub(super) omits_names: bool,
     /// Names of the members that did not respond.
     pub(super) unreachable: Vec<String>,

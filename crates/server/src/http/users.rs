@@ -26,9 +26,10 @@ use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 use crate::http::{body, json, timestamp};
 
-/// How long, and at what interval, creating the first user is retried until all members have announced
-/// support for users.
+/// How long to retry creating the first user while waiting for all members to announce that they support
+/// users.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay between attempts to create the first user.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const USER_METHODS: &str = "GET, HEAD, POST, PATCH, DELETE";
@@ -259,7 +260,8 @@ fn check_not_locked_out<E>(
     let Ok(delta) = apply(&access) else { return Ok(()) };
     access.merge(&delta);
     let is_admin = |(name, user): (&UserName, &User)| {
-        // `native` doesn't count: signing in as it requires a cluster secret.
+        // The `native` user doesn't count, because its credential is derived from the cluster secret, and
+        // this cluster has none.
         let has_secret =
             user.secrets.values().any(Option::is_some) || *name == UserName::anonymous();
         has_secret && access.allows_on_cluster(name, Permission::Cluster)

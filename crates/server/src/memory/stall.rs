@@ -27,7 +27,7 @@ pub(crate) struct StallTracker {
     eviction: Notify,
 }
 
-/// The time of the last progress, and the bytes moved since.
+/// When a client last made progress, and the number of bytes transferred since then.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
     at: Instant,
@@ -59,7 +59,7 @@ impl Progress {
 }
 
 impl StallTracker {
-    /// Registers a connection that holds nothing yet.
+    /// Registers a connection that doesn't hold any memory yet.
     pub(crate) fn register(memory: &Memory) -> Arc<Self> {
         let tracker = Arc::new(Self {
             state: AtomicU8::new(IDLE),
@@ -98,7 +98,8 @@ impl StallTracker {
         self.waits_on_client.store(false, Ordering::SeqCst);
     }
 
-    /// Resumes stall detection. The time since `since` doesn't count against the client.
+    /// Resumes stall detection after a pause that began at `since`. The pause doesn't count against the
+    /// client.
     pub(crate) fn resume(&self, since: Instant) {
         if self.state.load(Ordering::SeqCst) != IDLE {
             self.progress.lock().discount(since.elapsed());

@@ -14,20 +14,24 @@ use tokio::time::timeout;
 
 /// The throttle's capacity. A small operation costs one unit.
 const MAX_UNITS: u32 = 1024;
-/// The in-flight bytes that fill the throttle: per user, and for a cluster without users, where only memory
-/// matters.
+/// The number of in-flight bytes that saturates a user's throttle.
 const USER_BYTES: usize = 8 << 20;
+/// The number of in-flight bytes that saturates the throttle in a cluster without users. It is higher because
+/// it only has to bound memory use.
 const NODE_BYTES: usize = 64 << 20;
-/// The work for a row is quadratic in its edits. About a thousand edits fill the throttle.
+/// The cost of updating a row is quadratic in the number of edits. About a thousand edits saturate the
+/// throttle.
 const SQUARED_EDITS_PER_UNIT: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Throttle {
     units: Semaphore,
-    /// The cost of a read is known only afterwards, so the last large response predicts it.
+    /// The predicted cost of a read, based on the last large response, since the actual cost is only known
+    /// afterwards.
     read_units: AtomicU32,
-    /// Clients without a user can't be told apart, so only their large operations are limited.
+    /// The minimum cost of an operation. Zero for clients without a user: they can't be told apart, so only
+    /// their large operations are limited.
     base_units: u32,
     unit_bytes: usize,
 }

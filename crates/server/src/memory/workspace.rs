@@ -1,9 +1,9 @@
-//! Provides one request with memory and a thread, as its [`RequestBudget`] demands.
+//! Supplies a request with memory and a worker thread on demand, through its [`RequestBudget`].
 //!
-//! A request discovers its size incrementally, and holds memory while it waits for more. Unchecked, this
-//! deadlocks: forty reads of one large hash would each get a part, and none would finish. So large requests
-//! share only part of the memory. Once that is exhausted, an overflow permit lets one request at a time grow
-//! beyond it, rotating between users.
+//! A request's memory needs grow as it runs, and it holds on to its memory while waiting for more. Left
+//! unchecked, this would deadlock: forty reads of one large hash would each get some memory, and none would
+//! finish. Large requests are therefore limited to a shared part of the memory. Once that is exhausted, an
+//! overflow permit, which rotates between users, lets one request at a time exceed the limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +37,8 @@ struct State {
     /// Permits from the pool that large requests share.
     shared: Option<Permits>,
     overflow: Option<Permits>,
-    /// Set while the response is being sent. The client controls that pace, so the request must not take the
-    /// overflow permit.
+    /// Set while the response is being sent. The request must not take the overflow permit during this time,
+    /// because a slow client could hold on to it.
     is_sending: bool,
 }
 

@@ -10,7 +10,7 @@ use crate::backend::Backend;
 use crate::listener::ConnectionLimits;
 use crate::memory::Memory;
 
-/// The maximum size of a call without its value: names, context, metadata, numbers.
+/// The maximum size of a call, excluding its value. Covers names, context, metadata and numeric fields.
 const MAX_CALL_OVERHEAD: usize = 256 * 1024;
 
 pub(super) type SharedApi = Arc<ApiState>;
@@ -40,13 +40,13 @@ impl ApiState {
         })
     }
 
-    /// The longest accepted frame; a longer one ends the connection. Frames may be larger than the
-    /// largest value, so that a client whose value is too large gets an error instead.
+    /// The maximum frame length. A longer frame closes the connection, so the limit is well above the maximum
+    /// value size, to let a client with an oversized value get an ordinary error.
     pub(super) fn max_frame_len(&self) -> usize {
         self.config.max_object_bytes.saturating_mul(2).saturating_add(MAX_CALL_OVERHEAD)
     }
 
-    /// The newest ring that the node knows.
+    /// The latest ring version known to this node.
     pub(super) fn ring(&self) -> RingVersion {
         self.backend.view().ring_version()
     }

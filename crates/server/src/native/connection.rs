@@ -95,7 +95,7 @@ pub fn serve_with_limits(
     })
 }
 
-/// Refuses a client because the connection limit is reached.
+/// Refuses a client with a connection limit error. Also used for clients that are still queued at shutdown.
 async fn reject(client: ClientConnection, api: &SharedApi) -> io::Result<()> {
     let (_, write) = TcpStream::from_std(client.stream)?.into_split();
     let text = "the node has reached its limit of connections: ask another node".to_owned();
@@ -230,7 +230,8 @@ impl Connection {
     }
 }
 
-/// Clients of the first release don't know `Denied`, so use an error whose text they display.
+/// Converts `Denied`, which version 0.1.0 clients don't understand, into an error whose text they will
+/// display.
 fn for_old_clients(error: CallError) -> CallError {
     match error {
         CallError::Denied { text, .. } => RequestError::Damaged(text).into(),

@@ -1,4 +1,4 @@
-//! The ring as clients receive it.
+//! Builds the ring snapshot that is sent to clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::call::CallContext;
 /// assumes the ring's default. At worst it contacts a non-replica, which forwards the request.
 const MAX_BUCKET_OVERRIDES: usize = 10_000;
 
-/// The cluster as the node sees it.
+/// Fetches a snapshot of this node's view of the cluster.
 pub(super) async fn fetch(cx: &CallContext, timeout: Duration) -> Result<CallResponse, CallError> {
     let reply = cx.api.backend.admin(AdminRequest::Status, timeout).await;
     match reply {

@@ -42,7 +42,7 @@ pub(super) struct ApiState {
     pub(super) scripts: Scripts,
     pub(super) notifier: Notifier,
     pub(super) channels: Arc<Channels>,
-    /// The subscribers of other nodes.
+    /// The handle for reaching subscribers on other nodes.
     pub(super) pubsub: Option<PubSub>,
     pub(super) started_at: Instant,
     clients: AtomicU64,
@@ -78,7 +78,8 @@ impl ApiState {
         }))
     }
 
-    /// Resolves a client's database number. Databases 0 to 15 may have been made strong.
+    /// Resolves a client's database number, redirecting databases 0 to 15 to their strong counterparts if
+    /// they have been made strong.
     pub(super) fn database(&self, number: u8) -> u8 {
         if number < FIRST_STRONG && self.backend.view().is_strong_database(number) {
             number + FIRST_STRONG

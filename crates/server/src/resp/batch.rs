@@ -19,7 +19,7 @@ use crate::memory::Workspace;
 
 /// The maximum number of concurrent commands per connection.
 const MAX_COMMANDS: usize = 64;
-/// The maximum total size of their arguments. Further commands wait.
+/// The maximum total argument size of a connection's concurrent commands. Further commands wait.
 const MAX_BYTES: usize = 1024 * 1024;
 
 /// A command that is being executed.
@@ -51,7 +51,7 @@ pub(super) struct Footprint {
 }
 
 impl Footprint {
-    /// For a command that runs alone.
+    /// Creates a footprint that conflicts with every other command.
     pub(super) const fn exclusive() -> Self {
         Self { access: Access::Clears, keys: SmallVec::new_const(), bytes: 0 }
     }

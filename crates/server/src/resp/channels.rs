@@ -1,7 +1,8 @@
 //! This node's subscribers by channel and pattern, and their queues of published messages.
 //!
-//! Invariant: a publisher never waits for a subscriber, and queued messages take bounded memory. A subscriber that falls too
-//! far behind loses its whole queue and is closed, so that it never misses a message here without knowing.
+//! Invariant: a publisher never waits for a subscriber, and queued messages use bounded memory. A subscriber
+//! that falls too far behind loses its whole queue and is disconnected, so this node never drops a message
+//! silently.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,16 +16,16 @@ use stator_redis::{Failure, glob};
 use tokio::sync::Notify;
 
 const MAX_CHANNEL_BYTES: usize = 1024;
-/// How far one subscriber may be behind.
+/// The maximum size of one subscriber's queue.
 const MAX_QUEUE_BYTES: usize = 32 << 20;
 /// The limit for all queues together. A message in several queues counts once.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
 /// The approximate memory overhead of a message, and of a queue entry.
 const OVERHEAD: usize = 128;
-/// The approximate amount that a connection dequeues at a time.
+/// The approximate number of bytes that a connection dequeues at a time.
 const BATCH_BYTES: usize = 64 * 1024;
 
-/// Permissions and rate limits treat channels as the keys of this bucket. Nothing is stored in it.
+/// The virtual bucket whose keys stand for channels in permissions and rate limits. Nothing is stored in it.
 pub(super) fn bucket() -> BucketName {
     BucketName::new(Bytes::from_static(b"redis.channels")).expect("a short name")
 }
@@ -57,7 +58,7 @@ pub(super) struct Channels {
 struct Registry {
     inboxes: Inboxes,
     channels: BTreeMap<Bytes, Inboxes>,
-    /// Copied on write, so that matching holds no lock.
+    /// Copy-on-write, so that patterns can be matched without holding the lock.
     patterns: Arc<BTreeMap<Bytes, Inboxes>>,
 }
 
@@ -133,7 +134,7 @@ impl Channels {
         Charge { total: Arc::clone(&self.queued_bytes), bytes }
     }
 
-    /// Drops the longest queues until the others fit.
+    /// Drops the largest queues until the total is within `MAX_TOTAL_BYTES`.
     fn evict(&self) {
         while self.queued_bytes.load(Ordering::Relaxed) > MAX_TOTAL_BYTES {
             let registry = self.registry.lock();
@@ -160,7 +161,7 @@ impl Subscribers for Channels {
             return 0;
         }
         let message = Arc::new(Message {
-            // A slice would keep the sender's whole buffer in memory.
+            // Copy the data, since a slice would keep the publisher's whole buffer alive.
             channel: Bytes::copy_from_slice(channel),
             payload: Bytes::copy_from_slice(payload),
             charge: self.charge(OVERHEAD + channel.len() + payload.len()),

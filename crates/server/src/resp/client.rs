@@ -13,17 +13,17 @@ pub(super) struct Client {
     /// The client id, unique until the node restarts.
     pub(super) id: u64,
     pub(super) protocol: Protocol,
-    /// 0 to 31. From 16 on, keys are strong.
+    /// The selected database, from 0 to 31. Databases 16 and up are strong.
     pub(super) database: u8,
     /// The node, with this client's permissions.
     pub(super) node: Arc<GuardedBackend>,
-    /// The name that the client gave; empty if it gave none.
+    /// The name set by the client, or empty if unset.
     pub(super) name: Bytes,
     pub(super) transaction: Transaction,
-    /// The rest of an `EXEC` or a `WATCH`, which the connection executes next.
+    /// Work deferred by `EXEC` or `WATCH`, which the connection executes next.
     pub(super) next: Option<ExecPlan>,
     pub(super) subscriptions: Subscriptions,
-    /// Whether the connection ends after the reply to this command.
+    /// Whether to close the connection after replying to the current command.
     pub(super) should_close: bool,
 }
 

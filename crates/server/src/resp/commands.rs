@@ -15,7 +15,8 @@ pub(super) use self::subscribe::subscriber_mode_reply;
 use super::api_state::ApiState;
 use super::client::Client;
 
-/// Bounds unreserved memory: each argument may add a description to the reply.
+/// The maximum number of arguments to a session command. Each may add a description to the reply, for which
+/// no memory is reserved.
 const MAX_ARGUMENTS: usize = 1024;
 
 /// An upper bound on the client-controlled work of [`execute`].

@@ -187,7 +187,8 @@ impl Connection {
                 self.stream.close().await;
                 return Ok(());
             }
-            // Close even if the next command is partly received: during a bulk import, one always is.
+            // Close even if the next command is partially received, which is always the case during a bulk
+            // import.
             if self.is_eof || is_draining && self.has_replied {
                 return self.close().await;
             }
@@ -196,7 +197,7 @@ impl Connection {
                 if !self.try_reserve() && !self.reserve().await {
                     return self.close_with_error(RequestError::NoMemory.into()).await;
                 }
-                // Meanwhile more may have arrived.
+                // More input may have arrived in the meantime.
                 continue;
             }
             if self.write_buf.is_empty() {
@@ -251,8 +252,8 @@ impl Connection {
         Ok(Flow::Continue)
     }
 
-    /// Accounts for the connection's own work. Accumulated small steps yield the thread; one large step moves
-    /// the task to a worker.
+    /// Accounts for the connection's own CPU work. Yields once enough small amounts have accumulated, and
+    /// moves the task to a worker for a single large amount.
     async fn spend(&mut self, steps: usize) {
         self.steps += steps;
         if steps >= STEPS_PER_YIELD {
@@ -265,7 +266,7 @@ impl Connection {
         self.steps = 0;
     }
 
-    /// Frees the memory that a large request or many replies needed. Both buffers are empty.
+    /// Releases the memory left over from a large request or a burst of replies. Both buffers must be empty.
     fn release_memory(&mut self) {
         if self.reservation.take().is_some() {
             self.stall_tracker.set_holding(false);
@@ -456,7 +457,7 @@ impl Connection {
         })
     }
 
-    /// Waits for the next in-flight command, flushing earlier replies if it takes long.
+    /// Waits for the next in-flight command, flushing earlier replies if it is slow.
     async fn slow_response(&mut self) -> io::Result<Option<Response>> {
         tokio::select! {
             biased;
@@ -560,8 +561,9 @@ impl Connection {
         self.parser.buffered_bytes() + self.read_buf.len()
     }
 
-    /// The bytes of requests and replies above the per-connection allowance. An argument counts in full as
-    /// soon as it is announced: with partial reservations, no client might be able to finish.
+    /// The number of request and reply bytes beyond the per-connection allowance. An argument counts in full
+    /// as soon as its length is known. Otherwise, clients with partial reservations could deadlock each
+    /// other.
     fn excess_bytes(&self) -> usize {
         let next = self.buffered_input().max(self.parser.expected_bytes());
         let requests = self.client.transaction.bytes() + next;
@@ -614,7 +616,7 @@ async fn sign_in(
     }
 }
 
-/// The next element of the innermost array that has one.
+/// Returns the next element of the innermost unfinished array.
 fn next_element(stack: &mut Vec<Elements>) -> Option<Reply> {
     loop {
         if let Some(element) = stack.last_mut()?.next() {

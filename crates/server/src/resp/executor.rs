@@ -1,5 +1,5 @@
-//! Implements [`stator_redis`]'s host and node for one connection, within the API's concurrency and memory
-//! limits.
+//! Implements the `Host` and `Node` traits that [`stator_redis`] needs to run one connection's commands,
+//! within the API's concurrency and memory limits.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -29,14 +29,15 @@ use crate::local::LocalNode;
 use crate::memory::Workspace;
 use crate::workers::Placement;
 
-/// A reply may be a slice of a stored value, such as that of `GETRANGE`, and then keeps all of it in memory.
+/// Extra memory kept reserved for a reply. It may be a slice of a stored value, as with `GETRANGE`, which
+/// keeps the whole value alive.
 const SLICED_BYTES: usize = 8 << 20;
 
 pub(super) struct Executor {
     api: SharedApi,
     client: Arc<GuardedBackend>,
     local: LocalNode,
-    /// Changes only while no command is in flight.
+    /// The age of the connection's input. Only changes while no command is in flight.
     pub(super) input: Arc<InputAge>,
     pub(super) window: Window,
     /// The thread placement of the connection and all its commands.
@@ -45,16 +46,17 @@ pub(super) struct Executor {
     replied: AtomicU64,
 }
 
-/// The node for one command.
+/// The `Node` implementation for a single command.
 struct CommandNode<'a> {
     executor: &'a Executor,
     admission: Admission,
 }
 
-/// The memory and the thread of one command. Most commands are too small to need a workspace.
+/// A command's memory and thread placement. The workspace is created lazily, since most commands are too
+/// small to need one.
 struct CommandResources {
     executor: Arc<Executor>,
-    /// The command's position among those of its connection.
+    /// The command's sequence number on its connection.
     sequence: u64,
     workspace: OnceLock<Arc<Workspace>>,
 }

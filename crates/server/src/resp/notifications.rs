@@ -1,4 +1,4 @@
-//! Keyspace notifications. While a database has subscribers on this node, one reader follows its changes for all of them.
+//! Keyspace notifications. All of this node's subscribers to a database share a single change feed reader.
 
 mod expiries;
 
@@ -44,7 +44,7 @@ pub(super) struct Notifier {
     followers: Mutex<BTreeMap<BucketName, Weak<Follower>>>,
 }
 
-/// Follows a database until it is dropped.
+/// Follows a database's change feed. Dropping the follower stops it.
 pub(super) struct Follower {
     pub(super) bucket: BucketName,
     stage: watch::Sender<Stage>,
@@ -83,13 +83,13 @@ impl Notifier {
         Self { backend, timeout, runtime, sender, followers: Mutex::default() }
     }
 
-    /// The notifications of all databases that are followed.
+    /// Subscribes to keyspace notifications from all followed databases.
     pub(super) fn subscribe(&self) -> broadcast::Receiver<Notification> {
         self.sender.subscribe()
     }
 
-    /// Starts following a database, or joins its follower. A pattern may match all databases, most of them
-    /// unused, so unless `is_explicit`, following starts only once the database exists.
+    /// Returns the database's follower, creating it if necessary. Unless `is_explicit` is set, it waits for
+    /// the database to exist before starting, because a pattern may match many unused databases.
     pub(super) fn follow(&self, bucket: BucketName, is_explicit: bool) -> Arc<Follower> {
         let mut followers = self.followers.lock();
         if let Some(follower) = followers.get(&bucket).and_then(Weak::upgrade) {
@@ -120,9 +120,9 @@ impl Notifier {
 }
 
 impl Follower {
-    /// Waits until the follower is sure to see all later changes.
+    /// Waits until the follower is guaranteed to see all subsequent changes.
     pub(super) async fn wait_started(&self) {
-        // This fails only without a sender.
+        // This can't fail, since `self` holds the sender.
         let _ = self.stage.subscribe().wait_for(|stage| *stage != Stage::Starting).await;
     }
 }
@@ -196,7 +196,7 @@ impl Database {
         }
         match newest(state) {
             Some(Content::Value(_)) => self.notify(key, "set"),
-            // Replicas delete or strip a key that has expired.
+            // Replicas delete or strip expired keys, so report this change as an expiry.
             _ if was_due => self.notify(key, "expired"),
             Some(Content::Tombstone) if !was_announced => self.notify(key, "del"),
             // The key was stripped or collected, and its event has already been sent.
@@ -208,7 +208,7 @@ impl Database {
     }
 
     fn notify(&self, key: &ObjectKey, event: &'static str) {
-        // The last subscriber may just have left.
+        // Sending fails only if the last subscriber has just left.
         let _ = self.sender.send(Notification { key: key.clone(), event });
     }
 }

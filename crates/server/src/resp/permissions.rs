@@ -9,7 +9,7 @@ use stator_redis::{Command, KeySpec, RequiredPermissions, SessionCommand};
 
 use crate::access::{GuardedBackend, Requirement, Resource};
 
-/// Refuses a client that may not send this command with these arguments.
+/// Checks that the client may run `command` with `arguments`.
 pub(super) fn check(
     node: &GuardedBackend,
     command: &Command,
@@ -30,7 +30,7 @@ pub(super) fn check(
             node.require(Requirement::User)
         }
         RequiredPermissions::Authenticated => node.require(Requirement::User),
-        // The first request to the node performs the same check.
+        // Skip the check, since the command's first request to the node performs it anyway.
         RequiredPermissions::Keys([_])
             if command.keys == KeySpec::First && arguments.len() <= 3 =>
         {

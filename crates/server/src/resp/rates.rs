@@ -46,7 +46,7 @@ fn add(counts: &mut RequestCounts, number: u8, command: &Command, arguments: &[B
         _ => Some(database::bucket(number)),
     };
     if let Some(bucket) = bucket {
-        // A script has one key, however often it names it.
+        // A script accesses a single key, even if that key is listed several times.
         let max = if command.name.starts_with("EVAL") { 1 } else { usize::MAX };
         *counts.entry(bucket).or_default() +=
             command.keys.extract(arguments).count().clamp(1, max) as u32;

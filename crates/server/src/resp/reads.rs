@@ -1,9 +1,9 @@
 //! Limits the reads in flight across all connections.
 //!
-//! A value's size is unknown until it is read, so memory is bounded by allowing only as many reads as there
-//! is memory for values of the maximum size. A read may be large if the connection's last reply was large, or
-//! if it has had none. Such reads get only a quarter of the permits, so that small reads always make
-//! progress.
+//! A value's size is unknown until it is read, so the number of concurrent reads is limited to the number of
+//! maximum-size values that fit in memory. A read is assumed to be large if the connection's last reply was
+//! large, or if there has been no reply yet. Large reads get only a quarter of the permits, so that small
+//! reads always make progress.
 
 use super::RespConfig;
 use super::semaphore::{Permit, Semaphore};
@@ -11,7 +11,7 @@ use super::window::ExpectedSize;
 
 /// The upper limit on concurrent reads, regardless of value size.
 const MAX_READS: usize = 64;
-/// One read in this many may be large.
+/// Large reads may hold at most `total / LARGE_READ_DIVISOR` permits.
 const LARGE_READ_DIVISOR: usize = 4;
 
 #[derive(Debug)]

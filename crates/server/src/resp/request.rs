@@ -1,5 +1,4 @@
-//! Parses requests from the bytes of a connection as they arrive: arrays of bulk strings, and inline
-//! commands.
+//! An incremental parser for RESP requests, which are either arrays of bulk strings or inline commands.
 //!
 //! Only the first 4 KiB of a request are ever scanned twice. A declared length allocates nothing: only
 //! received bytes are stored. An oversized argument is skipped, so that the connection stays in sync and the
@@ -20,8 +19,8 @@ use stator_redis::parse_integer;
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 /// The longest inline command, as in Redis.
 const MAX_INLINE_BYTES: usize = 64 * 1024;
-/// The longest argument that may be declared at all, as in Redis. An argument between the configured
-/// limit and this one is skipped; a longer one ends the connection.
+/// The hard limit on an argument's declared length, as in Redis. Exceeding it closes the connection, whereas
+/// an argument that only exceeds the configured limit is skipped.
 const MAX_DECLARED_BYTES: usize = 512 * 1024 * 1024;
 /// Arguments up to this size are copied out of the connection's buffer, so that a small value never
 /// keeps a large buffer alive. Larger ones share the buffer.
@@ -46,7 +45,7 @@ pub(super) struct Request {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ParseOutcome {
     Request(Request),
-    /// A request above a limit, which was skipped.
+    /// A request that was skipped because it exceeded a limit.
     TooLarge(LimitError),
 }
 
@@ -258,7 +257,7 @@ impl PartialRequest {
         Ok(true)
     }
 
-    /// The declared length of the next argument, if it has arrived.
+    /// Reads the next argument's declared length. Returns `None` if more input is needed.
     fn read_length(&mut self, buffer: &mut BytesMut) -> Result<Option<usize>, ProtocolError> {
         if self.next_len.is_some() {
             return Ok(self.next_len);
@@ -277,8 +276,8 @@ impl PartialRequest {
         Ok(self.next_len)
     }
 
-    /// Checks an argument of this length against the limits. If it exceeds one, all arguments are
-    /// dropped.
+    /// Checks an argument's length against the limits. If a limit is exceeded, records the error and discards
+    /// the arguments read so far.
     fn check_limits(&mut self, length: usize, limits: RequestLimits) {
         if self.limit_error.is_some() {
             return;
@@ -315,12 +314,12 @@ impl PartialRequest {
     }
 }
 
-/// The content of a line that declares a count or a length.
+/// The result of parsing an array or bulk string header.
 enum Head {
     /// The end of the line has not arrived.
     Incomplete,
     TooLong,
-    /// The number after the first byte, if there is one.
+    /// The number after the type marker, or `None` if it is malformed.
     Number(Option<i64>),
 }
 

@@ -13,7 +13,7 @@ use stator_script::MAX_SOURCE_BYTES;
 use self::threads::{Owner, Priority, Threads};
 use crate::access::GuardedBackend;
 
-/// How many bytes of scripts are kept.
+/// The capacity of the script cache, in bytes.
 const MAX_CACHE_BYTES: usize = 16 << 20;
 /// The cache overhead per script: its digest, its slot and their allocations.
 const ENTRY_OVERHEAD: usize = 256;
@@ -38,7 +38,8 @@ impl Scripts {
         self.cache.lock()
     }
 
-    /// Caches a script and returns its digest. A full cache is cleared, since clients resend missing scripts.
+    /// Caches a script and returns its digest. A full cache is simply cleared, which is safe because clients
+    /// resend missing scripts.
     pub(super) fn insert(&self, script: &Bytes) -> Result<String, Failure> {
         if script.len() > MAX_SOURCE_BYTES {
             return Err(Failure::err(format!(

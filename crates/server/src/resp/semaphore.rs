@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire};
 
 #[derive(Debug)]
 pub(super) struct Semaphore {
-    /// The free permits. Below zero, it counts the waiters.
+    /// The number of free permits or, if negative, the number of waiters.
     balance: AtomicIsize,
     /// Permits that were released to waiters.
     handoff: tokio::sync::Semaphore,
@@ -76,7 +76,8 @@ impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let Semaphore { balance, handoff } = self.0;
         let withdrawn = balance.fetch_update(AcqRel, Acquire, |n| (n < 0).then_some(n + 1));
-        // Otherwise a permit was released to this waiter. If it has not arrived yet, the next waiter gets it.
+        // If withdrawing failed, a permit was already released to this waiter, so give it back. If it hasn't
+        // reached `handoff` yet, the next waiter gets it.
         if withdrawn.is_err()
             && let Ok(permit) = handoff.try_acquire()
         {

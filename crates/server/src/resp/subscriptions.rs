@@ -1,4 +1,4 @@
-//! The channels and patterns that a connection has subscribed to, and the messages that it gets for them.
+//! Tracks a connection's channel and pattern subscriptions, and builds their messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,16 +14,18 @@ use super::channels::{self, Channels, Delivery, Lagged, Subscriber, Subscription
 use super::notifications::{EVENTS, Follower, Notification, Notifier};
 use crate::access::{GuardedBackend, Resource, WATCH_PERMISSIONS};
 
-/// The memory limit for one connection's subscriptions, and the overhead per subscription.
+/// The memory limit for one connection's subscriptions.
 const MAX_BYTES: usize = 1 << 20;
+/// The approximate memory overhead per subscription.
 const ENTRY_OVERHEAD: usize = 100;
-/// Each notification is matched against every pattern, and may produce a message for each.
+/// The maximum number of patterns per connection. Each notification is matched against every pattern, and may
+/// produce a message for each.
 const MAX_PATTERNS: usize = 128;
 /// The approximate number of messages sent at a time.
 const BATCH_SIZE: usize = 256;
 /// How often an idle subscriber's permissions are rechecked.
 const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How much of a pattern is searched for the part that names a database.
+/// The number of leading pattern bytes searched for a database prefix such as `__keyspace@0__:`.
 const MAX_PREFIX_LEN: usize = 64;
 
 pub(super) enum SubscriptionEvent {
@@ -63,7 +65,7 @@ pub(super) struct Subscriptions {
     /// Keyed by the database number that the client uses.
     followers: BTreeMap<u8, Arc<Follower>>,
     receiver: Option<Receiver<Notification>>,
-    /// Set once any subscription receives published messages.
+    /// Created by the first subscription to published messages.
     subscriber: Option<Subscriber>,
 }
 
@@ -135,14 +137,15 @@ impl Subscriptions {
         }
     }
 
-    /// Waits until all followers are sure to see later changes.
+    /// Waits until all followers are guaranteed to see subsequent changes.
     pub(super) async fn wait_started(&self) {
         for follower in self.followers.values() {
             follower.wait_started().await;
         }
     }
 
-    /// Waits for messages or notifications, and returns those that the client may see, which may be none.
+    /// Waits for messages or notifications, and filters them by the client's permissions. The result may be
+    /// empty.
     pub(super) async fn next(
         &mut self,
         node: &GuardedBackend,

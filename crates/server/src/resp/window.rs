@@ -84,12 +84,13 @@ impl Window {
         let width = self.width.load(Ordering::Relaxed);
         self.last_size.store(bytes, Ordering::Relaxed);
         if bytes > SMALL_BYTES {
-            // Permits in use can't be removed here; their own large replies remove them.
+            // Only free permits can be removed here. Permits in use are removed when their operations get
+            // large replies.
             let mut removed = self.permits.forget_permits(width.saturating_sub(1));
             if removed + 1 < width
                 && let Some(permit) = permit
             {
-                // Releasing it would pass it to a waiting operation.
+                // Forget the permit, since releasing it would hand it to a waiting operation.
                 permit.forget();
                 removed += 1;
             }

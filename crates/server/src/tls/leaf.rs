@@ -9,8 +9,9 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 /// The node's own certificate, the first of its chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Leaf {
-    /// The validity period, in Unix seconds.
+    /// The start of the validity period, in Unix seconds.
     not_before: i64,
+    /// The end of the validity period, in Unix seconds.
     pub(super) not_after: i64,
     /// A defect that makes some clients always reject the certificate.
     defect: Option<&'static str>,
@@ -41,7 +42,8 @@ impl Leaf {
         self.defect.or_else(|| self.validity_error(now)).map(str::to_owned)
     }
 
-    /// The reason not to replace `in_use`, if clients that currently accept it would reject this certificate.
+    /// Checks whether clients that accept `in_use` would reject this certificate, and if so, returns the
+    /// reason.
     pub(super) fn worse_than(&self, in_use: &Self, now: WallTime) -> Option<String> {
         let defect = self.defect.filter(|_| in_use.defect.is_none());
         let cause = defect.or_else(|| self.validity_error(now));

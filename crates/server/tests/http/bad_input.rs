@@ -241,7 +241,7 @@ async fn truncated_body_writes_nothing() {
         stream.shutdown().await.expect("the write side closes");
         let response = read_all(&mut stream).await;
         assert_eq!((response.status, response.slug().as_str()), (400, "body-incomplete"));
-        // Stop the server first, so that any operation it would send has been sent.
+        // Stop the server first, so that no operation can reach the backend after the check.
         drop(api.stop.take());
         api.server_task.await.expect("it ended").expect("it served");
         assert!(fake.operations().is_empty(), "{partial}");

@@ -1,4 +1,4 @@
-//! Many operations in one request.
+//! Tests for batch requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -321,7 +321,7 @@ async fn oversized_batch_is_rejected() {
     assert_eq!((response.status, fake.operations().len()), (200, 1000));
 }
 
-/// Values read by a batch count against the API's memory, like those of single gets.
+/// Values read in a batch count against the API's memory limit, as they do for standalone gets.
 #[tokio::test]
 async fn gets_exceeding_memory_fail_individually() {
     let fake = Fake::with_handler(|operation| {

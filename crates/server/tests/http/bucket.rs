@@ -1,4 +1,4 @@
-//! A bucket's properties.
+//! Tests for reading and setting bucket properties.
 
 use std::sync::Arc;
 use std::time::Duration;

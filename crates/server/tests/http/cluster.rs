@@ -1,4 +1,4 @@
-//! The cluster and its staged changes.
+//! Tests for the cluster status and staged ring changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

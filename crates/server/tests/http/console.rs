@@ -47,7 +47,7 @@ fn handle_admin(request: &AdminRequest) -> AdminResult {
     }
 }
 
-/// A node whose objects all have these versions.
+/// Returns a fake node that responds to every get with `versions`.
 fn fake_with(versions: Vec<Content>) -> std::sync::Arc<Fake> {
     let fake = Fake::with_admin_handler(handle_admin);
     fake.set_handler(move |operation: &Operation| -> ClientResult {
@@ -208,7 +208,7 @@ async fn siblings_are_read_on_page_load_but_not_on_live_updates() {
     assert_in_order(page.text(), &["2 siblings: keep one", ">Replicas"]);
 }
 
-/// Nodes n1 to n`count` in zones a, b and c, of which n2 and n10 are down.
+/// Opens an API for a cluster of `count` nodes (n1, n2, ...) in zones a, b and c. Nodes n2 and n10 are down.
 async fn cluster_of(count: u64) -> Api {
     let member = |number: u64| MemberStatus {
         id: if number == 1 { ME } else { NodeId::new(number) },
@@ -283,7 +283,7 @@ async fn put_form_sends_context_and_value() {
     assert!(page.text().contains("2 primaries and 1 fallbacks"), "{}", page.text());
 }
 
-/// The hidden fields of the form that puts a value, as a browser sends them.
+/// Extracts the put form's hidden fields, encoded as a browser would submit them.
 fn hidden_fields(page: &str) -> String {
     let form = page.split("class=\"put\"").nth(1).expect("the form");
     let form = form.split("</form>").next().expect("its end");

@@ -51,7 +51,7 @@ pub(crate) struct Fake {
 }
 
 impl Fake {
-    /// The only member of a ring with four partitions. It acknowledges every write and stores nothing.
+    /// Creates the only member of a four-partition ring. It acknowledges every write and stores nothing.
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             gate: Gate::open(),
@@ -122,7 +122,7 @@ impl Fake {
         *self.top.lock() = top;
     }
 
-    /// The limit of each request for the top keys so far.
+    /// The `limit` argument of each `top_keys` call so far.
     pub(crate) fn top_requests(&self) -> Vec<usize> {
         self.top_requests.lock().clone()
     }
@@ -301,7 +301,7 @@ pub(crate) fn expired(bytes: &[u8]) -> Content {
     Content::Value(Value { bytes: Bytes::copy_from_slice(bytes), metadata })
 }
 
-/// A state of concurrent versions.
+/// Builds an object state that holds `versions` as siblings.
 pub(crate) fn state(versions: impl IntoIterator<Item = Content>) -> ObjectState {
     let mut state = ObjectState::default();
     for (counter, content) in (1..).zip(versions) {

@@ -1,4 +1,4 @@
-//! Checks of the origin, the host and the admin token.
+//! Validation of the `Origin` and `Host` headers and the admin token.
 
 use stator_core::membership::admin::{AdminRequest, AdminResponse};
 use stator_server::{ConnectionLimits, HttpConfig};

@@ -28,7 +28,7 @@ async fn send_raw(api: &Api, bytes: &[u8]) -> String {
         writer
     });
     let mut response = Vec::new();
-    // After a reset, the test checks the bytes received so far.
+    // Ignore a connection reset: the test checks whatever was received before it.
     let _ = tokio::time::timeout(TIMEOUT, reader.read_to_end(&mut response)).await.expect("closed");
     drop(sender.await);
     String::from_utf8_lossy(&response).into_owned()

@@ -173,8 +173,8 @@ async fn failure_before_listing_returns_error_status() {
     assert_eq!((response.status, response.slug().as_str()), (503, "not-member"));
 }
 
-/// Clients remove dot segments from a path (RFC 3986, 5.2.4), and proxies collapse double slashes. A listed
-/// key must still name the same object.
+/// Clients remove dot segments from a path (RFC 3986, 5.2.4), and proxies collapse double slashes, so listed
+/// keys must be encoded to survive both.
 #[tokio::test]
 async fn listed_keys_are_url_safe() {
     let names: [(&[u8], &str); 8] = [
@@ -199,7 +199,8 @@ async fn listed_keys_are_url_safe() {
         let curl = [("User-Agent", "curl/8.0")];
         let entries = lines(&api.send("GET /v1/kv/b", &curl, b"").await);
         assert_eq!(keys(&entries), [encoded]);
-        // A client of the first release sends no `User-Agent` and decodes the whole text as the key.
+        // A version 0.1.0 client sends no `User-Agent`, and would decode the `?key=` prefix as part of the
+        // key.
         let entries = lines(&api.get("/v1/kv/b").await);
         let unprefixed = encoded.strip_prefix("?key=").unwrap_or(encoded);
         assert_eq!(keys(&entries), [unprefixed]);

@@ -6,7 +6,7 @@ use crate::fake::Fake;
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The `Accept` header of a current Prometheus.
+/// The `Accept` header sent by recent Prometheus versions.
 const ACCEPT: &str =
     "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2";
 

@@ -55,7 +55,8 @@ fn round_trip<T: DeserializeOwned + Serialize>(spec: &Value, path: &str) -> (Val
     (serde_json::to_value(parsed).expect("a document"), example)
 }
 
-/// Nodes serialise the client's types. The examples pin the format of the first release.
+/// Nodes serialise their responses with the client's types, so the examples pin those types to the 0.1.0
+/// format.
 #[tokio::test]
 async fn client_types_round_trip_examples() {
     let spec = Description::fetch(&Api::open(Fake::new()).await).await.spec;
@@ -92,8 +93,8 @@ async fn spec_is_openapi_3_1_and_references_resolve() {
     assert_eq!(names.len(), count, "operation ids are unique");
 }
 
-/// Catches methods that are described but not served, and the reverse. A test of the generator catches routes
-/// with no description at all.
+/// Catches methods that are described but not served, and vice versa. Entirely undocumented routes are caught
+/// by the generator's own tests.
 #[tokio::test]
 async fn described_methods_match_served_methods() {
     let api = Api::open(Fake::new()).await;

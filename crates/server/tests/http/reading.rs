@@ -267,7 +267,7 @@ async fn tombstones_and_duplicates_are_not_conflicts() {
     }
 }
 
-/// RFC 9110, 8.8.3: strong entity tags differ where two representations differ.
+/// Different representations must have different strong entity tags (RFC 9110, 8.8.3).
 #[tokio::test]
 async fn sibling_representations_have_distinct_etags() {
     let api = Api::open(Fake::with_state(state([value(b"v"), value(b"w")]))).await;

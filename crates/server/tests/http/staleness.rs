@@ -10,7 +10,7 @@ use stator_core::staleness::{DelayHistogram, ReplicaDelays, WriteDelays};
 use crate::client::Api;
 use crate::fake::Fake;
 
-/// A node whose sync takes 1 ms, and each of whose two peers is 10 ms away.
+/// The status of a node with 1 ms syncs and two peers, each 10 ms away.
 fn status_with_delays() -> NodeStatus {
     let constant = |micros| {
         let mut delays = DelayHistogram::default();

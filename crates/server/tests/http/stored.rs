@@ -86,7 +86,7 @@ fn page(entries: &[ListEntry], request: &ListRequest) -> ListPage {
     }
 }
 
-/// Objects with one value.
+/// Builds an object with a single value for each key.
 fn single_valued(keys: &[&[u8]]) -> Vec<(Vec<u8>, Vec<Content>)> {
     keys.iter().map(|key| (key.to_vec(), vec![value(b"v")])).collect()
 }
@@ -174,7 +174,7 @@ async fn usage_is_estimated_on_timeout() {
     let level = get(&Api::open(fake).await, "/v1/stored/b?timeout=1").await;
     assert_eq!((&level["exact"], &level["read_percent"]), (&json!(false), &json!(25.0)));
     assert_eq!(level["read_keys"], keys_read);
-    // A quarter of the ring is one token short of a quarter of the token space.
+    // The scanned range is one token short of a quarter of the token space, so allow for rounding.
     let objects = level["stored"]["objects"].as_u64().expect("a number");
     assert!(objects.abs_diff(4 * keys_read) <= 1, "{objects} from {keys_read}");
 }

@@ -1,4 +1,4 @@
-//! Large bodies: when they are refused, the sender must still receive the error.
+//! Large request bodies. The sender of a refused body must still receive the error.
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ async fn expect_continue_is_refused_before_body() {
     }
 }
 
-/// Such a value could never be replicated to other nodes.
+/// A value above the limit could never be replicated to other nodes.
 #[tokio::test]
 async fn value_above_replication_limit_requires_single_node() {
     let max_bytes = 63 * 1024 * 1024;

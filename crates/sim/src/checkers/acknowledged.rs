@@ -1,7 +1,7 @@
-//! a. Every acknowledged write exists at the end, or was superseded by an existing write whose writer
-//! had seen it, or by a delete whose tombstone was collected.
+//! No acknowledged write is lost. At the end of the run, each one either still exists or was superseded. Only
+//! a surviving write whose writer had seen it, or a delete whose tombstone was collected, may supersede it.
 //!
-//! In a last-write-wins bucket, the version at the end is not older than any acknowledged one.
+//! In a last-write-wins bucket, the final version is at least as new as every acknowledged write.
 
 use stator_core::object::ConflictRule;
 

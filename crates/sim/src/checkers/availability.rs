@@ -1,7 +1,8 @@
-//! h. With sloppy quorums, no write is refused while the coordinator can reach at least W of the key's
-//! primaries and fallbacks (and the required number of primaries), once the failure detector has caught up.
-//! While a partition moves, no write is asked to retry later if all old and new owners are reachable, and
-//! none is reported as indeterminate before its deadline.
+//! With sloppy quorums, once the failure detector has caught up, no write is refused while the coordinator
+//! can reach at least W of the key's primaries and fallbacks, including the required number of primaries.
+//!
+//! While a partition moves, no writer is told to retry later if all old and new owners are reachable, and no
+//! write is reported as indeterminate before its deadline.
 
 use crate::history::History;
 

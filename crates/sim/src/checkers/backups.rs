@@ -1,5 +1,5 @@
-//! c. A backup contains every write acknowledged before it started, or a later write that supersedes it, and
-//! no version that such a write superseded.
+//! For every write acknowledged before a backup started, the backup contains that write or one that
+//! supersedes it, and none of the versions that it superseded.
 //!
 //! This applies to writes whose durable quorum exceeds the number of nodes missing from the backup.
 

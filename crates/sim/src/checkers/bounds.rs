@@ -1,4 +1,4 @@
-//! i. Limits and run-time invariants hold:
+//! Limits and run-time invariants hold:
 //!
 //! - Version vectors contain only actors that minted for the key, and stamps increase.
 //! - Every call to a healthy node gets exactly one response, in time.

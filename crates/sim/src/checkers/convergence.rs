@@ -1,6 +1,6 @@
-//! e. After everything has healed, all primaries of a partition come to have identical states and trees,
-//! no hint is left, and nothing is quarantined or waiting to be refilled. This takes no longer than a
-//! full round of exchanges.
+//! Once all faults have healed, the cluster converges within one full round of exchanges: all primaries of a
+//! partition have identical states and trees, no hints remain, and nothing is quarantined or waiting to be
+//! refilled.
 
 use crate::history::History;
 

@@ -1,6 +1,8 @@
-//! a (at acknowledgement time). When a coordinator acknowledges a write, at least `dw` disks hold it or a
-//! state that covers it. Enough nodes and primaries have responded, or all of them if the ring is smaller.
-//! `acknowledged` also detects a lost write, but only if a crash destroys its last copy.
+//! When a coordinator acknowledges a write, at least `dw` disks hold it or a state that covers it, and at
+//! least `w` nodes and `pw` primaries have responded. Each number is capped at the ring's replica count.
+//!
+//! The `acknowledged` checker would notice a premature acknowledgement only if a crash destroyed the write's
+//! last copy.
 
 use super::format_writes;
 use crate::history::KeyHistory;

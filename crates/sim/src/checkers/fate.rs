@@ -1,5 +1,5 @@
-//! d. A refused write never appears: no replica minted it and no get returned it. (`invention` checks
-//! that an indeterminate one appears completely or not at all.)
+//! A refused write has no effect: no replica mints it and no get returns it. (`invention` checks that an
+//! indeterminate write appears in full or not at all.)
 
 use super::format_writes;
 use crate::history::{CallOutcome, History, KeyHistory};

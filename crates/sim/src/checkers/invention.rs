@@ -1,5 +1,5 @@
-//! c. Nothing is invented: every version read was written to this key, complete and unmixed, under the
-//! dot that was minted for it, and each call of a client is minted at most once.
+//! Nothing is invented: every version that a get returns matches exactly one write to that key, in full, and
+//! has the dot minted for that write. Each client call is minted at most once.
 
 use super::format_writes;
 use crate::history::{KeyHistory, Origin};

@@ -1,5 +1,5 @@
-//! b. No resurrection: a version superseded by an acknowledged write or delete is absent from the final read
-//! of all replicas.
+//! No resurrection: a version superseded by an acknowledged write or delete is absent from the final read of
+//! all replicas.
 
 use super::format_writes;
 use crate::history::{CallOutcome, History, KeyHistory};

@@ -1,6 +1,5 @@
-//! f. Siblings are truly concurrent: of the versions that a get returns, none has superseded another and
-//! none appears twice, so there are never more than there were concurrent writes. A last-write-wins
-//! object has one version.
+//! Siblings are truly concurrent: a get never returns a version twice, or together with one that superseded
+//! it, so siblings never outnumber concurrent writes. A last-write-wins object has only one version.
 
 use stator_core::object::ConflictRule;
 

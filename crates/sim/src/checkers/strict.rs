@@ -1,7 +1,7 @@
-//! g. With strict quorums and R + dw > N, each read sees every write that was acknowledged before the
-//! read began: the write itself, or one that had seen it. In a last-write-wins bucket it sees nothing
-//! older than such a write, and nothing that the write superseded. If `replicas` changes, N is the largest number in
-//! use during the write or the read.
+//! With strict quorums and R + dw > N, a read reflects every write acknowledged before the read began: it
+//! returns either that write or one that had seen it. In a last-write-wins bucket, it returns nothing that is
+//! older than that write or superseded by it. If `replicas` changes, N is the highest value in use during the
+//! write or the read.
 
 use stator_core::object::ConflictRule;
 use stator_core::quorum::QuorumMode;

@@ -1,5 +1,4 @@
-//! Tests that the checkers find violations: one history in which everything holds, and for each rule one
-//! that breaks only that rule.
+//! Tests the checkers against one valid history and, for each rule, a history that violates it.
 
 use bytes::Bytes;
 use stator_core::identity::{ActorId, NodeId};
@@ -67,7 +66,7 @@ impl Script {
         self.history.record_mint(0, Some(call), mint, &[dot]);
     }
 
-    /// A strict get with r=2 that returns these writes.
+    /// Records a strict get with r=2 that returns the writes at `indices`.
     fn read(&mut self, indices: &[usize]) {
         let versions = indices.iter().map(|&index| self.version(index)).collect();
         self.read_versions(versions, false);

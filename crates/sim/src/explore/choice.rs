@@ -25,7 +25,7 @@ pub enum Choice {
     Start(usize),
     /// A node notices that its connection to a peer is broken.
     Disconnect {
-        /// The node that notices it.
+        /// The node that notices the broken connection.
         node: usize,
         peer: usize,
     },

@@ -17,7 +17,7 @@ use crate::history::{CallOutcome, History};
 use crate::layout::Layout;
 use crate::payload::CallId;
 
-/// The number of nodes of a small world.
+/// The number of nodes in a small world.
 const NODES: usize = 3;
 
 /// The frozen time of a small world.
@@ -35,13 +35,13 @@ pub(super) struct WorldConfig {
 pub(super) struct Caller {
     /// The index of the client's next step.
     pub(super) next_step: usize,
-    /// The call that the client waits for.
+    /// The client's outstanding call.
     pub(super) pending_call: Option<CallId>,
     /// The context from the client's last successful get or put.
     pub(super) saved: Option<SavedContext>,
 }
 
-/// One state of a small world. A copy shares everything that the next choice does not change.
+/// One state of a small world. Clones share their data copy-on-write.
 #[derive(Clone, Debug)]
 pub(super) struct Cluster {
     pub(super) config: Arc<WorldConfig>,
@@ -94,7 +94,7 @@ impl Cluster {
         Self { trace: Some(Vec::new()), ..Self::new(scenario) }
     }
 
-    /// The recorded lines.
+    /// Returns the recorded trace lines.
     pub(super) fn into_trace(self) -> Vec<String> {
         self.trace.unwrap_or_default()
     }
@@ -128,17 +128,17 @@ impl Cluster {
         self.host_fingerprints[index] = fingerprint_of(&self.hosts[index]);
     }
 
-    /// Mutable access to a node, which copies it if other states share it.
+    /// Returns a mutable reference to a node, cloning the node first if other states share it.
     pub(super) fn host_mut(&mut self, index: usize) -> &mut Host {
         Arc::make_mut(&mut self.hosts[index])
     }
 
-    /// Mutable access to the history, which copies it if other states share it.
+    /// Returns a mutable reference to the history, cloning it first if other states share it.
     pub(super) fn history_mut(&mut self) -> &mut History {
         Arc::make_mut(&mut self.history)
     }
 
-    /// Everything that can happen next.
+    /// Returns all transitions enabled in this state.
     pub(super) fn choices(&self) -> Vec<Choice> {
         let mut choices = self.fair_choices();
         if choices.is_empty() || self.budget.early_timers > 0 {
@@ -161,13 +161,13 @@ impl Cluster {
         choices
     }
 
-    /// Whether nothing can happen by itself any more: every frame of a living process has arrived, every
-    /// disk has synced, every node runs and every call has ended.
+    /// Whether no work remains: all frames from live processes have arrived, all disks have synced, all nodes
+    /// are running and all calls have ended.
     pub(super) fn is_quiescent(&self) -> bool {
         self.fair_choices().is_empty() && self.timers().is_empty()
     }
 
-    /// Frames of a dead process may arrive, but never have to.
+    /// Whether the frame's sender is still running. If not, the frame may still arrive, but doesn't have to.
     fn is_sender_alive(&self, frame: &Frame) -> bool {
         self.hosts[frame.from.node].is_running(frame.from)
     }
@@ -342,8 +342,8 @@ impl Cluster {
         self.host_mut(node).connected.remove(&peer);
         let peer = self.config.layout.nodes[peer];
         self.dispatch(node, Input::LinkDown(peer), None);
-        // Unreachable until it is connected again. Requests that wait for a connection would only
-        // multiply the possible orders.
+        // Mark the peer unreachable until it reconnects, because requests waiting for a connection would only
+        // multiply the interleavings.
         self.dispatch(node, Input::Unreachable(peer), None);
     }
 
@@ -358,7 +358,8 @@ impl Cluster {
                 self.dispatch(node, Input::LinkUp(peer), None);
             }
         }
-        // The first probes count as part of the handshake, since they would multiply the possible orders.
+        // Deliver the first probes as part of the handshake, since they would otherwise multiply the
+        // interleavings.
         while let Some(probe) = self.frames.iter().find(|frame| frame.message.is_probe()) {
             self.deliver(probe.fingerprint);
         }

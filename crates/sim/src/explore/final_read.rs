@@ -11,7 +11,7 @@ use crate::client::read_all_quorum;
 use crate::history::Seen;
 use crate::payload::CallId;
 
-/// The node that coordinates the final read: the last of the preference list.
+/// The coordinator of the final read: the last node in the preference list.
 const COORDINATOR: usize = 2;
 
 impl Cluster {

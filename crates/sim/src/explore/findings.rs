@@ -111,7 +111,7 @@ fn format_totals(
     )
 }
 
-/// The totals of all worlds of a scope.
+/// Totals across all worlds in a scope.
 #[derive(Clone, Debug)]
 pub struct Exploration {
     scope: Scope,
@@ -139,7 +139,7 @@ impl Exploration {
         self.exhausted &= findings.exhausted;
     }
 
-    /// The number of states in all worlds together.
+    /// The total number of states across all worlds.
     pub const fn states(&self) -> u64 {
         self.states
     }

@@ -16,7 +16,7 @@ pub(super) struct Frame {
     pub(super) from: Process,
     /// The receiving process. Later processes of the same node never see the frame.
     pub(super) to: Process,
-    /// The call on whose behalf the frame makes a request.
+    /// The client call that caused this frame, if the frame is a request.
     pub(super) call: Option<CallId>,
     pub(super) message: ShardMessage,
 }

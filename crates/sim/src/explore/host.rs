@@ -18,7 +18,7 @@ use crate::rng::Rng;
 #[derive(Clone, Debug)]
 pub(super) struct Host {
     pub(super) index: usize,
-    /// The number of starts.
+    /// How many times the node has been started.
     pub(super) boot: u64,
     /// None while the node is down.
     pub(super) shard: Option<Shard>,
@@ -34,7 +34,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// A node that was started for the first time.
+    /// Creates a node and starts it for the first time.
     pub(super) fn new(index: usize, layout: &Layout) -> Self {
         let mut host = Self {
             index,
@@ -79,8 +79,8 @@ impl Host {
         self.shard = Some(Shard::new(config, rng.into_random(), Arc::new(view)));
     }
 
-    /// Simulates the death of the process. Only the first `survivors` unsynced batches remain on disk.
-    /// Returns the calls that the node has not answered.
+    /// Simulates a process crash. Only the first `survivors` unsynced batches remain on disk. Returns the
+    /// node's unanswered calls.
     pub(super) fn crash(&mut self, survivors: usize) -> BTreeSet<CallId> {
         self.shard = None;
         self.disk.crash(CrashPoint { survivors, torn: false });
@@ -101,7 +101,7 @@ impl Host {
         }
     }
 
-    /// Forgets a call that has ended here.
+    /// Drops the timers and requests of a call that has completed on this node.
     pub(super) fn forget(&mut self, call: CallId) {
         self.timers.retain(|_, owner| *owner != call);
         self.requests.retain(|_, owner| *owner != call);

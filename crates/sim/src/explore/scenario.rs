@@ -30,18 +30,18 @@ pub enum Step {
     BlindPut(usize),
     /// Stores a value through this node, with the context of the client's last successful get or put.
     Overwrite(usize),
-    /// Deletes, through this node, whatever the coordinator reads.
+    /// Deletes through this node without a context, so the coordinator reads the key first.
     Delete(usize),
 }
 
 /// How many faults may happen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultBudget {
-    /// Nodes that crash.
+    /// The number of node crashes.
     pub crashes: u8,
-    /// Frames that are lost.
+    /// The number of lost frames.
     pub losses: u8,
-    /// Timers that fire although something else could still happen.
+    /// The number of timers that may fire while other events are still pending.
     pub early_timers: u8,
 }
 
@@ -60,8 +60,7 @@ pub enum DiskModel {
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub name: String,
-    /// The clients' scripts. The calls of one client follow one another; those of different clients are
-    /// concurrent.
+    /// One script per client. Each client makes its calls sequentially, and the clients run concurrently.
     pub scripts: Vec<Vec<Step>>,
     /// The quorum of every call.
     pub quorum: QuorumOptions,

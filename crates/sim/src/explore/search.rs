@@ -39,8 +39,8 @@ struct Search<'a> {
     findings: Findings,
 }
 
-/// Explores a world until all states are visited, `max_states` is reached, or a violation is found. The
-/// counterexample is the shortest one, unless the search for that also reaches `max_states`.
+/// Explores a world until all states are visited, `max_states` is reached, or a violation is found. Reports
+/// the shortest counterexample, unless the breadth-first search for it reaches `max_states` first.
 pub fn explore(scenario: &Scenario, max_states: u64) -> Findings {
     let mut findings = visit(scenario, max_states, Order::DepthFirst);
     if findings.counterexample.is_some() {
@@ -97,7 +97,7 @@ impl Search<'_> {
         self.edges.push(edge);
     }
 
-    /// The first violation in a state, and where it was found.
+    /// Checks a state, returning the first violation and the phase in which it was found.
     fn check(&mut self, cluster: &Cluster) -> Option<(Violation, Phase)> {
         if self.checked.insert(cluster.history_fingerprint())
             && let Some(violation) = cluster.violation()

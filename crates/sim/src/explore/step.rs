@@ -31,7 +31,8 @@ const VALUE_LEN: usize = 4;
 const KEY: usize = 0;
 
 impl Cluster {
-    /// Passes an input to a node's shard. Frames that can't be sent return at once as inputs.
+    /// Passes an input to a node's shard. Frames that can't be sent are fed back immediately as
+    /// `Input::NotSent`.
     pub(super) fn dispatch(&mut self, node: usize, input: Input, peer_call: Option<CallId>) {
         let mut inputs = VecDeque::from([(input, peer_call)]);
         while let Some((input, peer_call)) = inputs.pop_front() {
@@ -123,7 +124,7 @@ impl Cluster {
         None
     }
 
-    /// Keeps a timer, unless its call has ended and it could have no effect.
+    /// Registers a timer, unless its call has already ended, in which case it would have no effect.
     fn set_timer(&mut self, node: usize, timer: Timer) {
         let (Timer::Deadline(request) | Timer::Hedge(request)) = timer else { return };
         let host = self.host_mut(node);

@@ -26,7 +26,7 @@ impl BitSet {
         }
     }
 
-    /// The lowest number that is missing in `other`.
+    /// Returns the lowest number in `self` that is not in `other`.
     pub fn first_missing_in(&self, other: &Self) -> Option<usize> {
         self.0.iter().enumerate().find_map(|(index, &word)| {
             let missing = word & !other.0.get(index).copied().unwrap_or(0);

@@ -15,7 +15,7 @@ use crate::payload::verify_payload;
 pub enum Origin {
     /// The key's write with this index.
     Write(usize),
-    /// A tombstone that the world saw minted but could not trace to its call.
+    /// A tombstone whose minting the simulator observed but could not attribute to a call.
     Untraced,
     /// The version matches no single write, for the given reason.
     Invalid(String),

@@ -1,5 +1,6 @@
-//! Checks that the commands on one key are linearizable over its value and its expiry: some order of them, which respects
-//! real time, gives the same replies in the [`Model`] (Wing and Gong, "Testing and verifying concurrent objects", 1993).
+//! Checks that the commands on one key are linearizable with respect to its value and expiry: there must be
+//! an order, consistent with real time, in which the [`Model`] gives the same replies (Wing and Gong,
+//! "Testing and verifying concurrent objects", 1993).
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ pub struct CommandHistory {
     pub calls: Vec<CommandCall>,
 }
 
-/// Commands that must take effect in one step.
+/// A group of commands that must take effect atomically.
 #[derive(Clone, Debug)]
 pub struct CommandCall {
     pub lines: Vec<String>,
@@ -38,7 +39,8 @@ pub enum Completion {
 impl CommandCall {
     /// Applies the call to `model`, or returns `None` if the recorded replies don't match.
     fn apply(&self, mut model: Model) -> Option<Model> {
-        // Clients stay clear of the moment at which a key expires, so any time during the call would do.
+        // Clients never call close to a key's expiry time, so any instant within the call gives the same
+        // result.
         let now = true_time(self.started_at).as_millis().cast_signed();
         let expected: Vec<Reply> = self.lines.iter().map(|line| model.execute(line, now)).collect();
         let Completion::Replied { replies, .. } = &self.completion else { return Some(model) };

@@ -42,7 +42,7 @@ fn bulk(text: Option<&String>) -> Reply {
 }
 
 impl Model {
-    /// Executes a command at a time in milliseconds.
+    /// Executes a command at time `now`, in Unix milliseconds.
     pub fn execute(&mut self, line: &str, now: i64) -> Reply {
         let is_live = |_: &String, entry: &mut Entry| {
             !entry.members.is_empty() && entry.expires_at.is_none_or(|at| at > now)
@@ -62,7 +62,7 @@ impl Model {
         result.unwrap_or_else(|code| Reply::Error(code.to_owned()))
     }
 
-    /// The members of a key, which is created if it is missing. Empty keys are dropped after each command.
+    /// Returns a key's members, creating the key if it is missing. Empty keys are dropped after each command.
     fn members(&mut self, key: &str, kind: &'static str) -> ModelResult<&mut Members> {
         let entry = self.0.entry(key.to_owned()).or_insert(Entry {
             kind,

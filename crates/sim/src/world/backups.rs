@@ -1,4 +1,4 @@
-//! Takes incremental backups, one after another, during the workload and faults.
+//! Takes a series of incremental backups while the workload runs and faults are injected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +26,11 @@ const MAX_MISSING_COPIES: usize = 1;
 /// The mean delay between backups.
 const BACKUP_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The leaves of a partition in a backup, and how many nodes were missing when it was last compared.
+/// One partition of a backup.
 #[derive(Clone, Debug, Default)]
 struct PartitionBackup {
     leaves: BTreeMap<LeafIndex, CopiedLeaf>,
+    /// The number of nodes that were missing when the partition was last compared.
     missing: usize,
 }
 
@@ -120,7 +121,7 @@ impl World {
                     backups = self.backups.take().expect("it was put there");
                 }
                 CopyAction::Done => {
-                    // A node whose store was lost had a copy, too.
+                    // A node that lost its store also counts as missing, since it used to have a copy.
                     let lost_node = self.data_loss_node.map(|index| self.layout.nodes[index]);
                     let is_new = lost_node.is_some_and(|node| !copy.missing().contains(&node));
                     saved.missing = copy.missing().len() + usize::from(is_new);

@@ -1,4 +1,5 @@
-//! Checks the budget of background work (rule 20), for the checker `bounds`.
+//! Checks that background work stays within its budget (safety rule 20). Violations are reported under
+//! `bounds`.
 //!
 //! The world keeps its own account for each shard, based on the states that the shard pushes and pulls. It
 //! ignores traffic that could belong to a client request, so it never charges more than the shard does.
@@ -19,15 +20,15 @@ use crate::inspect::{sent_messages, tokens_written};
 const BURST: Duration = Duration::from_millis(300);
 /// Debt beyond this is forgiven.
 const MAX_DEBT: Duration = Duration::from_secs(10);
-/// How long a budget may stay cut after the last request: time for the request to finish and be evaluated,
-/// and for the allowance to double from the floor to the ceiling.
+/// How long a budget may stay reduced after the last request: time for the request to finish and be
+/// evaluated, and for the allowance to grow from the floor to the ceiling by doubling.
 const MAX_RECOVERY_TIME: Duration = Duration::from_secs(40);
 
 pub(super) type Budgets = BTreeMap<(Process, u8), Account>;
 
 #[derive(Debug, Default)]
 pub(super) struct Account {
-    /// When all work so far will have been paid for, at the rate of the ceiling.
+    /// When all work so far will have been paid off at the ceiling rate.
     paid_at: Instant,
     last_request: Instant,
     is_cut: bool,
@@ -69,7 +70,7 @@ impl World {
                 _ => {}
             }
         }
-        // Only at the end, since a paused process restores nothing.
+        // Check only at the end of the run, because a paused process can't restore its budget.
         if self.in_final_reads
             && account.is_cut
             && now > account.last_request.after(MAX_RECOVERY_TIME)
@@ -77,7 +78,8 @@ impl World {
             account.is_cut = false;
             violation = Some("has not restored its budget long after the last request");
         }
-        // Under a higher ceiling the allowance varies, and with it how much debt is forgiven.
+        // Check spending only if the rate is fixed. With a ceiling above the floor, the allowance varies, and
+        // so does the amount of debt that is forgiven.
         if ceiling <= BytesPerSecond::FLOOR && is_background(input) {
             account.spend(now, pulled_bytes(input, effects), ceiling);
             for bytes in sent_messages(effects).filter_map(pushed_bytes) {
@@ -93,7 +95,8 @@ impl World {
     }
 }
 
-/// Whether an input can't trigger a read repair, which the budget never refuses.
+/// Whether an input triggers only budgeted work. Other inputs may trigger a read repair, which the budget
+/// never refuses.
 const fn is_background(input: &Input) -> bool {
     matches!(
         input,
@@ -102,8 +105,8 @@ const fn is_background(input: &Input) -> bool {
     )
 }
 
-/// The size of the states that a step receives, or 0 if it stores none, since the shard may no longer be
-/// waiting for the response.
+/// Returns the size of the states that a step receives. Returns 0 if the step stores none of them, because
+/// the shard may have stopped waiting for the response.
 fn pulled_bytes(input: &Input, effects: &[Effect]) -> usize {
     let Input::Peer { message: ShardMessage::ExchangeResponse { response, .. }, .. } = input else {
         return 0;
@@ -112,7 +115,8 @@ fn pulled_bytes(input: &Input, effects: &[Effect]) -> usize {
     states.map(|(_, state)| state.as_bytes().len()).sum()
 }
 
-/// The cost of sending a message, if it needs budget. A pull is charged when its response arrives.
+/// Returns the cost of sending a message, or `None` if it is exempt from the budget. A pull costs nothing
+/// until its response arrives.
 fn pushed_bytes(message: &ShardMessage) -> Option<usize> {
     match message {
         ShardMessage::Replicate { purpose: Purpose::Repair, state, .. } => {

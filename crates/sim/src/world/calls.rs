@@ -37,7 +37,7 @@ impl World {
         self.start_call(client, plan);
     }
 
-    /// Simulates a load balancer: returns the first node from `preferred` on that accepts connections.
+    /// Simulates a load balancer: returns the first node that accepts connections, starting at `preferred`.
     fn load_balance(&self, preferred: usize) -> usize {
         let candidates = (preferred..self.nodes.len()).chain(0..preferred);
         let accepts_calls =
@@ -45,7 +45,7 @@ impl World {
         candidates.into_iter().find(accepts_calls).unwrap_or(preferred)
     }
 
-    /// The next member of the ring, starting from this node.
+    /// Returns the first node that is a ring member, starting at `preferred`.
     fn next_member(&self, preferred: usize) -> usize {
         let mut candidates = (preferred..self.nodes.len()).chain(0..preferred);
         let is_member =
@@ -59,7 +59,7 @@ impl World {
         self.record_replicas(call);
         let delay = self.rng.duration(Duration::from_micros(50), Duration::from_millis(1));
         self.schedule(plan.timeout + RESPONSE_GRACE, Event::ClientTimeout(call));
-        // When the call arrives, the node sets the deadline by its own clock.
+        // This deadline is relative. `on_arrive` rebases it on the node's clock.
         let deadline = Deadline::after(stator_core::time::Instant::default(), plan.timeout);
         let request = ClientRequest { id: ClientRequestId(call.0), operation, deadline };
         self.schedule(delay, Event::Arrive { call, node: start.node, request: Box::new(request) });
@@ -213,7 +213,7 @@ impl World {
                 || durable_object(owner_disk, &history.name).is_some_and(covers)
                 || self.nodes.iter().filter_map(hint).any(covers)
         };
-        // Add a copy that existed until a fault destroyed it.
+        // Also count copies that a fault has since destroyed.
         let destroyed = match self.victims.len() {
             0 => u8::from(self.data_loss_at >= minted_at && self.data_loss_node.is_some()),
             victims => victims as u8,
@@ -292,7 +292,7 @@ impl World {
         self.finish_call(call, CallOutcome::Indeterminate("no response".to_owned()));
     }
 
-    /// Records how a call ended. Its client continues after a pause.
+    /// Records a call's outcome and schedules the client's next call.
     fn finish_call(&mut self, call: CallId, outcome: CallOutcome) {
         if self.history.call(call).outcome != CallOutcome::Pending {
             return;
@@ -311,7 +311,7 @@ impl World {
         self.schedule(delay, Event::NextCall(client));
     }
 
-    /// Makes the final reads: every key, from all replicas, through some node.
+    /// Issues the final reads, which read every key from all its replicas.
     pub(super) fn read_all(&mut self) {
         self.in_final_reads = true;
         let quorum = read_all_quorum();

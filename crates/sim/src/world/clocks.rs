@@ -1,4 +1,5 @@
-//! Injects the `wrong_clock` fault, and checks the times that nodes act on (rule 7) for the checker `bounds`.
+//! Injects the `wrong_clock` fault, and checks the timestamps that nodes use (safety rule 7). Violations are
+//! reported under `bounds`.
 
 use std::time::Duration;
 
@@ -14,9 +15,10 @@ use crate::event::{Event, Process};
 use crate::faults::FaultKind;
 use crate::payload::CallId;
 
-/// More than all other clock faults combined, and far less than `wrong_clock`.
+/// How far ahead of the true time a timestamp may be: more than all other clock faults combined, but far less
+/// than `wrong_clock`.
 const MAX_TIME_AHEAD: Duration = Duration::from_hours(30 * 24);
-/// A stamp just above another one may fall into the next millisecond.
+/// Incrementing a stamp may carry into the next millisecond.
 const CARRY: Duration = Duration::from_millis(1);
 
 impl World {
@@ -77,8 +79,8 @@ impl World {
         }
     }
 
-    /// Checks that a new stamp exceeds its shard's last one, and is in the future only if its key already had
-    /// such a stamp.
+    /// Checks that a new stamp exceeds its shard's previous stamp, and that it lies in the future only if its
+    /// key already had a future stamp.
     pub(super) fn check_stamp_time(
         &mut self,
         process: Process,
@@ -110,7 +112,7 @@ impl World {
         self.check_time(process.node, stamp.wall());
     }
 
-    /// Checks the time in a node's proposals for strong keys, which determines their expiry.
+    /// Checks the timestamps in a node's proposals, which determine when strong keys expire.
     pub(super) fn check_proposals(&mut self, node: usize, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Send { message: ShardMessage::Paxos { body, .. }, .. } = effect

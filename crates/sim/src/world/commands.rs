@@ -111,8 +111,8 @@ impl CommandClients {
         }
     }
 
-    /// Generates a solo client's next command. If clocks differ it only increments and reads, since stamps
-    /// and expiries depend on them.
+    /// Generates a solo client's next command. If clocks differ, the client only increments and reads,
+    /// because the other commands depend on stamps and expiry times.
     fn next_solo(&mut self, key: &str, clocks_differ: bool, now: Instant) -> String {
         let (number, expires_at) =
             (self.rng.between(1, 99), true_time(now).after(SHORT_TTL).as_millis());
@@ -130,7 +130,8 @@ impl CommandClients {
 }
 
 impl Invocation {
-    /// A transaction that succeeds must see the key as it was at its read, so both are one step.
+    /// Returns the commands that must take effect atomically. They include a watched read, because the
+    /// transaction succeeds only if the key hasn't changed since.
     fn lines(&self) -> Vec<String> {
         match self {
             Self::Command(line) => vec![line.clone()],
@@ -139,7 +140,7 @@ impl Invocation {
         }
     }
 
-    /// The replies to [`Self::lines`]; none if a watched key has changed.
+    /// Runs the commands and returns the replies to [`Self::lines`], or `None` if a watched key has changed.
     async fn run(
         self,
         node: SimulatedNode,
@@ -236,7 +237,8 @@ impl World {
             if matches!(completion, Completion::Unknown) {
                 self.commands.keys[client] = None;
             }
-            // Wait out the expiry, or else the millisecond resolution of stamps.
+            // Wait for the key to expire. After other commands, wait for the next millisecond, which is the
+            // resolution of stamps.
             delay += if call.lines[0].starts_with("PEXPIREAT") {
                 2 * SHORT_TTL
             } else {

@@ -1,5 +1,6 @@
-//! Consumers of the change feed. Each builds a copy of a bucket, is killed at any point, and continues on any node from
-//! a position that it has saved. Once everything has healed, the copy must equal the bucket (rule 23, the change feed).
+//! Change feed consumers. Each builds a copy of a bucket, is killed at random points, and resumes from its
+//! saved position on a random node. Once all faults have healed, the copy must equal the bucket (safety rule
+//! 23).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::inspect::durable_object;
 use crate::node::{CHANGE_RETENTION, StopState};
 use crate::rng::{Chance, Rng};
 
-/// The first request id of consumers, above those of all other clients.
+/// The start of the consumers' request ids, which are above those of all other clients.
 pub(super) const FIRST_REQUEST_ID: u64 = 1 << 63;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long consumers may take to catch up once the replicas agree.
@@ -35,8 +36,9 @@ pub(super) struct Consumers {
 struct Consumer {
     rng: Rng,
     watched: FeedSpec,
-    /// The copy and the saved position survive a kill.
+    /// The consumer's copy of the bucket, which survives a kill.
     copy: BTreeMap<ObjectKey, Vec<Content>>,
+    /// The position to resume from after a kill.
     saved_position: Option<Bytes>,
     /// The mean time until the consumer is killed.
     lifetime: Duration,
@@ -53,7 +55,7 @@ struct Connection {
 }
 
 impl Consumers {
-    /// Consumers of the buckets of these keys. Some watch only a prefix of their key.
+    /// Creates one consumer per key, watching that key's bucket. Some filter by a prefix of their key.
     pub(super) fn for_keys(keys: &[&ObjectKey], rng: &Rng) -> Self {
         let consumer = |(number, key): (usize, &&ObjectKey)| {
             let mut rng = rng.child(&format!("consumer {number}"));

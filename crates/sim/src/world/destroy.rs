@@ -1,9 +1,9 @@
-//! Faults that destroy durable copies, and their limit.
+//! Faults that destroy durable copies, and the limit on how much they may destroy.
 //!
-//! Between two moments at which all primaries are in sync, faults destroy copies on only one node, so a write
-//! with `dw` durable copies keeps at least `dw - 1`. If a write's only durable copy is destroyed (it used
-//! dw=1, its bucket has one replica, or the cluster has shrunk to one node), its outcome becomes
-//! indeterminate. The only copy of a strong key is never destroyed.
+//! Once a fault has destroyed copies on one node, no other node loses any until all primaries are back in
+//! sync, so a write with `dw` durable copies keeps at least `dw - 1`. If a write's only durable copy is
+//! destroyed (it used dw=1, its bucket has one replica, or the cluster has shrunk to one node), its outcome
+//! becomes indeterminate. The only copy of a strong key is never destroyed.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ impl World {
         self.data_loss_node.is_none_or(|victim| victim == node)
     }
 
-    /// Simulates the loss of a node with its disk. Returns whether the limit allowed it.
+    /// Crashes a node and wipes its disk. Returns `false` if `may_destroy` forbids it.
     pub(super) fn lose_store(&mut self, node: usize) -> bool {
         if !self.may_destroy(node) {
             return false;
@@ -95,7 +95,7 @@ impl World {
         }
     }
 
-    /// Whether a node's replica has a write of a key that is on no other disk.
+    /// Whether a node's replica of `key` contains a write that is on no other disk.
     fn has_only_copy(&self, node: usize, key: usize) -> bool {
         let (history, owners) = (&self.history.keys[key], self.owners(key));
         let Some(local_state) = durable_object(&self.nodes[node].disk, &history.name) else {
@@ -108,9 +108,9 @@ impl World {
         covered_writes(history, &local_state).first_missing_in(&other_copies).is_some()
     }
 
-    /// Simulates a crash after which the node can't read its data of one partition. As in production
-    /// (`salvage`), nothing of the partition is kept, and it is marked as lost. Returns whether the
-    /// limit allowed it and there was such a partition.
+    /// Simulates a crash that leaves one of the node's partitions unreadable. As with `salvage` in
+    /// production, the whole partition is dropped and marked as lost. Returns `false` if `may_destroy`
+    /// forbids it or the node doesn't own the chosen partition.
     pub(super) fn lose_partition(&mut self, node: usize) -> bool {
         if !self.may_destroy(node) {
             return false;
@@ -142,7 +142,7 @@ impl World {
         true
     }
 
-    /// Changes the bytes of a stored object. Returns whether the limit allowed it and there was one.
+    /// Corrupts a stored object. Returns `false` if `may_destroy` forbids it or no intact object was found.
     pub(super) fn corrupt(&mut self, node: usize) -> bool {
         if !self.may_destroy(node) {
             return false;
@@ -194,7 +194,7 @@ impl World {
         self.owners_of(&self.layout.keys[key])
     }
 
-    /// The owners of a key, by its name.
+    /// Like `owners`, but takes the key's name instead of its index.
     pub(super) fn owners_of(&self, name: &ObjectKey) -> Vec<NodeId> {
         let ring = &self.layout.ring;
         let partition = ring.partition_of(name.token());
@@ -204,9 +204,9 @@ impl World {
         ring.table[partition.index()].clone()
     }
 
-    /// Marks the key's writes that no other disk has as destroyed. Writes acknowledged with two or more
-    /// copies must still survive, since faults destroy at most one copy, unless the cluster has shrunk to one
-    /// node.
+    /// Marks a key's writes as destroyed if only `node` has them. Writes acknowledged with two or more copies
+    /// are not marked and must survive, since faults destroy at most one copy. The exception is a cluster
+    /// that has shrunk to one node.
     fn mark_destroyed(&mut self, key: usize, node: usize) {
         let has_one_copy = self.min_replicas(key) == 1;
         let (name, owners) = (&self.layout.keys[key], self.owners(key));
@@ -280,7 +280,7 @@ impl World {
         reasons
     }
 
-    /// Keys whose primaries have different states on disk.
+    /// Describes each key whose primaries have different states on disk.
     pub(super) fn divergent_keys(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         for (key, name) in self.layout.keys.iter().enumerate() {

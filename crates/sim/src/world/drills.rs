@@ -48,7 +48,7 @@ fn in_field(update: Update) -> Update {
     Update::Fields([("field".into(), Some(update))].into())
 }
 
-/// Runs a script with the first seeds whose rings have this many partitions.
+/// Runs a script on the first `SEEDS` seeds whose rings have the given partition count.
 fn run_drill(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
     let (life, nodes, tuning) = (Life::Elastic, Some(nodes), Some(Tuning::DEFAULT));
     let world = |seed| {
@@ -92,7 +92,7 @@ impl Drill {
         true_time(self.world.now).after(Duration::from_secs(seconds))
     }
 
-    /// The owners of a key in their order, and then the other members.
+    /// Returns a key's owners in preference order, followed by the other members.
     fn nodes_for(&self, key: &ObjectKey) -> Vec<usize> {
         let owners = self.world.owners_of(key);
         let mut nodes: Vec<_> = owners.iter().map(|&id| self.world.layout.index_of(id)).collect();
@@ -127,7 +127,7 @@ impl Drill {
         }
     }
 
-    /// Stages and commits a change of one member, or of the whole ring.
+    /// Stages and commits a change to `member`, or to the whole ring if `member` is `None`.
     fn commit(&mut self, via: usize, member: Option<usize>, change: StagedChange) {
         let node = member.map_or(WHOLE_RING, |member| self.world.layout.nodes[member]);
         self.world.send_admin_request(via, AdminRequest::Stage { node, change });

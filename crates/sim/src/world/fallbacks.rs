@@ -1,5 +1,5 @@
-//! Checks the fallbacks that a put hedges to (rule 8, quorums), for the checker `bounds`. The fallback for a
-//! healthy primary must not share a zone with another primary.
+//! Checks the fallbacks that a put hedges to (safety rule 8): the fallback for a healthy primary must not
+//! share a zone with another primary. Violations are reported under `bounds`.
 
 use stator_core::protocol::effect::{Effect, Input, Timer};
 use stator_core::protocol::message::{Purpose, ShardMessage};
@@ -52,8 +52,9 @@ impl World {
         }
     }
 
-    /// Whether a peer has long been responsive to this node and able to store its writes. Only probes tell
-    /// the node that a late peer is responsive.
+    /// Whether a peer has been responsive to this node, and able to store its writes, for at least
+    /// `FAULT_GRACE`. Both must support probes, since a node has no other way to learn that a slow peer is
+    /// responsive.
     fn is_peer_healthy(&self, node: usize, peer: usize) -> bool {
         self.has_stable_link(node, peer, FAULT_GRACE)
             && self.common_release(Direction { from: node, to: peer }).has_probes()

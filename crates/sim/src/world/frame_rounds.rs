@@ -1,5 +1,5 @@
-//! Checks the collection rounds in frames (rule 13, collection): a state is sent with the round at which
-//! it was read, and no node accepts one that was read before the node's own round.
+//! Checks the collection round numbers in frames (safety rule 13): each state is tagged with the round in
+//! which it was read, and a node never accepts a state from a round earlier than its own.
 
 use stator_core::encoded::EncodedState;
 use stator_core::object::ObjectKey;
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    /// Checks a state that is sent, with the round at which its sender claims to have read it.
+    /// Checks an outgoing state against the round in which its sender claims to have read it.
     pub(super) fn check_sent(
         &mut self,
         process: Process,
@@ -92,8 +92,8 @@ impl World {
         self.rounds.sent_states.insert((process, request), current());
     }
 
-    /// Whether this is the node's latest state of an object, including pending writes. Always true for nodes
-    /// that can only have hints for it.
+    /// Whether `state` is the node's latest state for `key`, including pending writes. Always true for
+    /// non-owners, which can only hold hints.
     fn is_latest_state(&self, node: usize, key: &ObjectKey, state: &EncodedState) -> bool {
         let store_key = StoreKey::for_object(key);
         let record = self.nodes[node].disk.latest(Keyspace::Objects, store_key.as_bytes());
@@ -146,8 +146,8 @@ impl World {
         }
     }
 
-    /// Checks that no states are accepted from before the node's own round, or while that round is
-    /// unknown.
+    /// Checks that a node accepts no state from a round earlier than its own, and no pushed state while its
+    /// own round is unknown.
     fn check_accepted(
         &mut self,
         node: usize,

@@ -1,6 +1,6 @@
-//! Checks the minimum guarantee of every get, whatever its quorum (rule 10, reads), for the checker `bounds`.
-//! If a primary responded, the get returns at least the writes that all primaries had when it started. Only a
-//! primary can report "never written".
+//! Checks the guarantees that hold for every get, whatever its quorum (safety rule 10). If a primary
+//! responded, the result includes every write that all primaries had when the get started. Only a primary can
+//! report "never written". Violations are reported under `bounds`.
 
 use stator_core::object::ObjectState;
 use stator_core::protocol::request::GetResponse;

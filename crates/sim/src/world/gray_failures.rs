@@ -65,8 +65,8 @@ impl World {
         self.faults.is_enabled(FaultKind::Loss) || self.faults.is_enabled(FaultKind::HeavyTail)
     }
 
-    /// Checks a strong request that was refused for lack of owners. It is a violation if the node had a
-    /// stable link to an owner with stable links to a majority.
+    /// Checks a strong request that was refused because too few owners were reachable. The refusal is a
+    /// violation if the node had a stable link to an owner that in turn had stable links to a majority.
     pub(super) fn check_strong_refusal(&mut self, node: usize, key: &ObjectKey) {
         if self.is_elastic()
             || self.has_lossy_links()

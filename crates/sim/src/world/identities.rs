@@ -1,8 +1,8 @@
-//! Checks the safeguards against copied identities (rule 19), for the checker `bounds`.
+//! Checks the safeguards against copied identities (safety rule 19). Violations are reported under `bounds`.
 //!
-//! When a peer greets a restarted node, the same greeting is replayed to processes on old copies of that
-//! node's identity, which must stop. The copies never join the cluster, since no rule holds once a node has
-//! forgotten its votes.
+//! When a peer greets a restarted node, the greeting is replayed to processes started from old copies of the
+//! node's identity, and each of them must stop. The copies never join the cluster, because no safety rule
+//! holds once a node has forgotten its votes.
 
 use stator_core::membership::effect::{Introduction, MembershipEffect, MembershipInput};
 
@@ -11,7 +11,7 @@ use crate::members::Member;
 use crate::release::Release;
 
 impl World {
-    /// Introduces the peer on a new connection to a node's membership.
+    /// Introduces a newly connected peer to a node's membership state machine.
     pub(super) fn introduce(&mut self, node: usize, peer: Introduction) {
         let now = self.nodes[node].now(self.now);
         let Some(member) = &mut self.nodes[node].member else { return };

@@ -217,7 +217,7 @@ impl World {
         }
     }
 
-    /// Kills a node's process, which is restarted after a while. Returns whether it was up.
+    /// Kills a node's process and schedules its restart. Returns whether the node was up.
     pub(super) fn crash(&mut self, node: usize) -> bool {
         if !self.nodes[node].is_up() {
             return false;

@@ -1,4 +1,5 @@
-//! Checks each step of a node against invariants that clients can't observe, for the checker `bounds`.
+//! Checks each step of a node against invariants that clients can't observe. Violations are reported under
+//! `bounds`.
 
 use stator_core::encoded::EncodedState;
 use stator_core::hints::Hint;
@@ -39,7 +40,7 @@ impl World {
         }
     }
 
-    /// Checks a step's effects. The checker `bounds` lists the invariants.
+    /// Checks a step's effects against the invariants listed in the `bounds` checker.
     pub(super) fn check_step(&mut self, process: Process, pre_step: &PreStep, effects: &[Effect]) {
         self.check_read_responses(process.node, &pre_step.allowed_read, effects);
         if effects.iter().any(|effect| matches!(effect, Effect::Write { .. })) {
@@ -49,7 +50,7 @@ impl World {
         if pre_step.must_refuse && effects.iter().any(|e| matches!(e, Effect::Write { .. })) {
             violations.push("stored a value in its disk reserve");
         }
-        // In production, such a timer never fires.
+        // A stale timer must have no effect, because it would never fire in production.
         if pre_step.is_stale_timer && !effects.iter().all(is_budget_effect) {
             violations.push("acted on a timer that it claimed not to await");
         }
@@ -91,7 +92,7 @@ impl World {
         ));
     }
 
-    /// Whether a new hint is missing a version of the stored one.
+    /// Whether `hint` fails to cover a version in the stored hint that it replaces.
     fn hint_loses_data(&self, node: usize, hint: &Hint) -> bool {
         let before = latest_hint(&self.nodes[node].disk, &hint.key, hint.owner);
         let before = before.and_then(|state| state.decode().ok());
@@ -99,7 +100,7 @@ impl World {
         before.zip(after).is_some_and(|(before, after)| !has_seen(&after, &before))
     }
 
-    /// Whether the owner of a hint has the hint's content on its disk.
+    /// Whether the hint's owner has durably stored its contents.
     fn is_hint_delivered(&self, node: usize, key: &ObjectKey, owner: NodeId) -> bool {
         let index = self.layout.index_of(owner);
         // The owner may have stored the hint before a fault destroyed its copy.
@@ -112,8 +113,8 @@ impl World {
                 .is_some_and(|state| has_seen(&state, &hint))
     }
 
-    /// Whether another node's disk has the content of a hint. A hint that its node may no longer keep is
-    /// passed to a node that may.
+    /// Whether another node has durably stored the hint's contents. A node that is no longer allowed to keep
+    /// a hint forwards it to one that is.
     fn is_hint_forwarded(&self, node: usize, key: &ObjectKey, hint: &ObjectState) -> bool {
         let others = self.nodes.iter().filter(|other| other.index != node);
         let mut states =
@@ -193,7 +194,7 @@ pub(super) struct PreStep {
     allowed_read: AllowedRead,
     /// Whether the input is a value that the disk has no space for.
     must_refuse: bool,
-    /// Whether the input is a timer that the shard does not await.
+    /// Whether the input is a timer that the shard no longer needs.
     is_stale_timer: bool,
 }
 

@@ -28,7 +28,7 @@ use crate::rng::{Chance, Rng};
 const SHOP_BUCKET: &str = "shop";
 const LOCKS_BUCKET: &str = "strong.locks";
 
-/// The databases below this one belong to other clients.
+/// The first Redis database of this workload. Lower numbers belong to other clients.
 const FIRST_DATABASE: u8 = 2;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(super) struct LifecycleWorkload {
     /// time.
     drops: BTreeMap<AdminId, (usize, BucketName, u64)>,
     acked_generations: BTreeMap<BucketName, u64>,
-    /// For each database that is strong, the generation of its old bucket that was found empty.
+    /// For each converted database, the generation in which its old bucket was found empty.
     converted: BTreeMap<u8, u64>,
     /// The newest ring that any node has published.
     ring: RingVersion,
@@ -84,8 +84,8 @@ impl World {
         }
     }
 
-    /// Periodically restarts members cleanly, since only a clean stop saves the counts for a start with a
-    /// different number of shards.
+    /// Periodically restarts members cleanly. Only a clean stop saves the row counts, so this is the only way
+    /// to test loading them with a different number of shards.
     fn restart_later(&mut self, mut rng: Rng) {
         self.schedule_unless_healing(rng.exponential(Duration::from_secs(20)), move |world| {
             let members = world.live_members();
@@ -113,7 +113,7 @@ impl World {
         );
     }
 
-    /// The generation of a bucket that a node knows.
+    /// Returns a bucket's generation as seen by `node`.
     fn generation_at(&self, node: usize, bucket: &BucketName) -> u64 {
         self.nodes[node].view(&self.layout).lifecycles.generation(bucket).0
     }
@@ -227,7 +227,7 @@ impl World {
         if generation <= acked_generation {
             self.report_violation(node, &format!("acknowledged a drop of {bucket} and is at generation {generation}, as after an earlier one"));
         }
-        // The node may know of a later drop that is not acknowledged yet.
+        // Don't record `generation`, because it may reflect a later drop that hasn't been acknowledged yet.
         if let Some(lifecycle) = &mut self.lifecycle {
             let acknowledged = lifecycle.acked_generations.entry(bucket).or_default();
             *acknowledged = (acked_generation + 1).max(*acknowledged);
@@ -270,7 +270,7 @@ impl World {
         reasons
     }
 
-    /// Checks the listings once more, and that no database was made strong with a key in it.
+    /// Runs the final listings, and checks that only empty databases were made strong.
     pub(super) fn check_lifecycle(&mut self) {
         self.run_final_listings();
         let Some(LifecycleWorkload { clients, converted, .. }) = &self.lifecycle else { return };

@@ -1,8 +1,9 @@
 //! Connections between nodes, and a simple failure detector.
 //!
-//! A node notices a broken connection after a delay, and reconnects once frames pass in both directions. A
-//! peer that is unreachable, or that timed out for a shard, is suspected until it is evaluated again. This
-//! detector sees the true state after a delay, whereas the production one uses heartbeats.
+//! A node notices a broken connection after a delay, and reconnects once frames pass in both directions. If a
+//! peer is unreachable or a shard's request to it times out, the peer is suspected until it is evaluated
+//! again. Instead of using heartbeats like the production detector, this one observes the true state after a
+//! delay.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
@@ -81,7 +82,7 @@ impl World {
     }
 
     /// Makes a node suspect a peer, rightly or not. This doesn't count as a link fault, since suspicion alone
-    /// refuses no requests.
+    /// never causes a request to be refused.
     pub(super) fn suspect(&mut self, node: usize, peer: usize) {
         if self.is_elastic() {
             let peer = self.layout.nodes[peer];
@@ -113,7 +114,8 @@ impl World {
         }
     }
 
-    /// Records, for the checker `availability`, that the link between two nodes is faulty until `until`.
+    /// Records that the link between two nodes is faulty until `until`, for use by the `availability`
+    /// checker.
     pub(super) fn record_link_fault(&mut self, a: usize, b: usize, until: Instant) {
         let faulty_until = self.link_faults_until.entry((a.min(b), a.max(b))).or_default();
         *faulty_until = until.max(*faulty_until);
@@ -177,7 +179,8 @@ impl World {
         self.nodes[process.node].disk_delay = Duration::ZERO;
     }
 
-    /// With slow disks, makes the stop slow too, while the other nodes keep running.
+    /// In runs with slow disks, slows down the stopping node's disk to prolong its shutdown while the other
+    /// nodes keep running.
     fn delay_stop(&mut self, node: usize) {
         if self.faults.is_enabled(FaultKind::SlowDisk) {
             let name = format!("stop of n{node}, start {}", self.nodes[node].boot);

@@ -1,5 +1,5 @@
-//! Checks the change logs of shards (rule 23), for the checker `bounds`. A consumer's copy hides a missing entry as
-//! long as another replica logs the key, or the key changes again.
+//! Checks the shards' change logs directly (safety rule 23), because a consumer wouldn't notice a missing
+//! entry if another replica logs the key or the key changes again. Violations are reported under `bounds`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,9 +27,9 @@ pub(super) type Logs = BTreeMap<(Process, u8), Log>;
 
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    /// When the shard last served a page of each bucket, by its own clock.
+    /// For each bucket, the node's wall time when the shard last served a page of its log.
     read_at: BTreeMap<BucketName, WallTime>,
-    /// The rows of entries that may not be on disk yet.
+    /// The row keys of log entries that may not be durable yet.
     unsynced: Vec<Bytes>,
 }
 

@@ -1,10 +1,10 @@
-//! Tracks the data that nodes lose to faults, and checks that it is really restored when they report so (rule
-//! 19, lost data), for the checker `bounds`.
+//! Tracks the data that nodes lose to faults, and verifies their claims to have restored it (safety rule 19).
+//! Violations are reported under `bounds`.
 //!
 //! A replica that has lost a partition or an object becomes readable again after an exchange with all other
-//! owners. By then it has everything that they had on disk at the time of the loss. It first waits out the
-//! longest deadline, because it may have acknowledged a write that no other node has, to a coordinator that
-//! is still waiting for more responses.
+//! owners. By then it has everything that they had on disk at the time of the loss. Before the exchange, it
+//! waits out the longest request deadline: it may have acknowledged a write that no other node has yet, and
+//! the coordinator may still be collecting responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ use crate::inspect::{
 /// A record of one node's data loss.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Loss {
-    /// For each key, the writes that the other owners had on disk at the time.
+    /// For each key, the writes that the other owners had on disk at the time of the loss.
     peer_writes: BTreeMap<usize, BitSet>,
     /// Writes from the node's disk whose coordinators may have been waiting for more acknowledgements.
     pending_writes: BTreeSet<(usize, usize)>,
@@ -104,7 +104,7 @@ impl World {
         self.check_restored(node, key, &loss, &local_state.unwrap_or_default());
     }
 
-    /// Checks that data that is readable again contains all required writes.
+    /// Checks that a restored object contains all required writes.
     fn check_restored(&mut self, node: usize, key: usize, loss: &Loss, local_state: &ObjectState) {
         let history = &self.history.keys[key];
         let is_missing = |&index: &usize| {
@@ -123,8 +123,8 @@ impl World {
         }
     }
 
-    /// Checks a write that is acknowledged while `disks` owners have it. It must not count the
-    /// acknowledgement of a node that has since lost the write and serves reads without it.
+    /// Checks a write that is being acknowledged while `disks` owners have it. Its quorum must not rely on a
+    /// node that has since lost the write and serves reads without it.
     pub(super) fn check_forgotten_ack(&mut self, key: usize, index: usize, disks: u8) {
         let Some(&node) = self.forgotten_writes.get(&(key, index)) else { return };
         let history = &self.history.keys[key];

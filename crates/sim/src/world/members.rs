@@ -126,7 +126,7 @@ impl World {
         !self.rings.is_empty()
     }
 
-    /// A node's view of the cluster, if its ring may differ from others'.
+    /// Returns a node's view of the cluster, or `None` if the ring is fixed.
     pub(super) fn view_of(&self, node: usize) -> Option<&View> {
         self.nodes[node].member.as_ref().map(|member| member.view().as_ref())
     }

@@ -1,5 +1,5 @@
-//! Checks the steps by which partitions move (rules 1, 16 and 17), for the checker `bounds`. A wrong step rarely makes
-//! a read stale, since that also takes a write at the wrong moment.
+//! Checks each step of a partition move directly (safety rules 1, 16 and 17), because a wrong step causes a
+//! stale read only if it coincides with a write, which is rare. Violations are reported under `bounds`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,25 +25,26 @@ use crate::inspect::{
 pub(super) struct Moves {
     /// The latest view given to each shard.
     views: BTreeMap<(Process, u8), Arc<View>>,
-    /// The latest levels that each node has published, across restarts.
+    /// The latest move levels that each node has published, across restarts.
     levels: BTreeMap<usize, Arc<Transition>>,
     /// The versions of each key that an old owner had when it started the handover. Versions that it pulls
-    /// later come from an owner and count towards no quorum.
+    /// later are ignored, since they come from another owner and don't count toward any quorum.
     handover_dots: BTreeMap<(Process, RingVersion, usize), Vec<Dot>>,
-    /// Actor ids whose node has dropped a version minted under them.
+    /// Actor ids that must not be reused, because their node has dropped a version minted under them.
     retired_actors: BTreeSet<ActorId>,
-    /// Actor ids of hints, which outlive the handover of their node's own copy (rule 1).
+    /// Actor ids used to mint hints. They stay valid after their node hands over its own copy (safety rule
+    /// 1).
     hint_actors: BTreeSet<ActorId>,
 }
 
 impl World {
-    /// Checks the levels that a node is about to act on.
+    /// Checks the move levels that a node is about to act on.
     pub(super) fn check_levels(&mut self, node: usize, view: &View) {
         let Some(current) = &view.transition else { return };
         let previous = self.moves.levels.insert(node, Arc::clone(current));
         let version = current.to().version;
         let previous = previous.filter(|previous| previous.to().version == version);
-        // A former member no longer keeps a report of its own, and owns nothing.
+        // Former members are exempt, because they own nothing and no longer report their progress.
         let has_report =
             [current.from(), current.to()].iter().any(|ring| ring.members.contains_key(&view.me))
                 && !self.admin_log.is_given_up(view.me);
@@ -122,7 +123,8 @@ impl World {
         self.moves.views.get(&(process, shard)).map(Arc::as_ref)
     }
 
-    /// The move in which a node hands an object over, if it may do so now.
+    /// Returns the transition under which the node hands over an object, or `None` if it may not hand it over
+    /// now.
     pub(super) fn handover(&self, process: Process, name: &ObjectKey) -> Option<&Transition> {
         let view = self.view_of_shard(process, self.layout.shard_of(process.node, name))?;
         let partition = self.layout.ring.partition_of(name.token());
@@ -144,7 +146,7 @@ impl World {
         }
     }
 
-    /// Checks that a majority of the new owners has the versions that an old one drops.
+    /// Checks that an old owner drops versions only once a majority of the new owners has them.
     fn check_handover(&mut self, process: Process, name: &ObjectKey) {
         let Some(change) = self.handover(process, name) else { return };
         let Some(key) = self.layout.keys.iter().position(|key| key == name) else { return };
@@ -154,7 +156,7 @@ impl World {
             let index = self.layout.index_of(owner);
             let state = durable_object(&self.nodes[index].disk, name);
             let mut writes = dots.iter().filter_map(|dot| key.dots.get(dot).copied().flatten());
-            // The owner may have had them before a fault destroyed its copy.
+            // The owner may have had the versions before a fault destroyed its copy.
             self.data_loss_node == Some(index)
                 || self.admin_log.is_given_up(owner)
                 || writes.all(|write| {

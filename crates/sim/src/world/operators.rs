@@ -1,5 +1,5 @@
-//! Simulated operators, who add, remove, replace and reweight nodes during the workload and faults. They
-//! commit concurrently, and declare nodes dead that will not return.
+//! Simulated operators, who add, remove, replace and reweight nodes while the workload runs and faults are
+//! injected. They commit concurrently, and declare permanently lost nodes dead.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::rng::Chance;
 const MIN_MEMBERS: usize = 3;
 /// The timeout of an operator's request.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often the final cleanup checks again.
+/// The interval between attempts of the final cleanup.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Counts of operator actions and workload events in a run.
@@ -32,9 +32,11 @@ pub struct RunStats {
     pub nodes_left: u64,
     /// Rings that operators committed.
     pub committed: u64,
-    /// Rings with more or fewer replicas than the one before, and rings for which a rebalance was staged.
+    /// Rings that raised the replica count.
     pub replicas_raised: u64,
+    /// Rings that lowered the replica count.
     pub replicas_lowered: u64,
+    /// Rings for which a rebalance was staged.
     pub rebalanced: u64,
     /// Frames between zones that are far apart.
     pub cross_zone_frames: u64,
@@ -48,25 +50,31 @@ pub struct RunStats {
     pub users_changed: u64,
     /// Backups that were completed.
     pub backups: u64,
-    /// Changes that feed consumers received, consumers that were killed, and positions that expired and
-    /// forced a restart.
+    /// Changes that feed consumers received.
     pub changes_consumed: u64,
+    /// Feed consumers that were killed.
     pub consumers_killed: u64,
+    /// Feed positions that expired, forcing a consumer to start over.
     pub positions_expired: u64,
-    /// Calls on typed objects, retried increments, and counters that ended with a folded sum.
+    /// Calls on typed objects.
     pub typed_calls: u64,
+    /// Increments that were retried.
     pub increments_repeated: u64,
+    /// Counters that ended with a folded sum.
     pub counters_folded: u64,
-    /// Redis commands and transactions that were sent, and those whose replies were checked.
+    /// Redis commands and transactions that were sent.
     pub commands: u64,
+    /// Redis commands and transactions whose replies were checked.
     pub commands_replied: u64,
-    /// Listings that were checked, drops that were acknowledged, and Redis databases that became strong.
+    /// Listings that were checked.
     pub listings: u64,
+    /// Bucket drops that were acknowledged.
     pub buckets_dropped: u64,
+    /// Redis databases that were made strong.
     pub databases_converted: u64,
     pub sessions_checked: u64,
     pub nodes_upgraded: u64,
-    /// Shard messages that were checked against the older release of their receiver.
+    /// Shard messages that were checked for compatibility with a receiver on an older release.
     pub frames_to_old_nodes: u64,
 }
 
@@ -113,7 +121,7 @@ impl World {
         started
     }
 
-    /// Sometimes stages a new number of replicas or a rebalance as well.
+    /// Occasionally stages a replica count change or a rebalance.
     fn change_whole_ring(&mut self) {
         let change = match self.rng.below(10) {
             0..=2 => StagedChange::Replicas(*self.rng.pick(&[2, 3, 3, 4, 5])),
@@ -291,7 +299,7 @@ impl World {
         self.crash(node);
     }
 
-    /// Finishes the last change of the ring once everything has healed.
+    /// Completes the last ring change once all faults have healed.
     pub(super) fn clean_up(&mut self) {
         self.stats.cleanups += 1;
         if self.stats.cleanups % 4 == 3 {
@@ -300,7 +308,8 @@ impl World {
             return self.schedule(CLEANUP_INTERVAL, Event::Operate(OperatorAction::CleanUp));
         }
         let ring = &self.layout.ring;
-        // At the very end, try to force a ring unnecessarily, which must be refused.
+        // Force a new ring if the majority is lost. Also try it during the final reads, when it is
+        // unnecessary and must be refused.
         if self.in_final_reads || self.live_members().len() < ring.majority() {
             self.execute_action(OperatorAction::Recover);
         }

@@ -1,5 +1,5 @@
-//! Checks the Paxos responses of the owners of strong keys (rule 21), for the checker `bounds`. Clients would
-//! notice a broken promise only if two proposers raced at that moment.
+//! Checks the Paxos responses of strong key owners directly (safety rule 21), because clients would notice a
+//! broken promise only if two proposers raced at that moment. Violations are reported under `bounds`.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use super::World;
 use crate::event::Process;
 use crate::inspect::{durable_strong, sent_messages};
 
-/// An owner of a key in one ring. A node that owns the key again later may have lost its store in between.
+/// A key's owner in one ring version. Promises are tracked per ring, because a node that regains a key may
+/// have lost its store in between.
 type Owner = (usize, RingVersion, ObjectKey);
 
 #[derive(Debug, Default)]
@@ -70,8 +71,8 @@ impl World {
         }
     }
 
-    /// Checks that a version returned to a client is durable on a majority. Only for keys that are never
-    /// deleted.
+    /// Checks that a version returned to a client is durable on a majority. Valid only for keys that are
+    /// never deleted.
     pub(super) fn check_returned_version(&mut self, key: &ObjectKey, version: u64) {
         // If rings change, a late response may come from former owners.
         if self.is_elastic() || version == 0 {

@@ -1,6 +1,6 @@
-//! Checks a node's read responses against its disk and pending writes, for the checker `bounds`. A replica
-//! must return its current state, durable or not. It must not serve lost or quarantined data until that is
-//! restored (rule 19, lost data).
+//! Checks a node's read responses against its disk and pending writes. A replica must return its current
+//! state, durable or not, and must not serve lost or quarantined data until it has been restored (safety rule
+//! 19). Violations are reported under `bounds`.
 
 use stator_core::encoded::EncodedState;
 use stator_core::object::{ObjectDigest, ObjectKey, ObjectState};

@@ -1,4 +1,4 @@
-//! Checks that every refusal of a put was justified, for the checker `availability`.
+//! Checks that puts are refused only with good reason. Violations are reported under `availability`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::World;
 use crate::history::WriteKind;
 use crate::payload::CallId;
 
-/// How long after a fault ends other nodes may still react to it.
+/// How long other nodes may keep reacting to a fault after it has ended.
 pub(super) const FAULT_GRACE: Duration = Duration::from_secs(10);
 /// How long nodes need to reconnect after a fault ends.
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
@@ -51,7 +51,8 @@ impl World {
             let usable_primaries = count_usable(&primaries);
             usable_primaries + count_usable(&fallbacks) >= quorum.w && usable_primaries >= quorum.pw
         };
-        // The minting replica must reach them too. If one replica refuses the put, others are asked.
+        // The minting replica must also reach enough nodes. Any replica will do, because the coordinator
+        // tries another if one refuses.
         let may_mint = |&minter: &usize| is_usable(coordinator, minter) && reaches_enough(minter);
         if reaches_enough(coordinator) && primaries.iter().chain(&fallbacks).any(may_mint) {
             self.history.unavailable.push(call);
@@ -98,8 +99,8 @@ impl World {
         }
     }
 
-    /// Whether the coordinator and all of a key's owners, in any ring in use, have stable links to all those
-    /// owners.
+    /// Whether a key's owners, across all rings in use, have stable links to each other and to the
+    /// coordinator.
     fn are_owners_connected(&self, coordinator: usize, key: usize) -> bool {
         let partition = self.layout.ring.partition_of(self.layout.keys[key].token());
         let owners: Vec<usize> = self

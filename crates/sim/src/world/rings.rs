@@ -1,5 +1,6 @@
-//! Checks each new ring against the operators' requests and the members' disks, for the checker `bounds`: where it
-//! places replicas (rule 14), who chose it (rule 15), and that an operator asked for it (rule 18).
+//! Checks each new ring against the operators' requests and the members' disks: its replica placement is
+//! valid (safety rule 14), a majority chose it (safety rule 15), and an operator requested it (safety rule
+//! 18). Violations are reported under `bounds`.
 
 use std::collections::BTreeSet;
 
@@ -19,14 +20,14 @@ use crate::placement;
 #[derive(Debug, Default)]
 pub(super) struct AdminLog {
     commits: BTreeSet<RingVersion>,
-    /// Members that are to leave the ring, in any way.
+    /// Members that were staged to leave or be replaced.
     departures: BTreeSet<NodeId>,
     dead: BTreeSet<NodeId>,
     replicas: BTreeSet<u8>,
     /// The ring versions for which a rebalance was requested.
     rebalanced: BTreeSet<RingVersion>,
-    /// Whether a forced ring was requested after a majority was permanently lost. This gives up every
-    /// unresponsive member.
+    /// Whether a forced ring was requested after a majority was permanently lost. Forcing a ring gives up on
+    /// every unresponsive member.
     is_forced: bool,
 }
 
@@ -150,7 +151,7 @@ impl World {
     }
 }
 
-/// Whether a message is a vote that a crash would make its sender forget.
+/// Whether a message carries a vote that its sender has not yet saved.
 fn is_unsaved(saved: &Votes, base: RingVersion, message: &RegisterMessage) -> bool {
     match message {
         RegisterMessage::Promise { ballot, .. } => (saved.base, saved.promised) < (base, *ballot),

@@ -1,9 +1,9 @@
-//! The `rollback` fault: a store is rolled back to a snapshot from the process that has just ended (rule 19,
-//! lost data).
+//! The `rollback` fault: a node crashes, and its store is rolled back to a snapshot taken since its last
+//! start (safety rule 19).
 //!
-//! The checkers treat that store as lost. If a reachable peer has seen a later mark, the node must detect the
-//! rollback itself. Otherwise it is undetectable, and an operator declares the restore just before the node
-//! would use the store.
+//! The checkers treat the store as lost. If a reachable peer has seen a later sync mark, the node must detect
+//! the rollback itself. Otherwise the rollback is undetectable, so an operator declares the restore just
+//! before the node would use the store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::faults::FaultKind;
 
 #[derive(Debug)]
 pub(super) struct Snapshot {
-    /// The store has nothing beyond this mark.
+    /// The store's sync mark when the snapshot was taken. The snapshot contains nothing newer.
     mark: Mark,
     /// The processes that have received an acknowledgement with a later mark.
     witnesses: BTreeSet<Process>,
@@ -37,7 +37,8 @@ enum Stage {
 }
 
 impl World {
-    /// Takes a snapshot of a running node's store. The fault is counted at the rollback.
+    /// Takes a snapshot of a running node's store and schedules the rollback. Always returns `false`, because
+    /// the fault is counted when the rollback happens.
     pub(super) fn take_snapshot(&mut self, node: usize) -> bool {
         let (process, disk) = (self.nodes[node].process(), &self.nodes[node].disk);
         if self.is_current(process) && !self.snapshots.contains_key(&node) && !disk.is_damaged() {
@@ -84,8 +85,8 @@ impl World {
         }
     }
 
-    /// If a step accepts a restored store, checks it and has the operator declare the restore. Returns
-    /// whether the step must be discarded.
+    /// If a step accepts a restored store, checks that the rollback was undetectable, and has the operator
+    /// declare the restore. Returns whether the step must be discarded.
     pub(super) fn intercept_restore(&mut self, node: usize, effects: &[Effect]) -> bool {
         let accepts =
             |effect: &Effect| matches!(effect, Effect::Observe(Observation::StoreAccepted));

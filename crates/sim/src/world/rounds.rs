@@ -1,15 +1,18 @@
-//! Checks collection rounds (rule 13) with a global view of steps and disks, for the checker `bounds`. This
-//! catches a resurrected version or a false promise when it happens, whether or not a client would notice.
+//! Checks collection rounds (safety rule 13) with a global view of steps and disks. This catches a
+//! resurrected version or a false promise when it happens, whether or not a client would notice. Violations
+//! are reported under `bounds`.
 //!
-//! - A node that agrees to a round is not at that round yet, has no hint of the partition and no
-//!   quarantined object, and has refilled what it had lost.
-//! - When the first owner drops, all owners and all nodes that may have hints are durably at the round, or
-//!   have lost their store after all had agreed. No disk has a version that is being purged.
-//! - A purged version is never written again, nor sent with that round's number. If a request resends a frame
-//!   with a later round, it sends the node's current state.
-//! - No state is accepted that was read before the node's own round, and none before that round is
-//!   known.
-//! - No node mints for a key under an actor id that it has dropped with that key, or which was pruned from it.
+//! - A node agrees to a round only if it hasn't reached that round yet, holds no hints or quarantined objects
+//!   for the partition, and has refilled any lost data.
+//! - When the first owner drops the collected objects, every owner and every possible hint holder has durably
+//!   reached the round, unless it lost its store after all had agreed. No disk holds a version that is being
+//!   purged.
+//! - A purged version is never written again, or sent with the number of the round that purged it. A frame
+//!   that is resent with a later round carries the node's current state.
+//! - A node accepts no state that was read in a round earlier than its own, and no state while its own round
+//!   is unknown.
+//! - A node never mints for a key under an actor id that it dropped along with the key, or that was pruned
+//!   from the key's version vector.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,13 +45,13 @@ pub(super) struct Rounds {
     key_indices: BTreeMap<Token, usize>,
     /// Actor ids under which a node may no longer mint for a key, as (node, key, actor).
     retired_actors: BTreeSet<(usize, usize, ActorId)>,
-    /// Nodes that lost the number of a partition's round with their store and have not learned it again.
+    /// Nodes that lost a partition's round number along with their store and have not relearned it.
     pub(super) unknown_rounds: BTreeSet<(usize, Partition)>,
     /// The states that requests have sent, and the round at which each was read.
     pub(super) sent_states: BTreeMap<(Process, RequestId), (CollectRound, EncodedState)>,
     /// The earliest round among each read's responses.
     pub(super) read_rounds: BTreeMap<(Process, RequestId), CollectRound>,
-    /// Rounds to which a node agreed with a store that it lost before all owners had agreed.
+    /// Rounds in which a node agreed and then lost its store before all owners had agreed.
     invalidated: BTreeSet<(Partition, CollectRound)>,
 }
 
@@ -185,7 +188,7 @@ impl World {
         purged.find_in(&state()?, until)
     }
 
-    /// Checks a change of a node's round.
+    /// Checks an update to a node's round record.
     fn check_entry(&mut self, node: usize, shard: u8, partition: Partition, new: RoundRecord) {
         if new.is_known {
             self.rounds.unknown_rounds.remove(&(node, partition));
@@ -259,8 +262,8 @@ impl World {
         }
     }
 
-    /// Retires actor ids for a key: all actors of a dropped state on this node, and pruned actors on all
-    /// nodes.
+    /// Retires actor ids for a key. If the state is dropped, all its actors are retired on this node. Pruned
+    /// actors are retired on all nodes.
     fn retire_actors(
         &mut self,
         node: usize,
@@ -278,7 +281,7 @@ impl World {
         }
     }
 
-    /// Checks that all participants have agreed by the time the first owner drops.
+    /// Checks that all participants have agreed by the time the first owner drops the collected objects.
     fn check_decision(&mut self, partition: Partition, round: CollectRound) {
         if self.rounds.invalidated.contains(&(partition, round)) {
             let violation = "dropped in a round although a node lost its store after agreeing";
@@ -293,8 +296,8 @@ impl World {
         for index in indices {
             let node = &self.nodes[index];
             let entry = durable_entry(&node.disk, partition);
-            // The node may have learned the round again after the loss without having it on disk. After
-            // another crash it knows no round.
+            // After a loss, the node may have relearned the round in memory only, so another crash makes it
+            // unknown again.
             let is_lost = node.store_lost
                 || !entry.is_known
                 || self.rounds.unknown_rounds.contains(&(index, partition));
@@ -356,7 +359,7 @@ pub(super) fn latest_entry(disk: &Disk, partition: Partition) -> RoundRecord {
     value.and_then(|value| decode_entry(&key, value)).map(|(_, entry)| entry).unwrap_or_default()
 }
 
-/// A partition's round entry that would survive a crash.
+/// A partition's durable round entry.
 fn durable_entry(disk: &Disk, partition: Partition) -> RoundRecord {
     let key = entry_key(partition);
     let value = disk.durable(Keyspace::Meta, &key);

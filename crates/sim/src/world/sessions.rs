@@ -1,6 +1,7 @@
-//! Clients with sliding sessions, and the checker `expiry` (rule 25). Each session is created with a short
-//! TTL. Its client then renews it, puts a plain value after it expires, or abandons it. In the end, every
-//! acknowledged renewal and put must be readable, and no disk may still hold an abandoned session's value.
+//! Clients with sliding sessions, and the `expiry` checker (safety rule 25). Each session is created with a
+//! short TTL. Its client then renews it, overwrites it with a plain value after it expires, or abandons it.
+//! At the end of the run, every acknowledged renewal and put must be readable, and no disk may still hold an
+//! abandoned session's value.
 
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FollowUp {
     Renewed,
-    /// A plain put without a context follows its expiry.
+    /// Overwritten by a plain put without a context after it has expired.
     Overwritten,
     Abandoned,
 }
@@ -143,9 +144,9 @@ impl World {
         }
         match session.follow_up {
             FollowUp::Abandoned => true,
-            // Only membership compares clocks.
+            // Skew is harmless only in elastic clusters, where membership compares the clocks.
             FollowUp::Renewed if self.is_elastic() => true,
-            // By the minting replica's clock, a put may come before the expiry.
+            // With skewed clocks, the minting replica may see the put as preceding the expiry.
             FollowUp::Renewed | FollowUp::Overwritten => {
                 !self.faults.is_enabled(FaultKind::ClockSkew)
             }

@@ -24,7 +24,7 @@ use crate::payload::CallId;
 use crate::rng::Chance;
 use crate::tracer::Subject;
 
-/// A shard's invariants are checked once in this many events, since the check walks its caches.
+/// The number of events between shard invariant checks, which are expensive because they walk the caches.
 const INVARIANT_CHECK_INTERVAL: u64 = 101;
 
 impl World {
@@ -168,7 +168,8 @@ impl World {
                 self.start_writer(process);
             }
             Effect::SetTimer { at: due, timer } => {
-                // A request that waits for a connection has sent no frame that would reveal its id.
+                // Learn the request id from the timer, because a request that is waiting for a connection
+                // hasn't sent a frame yet.
                 if let (Timer::Deadline(request) | Timer::Hedge(request), Some(call)) =
                     (timer, call)
                 {
@@ -192,7 +193,8 @@ impl World {
                 collections.dropped += u64::from(dropped);
                 collections.pruned += u64::from(pruned);
             }
-            // Without membership, every node knows the only ring and all buckets.
+            // These are no-ops without membership, since every node then knows the fixed ring and all
+            // buckets.
             Effect::NewerRing { peer, version } => {
                 self.step_membership(process.node, MembershipInput::NewerRing { peer, version });
             }
@@ -320,7 +322,8 @@ impl World {
         }
     }
 
-    /// Records collected tombstones. Those that are dropped by a handover still exist on the new owners.
+    /// Records collected tombstones. Ignores those dropped in a handover, since they still exist on the new
+    /// owners.
     fn record_collected(&mut self, process: Process, effects: &[Effect]) {
         for (name, dots) in collected_objects(effects, &self.nodes[process.node].disk) {
             let index = self.layout.keys.iter().position(|key| *key == name);
@@ -334,17 +337,18 @@ impl World {
         }
     }
 
-    /// Finds the blind delete that a write belongs to. Such a delete writes in whichever step ends its read,
-    /// even a step for a broken connection. If that ends several reads, the deletes continue in call order,
-    /// skipping those already forwarded.
+    /// Finds the blind delete that a write belongs to. A blind delete writes in whichever step completes its
+    /// read, which may be the step that handles a broken connection. If one step completes several reads,
+    /// this matches the deletes in call order, skipping those already forwarded.
     fn next_blind_delete(&self, process: Process, name: &ObjectKey) -> Option<CallId> {
         let deletes = self.pending_deletes(process, name);
         let next = deletes.iter().find(|call| !self.forwarded.contains(call));
         next.or(deletes.first()).copied()
     }
 
-    /// Finds the pending blind delete with this much time remaining. If several reads wait for different
-    /// replicas, a broken connection may end any of them.
+    /// Finds the pending blind delete whose deadline is `remaining` from now. Call order is not enough to
+    /// identify it: if several reads are waiting for different replicas, a broken connection may complete any
+    /// of them.
     fn delete_with_deadline(
         &self,
         process: Process,

@@ -24,11 +24,12 @@ use crate::strong::{ObservedOutcome, State, StrongCall, StrongHistory, StrongOp}
 pub(super) const FIRST_REQUEST_ID: u64 = 1 << 62;
 /// The number of strong keys. Every second one is append-only.
 const KEYS: usize = 60;
-/// How many keys are written at a time, and for how long. Without rotation, values would keep growing, and no
-/// deleted key would stay idle long enough for its tombstone to be collected.
+/// How many keys are written at a time.
 const ACTIVE_KEYS: usize = 6;
+/// How often the active keys change. Without rotation, values would keep growing, and no deleted key would
+/// stay idle long enough for its tombstone to be collected.
 const ROTATION_INTERVAL: Duration = Duration::from_mins(1);
-/// How much longer than its timeout a client waits.
+/// How long past its timeout a client waits for a response.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 /// The maximum TTL that a client sets.
 const MAX_TTL: Duration = Duration::from_secs(2);
@@ -39,7 +40,7 @@ pub(super) struct StrongClients {
     rng: Rng,
     count: usize,
     think_time: Duration,
-    /// Whether clients let the values of every fourth key expire.
+    /// Whether clients set expiry times. They do so only on every fourth key.
     sets_expiry: bool,
     keys: Vec<ObjectKey>,
     /// The latest version of each key that any client has observed.
@@ -101,7 +102,7 @@ impl StrongClients {
         }
     }
 
-    /// An empty history of the keys.
+    /// Creates an empty history for the strong keys.
     pub(super) fn history(&self) -> StrongHistory {
         let append_only = (0..self.keys.len()).map(|key| key % 2 == 0).collect();
         StrongHistory { append_only, ..StrongHistory::default() }

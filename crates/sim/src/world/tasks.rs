@@ -26,8 +26,9 @@ use crate::node::StopState;
 
 /// The first request id of tasks, above those of strong key clients.
 pub(super) const FIRST_REQUEST_ID: u64 = 3 << 61;
-/// How long a node has for each operation, and how much longer a client waits for it.
+/// The timeout of each operation.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long past the timeout a client waits for a response.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 const MAX_VALUE_BYTES: usize = 8 << 20;
 
@@ -78,7 +79,8 @@ struct Mailbox {
 
 #[derive(Default)]
 struct Slot {
-    /// The pending request, until the world takes it. Without an operation, it is a sleep.
+    /// The pending operation and its timeout, until the world takes them. An operation of `None` means a
+    /// sleep.
     request: Option<(Option<Operation>, Duration)>,
     is_done: bool,
     reply: Option<ClientResult>,
@@ -127,7 +129,7 @@ impl Node for SimulatedNode {
         ready(Ok(AdminResponse::TypesEnabled)).boxed()
     }
 
-    /// Without a lock, clients of one node conflict like those of different nodes.
+    /// Takes no lock, so that clients on the same node conflict just like clients on different nodes.
     fn lock(&self, _key: &ObjectKey, _timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {
         ready(Some(Box::new(()) as KeyLock)).boxed()
     }
@@ -150,7 +152,8 @@ impl Node for SimulatedNode {
 }
 
 impl World {
-    /// Returns the first node from `preferred` on that accepts connections. Final reads go only to members.
+    /// Returns the first node that accepts connections, starting at `preferred`. Final reads go only to
+    /// members.
     pub(super) fn node_for_task(&self, preferred: usize) -> usize {
         let is_member = |node: usize| {
             self.rings_in_use().all(|ring| ring.members.contains_key(&self.layout.nodes[node]))

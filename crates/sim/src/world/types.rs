@@ -40,7 +40,7 @@ struct Call {
     object: usize,
     operation: TypedOperation,
     started_at: Instant,
-    /// The start time by the client's wall clock.
+    /// The start time on the client's wall clock.
     sent_at: WallTime,
     /// Each value that the call changes, with the call's index in that value's history.
     records: Vec<(usize, usize)>,

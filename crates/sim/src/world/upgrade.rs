@@ -1,4 +1,4 @@
-//! The life `upgrade`: members start on an older [`Release`], and are upgraded while faults are injected and
+//! The `upgrade` life: members start on an older [`Release`], and are upgraded while faults are injected and
 //! the ring changes. Nodes that join run the current release.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use crate::payload::CallId;
 use crate::release::Release;
 use crate::rng::{Chance, Rng};
 
-/// The old release and the workload, which consecutive seeds cycle through.
+/// The pairs of old release and workload that consecutive seeds cycle through.
 const SCENARIOS: [(Release, Life); 10] = [
     (Release::First, Life::Users),
     (Release::Second, Life::Strong),
@@ -28,7 +28,7 @@ const SCENARIOS: [(Release, Life); 10] = [
     (Release::First, Life::Elastic),
 ];
 
-/// A request may have been planned this long before a shard sends it.
+/// The maximum time between a shard planning a request and sending it.
 const MAX_REQUEST_AGE: Duration = Duration::from_secs(2);
 
 pub(super) const fn scenario(seed: u64) -> (Release, Life) {
@@ -60,7 +60,8 @@ impl MixedReleases {
         }
     }
 
-    /// Whether a shard's messages must suit an old peer. Until the peer's first heartbeat, it can't know.
+    /// Whether a shard knows that `peer` runs an old release, and so must send it only compatible messages.
+    /// It can't know before the peer's first heartbeat.
     pub(super) fn is_known(&self, now: Instant, process: Process, shard: u8, peer: NodeId) -> bool {
         let since = self.known_since.get(&(process, shard)).and_then(|peers| peers.get(&peer));
         since.is_some_and(|&since| now.since(since) > MAX_REQUEST_AGE)

@@ -23,8 +23,9 @@ const CHANGE_INTERVAL: Duration = Duration::from_secs(3);
 pub(super) struct Users {
     rng: Rng,
     tokens: u32,
-    /// The tokens that each node has ever accepted, and those that it later revoked.
+    /// The tokens that each node has ever accepted.
     accepted: BTreeSet<(usize, u32)>,
+    /// The tokens that each node accepted and later revoked.
     revoked: BTreeSet<(usize, u32)>,
 }
 
@@ -46,7 +47,7 @@ impl Users {
         Self { rng, tokens: 0, accepted: BTreeSet::new(), revoked: BTreeSet::new() }
     }
 
-    /// The next request of an operator.
+    /// Generates the next operator request.
     fn request(&mut self) -> AdminRequest {
         let name: UserName = self.rng.pick(&NAMES).parse().expect("a name");
         let grant = Grant { permission: *self.rng.pick(&Permission::ALL), scope: Keys::Everything };

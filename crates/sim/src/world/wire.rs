@@ -1,4 +1,4 @@
-//! Turns a sent message into the one that its receiver decodes, and reports to the checker `wire`.
+//! Passes each message through the wire format, and reports problems to the `wire` checker.
 
 use std::fmt;
 
@@ -12,7 +12,8 @@ use crate::network::Direction;
 use crate::payload::CallId;
 use crate::release::Release;
 
-/// A broken encoder would otherwise be reported for most messages of a run.
+/// The maximum number of reports per run. Without a limit, a broken encoder would produce one for almost
+/// every message.
 const MAX_REPORTS: usize = 5;
 
 impl World {
@@ -48,7 +49,8 @@ impl World {
         let release = self.common_release(direction);
         if release < Release::Current {
             if let Some(fact) = release.unknown_fact(&message) {
-                // Features wait only for members, so a node that has left may be sent any fact.
+                // A feature is enabled once all members support it, so a former member may be sent facts that
+                // it doesn't know.
                 if self.layout.ring.members.contains_key(&self.layout.nodes[direction.to]) {
                     self.report_message(
                         direction,
@@ -70,7 +72,8 @@ impl World {
     fn check_understood(&mut self, direction: Direction, shard: u8, message: &ShardMessage) {
         let (sender, release) = (&self.nodes[direction.from], self.nodes[direction.to].release);
         let peer = self.layout.nodes[direction.to];
-        // If the levels are equal, no heartbeat will reveal the difference.
+        // Releases with the same feature level must always be compatible, because heartbeats can't tell them
+        // apart.
         let must_suit = release.feature_level() == sender.release.feature_level()
             || self.releases.is_known(self.now, sender.process(), shard, peer);
         if release < sender.release && must_suit {

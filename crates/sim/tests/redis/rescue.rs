@@ -75,7 +75,7 @@ fn repeated_rescue_applies_increments_once() {
     send(&pair.cluster, &["INCRBY k 100"]);
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Known);
-    // The cluster now has the beginning of this run.
+    // Extend the run of increments whose first part the cluster already has.
     send(&pair.removed, &["INCRBY k 2"]);
     assert_eq!(pair.rescue(&head(), DoubtfulPolicy::Skip), RescueOutcome::Merged);
     assert_eq!(pair.cluster.command(0, "GET k"), Reply::text("107"));
@@ -101,7 +101,8 @@ fn deleted_members_stay_deleted() {
     send(&pair.cluster, &["SREM k a"]);
     assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [RescueOutcome::Known; 2]);
     assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));
-    // The cluster has never had `c`, but its delete has seen the insertion in the head.
+    // The cluster never had the row for `c`, but its delete still covers `c`, because the head records the
+    // insertion.
     send(&pair.cluster, &["DEL k", "SADD k d"]);
     assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [RescueOutcome::Known; 3]);
     assert_eq!(pair.cluster.command(0, "SCARD k"), Reply::Integer(1));

@@ -125,7 +125,8 @@ impl OpenError {
         Self::Damaged { dir: dir.to_path_buf(), detail }
     }
 
-    /// The engine reads only its own files, so a missing or truncated file means damage.
+    /// Classifies an engine's I/O error. The engine reads only its own files, so a missing or truncated file
+    /// means damage.
     pub(crate) fn from_engine_io(dir: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::NotFound

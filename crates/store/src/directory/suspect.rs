@@ -1,9 +1,9 @@
 //! The `suspect` marker file, which records that a store hit disk damage, and why.
 //!
 //! Small values share a block with a single checksum. If a block is damaged, the engine can't tell which keys
-//! it held, can't skip it, and fails permanently when it has to compact it. Such a store accepts no more
-//! writes, and must be checked and repaired before further use (rule 19, lost data; the trap "damaged
-//! blocks"). The marker triggers that at the next start, even after a crash.
+//! it held, can't skip it, and fails permanently when it has to compact it. The store then rejects writes
+//! until it has been checked and repaired (safety rule 19, lost data; the trap "damaged blocks"). The marker
+//! triggers the check at the next start, even after a crash.
 
 use std::fs::{self, File};
 use std::io;

@@ -50,7 +50,7 @@ struct State {
     /// The number of modifying calls so far.
     calls: u64,
     fault: Option<(u64, Fault)>,
-    /// The bytes that were freed and not written again since the fault was set.
+    /// The bytes freed since the fault was set, minus those that have been reused.
     freed_bytes: usize,
     largest_sync: usize,
 }

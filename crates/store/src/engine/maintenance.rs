@@ -18,7 +18,7 @@ use super::{Engine, MAX_L0_TABLES, MAX_SEALED_MEMTABLES, View};
 use crate::index::{Entry, Levels, MergeIter, Table, TableWriter, op_key, table_name};
 use crate::log::Location;
 
-/// Entries processed between throttle points, which takes a millisecond or two.
+/// The number of entries processed between throttle points: a millisecond or two of work.
 const ENTRIES_PER_CHUNK: usize = 1024;
 /// The cleaner rewrites values in batches of about this size, since each batch blocks commits.
 const CLEAN_BATCH_BYTES: usize = 256 * 1024;
@@ -31,8 +31,9 @@ const MAX_DEAD_SEGMENTS: u64 = 64;
 
 /// The state of background maintenance.
 pub(super) struct Maintenance {
-    /// The state as it is on disk, and its number.
+    /// The contents of the current state file.
     state: State,
+    /// The number of the current state file.
     state_number: u64,
     next_table: u64,
     /// Damaged segments, which are kept until nothing refers to them.
@@ -122,7 +123,7 @@ impl Engine {
             || dead > 2 * live + MAX_DEAD_SEGMENTS * self.sizes.segment
     }
 
-    /// The set of tables can't change while this lock is held.
+    /// Takes the maintenance lock. The set of tables can't change while it is held.
     pub(super) fn lock_maintenance(&self) -> MutexGuard<'_, Maintenance> {
         self.maintenance.lock()
     }
@@ -136,7 +137,8 @@ impl Engine {
         Ok(maintenance)
     }
 
-    /// Failed removals are retried at the next step.
+    /// Frees old state files, unused segments and obsolete tables. Failed removals are retried at the next
+    /// step.
     fn free_unused(&self, maintenance: &mut Maintenance) -> io::Result<()> {
         if maintenance.has_old_state {
             State::remove_before(&*self.disk, maintenance.state_number)?;
@@ -202,7 +204,7 @@ impl Engine {
                 if let Entry::Location(location) = entry
                     && let Some(usage) = state.segments.get_mut(&location.segment)
                 {
-                    // The count comes from the disk, so only tests may rely on it.
+                    // The count was read from disk and may be wrong, so assert only in debug builds.
                     debug_assert!(
                         usage.live >= location.length.into(),
                         "a flush counted the value"
@@ -306,8 +308,8 @@ impl Engine {
         });
         let number = maintenance.state_number + 1;
         if let Err(error) = state.write(&*self.disk, number) {
-            // The state may have reached the disk anyway, so its tables can be deleted only after it is
-            // durably removed.
+            // The state file may have reached the disk despite the error, so remove it durably before
+            // deleting the new tables that it refers to.
             if State::remove(&*self.disk, number).is_ok() {
                 let new_tables =
                     tables.tables().filter(|table| !maintenance.has_table(table.number));

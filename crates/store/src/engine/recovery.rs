@@ -28,8 +28,8 @@ pub(crate) struct RecoveryReport {
 }
 
 impl Engine {
-    /// Opens the store on a disk that holds nothing else. `id` is used only for a new store, and must be
-    /// unique.
+    /// Opens the store on `disk`, which must hold no other files. `id` is used only for a new store, and must
+    /// be unique.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         sizes: Sizes,
@@ -80,7 +80,7 @@ impl Engine {
             throttle: OnceLock::new(),
         };
         if let Some(gap) = engine.gap() {
-            // A flush would move the replay past the gap.
+            // Stop maintenance too, because a flush would advance the replay position past the gap.
             engine.stop(&gap.to_string());
         }
         Ok((engine, RecoveryReport { torn_bytes, damaged, missing_segment }))

@@ -1,7 +1,7 @@
 //! The state file: which tables and segments the store consists of, and where the replay of its log begins.
 //!
 //! Each state is written to a new file, `N.state`, as a checksum followed by JSON. The newest intact file
-//! wins. Its predecessor is removed once it is durable.
+//! wins. Once a new file is durable, its predecessor is removed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +28,7 @@ pub(super) struct State {
 /// The space usage of a log segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SegmentUsage {
-    /// How many bytes tables refer to. Some of these references may be hidden by newer entries.
+    /// The number of bytes referenced by tables, including references shadowed by newer entries.
     pub(super) live: u64,
     /// Where the last frame ends.
     pub(super) end: u64,
@@ -68,7 +68,8 @@ impl State {
                 return Ok(Some((*number, state)));
             }
         }
-        // The first state is written before anything else. A crash may have torn it.
+        // The first state file is written before anything else, so if there is no other file, the store is
+        // new, even if a crash tore that file.
         if numbers.len() <= 1 && names.iter().all(|name| parse_file_name(name).is_some()) {
             return Ok(None);
         }

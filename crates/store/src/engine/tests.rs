@@ -63,7 +63,7 @@ fn apply(model: &mut Model, op: &WriteOp) {
     };
 }
 
-/// Everything in the store, read key by key and by scans, which must agree.
+/// Returns the store's contents, and checks that scans and point reads agree.
 fn contents(engine: &Engine) -> Model {
     let mut model = Model::new();
     let full_range = KeyRange { from: Bytes::new(), to: Bytes::new() };
@@ -218,7 +218,7 @@ fn maintenance_never_resurrects_old_values() {
                 engine.maintain(true).expect("done");
             }
         });
-        // Callers treat a short page as the end of a scan, so no other page may be short.
+        // Callers treat a short page as the end of a scan, so only the last page may be short.
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
                 let mut range = KeyRange { from: Bytes::new(), to: Bytes::new() };
@@ -285,7 +285,8 @@ fn damaged_value_fails_only_its_key() {
     assert!(engine.get(Keyspace::Objects, &[2]).is_ok(), "an overwrite repairs the key");
 }
 
-/// The cleaner skips a segment with an unreadable sector, but a merge fails on such a table.
+/// The cleaner skips a segment with an unreadable sector, but an unreadable sector in a table fails the
+/// merge.
 #[test]
 fn unreadable_sector_is_reported_as_damage() {
     let disk = SimulatedDisk::new();

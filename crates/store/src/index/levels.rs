@@ -77,7 +77,7 @@ impl Levels {
         self.levels.iter().flatten()
     }
 
-    /// The most extra disk space that a merge may need, in bytes.
+    /// An upper bound on the extra disk space that a merge needs, in bytes.
     pub(crate) fn max_merge_bytes(&self, first_level: u64) -> u64 {
         let total = self.tables().map(|table| table.bytes).sum::<u64>();
         total.min(2 * first_level + self.levels.first().map_or(0, |level0| total_bytes(level0)))
@@ -140,7 +140,7 @@ impl Levels {
         Some(MergeJob { level, upper, lower, drops_deletions, split_keys: split_keys.collect() })
     }
 
-    /// The tables of a level that have keys within the range of `tables`.
+    /// The tables in `level` that overlap the key range of `tables`.
     fn overlapping(&self, level: usize, tables: &[Arc<Table>]) -> &[Arc<Table>] {
         let level = self.levels.get(level).map_or(&[][..], |level| level);
         let first = tables.iter().map(|table| &table.first_key).min();

@@ -14,7 +14,7 @@ use super::{Entries, Entry, index_key, is_object};
 use crate::keyspaces;
 use crate::log::{DamagedValue, Location};
 
-/// Values of at least this many bytes stay in the log. The index refers to them.
+/// Values of at least this many bytes stay in the log, and the index stores only their location.
 const LARGE_VALUE_BYTES: usize = 512;
 /// The approximate memory overhead of an entry, excluding its key and value.
 const ENTRY_OVERHEAD: usize = 100;
@@ -171,7 +171,8 @@ impl Memtable {
     }
 }
 
-/// Copies the key and any inline value, since `op` may point into a much larger network buffer.
+/// Builds the index entry for `op`. Copies the key and any inline value, since `op` may point into a much
+/// larger network buffer.
 fn to_entry(location: Location, op: &WriteOp) -> (Bytes, Entry) {
     let (keyspace, key, value) = match op {
         WriteOp::Put { keyspace, key, value } => (keyspace, key, value),

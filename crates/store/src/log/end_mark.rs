@@ -81,7 +81,7 @@ impl EndMarkWriter {
         Ok(Self { file, log_id, newest: first.max(second), next_slot: usize::from(first > second) })
     }
 
-    /// Durably records that a segment of `segment_bytes` has its first frame, which ends at `end`.
+    /// Durably records a new segment's length and the end of its first frame.
     pub(super) fn start_segment(&mut self, end: Position, segment_bytes: u64) -> io::Result<()> {
         self.write(EndMark { end, segment_bytes })
     }
@@ -94,7 +94,7 @@ impl EndMarkWriter {
     }
 
     fn write(&mut self, mark: EndMark) -> io::Result<()> {
-        // An empty segment has nothing to lose, and the next start may free it.
+        // Don't mark an empty segment: it has no data to lose, and the next start may free it.
         if mark.end.offset == 0 || mark <= self.newest {
             return Ok(());
         }
@@ -105,7 +105,7 @@ impl EndMarkWriter {
     }
 }
 
-/// A missing, torn or unreadable slot reads as the default mark.
+/// Reads both slots. A missing, torn or unreadable slot yields the default mark.
 fn read_slots(disk: &dyn Disk, log_id: u64) -> io::Result<[EndMark; 2]> {
     let file = disk.reader(NAME);
     let read = |offset| {

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The frame checksum excludes the values, so a frame with a damaged value still yields all its keys. Every
-//! checksum also covers the log id and the segment number. Neither stale data in a recycled segment nor a
-//! copy of a log stored as a value can therefore pass as part of this segment.
+//! checksum also covers the log id and the segment number, which prevents stale data in a recycled segment,
+//! or a log stored inside a value, from being mistaken for part of this segment.
 
 use std::ops::Range;
 

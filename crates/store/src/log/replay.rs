@@ -29,7 +29,7 @@ pub(super) type Apply<'a> = &'a mut dyn FnMut(Location, Result<WriteOp, DamagedV
 /// Follows the frames from segment to segment.
 pub(super) struct Replay<'a> {
     log_id: u64,
-    /// Changes up to here are in tables.
+    /// Changes up to this position have already been flushed to tables.
     from: Position,
     apply: Apply<'a>,
     /// The last frame that was applied.

@@ -16,10 +16,10 @@ use crate::disk::{Disk, ReadFile, WriteFile};
 const MIN_SPARES: usize = 2;
 /// Freed segments are recycled until there are this many spares. The rest are removed.
 const MAX_SPARES: usize = 4;
-/// A new segment's size is about the log's size divided by this, up to the maximum. A small store thus uses
-/// little space, and a new one opens quickly.
+/// A new segment is sized at roughly `1 / GROWTH_DIVISOR` of the log, up to the maximum, so that a small
+/// store uses little space and a new store opens quickly.
 const GROWTH_DIVISOR: u64 = 8;
-/// The smallest segment size is the maximum divided by this.
+/// The ratio of the maximum segment size to the minimum.
 const MIN_SIZE_DIVISOR: u64 = 16;
 /// Zeros are written and synced in chunks, to avoid delaying other syncs.
 const FILL_CHUNK_BYTES: usize = 256 * 1024;
@@ -96,7 +96,7 @@ impl Segments {
     /// The log's disk usage, excluding spare segments.
     pub(super) fn used_bytes(&self) -> u64 {
         let spare_bytes = self.spares.lock().ready.iter().map(|segment| segment.capacity).sum();
-        // The two numbers are not read atomically.
+        // Saturate, because the two totals are not read atomically.
         self.total_bytes.load(Ordering::Relaxed).saturating_sub(spare_bytes)
     }
 
@@ -116,8 +116,8 @@ impl Segments {
         let _guard = self.prepare_lock.lock();
         let Some(old) = self.get(number) else { return Ok(()) };
         let bytes = old.length()?;
-        // Keep an undersized segment only if one would otherwise have to be created, since starting must not
-        // need free space.
+        // Recycle an undersized segment only if that avoids creating a new one, because startup must work
+        // without free disk space.
         let max_spares = if bytes < self.next_size() { MIN_SPARES } else { MAX_SPARES };
         if self.spares.lock().ready.len() >= max_spares || bytes > self.max_bytes {
             self.disk.remove(&name(number))?;
@@ -161,7 +161,7 @@ impl Segments {
         self.has_large_frames.store(bytes >= frames * LARGE_FRAME_BYTES, Ordering::Relaxed);
     }
 
-    /// The next segment to write. Waits only if none is ready.
+    /// Takes the next spare segment for writing. Blocks only if one has to be prepared first.
     pub(super) fn take(&self) -> io::Result<Segment> {
         loop {
             if let Some(segment) = self.spares.lock().ready.pop_front() {

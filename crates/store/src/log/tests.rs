@@ -16,7 +16,7 @@ fn open(disk: &SimulatedDisk) -> io::Result<(LogWriter, Contents, Vec<Bytes>)> {
     open_with(disk, SEGMENT_BYTES)
 }
 
-/// Like [`open`], but even the first segments have [`SEGMENT_BYTES`].
+/// Like [`open`], but even the first segments are [`SEGMENT_BYTES`] long.
 fn open_large(disk: &SimulatedDisk) -> io::Result<(LogWriter, Contents, Vec<Bytes>)> {
     open_with(disk, 16 * SEGMENT_BYTES)
 }

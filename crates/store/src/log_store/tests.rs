@@ -41,8 +41,8 @@ fn full_range() -> KeyRange {
     KeyRange { from: Bytes::new(), to: Bytes::new() }
 }
 
-/// Damages the table with the first keys. Damage to the newest keys could go unnoticed, since a start replays
-/// the log's tail.
+/// Damages the table with the lowest keys. Damage to the newest keys could go unnoticed, since they are
+/// replayed from the log at startup.
 fn damage_first_table(dir: &Path) {
     let data = dir.join("data");
     let disk = RealDisk::open(data.clone(), MAX_OPEN_FILES).expect("opens");

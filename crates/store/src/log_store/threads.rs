@@ -25,12 +25,12 @@ const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum delay between reclaims. After a slow reclaim, the delay is nine times its duration.
 const MIN_RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A reclaim starts once the freed bytes reach both this and half the size of the index, which it has to
-/// rewrite.
+/// A reclaim starts once at least this many bytes have been freed. Since it rewrites the index, the freed
+/// bytes must also amount to half the index size.
 const MIN_FREED_BYTES: u64 = 32 << 20;
 
-/// A reclaim stops after this many bytes of concurrent writes. It would never catch up, and regular merges
-/// free the rest.
+/// A reclaim gives up after this many bytes of concurrent writes, because it would never catch up. Regular
+/// merges free the rest.
 const MAX_WRITTEN_BYTES: u64 = 256 << 20;
 
 pub(super) struct Threads {
@@ -43,8 +43,9 @@ pub(super) struct Threads {
 struct Shared {
     state: Mutex<State>,
     changed: Condvar,
-    /// How many bytes batches have freed and written since the last reclaim began.
+    /// The bytes freed by batches since the last reclaim began.
     freed_bytes: AtomicU64,
+    /// The bytes written by batches since the last reclaim began.
     written_bytes: AtomicU64,
 }
 
@@ -85,7 +86,7 @@ impl Threads {
             if is_new {
                 shared.freed_bytes.store(0, Ordering::Relaxed);
                 shared.written_bytes.store(0, Ordering::Relaxed);
-                // Deletions free the data that they shadow only after they are flushed.
+                // Seal the memtable, because deletions free no space until they are flushed.
                 engine.seal();
             }
             shared.start_step(engine.has_backlog() || is_reclaiming);

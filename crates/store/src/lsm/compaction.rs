@@ -1,5 +1,4 @@
-//! Protects fjall's background work by reserving disk space for compactions, and by stalling writers while it
-//! is behind.
+//! Reserves disk space for fjall's compactions, and stalls writers while its background work is behind.
 //!
 //! A compaction that runs out of space kills fjall's worker, which stops all writes. The node therefore
 //! refuses new values while there is still space for the largest compaction ([`headroom_bytes`]).
@@ -17,17 +16,20 @@ const MIB: u64 = 1024 * 1024;
 const MAX_COMPACTION_BYTES: u64 = 1024 * MIB;
 /// Space for the next flushed tables and the next journal.
 const NEW_FILE_BYTES: u64 = 128 * MIB;
-/// A compaction also rewrites fragmented value log files, at most the value log's size divided by this.
+/// A compaction also rewrites fragmented value log files: at most `1 / VALUE_REWRITE_DIVISOR` of the value
+/// log.
 const VALUE_REWRITE_DIVISOR: u64 = 4;
 /// The maximum number of write buffers waiting to be flushed.
 const MAX_SEALED: usize = 3;
-/// Reclaims run at most this often, and take up at most a tenth of the time.
+/// The minimum time between the starts of two reclaims.
 const MIN_RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
+/// Limits reclaims to a tenth of the elapsed time.
 const RECLAIM_INTERVAL_FACTOR: u32 = 10;
-/// Compactions are retried, since fjall skips one while another is in progress.
+/// The maximum number of compactions per reclaim. Retries are needed because fjall skips a compaction while
+/// another is in progress.
 const MAX_ATTEMPTS: usize = 20;
 
-/// How much free space the engine may need before it frees any.
+/// The free disk space that compaction may consume before it releases any.
 pub(super) fn headroom_bytes(objects: &Keyspace) -> u64 {
     let tables = table_bytes(objects);
     let values = objects.disk_space().saturating_sub(tables);
@@ -44,8 +46,8 @@ fn table_bytes(objects: &Keyspace) -> u64 {
 /// fjall's worker normally does this, but not while it is writing a table. The buffer would then grow without
 /// bound, and the rotation request sent by each write could fill the worker's queue, deadlocking the worker.
 ///
-/// Blocks while [`MAX_SEALED`] buffers are waiting to be flushed. fjall would block at one more, but would
-/// not notice if its worker failed in the meantime.
+/// Blocks while [`MAX_SEALED`] buffers are waiting to be flushed. That is one below fjall's own limit, at
+/// which it would block without noticing a worker failure.
 pub(super) fn seal_if_full(
     database: &Database,
     keyspace: &Keyspace,
@@ -55,7 +57,7 @@ pub(super) fn seal_if_full(
         return Ok(());
     }
     while keyspace.sealed_memtable_count() >= MAX_SEALED {
-        // Fails once the worker has failed.
+        // This returns an error if the worker has failed, which ends the wait.
         database.persist(PersistMode::Buffer)?;
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -66,8 +68,9 @@ pub(super) fn seal_if_full(
 /// compactions, which never start while new values are refused.
 #[derive(Debug, Default)]
 pub(super) struct Reclaimer {
-    /// The number of writes so far, and its value when the last reclaim started.
+    /// The number of writes so far.
     writes: AtomicU64,
+    /// The value of `writes` when the last reclaim started.
     writes_at_last_run: AtomicU64,
     is_stopped: Arc<AtomicBool>,
     last_run: Mutex<Option<ReclaimRun>>,
@@ -114,9 +117,10 @@ impl Reclaimer {
         let duration_slot = Arc::clone(&duration);
         let builder = std::thread::Builder::new().name("stator-reclaim".to_owned());
         let thread = builder.spawn(move || {
-            // After a failure the next write fails too, and reports it.
+            // Ignore errors: the next write will also fail and report them.
             let _ = compact(&objects, &is_stopped);
-            // The engine keeps replaced files for older snapshots until the next write buffer is full.
+            // Release replaced files now. fjall would otherwise keep them for older snapshots until the next
+            // write buffer fills up.
             let seqno = snapshots.get();
             if snapshots.open_snapshots() == 0 {
                 let _ = objects.tree.get_version_history_lock().maintenance(objects.path(), seqno);

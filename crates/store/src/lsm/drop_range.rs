@@ -1,8 +1,8 @@
 //! Removes every key of a range: one tombstone per key, in bounded batches.
 //!
-//! The engine has no range delete that its journal records. Its tree can drop whole tables, but
-//! replaying an older journal would undo that. A keyspace for each partition could be dropped at once,
-//! but would need its own memtable and files at all times, for an event as rare as a change of the ring.
+//! fjall has no journaled range delete. It can drop whole tables, but replaying an older journal would
+//! restore their keys. A keyspace per partition could be dropped in one step, but each would permanently need
+//! its own memtable and files, which is too costly for an event as rare as a ring change.
 
 use bytes::Bytes;
 use fjall::OwnedWriteBatch;
@@ -37,7 +37,8 @@ pub(super) fn drop_range(
     }
 }
 
-/// The first keys of `range`. Values are not read, so damaged ones can be removed too.
+/// Returns the first `KEYS_PER_BATCH` keys in `range`. Does not read values, so that keys with damaged values
+/// can be removed too.
 fn first_keys(
     store: &FjallStore,
     keyspace: Keyspace,

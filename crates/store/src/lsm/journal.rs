@@ -1,14 +1,14 @@
-//! Checks the engine's journals before the engine opens them.
+//! Checks fjall's journals before fjall opens them.
 //!
-//! A crash of the machine may leave the end of the journal torn, since the pages of the batch being
-//! written reach the disk in any order. The engine itself would then refuse to open (for a complete
-//! batch with a wrong checksum), and for damage in the middle it would silently cut off every
-//! acknowledged batch after it. So this module checks the journals first, by one rule:
+//! A machine crash can tear the end of the journal, because the pages of the last batch may reach the disk in
+//! any order. fjall refuses to open a journal with a complete batch whose checksum is wrong, and after damage
+//! in the middle of a journal it silently discards all later batches, even acknowledged ones. This module
+//! therefore checks the journals first, relying on one invariant:
 //!
-//! *the store has at most one unsynced batch, so a torn batch can only be the last one of the newest
-//! journal. Anything else that is broken was once complete and has been damaged on disk.*
+//! *The store has at most one unsynced batch, so only the last batch of the newest journal can be torn. Any
+//! other broken batch was once complete and has since been damaged on disk.*
 //!
-//! A torn end is cut off, as after any crash. Damage is an error, and nothing is changed.
+//! A torn tail is truncated. Damage is reported as an error, and the files are left unchanged.
 //!
 //! ```text
 //! batch = start, items, end          start = 1, item count: u32, sequence number: u64
@@ -31,11 +31,11 @@ const END: u8 = 3;
 const CLEAR: u8 = 4;
 const TRAILER: &[u8; 4] = b"FJL\x03";
 
-/// The end of the newest journal that was cut off at opening: a batch torn by a crash. It was never
+/// A write that was torn by a crash, and discarded from the end of the journal or log on open. It was never
 /// synced, so it was never reported as durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// How many bytes were cut off.
+    /// The number of bytes discarded.
     pub bytes: u64,
 }
 
@@ -113,8 +113,8 @@ struct BrokenBatch {
 }
 
 impl BrokenBatch {
-    /// Whether a complete batch follows this one. It may begin at any byte, since the lengths before it
-    /// can't be trusted. Its checksum rules out a chance match.
+    /// Whether a complete batch follows this one. Tries every byte offset, since the broken batch's lengths
+    /// can't be trusted. The checksum rules out accidental matches.
     fn is_followed_by_valid_batch(&self) -> io::Result<bool> {
         for offset in 1..self.rest.len() {
             let mut candidate = &self.rest[offset..];
@@ -126,7 +126,8 @@ impl BrokenBatch {
     }
 }
 
-/// Whether `bytes` starts with a batch header and an item. This avoids computing a checksum at most offsets.
+/// Whether `bytes` starts with a batch header and an item. This cheap test rules out most offsets without
+/// computing a checksum.
 fn looks_like_batch(bytes: &[u8]) -> bool {
     bytes[0] == START && matches!(bytes.get(START_LEN), Some(&(ITEM | CLEAR)))
 }
@@ -156,7 +157,7 @@ fn read_without_trailing_zeros(reader: &mut impl Read) -> io::Result<Vec<u8>> {
             rest.truncate(rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
             return Ok(rest);
         }
-        // A journal is preallocated, so most of its end is zeros. Comparing whole slices is fast.
+        // Journals are preallocated, so the tail is mostly zeros. Compare whole chunks for speed.
         if chunk[..length] == zero_chunk[..length] {
             zeros += length;
             continue;
@@ -245,7 +246,7 @@ impl<R: Read> ChecksumReader<'_, R> {
     }
 }
 
-/// Disk space of the journals in `dir`, in bytes. Unreadable ones count as zero.
+/// The disk usage of the journals in `dir`, in bytes. Unreadable journals count as zero.
 pub(super) fn disk_bytes(dir: &Path) -> u64 {
     let journals = list(dir).unwrap_or_default();
     let files = journals.iter().filter_map(|(_, path)| crate::file_system::metadata(path).ok());

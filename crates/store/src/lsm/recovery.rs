@@ -28,7 +28,7 @@ const TABLES_DIR: &str = "keyspaces";
 /// The only format whose journals [`journal`] can read.
 const MARKER_CONTENT: &[u8] = b"FJL\x03";
 
-/// Whether a directory has a store of this engine.
+/// Whether `dir` contains a fjall store.
 pub(super) fn exists_in(dir: &Path) -> bool {
     fs::read(dir.join(MARKER)).is_ok_and(|marker| marker.starts_with(&MARKER_CONTENT[..3]))
         || file_system::exists(&dir.join(TABLES_DIR))
@@ -123,10 +123,9 @@ fn options(keyspace: Keyspace, settings: &FjallSettings) -> KeyspaceCreateOption
     let options =
         KeyspaceCreateOptions::default().max_memtable_size(settings.buffer_bytes(keyspace));
     match keyspace {
-        // Indexes and filters of all tables stay in memory, which takes about three bytes per object.
-        // The engine would otherwise load those of the lower levels through its cache, each of them
-        // hundreds of KiB: with ten million objects and 32 MiB of cache, a look-up cost nearly twice as
-        // much.
+        // Pin the indexes and filters of all tables in memory, at about three bytes per object. Otherwise,
+        // fjall would load them through its cache for the lower levels, hundreds of KiB at a time. With ten
+        // million objects and a 32 MiB cache, that nearly doubled the cost of a lookup.
         Keyspace::Objects => options
             .index_block_pinning_policy(PinningPolicy::all(true))
             .index_block_partitioning_policy(PartitioningPolicy::all(false))

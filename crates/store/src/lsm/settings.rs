@@ -33,8 +33,8 @@ impl FjallSettings {
     /// The size of the journals that the engine preallocates, in bytes.
     pub const MIN_JOURNAL_BYTES: u64 = 64 * MIB;
 
-    /// The size of a keyspace's write buffer, in bytes. Hints are short-lived, and the node's own records few
-    /// and small.
+    /// The size of a keyspace's write buffer, in bytes. Hints are short-lived and the node's own records are
+    /// few and small, so both get smaller buffers.
     pub(super) const fn buffer_bytes(&self, keyspace: Keyspace) -> u64 {
         match keyspace {
             Keyspace::Objects => self.write_buffer_bytes,
@@ -50,9 +50,9 @@ impl Default for FjallSettings {
             max_journal_bytes: 128 * MIB,
             // See `L0_THRESHOLD`. Doubling this would gain little.
             write_buffer_bytes: 32 * MIB,
-            // Measured with 219,000 puts of 1 KiB: 2.4 KB are written for each, against 3.9 KB (growing
-            // with the store) if values go through compaction. A get takes 1 to 2 us more CPU. Smaller
-            // values gain little over the pointer that replaces them.
+            // Measured over 219,000 puts of 1 KiB: each put writes 2.4 KB with the value log, and 3.9 KB
+            // without it (more as the store grows). In exchange, a get takes 1 to 2 us more CPU. Smaller
+            // values gain little from being replaced with a pointer.
             separation_threshold: 1024,
             workers: 1,
             max_open_files: 900,

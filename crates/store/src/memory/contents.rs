@@ -1,7 +1,7 @@
-//! The content of a memory disk: the newest state, and an undo log of what is not synced.
+//! The contents of a memory disk: the latest state, and an undo log of unsynced changes.
 //!
-//! With the newest state and an undo log, rather than the synced state and a redo log, a read is a
-//! single look-up, and a sync only empties the log.
+//! Using an undo log rather than a redo log means that a read is a single lookup, and a sync only has to
+//! clear the log.
 
 use std::collections::BTreeMap;
 
@@ -107,7 +107,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Rolls back all but the first `keep_count` unsynced batches, which become durable.
+    /// Makes the first `keep_count` unsynced batches durable, and rolls back the rest.
     pub(super) fn lose_unsynced(&mut self, keep_count: usize) {
         for batch in std::mem::take(&mut self.unsynced).into_iter().skip(keep_count).rev() {
             for undo in batch.into_iter().rev() {

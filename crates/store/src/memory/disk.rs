@@ -11,8 +11,8 @@ use super::MemoryStore;
 use super::contents::{Contents, Map};
 use crate::keyspaces::PerKeyspace;
 
-/// A disk in memory. Clones are cheap handles to the same disk, which lives as long as any of them or a
-/// store opened on it.
+/// An in-memory disk. Clones are cheap handles to the same disk, which lives until all handles and stores are
+/// dropped.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     contents: Arc<RwLock<Contents>>,
@@ -30,8 +30,8 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// Opens the disk, as a starting process does. An earlier store on it is closed without losing
-    /// anything; crash the disk first to lose unsynced data.
+    /// Opens a store on the disk, simulating a process start. Any previous store is closed without data loss.
+    /// To lose unsynced data, crash the disk first.
     pub fn open(&self) -> MemoryStore {
         let generation = self.contents.write().next_generation();
         MemoryStore::from_contents(Arc::clone(&self.contents), generation)
@@ -56,19 +56,19 @@ impl MemoryDisk {
         self.contents.write().corrupt(keyspace, key)
     }
 
-    /// A backup of the synced data.
+    /// Takes a snapshot of the synced data.
     pub fn snapshot(&self) -> MemorySnapshot {
         MemorySnapshot { maps: self.contents.write().synced_maps() }
     }
 
-    /// Replaces all data by an old backup. The open store is closed.
+    /// Replaces all data with `snapshot`, and closes the open store.
     pub fn restore(&self, snapshot: &MemorySnapshot) {
         let mut contents = self.contents.write();
         contents.replace(snapshot.maps.clone());
         contents.next_generation();
     }
 
-    /// Loses everything, as if the disk was replaced by an empty one. The open store is closed.
+    /// Erases all data, as if the disk had been replaced, and closes the open store.
     pub fn wipe(&self) {
         let mut contents = self.contents.write();
         contents.replace(PerKeyspace::default());

@@ -124,7 +124,7 @@ fn copy_all(
                 }
             }
             stores.new.write_with(|engine| engine.commit_if_absent(&batch))?;
-            // The next objects are probably as large as these.
+            // Size the next step on the assumption that its objects are about as large as these.
             let target_size = batch.len() * STEP_BYTES / batch.bytes().max(1);
             batch_size = target_size.clamp(1, MAX_OBJECTS_PER_STEP.min(2 * batch_size));
             steps += 1;

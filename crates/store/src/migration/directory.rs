@@ -61,8 +61,8 @@ fn disk_usage(dir: &Path) -> io::Result<u64> {
     bytes.sum()
 }
 
-/// Moves fjall's files into a subdirectory. A crash at any point leaves either a plain fjall store, or a
-/// layout that older versions of Stator refuse and that the next call completes.
+/// Moves fjall's files into a subdirectory. A crash at any point leaves either a plain fjall store or a
+/// partial move. Older versions of Stator refuse to open a partial move, and the next call completes it.
 pub(super) fn move_fjall_files(dir: &Path) -> Result<(), OpenError> {
     let _lock = lock(dir)?;
     let move_files = || {

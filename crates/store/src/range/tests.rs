@@ -21,7 +21,7 @@ fn inverted_range_is_empty() {
     assert_eq!(bounds(&range), None);
 }
 
-/// Short keys with few byte values, so that shared prefixes and 0xFF are frequent.
+/// Generates short keys from a small alphabet, so that shared prefixes and 0xFF bytes are common.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let byte = prop_oneof![Just(0x00), Just(0x01), Just(0xfe), Just(0xff), any::<u8>()];
     vec(byte, 0..4)

@@ -14,7 +14,7 @@ use stator_store::{
 
 use crate::engines::{full_range, open_fjall, put_batch};
 
-/// Checks that of `a`, `b` and `c` only `b` is reported as damaged.
+/// Asserts that `b` is reported as damaged, and that `a` and `c` are intact.
 fn assert_b_is_damaged(store: &impl Store) {
     let error = StoreError::Corrupt { keyspace: Keyspace::Objects, key: "62".into() };
     assert!(error.to_string().contains("62"));
@@ -168,7 +168,7 @@ fn count_damage(dir: &Path) -> usize {
 /// The number of small objects, many of which share a block. Each key is a 2-byte number.
 const SMALL_OBJECTS: u16 = 2000;
 
-/// A store of small objects, all in tables, one block of which is damaged.
+/// Creates a store of small objects, flushes them to tables, and damages one block.
 fn store_with_damaged_block() -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open_fjall(dir.path());

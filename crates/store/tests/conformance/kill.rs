@@ -10,7 +10,7 @@ use crate::engines::{for_each_disk_engine, open_existing};
 
 /// Batches per write.
 const BATCHES: u64 = 3;
-/// How many acknowledgements the parent waits for before it kills the child, round by round.
+/// For each round, the number of acknowledgements that the parent waits for before killing the child.
 const ACKS_BEFORE_KILL: [usize; 4] = [1, 12, 60, 200];
 
 #[test]

@@ -1,4 +1,4 @@
-//! The three placement strategies, and the load that each gives every node.
+//! The three placement strategies, and the per-node load that each produces.
 
 use std::fmt;
 

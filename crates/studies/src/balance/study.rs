@@ -20,16 +20,16 @@ pub struct Study {
     pub keys: usize,
     /// Exponents of Zipf's law.
     pub exponents: Vec<f64>,
-    /// T of strategies 1 and 2.
+    /// The numbers of tokens per node (T) to try for strategies 1 and 2.
     pub tokens: Vec<usize>,
-    /// Q of strategy 3.
+    /// The partition counts (Q) to try for strategy 3.
     pub partitions: Vec<PartitionCount>,
 }
 
 /// One point of the figure.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Point {
-    /// The skew.
+    /// The Zipf exponent of the key popularity.
     pub exponent: f64,
     pub strategy: Strategy,
     /// The size of the metadata on each node.
@@ -73,7 +73,7 @@ impl Study {
             .collect()
     }
 
-    /// Bytes and efficiency of all points, for one seed.
+    /// Measures the metadata size and efficiency of every point for one seed.
     fn measure(&self, seed: u64, strategies: &[Strategy]) -> Vec<(usize, f64)> {
         let rng = Rng::from_seed(seed);
         let build = |strategy: &Strategy| {
@@ -95,12 +95,12 @@ impl Study {
 }
 
 impl Point {
-    /// The mean over all seeds.
+    /// Returns the mean efficiency over all seeds.
     pub fn mean(&self) -> f64 {
         self.efficiencies.iter().sum::<f64>() / self.efficiencies.len() as f64
     }
 
-    /// The worst and the best seed.
+    /// Returns the lowest and highest efficiency over all seeds.
     pub fn range(&self) -> (f64, f64) {
         let worst = self.efficiencies.iter().copied().fold(f64::INFINITY, f64::min);
         (worst, self.efficiencies.iter().copied().fold(0.0, f64::max))
@@ -113,7 +113,7 @@ impl Point {
         )
     }
 
-    /// The point in one line of text.
+    /// Formats the point as one line of text.
     pub fn text(&self) -> String {
         let (worst, best) = self.range();
         format!(

@@ -42,7 +42,8 @@ fn total_load_equals_replica_count() {
 
 #[test]
 fn planner_balances_uniform_load_optimally() {
-    // 256 · 3 replicas among 30 nodes: 25.6 each, 26 at most. Keys add noise of their own.
+    // 256 · 3 replicas on 30 nodes is 25.6 per node on average and 26 at most. The random keys add some
+    // noise.
     let uniform = Popularity::zipf(1_000_000, 0.0, &mut Rng::from_seed(7));
     let placement = Placement::new(Strategy::Plan(q(256)), SIZE, &mut Rng::from_seed(1));
     let actual = efficiency(&placement.loads(&uniform));

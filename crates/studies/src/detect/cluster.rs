@@ -106,7 +106,7 @@ fn ring(nodes: usize) -> Ring {
 }
 
 impl Cluster {
-    /// A cluster whose nodes all start within the first second.
+    /// Creates a cluster whose nodes all start within the first second.
     pub fn new(setup: Setup, rng: &Rng) -> Self {
         let ring = Arc::new(ring(setup.nodes));
         let saved = Facts { ring: Some(ring), ..Facts::default() };
@@ -184,12 +184,12 @@ impl Cluster {
         }
     }
 
-    /// Pauses a node for `duration`, like SIGSTOP. Its events are deferred until then.
+    /// Pauses a node for `duration`, like SIGSTOP. Its events are deferred until it resumes.
     pub fn pause(&mut self, node: usize, duration: Duration) {
         self.nodes[node].paused_until = self.now.after(duration);
     }
 
-    /// Everything sent from one node to another is lost from now on.
+    /// Cuts the link from `from` to `to`, dropping all future frames in that direction.
     pub fn cut(&mut self, from: usize, to: usize) {
         self.links.cut(from, to);
     }

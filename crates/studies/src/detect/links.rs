@@ -120,7 +120,7 @@ mod tests {
         Instant::from_micros(seconds * 1_000_000)
     }
 
-    /// Arrivals of 10,000 frames that were sent every tenth of a second.
+    /// Sends 10,000 frames, 100 ms apart, and returns their arrival times.
     fn arrivals(network: Network) -> Vec<Option<Instant>> {
         let mut links = Links::new(network, 2, Rng::from_seed(1));
         let sent = (0..10_000).map(|n| Instant::from_micros(n * 100_000));

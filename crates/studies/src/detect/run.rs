@@ -1,4 +1,5 @@
-//! One seed: a quiet time in which every suspicion is a mistake, then deaths, then one-way cuts.
+//! Runs one seed in three phases: a fault-free period in which every suspicion is a mistake, then node
+//! deaths, then one-way cuts.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use stator_sim::rng::Rng;
 
 /// Long enough for the detectors to fill their sample window of a hundred heartbeats.
 const WARM_UP: Duration = Duration::from_mins(3);
-/// The minimum healthy time before the next fault. A random delay of up to the same length is added, in
-/// microseconds.
+/// The minimum healthy time between faults. Random jitter of up to the same duration is added, with
+/// microsecond resolution.
 const MIN_FAULT_GAP: Duration = Duration::from_mins(2);
-/// A suspicion that lasts this long counts as permanent: fewer than one in ten thousand frames from a dead
-/// node arrive later.
+/// A suspicion that lasts this long counts as permanent, because fewer than one in ten thousand frames are
+/// delayed longer.
 const MIN_SUSPICION_TIME: Duration = Duration::from_secs(30);
 /// After this long, a failure counts as undetected.
 const DETECTION_TIMEOUT: Duration = Duration::from_mins(10);
@@ -28,7 +29,7 @@ pub struct RunConfig {
     pub seed: u64,
     /// How long mistakes are counted.
     pub quiet_time: Duration,
-    /// How many nodes die one after another, and how many links are then cut one way.
+    /// The number of successive node deaths, which are followed by the same number of one-way cuts.
     pub deaths: u32,
     pub setup: Setup,
 }

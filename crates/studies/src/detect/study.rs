@@ -17,17 +17,17 @@ use stator_sim::seeds::for_each_ordered;
 pub struct Study {
     /// The seeds to run for each setting.
     pub seeds: Range<u64>,
-    /// Nodes of the cluster; at least two.
+    /// The number of nodes; at least two.
     pub nodes: usize,
     /// How long mistakes are counted for each seed.
     pub quiet_time: Duration,
-    /// How many deaths, and how many cuts, for each seed.
+    /// The number of node deaths per seed, and also the number of one-way cuts.
     pub deaths: u32,
     pub thresholds: Vec<f64>,
     pub delays: Vec<Delays>,
-    /// The rates of loss.
+    /// The frame loss rates, in percent.
     pub lost_percents: Vec<u32>,
-    /// Whether frames overtake each other.
+    /// Whether frames can be reordered.
     pub order: Order,
 }
 
@@ -91,7 +91,7 @@ impl Row {
         })
     }
 
-    /// The row in one line of text.
+    /// Formats the row as one line of text.
     pub fn text(&self) -> String {
         let network = self.setup.network;
         let (name, lost) = (name_of(&network.delays), network.lost_percent);

@@ -22,7 +22,8 @@ fn seconds(time: Duration) -> f64 {
     time.as_secs_f64()
 }
 
-/// Each of three observers notices three deaths, and each end notices three cuts.
+/// Asserts that each of the three deaths was detected by all three survivors, and each of the three cuts by
+/// both ends.
 fn assert_all_detected(stats: &DetectorStats) {
     assert_eq!(stats.undetected(), 0, "{stats:?}");
     let counts = [&stats.death, &stats.cut_receiver, &stats.cut_sender].map(DetectionTimes::count);

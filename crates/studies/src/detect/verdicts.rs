@@ -1,5 +1,5 @@
-//! Tracks which peers each node considers down, and since when. The source is the published views, which
-//! routing uses.
+//! Tracks which peers each node considers down, and since when, according to the views that it publishes for
+//! routing.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use stator_core::identity::NodeId;
 use stator_core::ring::view::{Suspicion, View};
 use stator_core::time::Instant;
 
-/// The verdict of every node on every other.
+/// Each node's verdict on each of its peers.
 #[derive(Debug)]
 pub struct Verdicts {
     nodes: usize,
@@ -19,7 +19,7 @@ pub struct Verdicts {
 /// Suspicions of peers that were alive and reachable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mistakes {
-    /// How often a trusted peer was suspected.
+    /// The number of times a live peer became suspected.
     pub count: u64,
     /// The total duration, over all pairs.
     pub total: Duration,
@@ -62,7 +62,7 @@ impl Verdicts {
         }
     }
 
-    /// Returns since when `observer` has considered `peer` down, if it does.
+    /// Returns the time at which `observer` marked `peer` as down, or `None` if it is not marked down.
     pub fn down_since(&self, observer: usize, peer: usize) -> Option<Instant> {
         self.down_since[observer * self.nodes + peer]
     }
@@ -72,7 +72,7 @@ impl Verdicts {
         self.down_since[observer * self.nodes..][..self.nodes].fill(None);
     }
 
-    /// From now on, until [`Self::stop_counting`], every suspicion is a mistake.
+    /// Starts counting every suspicion as a mistake, until [`Self::stop_counting`] is called.
     pub fn start_counting(&mut self, now: Instant) {
         self.mistakes = Mistakes::default();
         self.counting_since = Some(now);

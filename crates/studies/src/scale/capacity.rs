@@ -42,8 +42,9 @@ pub struct Config {
     pub costs: Costs,
 }
 
-/// N and R of the load.
+/// The number of replicas (N).
 const REPLICAS: u8 = 3;
+/// The read quorum.
 const R: usize = 2;
 
 /// The results for one configuration.
@@ -81,7 +82,7 @@ fn skew(loads: &[f64]) -> f64 {
 }
 
 impl Row {
-    /// The request rate that saturates the busiest node, per second.
+    /// The cluster-wide requests per second that saturate the busiest node.
     pub fn capacity(&self) -> f64 {
         let busiest = self.cpu_micros.iter().copied().fold(0.0, f64::max);
         self.config.cores * 1e6 / busiest

@@ -56,8 +56,8 @@ enum Event {
 }
 
 impl Cluster {
-    /// Creates a cluster of `nodes` nodes, up to `max_machines` of them real machines. These all start within
-    /// the first heartbeat interval.
+    /// Creates a cluster of `nodes` nodes. Up to `max_machines` run real state machines, which all start
+    /// within the first heartbeat interval.
     pub fn new(nodes: usize, max_machines: usize, partitions: PartitionCount, rng: &Rng) -> Self {
         let mut ids: Vec<NodeId> = {
             let mut rng = rng.child("ids");
@@ -67,7 +67,8 @@ impl Cluster {
         let facts = facts(&ids, partitions);
         let machine = |index: usize| {
             let random = rng.child(&format!("machine {index}")).into_random();
-            // A node publishes its own fact, which will match the one that the others start with.
+            // Leave out the node's own fact. At startup it publishes one that matches what its peers already
+            // have.
             let mut peer_facts = facts.clone();
             peer_facts.nodes.remove(&ids[index]);
             let restored = RestoredState {
@@ -238,7 +239,7 @@ fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
     Facts { ring: Some(Arc::clone(&ring)), nodes, ..Facts::default() }
 }
 
-/// The ring after all have joined at once.
+/// Builds the ring that results when all nodes join at once.
 fn ring(ids: &[NodeId], partitions: PartitionCount) -> Ring {
     let member = |index| Member { name: name(index), zone: zone(index), weight: Weight::DEFAULT };
     let initial_ring = Ring::bootstrap(CLUSTER, partitions, 3, ids[0], member(0));

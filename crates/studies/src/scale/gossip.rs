@@ -53,7 +53,7 @@ impl Row {
         count as f64 / self.machines as f64 / self.duration.as_secs_f64()
     }
 
-    /// Messages of this kind that a node sends in a second.
+    /// Messages of this kind that a node sends per second.
     pub fn messages(&self, kind: Kind) -> f64 {
         self.rate(self.traffic.get(kind).messages)
     }
@@ -73,7 +73,7 @@ impl Row {
         format!("{:>5} {:>8}{} | {:>9} B/s", "nodes", "machines", kinds.concat(), "all")
     }
 
-    /// The row in one line of text.
+    /// Formats the row as one line of text.
     pub fn text(&self) -> String {
         let kinds = Kind::ALL
             .map(|kind| format!(" | {:>11.2} {:>13.1}", self.messages(kind), self.bytes(kind)));
@@ -81,7 +81,7 @@ impl Row {
         format!("{:>5} {:>8}{kinds} | {total:>13.1}", self.nodes, self.machines)
     }
 
-    /// The row as a JSON document, with rates per node and second.
+    /// Returns the row as a JSON document. Rates are per node per second.
     pub fn json(&self) -> Value {
         let kinds = Kind::ALL.map(|kind| {
             let figures = json!({"messages": self.messages(kind), "bytes": self.bytes(kind)});

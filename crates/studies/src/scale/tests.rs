@@ -94,7 +94,7 @@ fn every_request_is_counted_once() {
 
 #[test]
 fn busiest_node_limits_capacity() {
-    // Three nodes, all of them primaries of everything: 20 + 3 · 15 for a put, 20 + 2 · 10 for a get.
+    // All three nodes are primaries for every key, so a put costs 20 + 3 · 15 and a get costs 20 + 2 · 10.
     let row = load(3).compute();
     assert!(is_close(row.cost(), f64::midpoint(65.0, 40.0)), "{}", row.cost());
     assert!(is_close(row.skew(), 1.0), "{}", row.skew());

@@ -19,7 +19,7 @@ pub enum Kind {
     Digest,
     /// Facts that the peer is missing.
     Delta,
-    /// Operators' pushes, votes, holds.
+    /// All other messages: pushes of operator changes, their acknowledgements, and ring votes.
     Other,
 }
 
@@ -52,7 +52,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
     pub messages: u64,
-    /// Includes framing and encryption, but not TCP/IP headers.
+    /// The total size, including framing and encryption but not TCP/IP headers.
     pub bytes: u64,
 }
 

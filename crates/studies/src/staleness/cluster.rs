@@ -19,8 +19,9 @@ use stator_sim::tuning::Tuning;
 
 /// The maximum number of in-flight requests per shard.
 const MAX_REQUESTS: usize = 10_000;
-/// The minimum and maximum latency of a commit and of a sync.
+/// The minimum and maximum commit latency.
 const COMMIT_LATENCY: [Duration; 2] = [Duration::from_micros(20), Duration::from_micros(200)];
+/// The minimum and maximum sync latency.
 const SYNC_LATENCY: [Duration; 2] = [Duration::from_micros(500), Duration::from_millis(3)];
 
 /// The nodes and their event queue.

@@ -18,7 +18,7 @@ use super::path::Path;
 use stator_sim::payload::{CallId, payload};
 use stator_sim::rng::Rng;
 
-/// How long after an acknowledgement reads begin, in milliseconds.
+/// The delays between a write's acknowledgement and the read that follows, in milliseconds.
 pub const READ_DELAYS_MS: [u64; 5] = [0, 1, 5, 10, 50];
 /// The mean time between two writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(4);
@@ -38,7 +38,7 @@ pub struct Study {
     pub nodes: usize,
     /// The distribution of frame delays.
     pub path: Path,
-    /// Quorums of writes and reads.
+    /// The read and write quorums to measure.
     pub settings: Vec<QuorumSetting>,
     /// The number of writes per setting and read delay.
     pub writes: u32,
@@ -144,8 +144,9 @@ struct Run<'a> {
     rng: Rng,
     /// The pending trials, by the id of their current call.
     trials: BTreeMap<u64, Trial>,
-    /// Indexed by cell, ordered by setting and then by read delay.
+    /// The number of reads per cell. Cells are ordered by setting and then by read delay.
     reads: Vec<u32>,
+    /// The number of stale reads per cell.
     stale: Vec<u32>,
 }
 

@@ -1,8 +1,8 @@
 //! The queue of messages awaiting encryption. Small messages overtake the unsent chunks of large ones.
 //!
-//! Invariant: no message waits for more than one chunk of a large message, and between two chunks a large
-//! message waits only for the small ones queued meanwhile. Small messages keep their order. So do large ones,
-//! which are sent one at a time, one chunk per record.
+//! Invariant: a small message waits for at most one chunk of a large message, and between two chunks a large
+//! message waits only for the small messages queued in the meantime. Order is preserved within each size
+//! class. Large messages are sent one at a time, one chunk per record.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use super::{CHUNK, FrameError, HEADER_LEN, LAST_CHUNK, append_frame};
 use crate::transport::{MAX_PLAINTEXT, Sealer, TransportError};
 
-/// Messages above this size are chunked. It equals 2 ms at 1 Gbit/s. Each chunk costs a write, and a copy on
+/// Messages above this size (2 ms at 1 Gbit/s) are chunked. Each chunk costs a write, and a copy on
 /// reassembly.
 pub const MAX_UNCHUNKED_LEN: usize = 256 * 1024;
 /// The maximum chunk size. A chunk and its header fill one record.
@@ -21,7 +21,7 @@ pub const MAX_BATCH: usize = 32 * 1024;
 /// An empty buffer keeps at most this much memory for its next use.
 const MAX_IDLE_CAPACITY: usize = 1024 * 1024;
 
-/// The messages that wait to be encrypted for one peer.
+/// One peer's outgoing messages, awaiting encryption.
 #[derive(Debug)]
 pub struct FrameQueue {
     /// Whether the peer supports chunked messages.
@@ -36,7 +36,7 @@ pub struct FrameQueue {
 }
 
 impl FrameQueue {
-    /// An empty queue. Large messages are split only if the peer supports `chunking`.
+    /// Creates an empty queue. `chunking` says whether the peer accepts large messages in chunks.
     pub fn new(chunking: bool) -> Self {
         Self {
             chunking,
@@ -87,7 +87,7 @@ impl FrameQueue {
         self.batch_start = None;
     }
 
-    /// The number of waiting bytes, including headers.
+    /// The number of queued bytes, including headers.
     pub fn len(&self) -> usize {
         self.frames.len() + self.large_bytes
     }

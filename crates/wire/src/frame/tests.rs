@@ -142,7 +142,8 @@ fn rejects_header_with_both_chunk_flags() {
     assert!(matches!(reader.next_frame(), Err(FrameError::Oversized { .. })));
 }
 
-/// A node reserves memory for a client's message by its declared length, which chunking would hide.
+/// A node reserves memory for a client message based on its declared length, and chunking would hide the
+/// total length.
 #[test]
 fn rejects_chunks_unless_enabled() {
     for flag in [CHUNK, LAST_CHUNK] {

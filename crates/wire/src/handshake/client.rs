@@ -1,7 +1,7 @@
-//! The handshake between a client and a node: the same as between nodes, but with the client key.
+//! The handshake between a client and a node. It works like the peer handshake, but uses the client key.
 //!
-//! Invariant: a dialler that uses the client key gets a client connection, whatever it claims. A node's
-//! hello with that key is refused.
+//! Invariant: a dialler that uses the client key gets a client connection, whatever it claims. A peer hello
+//! sent with the client key is refused.
 
 use bytes::Bytes;
 use snow::{Builder, HandshakeState};
@@ -14,7 +14,7 @@ use crate::proto::client_hello::{ClientGreeting, decode_client_greeting, encode_
 use crate::secret::{ClientKey, Keyring};
 use crate::transport::Transport;
 
-/// The result of a successful handshake, for the client.
+/// The client-side result of a successful handshake.
 #[derive(Debug)]
 pub struct ClientEstablished {
     pub transport: Transport,
@@ -77,7 +77,7 @@ pub struct ClientHandshakeResponse {
 }
 
 impl ClientResponder {
-    /// Decrypts the first message with the client key of any secret of the keyring.
+    /// Decrypts the first message, trying the client key of each secret in the keyring.
     pub(super) fn accept(keyring: &Keyring, message: &[u8]) -> Result<Self, HandshakeError> {
         for key in keyring.client_keys() {
             let mut noise = build(key.as_bytes(), Builder::build_responder)?;
@@ -120,7 +120,7 @@ impl ClientResponder {
         Ok(ClientHandshakeResponse { message, outcome })
     }
 
-    /// Refuses the client. Returns the message, including its header; close the connection after it.
+    /// Refuses the client. Returns the message, including its header. Close the connection after sending it.
     pub fn refuse(mut self, refusal: &Refusal) -> Result<Bytes, HandshakeError> {
         write(&mut self.noise, &encode_client_greeting(&ClientGreeting::Refusal(refusal.clone())))
     }

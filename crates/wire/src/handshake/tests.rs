@@ -75,7 +75,7 @@ fn handshake_exchanges_hellos() {
     }
 }
 
-/// This also covers releases without cipher negotiation, whose hello equals one that prefers
+/// This also covers releases without cipher negotiation, since their hello reads as a preference for
 /// ChaCha20-Poly1305.
 #[test]
 fn nodes_with_different_ciphers_interoperate() {
@@ -210,7 +210,7 @@ fn negotiates_newest_common_version() {
 fn unknown_hello_fields_are_skipped() {
     let local_hello = hello(1, Lane::Shard(1));
     let payload = encode_greeting(Greeting::Hello(&local_hello));
-    // Field 1, the hello, begins with its number and its length, one byte each.
+    // The hello is field 1, so the payload begins with a one-byte tag and a one-byte length.
     assert_eq!((payload[0], usize::from(payload[1])), (0x0a, payload.len() - 2));
     let unknown_field = [0xc2, 0x3e, 3, b'n', b'e', b'w'];
     let len = payload[1] + unknown_field.len() as u8;

@@ -17,9 +17,9 @@ use super::generated::peer::{
 use crate::error::WireError;
 
 const MONITOR_CODE: u32 = 6;
-/// Older versions reject any message with an unknown permission. So `backup` is sent as `monitor` on this
-/// bucket, a combination that no operator can grant. Older versions store and gossip it, but allow only what
-/// `monitor` does.
+/// The sentinel bucket for the `backup` permission. Older versions reject any message with an unknown
+/// permission, so `backup` is sent as `monitor` on this bucket, a combination that no operator can grant.
+/// Older versions store and gossip the grant, but treat it as plain `monitor`.
 const BACKUP_BUCKET: &[u8] = b"backup";
 
 impl From<&Access> for AccessMessage {

@@ -1,4 +1,4 @@
-//! A bucket's properties, with the time and node of its creation and last changes.
+//! A bucket's properties, including when and on which node it was created and last changed.
 
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
 use stator_core::identity::NodeId;

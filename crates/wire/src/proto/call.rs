@@ -1,7 +1,7 @@
 //! Encodes and decodes client calls.
 //!
-//! A call's field numbers start at 101, above those of every message between nodes, so that the two can never
-//! be confused.
+//! A call's field numbers start at 101, above all field numbers in peer messages, so that a call can never be
+//! mistaken for a peer message.
 
 use std::time::Duration;
 

@@ -50,7 +50,7 @@ codes! {
     StageSlot { Membership = 1, Weight = 2, Zone = 3, Replicas = 4, Rebalance = 5 }
 }
 
-/// The code of the refusal that carries the replica's `Epoch`.
+/// The wire code for `ReplicateRefusal::Behind`, whose epoch is sent in a separate field.
 pub(super) const BEHIND_CODE: u32 = 8;
 
 pub(super) const fn encode_refusal(refusal: ReplicateRefusal) -> u32 {

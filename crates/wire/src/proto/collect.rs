@@ -172,7 +172,8 @@ fn decode_candidates(bytes: &Bytes) -> Result<Vec<Candidate>, WireError> {
 mod tests {
     use super::*;
 
-    /// An older leader would fold the run of the pinned id, which would then count twice.
+    /// If the candidate appeared to match, an older leader would fold the pinned actor's run, which would
+    /// then be counted twice.
     #[test]
     fn pinned_candidate_appears_different_to_older_nodes() {
         let pinned = [(1, ActorId::new(7))].into();

@@ -172,8 +172,8 @@ impl TryFrom<ExchangeResponseMessage> for ShardMessage {
     }
 }
 
-/// Encodes the number of sums (2 bytes), a bitmap of the non-empty ones, and then only those. This saves
-/// space in sparse partitions, where most leaves are empty.
+/// Encodes a list of sums as a 2-byte count, a bitmap that marks the non-empty sums, and then the non-empty
+/// sums themselves. This saves space in sparse partitions, where most leaves are empty.
 pub(super) fn encode_sums(sums: &[TreeSum]) -> Bytes {
     let is_nonempty = |sum: &TreeSum| *sum != TreeSum::default();
     let mut bytes = BytesMut::new();

@@ -44,7 +44,7 @@ pub(crate) fn check_len(field: Field, actual: usize, max_len: usize) -> Result<(
     Ok(())
 }
 
-/// A partition's number. The receiver must check whether its ring has that partition.
+/// Decodes a partition index. The receiver must still check that its ring has that partition.
 pub(crate) fn partition(field: Field, value: u32) -> Result<Partition, WireError> {
     in_range(field, value, 0, PartitionCount::MAX - 1).map(Partition::new)
 }
@@ -69,12 +69,12 @@ pub(crate) fn digest(field: Field, bytes: &[u8]) -> Result<ObjectDigest, WireErr
     Ok(ObjectDigest::new(array16(field, bytes)?))
 }
 
-/// A bucket's name, which shares the frame's bytes.
+/// Decodes a bucket name without copying it out of the frame.
 pub(crate) fn bucket(field: Field, bytes: Bytes) -> Result<BucketName, WireError> {
     BucketName::new(bytes).map_err(|source| WireError::Name { field, source })
 }
 
-/// The name of an object or of a member's row, which shares the frame's bytes.
+/// Decodes the key of an object or member row without copying it out of the frame.
 pub(crate) fn object_key(field: Field, bucket: Bytes, key: Bytes) -> Result<ObjectKey, WireError> {
     ObjectKey::from_encoded_parts(bucket, key).map_err(|source| WireError::Name { field, source })
 }

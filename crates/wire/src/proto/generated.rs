@@ -1,4 +1,4 @@
-//! The messages as Rust, generated from the `.proto` files in `crates/wire/schema`.
+//! Rust message types generated from the `.proto` files in `crates/wire/schema`.
 //!
 //! The code is checked in, so that builds don't need a protobuf compiler. After changing the schema,
 //! regenerate it with `UPDATE_PROTO=1 cargo test -p stator-wire schema`.

@@ -1,4 +1,4 @@
-//! Requests for keys in key order, and their pages.
+//! Requests and response pages for listing keys in sorted order.
 
 use stator_core::identity::NodeId;
 use stator_core::object::Generation;

@@ -1,4 +1,4 @@
-//! Messages between membership actors: heartbeats, gossip and changes of the ring.
+//! Messages between membership actors: heartbeats, gossip and ring changes.
 
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::clocks::ClockSample;

@@ -1,4 +1,4 @@
-//! The content of one version of an object, as a put carries it.
+//! The content of a put: a value, a tombstone or a typed change.
 
 use bytes::Bytes;
 use stator_core::object::{Content, Metadata, Value};

@@ -12,7 +12,7 @@ pub(super) fn encode_mark(mark: Mark) -> Option<MarkMessage> {
     (mark != Mark::default()).then_some(MarkMessage { boot: mark.boot.0, syncs: mark.syncs })
 }
 
-/// Older releases send no mark.
+/// Decodes a sync mark. Falls back to the default, since older releases don't send a mark.
 pub(super) fn decode_mark(message: Option<MarkMessage>) -> Mark {
     message
         .map(|message| Mark { boot: BootNumber(message.boot), syncs: message.syncs })

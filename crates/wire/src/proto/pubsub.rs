@@ -1,4 +1,4 @@
-//! Pub/sub between nodes. The core has no part in it, so its messages are declared here.
+//! Pub/sub between nodes. These messages are declared here because the core isn't involved in pub/sub.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -15,7 +15,7 @@ pub enum PubSubMessage {
     Publish { channel: Bytes, payload: Bytes },
     /// Asks how many subscribers each channel has at the receiver.
     Count { id: u64, channels: Vec<Bytes> },
-    /// The response, in the order of the channels.
+    /// The response to `Count`, with one count per channel, in request order.
     Counts { id: u64, counts: Vec<u64> },
 }
 

@@ -97,7 +97,7 @@ impl TryFrom<ReplicaCountsMessage> for ReplicaCounts {
 
     fn try_from(message: ReplicaCountsMessage) -> Result<Self, WireError> {
         let primaries = byte("replicas.primaries", message.primaries)?;
-        // The two are added when they are displayed, so their sum must fit too.
+        // Primaries and fallbacks are added up for display, so their sum must also fit in a `u8`.
         let max_fallbacks = u32::from(u8::MAX - primaries);
         Ok(Self {
             primaries,

@@ -1,8 +1,8 @@
 //! A ring: its members, and a table that refers to them by position.
 //!
-//! The table is one packed list of small numbers: for each partition, in token order, the positions of
-//! its replicas among the members (counted from 1, in order of preference), then a 0. With three
-//! replicas and up to 127 members this takes four bytes a partition, rather than 24 for three node ids.
+//! The table is a single packed list of small integers. For each partition, in token order, it holds the
+//! owners' 1-based positions in the member list, in order of preference, followed by a 0. With three replicas
+//! and up to 127 members this takes four bytes per partition, rather than 24 for three node ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 

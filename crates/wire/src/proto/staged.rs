@@ -1,4 +1,4 @@
-//! Changes of the ring that are staged but not committed.
+//! Ring changes that are staged but not yet committed.
 
 use stator_core::identity::NodeId;
 use stator_core::membership::facts::StagedFact;

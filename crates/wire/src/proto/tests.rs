@@ -40,7 +40,7 @@ fn to_bytes<T>(value: &T, encode: impl Fn(&T, &mut BytesMut)) -> Bytes {
     out.freeze()
 }
 
-/// The encoding of a message of either lane, or of a file.
+/// Generates the encoding of an arbitrary message or identity file.
 fn any_encoding() -> impl Strategy<Value = Bytes> {
     proptest::prop_oneof![
         values::shard_message().prop_map(|message| to_bytes(&message, encode_shard)),
@@ -86,8 +86,8 @@ impl Mutation {
     }
 }
 
-/// Decodes the bytes as one kind of message. If that succeeds, the message must survive encoding and
-/// decoding, so nothing is accepted that the core could not have produced.
+/// Tries to decode the bytes as one kind of message. Anything that decodes must also round-trip, which shows
+/// that the decoder accepts only what the core could have produced.
 fn decode_as<T: Debug + PartialEq, E: Debug + PartialEq>(
     bytes: &Bytes,
     decode: fn(Bytes) -> Result<T, E>,
@@ -145,7 +145,7 @@ fn consecutive_responses_share_frame_and_mark() {
     );
 }
 
-/// The last message of a frame in either encoding.
+/// Decodes a compact or protobuf frame and returns its last message.
 fn decode_last(frame: Bytes) -> Result<ShardMessage, WireError> {
     let mut last = None;
     decode_shard_frame(frame, |message| last = Some(message))?;

@@ -8,8 +8,8 @@ use super::{TAG_LEN, TransportError};
 use crate::cipher::Cipher;
 
 /// The number of records encrypted with one AES-256-GCM key before both sides rekey. An attacker's advantage
-/// grows with the square of the number of blocks under one key. This many full records are 2^36 blocks, which
-/// bounds it at 2^-57 (the same limit as in RFC 8446, section 5.5).
+/// grows with the square of the number of blocks under one key. This limit allows at most 2^36 blocks, which
+/// bounds the advantage at 2^-57 (as in RFC 8446, section 5.5).
 const RECORDS_PER_KEY: u64 = 1 << 24;
 
 /// A key from the handshake, used as the Noise specification says (revision 34).
@@ -19,7 +19,7 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// The keys of a completed handshake: for sending and for receiving.
+    /// Splits a completed handshake into a send key and a receive key.
     pub(super) fn pair(
         mut noise: HandshakeState,
         cipher: Cipher,

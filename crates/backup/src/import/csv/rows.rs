@@ -1,8 +1,8 @@
 //! Splits CSV into rows and cells.
 //!
-//! The `csv` crate accepts any input: a stray quote swallows the following rows, a row may exhaust memory,
-//! and a quote after a space counts as text. So a filter in front of it limits row sizes, records errors, and
-//! trims the spaces around cells.
+//! The `csv` crate is too lenient: a stray quote swallows the following rows, a single row may exhaust
+//! memory, and a quote after a space counts as text. Its input therefore goes through a filter that limits
+//! row sizes, records syntax errors, and trims the spaces around cells.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -14,7 +14,7 @@ use crate::import::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
 const MAX_ROW_BYTES: usize = 64 << 20;
 const MAX_COLUMNS: usize = 100_000;
 
-/// A row with at least one cell that is not empty.
+/// A row with at least one non-empty cell.
 pub(in crate::import) struct Row {
     /// The line on which the row starts.
     pub(in crate::import) line: u64,
@@ -24,7 +24,7 @@ pub(in crate::import) struct Row {
 }
 
 impl Row {
-    /// The number of cells up to the last one that is not empty.
+    /// The number of cells, excluding trailing empty ones.
     pub(in crate::import) fn width(&self) -> usize {
         (0..self.cells.len())
             .rfind(|column| !self.cells[*column].is_empty())
@@ -84,7 +84,7 @@ enum State {
     BeforeCell,
     Unquoted,
     Quoted,
-    /// After a quote in a quoted cell, which either ends it or is doubled.
+    /// After a quote inside a quoted cell. The quote either closes the cell or starts a `""` escape.
     AfterQuote,
     /// In the spaces after a quoted cell.
     AfterCell,

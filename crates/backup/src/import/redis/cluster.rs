@@ -12,7 +12,7 @@ pub(in crate::import) const SLOTS: usize = 16_384;
 /// How many slots are probed in one round trip.
 const PROBES_IN_FLIGHT: usize = 1024;
 
-/// Which master serves which slots.
+/// The assignment of hash slots to masters.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct SlotMap {
     /// Each master's slots, keyed by `host:port`.
@@ -26,7 +26,7 @@ type Owners = Vec<Option<String>>;
 impl SlotMap {
     /// Fetches the slot map. Returns `None` if the server is not in cluster mode.
     pub(super) async fn read(redis: &mut Connection) -> Result<Option<Self>, Failure> {
-        // Every user may send HELLO, but servers before Redis 6 don't know it.
+        // `HELLO` needs no permissions, but requires Redis 6 or later.
         let is_cluster = match redis.call(&[b"HELLO", b"2"]).await? {
             BytesFrame::Array(fields) => Some(
                 fields
@@ -58,7 +58,8 @@ impl SlotMap {
     }
 }
 
-/// Whether a master is migrating keys to another. `false` if the user may not run `CLUSTER NODES`.
+/// Whether the connected master is migrating slots to another one. Returns `false` if the user may not run
+/// `CLUSTER NODES`.
 pub(super) async fn is_migrating(redis: &mut Connection) -> Result<bool, Failure> {
     let nodes = redis.call(&[b"CLUSTER", b"NODES"]).await?;
     Ok(text(&nodes).is_some_and(|nodes| nodes.contains("->-")))
@@ -85,7 +86,8 @@ fn parse_slots(ranges: &[BytesFrame], own_id: &BytesFrame, server: &str) -> Opti
     Some(owners)
 }
 
-/// Finds the masters for a read-only user, by requesting a key in each slot and recording the redirections.
+/// Discovers the masters without `CLUSTER SLOTS`, which a read-only user may not run. Requests a key in each
+/// slot and records the redirections.
 async fn probe(redis: &mut Connection) -> Result<Owners, Failure> {
     let mut owners = Vec::with_capacity(SLOTS);
     for keys in key_per_slot().chunks(PROBES_IN_FLIGHT) {
@@ -134,7 +136,7 @@ fn key_per_slot() -> Vec<String> {
     keys
 }
 
-/// Formats `host:port`. A node with an unknown host is assumed to be on the queried server's.
+/// Formats `host:port`. An unknown host defaults to the host of `server`.
 fn address(host: &str, port: &str, server: &str) -> String {
     match host {
         "" | "?" => format!("{}:{port}", server.rsplit_once(':').map_or(server, |(host, _)| host)),

@@ -66,7 +66,7 @@ impl Connection {
             let args = [Some(&b"AUTH"[..]), user, Some(&password)];
             redis.call_ok(&args.into_iter().flatten().collect::<Vec<_>>()).await?;
         }
-        // A connection begins in database 0, and a read-only user may not send SELECT.
+        // Skip `SELECT` for the default database, since a read-only user may not be allowed to run it.
         if db != 0 {
             redis.call_ok(&[b"SELECT", db.to_string().as_bytes()]).await?;
         }
@@ -177,7 +177,7 @@ impl Connection {
         }
     }
 
-    /// The error for a reply that doesn't fit `command`.
+    /// The error for an unexpected reply to `command`.
     pub(super) fn invalid_reply(&self, command: &str) -> Failure {
         Failure::new(format!("Redis at {} sent an invalid answer to {command}", self.server))
     }
@@ -193,7 +193,7 @@ impl Connection {
             Failure::new(format!("the connection to Redis at {server} was lost: {reason}"));
         failure.with_advice(match (self.has_replied, self.is_encrypted) {
             (true, _) => RETRY_ADVICE,
-            // With TLS 1.3, a server refuses a client only after the handshake.
+            // With TLS 1.3, a rejected client certificate only surfaces after the handshake.
             (false, true) => CLIENT_CERT_ADVICE,
             (false, false) => PORT_ADVICE,
         })

@@ -18,7 +18,7 @@ async fn delete(inner: &Inner, timeout: Duration) -> Result<SourcedResponse, Fai
     inner.execute(&name, request, Effect::Write, &options).await
 }
 
-/// The client must notice the recovery although no request fails and the ring doesn't change.
+/// The client must notice the recovery even though no request fails and the ring doesn't change.
 #[tokio::test]
 async fn suspected_node_is_used_after_recovery() {
     let fakes = cluster(3).await;

@@ -150,7 +150,7 @@ fn dispatch(frame: Bytes, pending: &Pending) -> Option<Disconnect> {
 enum WriterExit {
     /// All links to this connection were dropped.
     Dropped,
-    /// The node accepts no more data.
+    /// Encrypting or writing to the socket failed.
     WriteFailed(String),
 }
 

@@ -14,7 +14,7 @@ pub(crate) fn object(bucket: &str, key: &str) -> ObjectKey {
     ObjectKey::new(bucket, Key::new(bytes(key)).expect("a name"))
 }
 
-/// Five nodes; the one partition is owned by 3, 1 and 5.
+/// A five-node topology whose only partition is owned by nodes 3, 1 and 5.
 pub(crate) fn topology() -> Topology {
     let ring = fake::ring(4, &[1, 2, 3, 4, 5].map(node), vec![node(3), node(1), node(5)]);
     let addresses =

@@ -62,7 +62,7 @@ impl Get {
         }
     }
 
-    /// Whether a connection to a primary is being made.
+    /// Whether this node is currently connecting to any primary.
     pub(super) fn any_primary_connecting(&self, cx: &StepContext<'_>) -> bool {
         let me = cx.view.me;
         self.primaries().iter().any(|&node| node != me && cx.peers.is_connecting(cx.view, node))
@@ -112,7 +112,8 @@ impl Get {
         }))
     }
 
-    /// Returns the read repair to run after replying, or `None` if no replica is stale or has yet to respond.
+    /// Returns the read repair to run after replying, or `None` if all contacted replicas have responded and
+    /// are up to date.
     pub(in crate::coordinator) fn read_repair(
         &self,
         response: &GetResponse,

@@ -34,7 +34,7 @@ impl ReadPayload {
 #[derive(Clone, Debug)]
 struct ReplicaRead {
     node: NodeId,
-    /// When the state was requested, while that request is outstanding.
+    /// When the outstanding state request was sent, if there is one.
     state_requested_at: Option<Instant>,
     digest_requested_at: Option<Instant>,
     /// The response, and the collection round at which it was read.

@@ -36,7 +36,7 @@ impl Get {
         }
     }
 
-    /// A replica requires a later epoch.
+    /// Handles a replica's response that the get's epoch is stale.
     pub(super) fn on_behind(
         &mut self,
         from: NodeId,
@@ -55,9 +55,11 @@ impl Get {
         self.on_view_changed(ring)
     }
 
-    /// Returns the latest round among the responses if a response from an earlier round differs from those at
-    /// that round. Returns `None` if that round was already requested: a replica that still responds from an
-    /// earlier one doesn't support the request field, so its response is accepted as is.
+    /// Returns the round to restart at if the responses straddle a collection round, that is, if a state from
+    /// an earlier round matches no response from the latest round.
+    ///
+    /// Returns `None` if the get has already requested the latest round. A replica that still responds from
+    /// an earlier round doesn't support that request field, so its response is accepted as is.
     pub(super) fn crossed_round(&self) -> Option<CollectRound> {
         let latest = self.responses.iter().map(|(_, round, _)| round).max()?;
         if latest <= self.min_round {

@@ -32,7 +32,7 @@ struct Row {
     entry: ListEntry,
     copies: usize,
     all_equal: bool,
-    /// None unless all copies have the same first member.
+    /// The hash of the first member's row; `None` unless all copies agree on it.
     first_member: Option<u64>,
 }
 
@@ -40,7 +40,7 @@ struct Row {
 #[derive(Clone, Copy, Debug, Default)]
 struct Coverage {
     pages: usize,
-    /// None unless all were read at the same round.
+    /// The collection round at which the pages were read; `None` unless all pages agree on it.
     round: Option<CollectRound>,
 }
 
@@ -110,13 +110,15 @@ impl Row {
             return false;
         }
         if self.all_equal && self.copies == coverage.pages {
-            // Each replica may have a member whose removal only the other has seen.
+            // Unless the replicas share a first member, the collection may be empty: each may hold a member
+            // that the other has removed.
             return !is_emptied
                 && self.first_member.is_none()
                 && Head::from_state(outline).container(WallTime::default()).is_some();
         }
-        // An outline lacks a strong key's ballot and a typed object's other rows. Across a collection round, one replica
-        // may have dropped the tombstone of the other's value (rule 13).
+        // Outlines are not enough for strong keys (no ballot) or typed objects (no other rows). Nor can they
+        // be merged across collection rounds, because one replica may have dropped the tombstone for a value
+        // that the other still lists (safety rule 13).
         key.bucket().is_strong() || !outline.entries().is_empty() || coverage.round.is_none()
     }
 }

@@ -25,7 +25,8 @@ pub(super) trait RateFallback: Fn(Fallback, &[NodeId]) -> Suitability {}
 
 impl<F: Fn(Fallback, &[NodeId]) -> Suitability> RateFallback for F {}
 
-/// The fallbacks of one put in one ring. Each is used once, and each primary has one at a time.
+/// A put's fallbacks in one ring. Each fallback is assigned at most once, and a primary has at most one
+/// fallback at a time.
 #[derive(Clone, Debug)]
 pub(super) struct Fallbacks {
     primaries: Nodes,

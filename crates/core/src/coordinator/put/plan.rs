@@ -1,6 +1,6 @@
-//! Chooses the replicas of a put: those of one ring, or of two while the partition moves (rule 17, moving
-//! partitions). Quorum, ownership and disk space are checked here; `mint` checks the object. Nothing is
-//! written until both have passed (rule 9, three outcomes).
+//! Chooses a put's replicas from one ring, or from two while the partition moves (safety rule 17). This
+//! module checks the quorum, ownership and disk space, and `mint` checks the object. Nothing is written until
+//! all checks have passed (safety rule 9, three outcomes).
 
 use crate::bucket::BucketProperties;
 use crate::coordinator::tally::Thresholds;
@@ -36,19 +36,21 @@ pub(super) struct Replicas<'a> {
     pub(super) quorum: WriteQuorum,
 }
 
-/// For a minting node that is a fallback, the primary that it substitutes for in each ring.
+/// The primary that the minting node stands in for in each ring where it is a fallback.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MinterRole {
-    /// The owner of its hint, if the node is a primary of neither ring.
+    /// The owner of the hint that the node mints into. Set only if the node is a primary in neither ring.
     pub(super) hint_owner: Option<NodeId>,
     /// The primary that the node substitutes for in the other ring, if it is a fallback there.
     pub(super) other_ring_owner: Option<NodeId>,
 }
 
 impl MinterRole {
-    /// A hint is delivered to a single node, so a primary of both rings is preferred as its owner. If the
-    /// node stores its own copy, it substitutes for the other ring's first primary. The two count as one
-    /// copy, so that a read from only the new owners finds the write.
+    /// Chooses the primaries that `me` stands in for.
+    ///
+    /// A hint is delivered to a single node, so its owner should be a primary in both rings if possible. A
+    /// node that stores its own copy instead stands in for the other ring's first primary. It and that
+    /// primary count as one copy, so that a read from only the new owners still finds the write.
     pub(super) fn new(me: NodeId, serving: &Replicas<'_>, other: Option<&Replicas<'_>>) -> Self {
         let other_primaries = other.map_or(&[][..], |other| other.primaries);
         let is_primary = serving.primaries.contains(&me) || other_primaries.contains(&me);
@@ -107,7 +109,7 @@ pub(super) fn plan_write<'r>(
 }
 
 impl<'a> Replicas<'a> {
-    /// The replicas of a ring for a bucket, and the quorum that the request needs there.
+    /// Looks up the partition's replicas in `ring` and resolves the request's quorum against them.
     pub(super) fn new(
         ring: &'a Ring,
         partition: Partition,

@@ -1,5 +1,6 @@
-//! Resends a minted put to replicas that can't accept it yet, until its deadline, and continues it at a later
-//! epoch while its partition moves (rule 17). Resending is safe because merging is idempotent.
+//! Retries for minted puts. Until its deadline, a put is resent to replicas that can't accept it yet, and
+//! follows a moving partition to later epochs (safety rule 17). Resending is safe because merging is
+//! idempotent.
 //!
 //! The transient conditions are: a pending connection, a replica that joined or lost its store and doesn't
 //! know the partition's collection round yet, a replica that is stopping, and a ring that this node doesn't
@@ -75,9 +76,9 @@ impl Put {
         }
     }
 
-    /// A replica that joined or lost its store accepts nothing until it knows the partition's collection
-    /// round (rule 13, collection). It requested the round along with its refusal, so it receives the round
-    /// before the resent put.
+    /// Resends the put to a replica that doesn't know the partition's collection round, because it just
+    /// joined or lost its store (safety rule 13). The first resend is immediate: the replica requested the
+    /// round when it refused the put, so the round will arrive first.
     pub(super) fn on_round_unknown(&mut self, node: NodeId, cx: &mut StepContext<'_>) {
         if self.unsent.resent.contains(&node) {
             return self.schedule_resend(node, cx);
@@ -86,7 +87,7 @@ impl Put {
         self.resend(node, cx);
     }
 
-    /// The put was not sent to a peer, or the connection that carried it is lost.
+    /// Handles an unsent put or a lost connection to `peer`.
     pub(super) fn on_link_lost(&mut self, peer: NodeId, cx: &mut StepContext<'_>) {
         if !cx.peers.may_still_respond(cx.view, peer) {
             self.on_unreachable(peer, cx);
@@ -121,7 +122,7 @@ impl Put {
         self.on_view_changed(ring, cx)
     }
 
-    /// A replica requires a later epoch.
+    /// Handles a replica's response that the put's epoch is stale.
     pub(super) fn on_behind(
         &mut self,
         from: NodeId,
@@ -175,8 +176,8 @@ impl Put {
             }
         }
         self.hint_unhealthy_primaries(cx);
-        // If any fallback was left, a hedge timer is already running. A second timer would fire before the
-        // first one's fallbacks could respond.
+        // If there was a spare fallback, a hedge timer is already running. A second timer would fire before
+        // the fallbacks contacted by the first could respond.
         if !has_hedge_timer {
             self.set_hedge_timer(cx);
         }

@@ -47,8 +47,8 @@ impl WriteSets {
         }
     }
 
-    /// Switches to the rings of a later epoch. The set of a ring that was already in use is kept. A new set
-    /// inherits the acknowledgements of nodes that are also its primaries.
+    /// Switches to the rings of a later epoch. A ring that was already in use keeps its set. A new set
+    /// inherits the acknowledgements that its primaries have already sent.
     pub(super) fn move_to(&mut self, serving: &Replicas<'_>, other: Option<&Replicas<'_>>) {
         let set_for = |replicas: &Replicas<'_>| {
             let existing = self.iter().find(|set| set.ring == replicas.ring);
@@ -104,8 +104,8 @@ impl WriteSets {
         }
     }
 
-    /// Assigns the next fallback for `node` in each set that doesn't already have one. `node` is a primary or
-    /// its previous fallback.
+    /// Assigns a fallback to replace `node` in each set where it has no replacement yet. `node` is a primary
+    /// or its previous fallback.
     pub(super) fn assign_fallbacks(
         &mut self,
         node: NodeId,
@@ -177,9 +177,9 @@ impl WriteSets {
         sets.max_by_key(missing).expect("there is always a serving set")
     }
 
-    /// The error for a put with too few acknowledgements. The put was minted, so at least one node may have
-    /// it, and the outcome is indeterminate rather than refused (rule 9, three outcomes). With two sets,
-    /// reports the one with more missing acknowledgements.
+    /// Builds the error for a put with too few acknowledgements. The put was minted and may have been stored,
+    /// so the outcome is indeterminate rather than refused (safety rule 9). With two sets, reports the one
+    /// that is further from its quorum.
     pub(super) fn indeterminate(&self, n: u8) -> RequestError {
         let count = |set: &WriteSet| (set.tally.thresholds().total, set.replica_counts(n).total());
         let missing = |(needed, acked): (u8, u8)| needed.saturating_sub(acked);

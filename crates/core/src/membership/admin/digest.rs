@@ -7,8 +7,8 @@ use std::str::FromStr;
 use crate::membership::facts::finalize_u64;
 use crate::ring::{Change, Plan, StagedChange};
 
-/// Identifies the staged changes of a plan. The plan's version can't, because it is always the current ring's
-/// plus one.
+/// Identifies the staged changes in a plan. The plan's version is not enough, because it is always the
+/// current ring version plus one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlanDigest(u32);
 

@@ -6,13 +6,13 @@ const ME: NodeId = MEMBERS[0];
 const START: u64 = 1_790_000_000_000;
 const HOUR: u64 = 3_600_000;
 
-/// The clocks of a node `millis` after the start, whose system clock is `ahead`.
+/// A node's clocks at `millis` after the start, with its system clock `ahead` milliseconds fast.
 fn now(millis: u64, ahead: u64) -> Now {
     let instant = Instant::from_micros(millis * 1_000);
     Now { instant, wall: WallTime::from_millis(START + millis + ahead) }
 }
 
-/// Both peers send a heartbeat that takes `delay`.
+/// Receives a heartbeat from each peer, delayed by `delay` milliseconds.
 fn receive_heartbeats(clocks: &mut Clocks, millis: u64, ahead: [u64; 2], delay: u64) {
     for (&peer, ahead) in MEMBERS[1..].iter().zip(ahead) {
         let sent_at = now(millis - delay, ahead);

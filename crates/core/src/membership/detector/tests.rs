@@ -24,7 +24,7 @@ fn unit(random: &mut Random) -> f64 {
     (f64::from(random.below(1 << 24)) + 1.0) / f64::from(1 << 24)
 }
 
-/// The fraction of intervals in which a living peer would have been considered down.
+/// The fraction of intervals in which a live peer would have been considered down.
 fn false_alarms(beats: u64, mut interval_millis: impl FnMut() -> u64) -> f64 {
     let mut detector = Detector::new(INTERVAL, at(0));
     let (mut now, mut alarms) = (0, 0);
@@ -139,7 +139,7 @@ fn repeated_pauses_do_not_hide_dead_peer() {
 
 #[test]
 fn heavy_tailed_delays_raise_few_false_alarms() {
-    // One second plus a Pareto delay with α = 1.5 from 100 ms on, which has infinite variance.
+    // One second plus a Pareto delay (α = 1.5, minimum 100 ms), which has infinite variance.
     for seed in 0..20 {
         let mut random = Random::from_seed([seed; 32]);
         let rate = false_alarms(2000, || 1000 + (100.0 / unit(&mut random).powf(1.0 / 1.5)) as u64);

@@ -24,8 +24,8 @@ fn node(number: u64) -> NodeId {
     NodeId::new(number)
 }
 
-/// Version v of a chain of rings. Node 1 owns everything, and each version except the first removes one more
-/// node for good.
+/// Builds one ring in a chain. Node 1 owns everything, and each version after the first permanently removes
+/// one more node.
 fn ring(version: u64) -> Arc<Ring> {
     let member = Member { name: "n1".into(), zone: String::new(), weight: Weight::DEFAULT };
     let partitions = PartitionCount::new(4).expect("a power of two");
@@ -35,7 +35,7 @@ fn ring(version: u64) -> Arc<Ring> {
     Arc::new(ring)
 }
 
-/// A node's progress can shrink from one version to the next, if it has lost its store.
+/// Builds a progress report that may shrink between versions, as it does when a node loses its store.
 fn progress(boot: u64, sequence: u64) -> MoveReport {
     let confirmed = (0..4).map(Partition::new).filter(|p| (boot + sequence) >> p.get() & 1 == 1);
     MoveReport { ring: RingVersion(boot), confirmed: confirmed.collect(), ..MoveReport::default() }

@@ -1,4 +1,4 @@
-//! Operators' requests about users.
+//! Handles operator requests that manage users.
 //!
 //! Unlike bucket properties, users can be changed on either side of a network split, so that a stolen
 //! password can always be revoked. Revocations from both sides survive when the split heals

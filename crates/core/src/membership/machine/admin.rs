@@ -1,5 +1,5 @@
-//! Operators' requests to stage or discard changes and to set buckets' properties. (`planning` and `commit`
-//! handle the rest.)
+//! Handles operator requests to stage or discard changes and to set bucket properties. See `planning` and
+//! `commit` for the rest.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -169,7 +169,8 @@ impl Membership {
             return;
         }
         let created_at = self.mint();
-        // This stamp is below all others, so properties that an operator sets at the same time on another node win.
+        // Use the lowest stamp, so that an operator's concurrent change on another node wins over these
+        // defaults.
         let last_changes = LastChanges::all((Stamp::default(), created_at.1));
         let fact = |(bucket, _): (BucketName, _)| {
             let properties = BucketProperties::defaults(&bucket, ring.replicas);
@@ -202,7 +203,7 @@ impl Membership {
         Ok((facts, response))
     }
 
-    /// Only a majority may set bucket properties. Otherwise both sides of a split could create the same
+    /// Fails unless a majority is reachable. Without this check, both sides of a split could create the same
     /// bucket with different properties, and one side could lose values when they merge.
     pub(super) fn require_majority(&self, ring: &Ring) -> Result<(), AdminError> {
         let is_down = |node: &&NodeId| self.peers.suspected.contains_key(node);
@@ -245,7 +246,7 @@ fn fixed_properties(request: &BucketRequest, ring: &Ring) -> Result<FixedPropert
     Ok(FixedProperties { n, conflicts })
 }
 
-/// Strong buckets have no quorums and no siblings.
+/// Rejects quorum and sibling settings for strong buckets, which have neither.
 fn check_strong(request: &BucketRequest) -> Result<(), AdminError> {
     let unsupported = [
         PropertyGroup::Reads,
@@ -263,7 +264,7 @@ fn only_ttl_error() -> AdminError {
     AdminError::InvalidBucket(text.to_owned())
 }
 
-/// The default quorums of a bucket must be possible with its `n`.
+/// Checks that a bucket's default quorums are achievable with its `n`, and that `max_siblings` is nonzero.
 fn check_mutable(fixed: FixedProperties, mutable: &MutableProperties) -> Result<(), AdminError> {
     let count = ReplicaCount { configured: fixed.n, existing: fixed.n };
     let defaults = QuorumOptions::default();

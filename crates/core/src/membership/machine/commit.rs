@@ -8,10 +8,10 @@
 //! ```
 //!
 //! This module maintains two invariants. First, once an accept has been sent, the ring may be chosen at any
-//! time, so the attempt continues until the register has decided, even if no operator is waiting (rule 15,
-//! majorities; see [`crate::membership::register`]). Second, a new ring is chosen only after all moves of the
-//! current one are settled, so writes never go to more than two rings. If a commit declares nodes dead that
-//! the change in progress is waiting for, it does only that, and chooses no ring yet.
+//! time, so the attempt continues until the register has decided, even if no operator is waiting (safety rule
+//! 15, majorities; see [`crate::membership::register`]). Second, a new ring is chosen only after all moves of
+//! the current one are settled, so writes never go to more than two rings. While a change is in progress, a
+//! commit can only unblock it by declaring nodes dead; it does not choose a new ring.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -97,7 +97,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Stops waiting for the nodes that the plan declares dead. If there are none, the commit has to wait.
+    /// Handles a commit while a change is in progress: stops waiting for the nodes that the plan declares
+    /// dead, or fails if there are none.
     fn commit_while_moving(
         &mut self,
         id: AdminId,
@@ -214,7 +215,7 @@ impl Membership {
         attempt.next_round = self.now.instant.after(attempt.backoff + jitter);
     }
 
-    /// A member has accepted or refused this node's proposal.
+    /// Handles a member's vote on this node's proposal.
     pub(super) fn count_vote(&mut self, from: NodeId, base: RingVersion, message: RegisterMessage) {
         let Some(attempt) = &mut self.attempt else { return };
         if attempt.base.version != base {
@@ -230,7 +231,8 @@ impl Membership {
             ProposerStep::Wait => {}
             ProposerStep::Broadcast(message) => self.broadcast_proposal(&message),
             ProposerStep::Retry => self.schedule_next_round(),
-            // The attempt ends when this node knows a newer ring, wherever that comes from.
+            // Just adopt the ring. `end_decided_attempt` ends the attempt once a newer ring is known from any
+            // source.
             ProposerStep::Chosen(ring) => {
                 self.merge_facts(&Facts { ring: Some(ring), ..Facts::default() });
             }

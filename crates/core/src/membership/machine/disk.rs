@@ -19,7 +19,7 @@ use crate::object::BucketName;
 use crate::ring::transfer::Transition;
 use crate::ring::{Ring, RingVersion};
 
-/// A message that is sent once the state on which it depends is durable, and its receiver.
+/// A recipient and a message that is held back until the state it depends on is durable.
 type DeferredMessage = (NodeId, MembershipMessage);
 
 /// The part of the facts that is used only once it is durable.
@@ -33,7 +33,7 @@ pub(super) struct Snapshot {
     pub(super) access: Arc<Access>,
     /// The change in progress, at the levels that were saved.
     pub(super) transition: Option<Arc<Transition>>,
-    /// The nodes that no move waits for.
+    /// The dead nodes, which moves don't wait for.
     pub(super) dead: Arc<BTreeSet<NodeId>>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Snapshot {
 #[derive(Debug)]
 pub(super) struct Disk {
     last_save_id: SaveId,
-    /// Whether the cluster of this node is on disk. Before that, the node sends nothing to peers.
+    /// Whether this node's cluster id is on disk. Until it is, the node sends nothing to peers.
     pub(super) knows_cluster: bool,
     /// The number of changes to the facts so far.
     pub(super) revision: u64,
@@ -97,7 +97,7 @@ impl Disk {
         self.last_save_id
     }
 
-    /// Notes that the save `id` is durable. Returns the messages that have waited for it, in order.
+    /// Marks all saves up to `id` as durable. Returns the messages that were waiting for them, in order.
     fn advance(&mut self, id: SaveId) -> Vec<DeferredMessage> {
         assert!(id <= self.last_save_id, "only a requested save can complete");
         if let Some((save_id, snapshot)) = self.facts_in_flight.take() {
@@ -129,7 +129,7 @@ fn reuse_if_equal<T: Clone + PartialEq>(old: &Arc<T>, new: &T) -> Arc<T> {
 }
 
 impl Membership {
-    /// Saves the facts if they have changed and no save of them is in progress.
+    /// Saves the facts if they have changed and are not already being saved.
     pub(super) fn save_facts(&mut self) {
         let Some(cluster) = self.cluster else { return };
         if self.disk.facts_in_flight.is_some() || self.disk.revision == self.disk.facts.revision {

@@ -1,8 +1,8 @@
 //! This node's own fact, and the safeguards against copied identities (rule 19, lost data).
 //!
-//! Peers remember, durably, the highest boot number and number of votes that a node has reported. If a node
-//! learns that its peers remember higher numbers than its own, it runs on a copy or an old state of its
-//! identity. It may have forgotten votes, so it stops.
+//! Peers persist the highest boot number and vote count that each node has reported. If they remember higher
+//! numbers than the node itself, its identity is a copy or was rolled back. The node may then have forgotten
+//! votes, so it stops.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ const STALE_IDENTITY: &str = "this node's identity is older than what its peers 
 pub(super) struct OwnFact {
     sequence: u64,
     last_fact: Option<NodeFact>,
-    /// The transition from which its progress was derived.
+    /// The transition that the fact's progress was derived from.
     transition: Option<Arc<Transition>>,
     /// Whether a shard has reported since the fact was built.
     pub(super) has_new_report: bool,
@@ -68,7 +68,8 @@ impl Membership {
         }
     }
 
-    /// Whether the inputs of the fact are unchanged. Building it takes a pass over all partitions.
+    /// Whether the fact's inputs are unchanged. This avoids rebuilding it, which takes a pass over all
+    /// partitions.
     fn is_own_fact_current(&self) -> bool {
         let OwnFact { last_fact: Some(last_fact), transition, has_new_report: false, .. } =
             &self.own_fact
@@ -80,7 +81,8 @@ impl Membership {
             && address(transition) == address(&self.disk.facts.transition)
     }
 
-    /// Whether the restored facts come from an earlier start, as they must.
+    /// Stops the node unless the restored facts come from an earlier boot. Returns whether it may keep
+    /// running.
     pub(super) fn check_restored(&mut self) -> bool {
         let restored = self.facts.facts().nodes.get(&self.config.me);
         let is_newer = restored.is_some_and(|fact| fact.version.boot >= self.config.boot);
@@ -115,7 +117,7 @@ impl Membership {
         true
     }
 
-    /// Another process has connected with this node's id.
+    /// Stops the node because another process has connected with its id.
     pub(super) fn on_duplicate_identity(&mut self) {
         self.stop(COPIED_IDENTITY);
     }

@@ -1,9 +1,9 @@
-//! How a node gets into a cluster: it founds one, or joins one through its seeds.
+//! Founds a cluster, or joins one through seed nodes.
 //!
-//! The paper, 4.8.2. Rule 14: a cluster begins with one node that founds it. If that node also has
-//! seeds, it founds the cluster only if it has reached each of them and none knows one. All other nodes join,
-//! and their join is staged, unless a member with the same name is up. What a node has learned of its cluster
-//! is durable before it sends anything there, so it can restart without options or seeds.
+//! A single node founds the cluster (section 4.8.2 of the paper; safety rule 14). If it has seeds, it must
+//! first reach all of them and find that none knows a cluster. Every other node stages a join, unless a
+//! member with the same name is up. A node persists what it has learned about its cluster before sending any
+//! messages to it, so it can restart without options or seeds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(super) struct Discovery {
     backoff: Duration,
     /// Seeds that were reached in this round and know no cluster.
     seeds_without_cluster: BTreeSet<String>,
-    /// Members of the cluster that was found. They get the facts about this node once those are durable.
+    /// Members of the discovered cluster. This node announces itself to them once its facts are durable.
     contacts: BTreeSet<NodeId>,
 }
 
@@ -104,7 +104,8 @@ impl Membership {
     }
 
     /// Contacts the seeds with exponential backoff until this node knows a ring and, if it is a member, has
-    /// heard from all other members. This finds them even if their addresses, or this node's, have changed.
+    /// heard from all other members. This lets members find each other even after their addresses have
+    /// changed.
     pub(super) fn poll_seeds(&mut self) {
         if self.is_discovery_complete() {
             self.discovery = None;
@@ -150,13 +151,14 @@ impl Membership {
         }
     }
 
-    /// Stages this node's join if it is not a member. If a member has the same name, this is assumed to be
-    /// the same node after losing its directory and id, so it requests to replace that member, unless the
-    /// member is up. Operators may discard the request, so it is staged only once per start, and again if it
-    /// changes.
+    /// Stages this node's join if it is not a member.
+    ///
+    /// A down member with the same name is assumed to be this node before it lost its directory and id, so
+    /// the node asks to replace that member. Operators may discard the request, so it is staged only once per
+    /// boot unless it changes.
     pub(super) fn request_join(&mut self) {
         let me = self.config.me;
-        // A node that was removed from the ring never returns under its id.
+        // A removed node can never rejoin under the same id.
         if self.stopped || self.is_removed() {
             return;
         }
@@ -215,8 +217,8 @@ impl Membership {
         self.out.push(MembershipEffect::Observe(observation));
     }
 
-    /// Handles a member refusing this node because it was removed from the ring. The node was down at the
-    /// time, and can no longer learn of it by gossip.
+    /// Handles a member's notice that this node was removed from the ring. A node that was down during its
+    /// removal can't learn of it by gossip.
     pub(super) fn on_expelled(&mut self) {
         self.report_join_state(JoinState::Removed);
     }
@@ -240,7 +242,7 @@ impl Membership {
     }
 
     /// Whether a member seems to be up. As a non-member, this node only gets heartbeats in response to its
-    /// own, and older versions don't respond at all. For those, a connection is enough.
+    /// own. Older versions don't respond at all, so they count as up once connected.
     fn seems_up(&self, member: NodeId) -> Option<bool> {
         let detector = self.peers.detector(member)?;
         if detector.is_doubted() {
@@ -257,7 +259,7 @@ impl Membership {
         (Stamp::mint(self.now.wall, self.facts.stamps()), self.config.me)
     }
 
-    /// Sends the known members all facts, including those about this node, and asks for theirs.
+    /// Sends all facts, including this node's own, to the discovered members and requests theirs.
     pub(super) fn announce(&mut self) {
         let contacts = self.discovery.as_ref().map(|discovery| discovery.contacts.clone());
         for contact in contacts.unwrap_or_default() {

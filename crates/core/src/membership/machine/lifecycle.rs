@@ -5,7 +5,7 @@
 //! conversion:  announce it, which closes the database -> all members find it empty -> save the result -> push it
 //! ```
 //!
-//! A conversion is part of its leader's own fact. So it ends if the leader restarts or is removed.
+//! A conversion is part of its leader's own fact, so it is aborted if the leader restarts or is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ use crate::time::{Deadline, Instant};
 #[derive(Debug, Default)]
 pub(super) struct Conversions {
     leading: Option<ActiveConversion>,
-    /// For each conversion, whether each shard that has reported has found the database empty.
+    /// Whether the database was found empty, by conversion id and reporting shard.
     verdicts: BTreeMap<u64, BTreeMap<u8, bool>>,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Conversions {
 struct ActiveConversion {
     conversion: Conversion,
     requester: AdminId,
-    /// The ring whose members must confirm it.
+    /// The ring whose members must confirm that the database is empty.
     ring: RingVersion,
     /// `None` once the conversion has succeeded and is only waiting to be saved.
     deadline: Option<Instant>,
@@ -57,7 +57,8 @@ impl Conversions {
 
 impl Membership {
     fn require_lifecycle_support(&self) -> Result<(), AdminError> {
-        // After the first drop, older releases can no longer join.
+        // Older releases can't join after the first drop, so from then on only check if a peer is known to be
+        // too old.
         if self.facts.facts().generations.is_empty()
             || self.peers.all().any(|node| !self.supports(node, Feature::Lifecycles))
         {
@@ -113,7 +114,7 @@ impl Membership {
         Facts { generations: [(bucket, generation)].into(), ..Facts::default() }
     }
 
-    /// Returns the response, or `None` if it will be sent later.
+    /// Starts making a Redis database strong. Returns the response, or `None` if it will be sent later.
     pub(super) fn start_conversion(
         &mut self,
         requester: AdminId,
@@ -160,7 +161,8 @@ impl Membership {
         self.own_fact.has_new_report |= previous.is_none();
     }
 
-    /// Forgets the verdicts on conversions that have ended, and ends the one that this node leads once it is decided.
+    /// Drops the verdicts of finished conversions, and completes this node's own conversion once it is
+    /// decided.
     pub(super) fn continue_conversion(&mut self) {
         let ongoing = &self.disk.facts.lifecycles.conversions;
         let ended = self

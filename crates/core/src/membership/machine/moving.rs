@@ -24,20 +24,20 @@ use crate::ring::{Ring, RingVersion};
 /// This node's local state for the change, in addition to the facts.
 #[derive(Debug, Default)]
 pub(super) struct MoveState {
-    /// The change with the levels that follow from the facts, durable or not.
+    /// The transition, with levels derived from the latest facts, which may not be durable yet.
     pub(super) transition: Option<Arc<Transition>>,
     /// Each shard's durable progress.
     shards: BTreeMap<u8, MoveReport>,
     /// The version of this node's own fact that was last sent to all peers.
     last_broadcast: Option<FactVersion>,
-    /// The revision of the facts at the last check of whether the change is settled.
+    /// The facts revision that `settle_change` last checked.
     checked_revision: Option<u64>,
     /// Caches whether all hints are where they belong, keyed by ring version and revision of the facts.
     hints_in_place: Option<(RingVersion, u64, bool)>,
 }
 
 impl MoveState {
-    /// The levels that follow from the restored facts, all of which are durable.
+    /// Derives the levels from the restored facts, which are all durable.
     pub(super) fn from_facts(facts: &Facts, me: NodeId) -> Self {
         Self { transition: derive_transition(facts, None, me), ..Self::default() }
     }
@@ -67,7 +67,7 @@ impl Membership {
         progress
     }
 
-    /// Whether every living member has reported that its hints are where they belong in this ring.
+    /// Whether every live member has reported that its hints are correctly placed for the current ring.
     pub(super) fn are_hints_in_place(&mut self) -> bool {
         let (ring, revision) = (self.disk.ring_version(), self.disk.revision);
         if let Some((cached_ring, cached_revision, in_place)) = self.moves.hints_in_place
@@ -89,8 +89,8 @@ impl Membership {
             && self.leavers_with_hints().next().is_none()
     }
 
-    /// Raises the levels to those that follow from the facts that are about to be saved. In `saved`, the
-    /// node's own progress is updated to match.
+    /// Raises the move levels based on `saved`, the facts about to be persisted, and updates this node's
+    /// progress in `saved` to match.
     pub(super) fn raise_levels(&mut self, saved: &mut Facts) {
         let current = self.moves.transition.take();
         self.moves.transition = derive_transition(saved, current, self.config.me);
@@ -114,7 +114,7 @@ impl Membership {
             Some(transition) if transition.to().version == version => {
                 transition.is_settled(&reports(facts, &dead))
             }
-            // The levels for a ring that has just been learned are not known yet.
+            // The ring was only just adopted, so its levels have not been derived yet.
             _ if ring.table != previous.table => return,
             _ => true,
         };
@@ -127,7 +127,7 @@ impl Membership {
         }
     }
 
-    /// While partitions move, this node sends its progress to all peers directly instead of leaving it to gossip.
+    /// Sends this node's progress directly to all peers while partitions move, instead of waiting for gossip.
     pub(super) fn broadcast_progress(&mut self) {
         let own_fact =
             self.facts.facts().nodes.get(&self.config.me).map(|own_fact| own_fact.version);
@@ -155,7 +155,7 @@ impl Membership {
         })
     }
 
-    /// Whether partitions are moving, or hints of leaving members, as far as this node knows.
+    /// Whether, as far as this node knows, partitions are still moving or leaving members still hold hints.
     pub(super) fn is_change_in_progress(&self) -> bool {
         let facts = self.facts.facts();
         let has_moves =
@@ -196,7 +196,7 @@ impl Membership {
         })
     }
 
-    /// The living nodes that the change in progress is still waiting for.
+    /// The live nodes that the change in progress is still waiting for.
     pub(super) fn blocking_nodes(&self) -> BTreeSet<NodeId> {
         let facts = self.facts.facts();
         let dead = facts.dead();
@@ -222,8 +222,8 @@ fn reports<'a>(facts: &'a Facts, dead: &'a BTreeSet<NodeId>) -> MoveReports<'a> 
     MoveReports { progress, dead }
 }
 
-/// The change that the facts describe, continued from the levels that were already known. `None` if the
-/// newest ring moves nothing.
+/// Derives the transition from the facts, continuing from the levels in `current`. Returns `None` if the
+/// newest ring moves no partitions.
 fn derive_transition(
     facts: &Facts,
     current: Option<Arc<Transition>>,

@@ -1,4 +1,4 @@
-//! Heartbeats, handshakes, and which peers are considered down.
+//! Handles heartbeats and handshakes, and tracks which peers are down.
 //!
 //! In a small cluster, every peer gets a heartbeat in every interval. In a large one, peers get them
 //! round-robin, once every few intervals. That keeps a node's traffic constant as the cluster grows, but
@@ -37,8 +37,8 @@ pub(super) struct Peers {
     pub(super) next_heartbeat: Instant,
     /// Counts intervals, to select the peers for each round.
     round: usize,
-    /// Counts heartbeats. It starts above all numbers of earlier starts, so that peers can continue to count
-    /// after a restart without being told.
+    /// The heartbeat sequence number. It starts above any number from an earlier boot, so peers don't need to
+    /// be told about a restart.
     sequence: u64,
     /// The revision of the facts that the watched peers were derived from.
     revision: Option<u64>,
@@ -51,7 +51,7 @@ pub(super) struct Peers {
     pub(super) foreign: BTreeSet<NodeId>,
     /// Nodes that are not watched, and when they were last seen.
     visitors: BTreeMap<NodeId, Instant>,
-    /// The peers that are not trusted.
+    /// The peers that are doubted or considered down.
     pub(super) suspected: Arc<BTreeMap<NodeId, Suspicion>>,
 }
 
@@ -143,7 +143,7 @@ impl Peers {
                 .is_some_and(|last_seen| now.since(last_seen) < self.interval * GONE_INTERVALS)
     }
 
-    /// The peer has missed a deadline, or its connection broke.
+    /// Suspects a peer after a missed deadline or a broken connection.
     pub(super) fn suspect(&mut self, node: NodeId) {
         let next = self.sequence + 1;
         if let Some(detector) = self.detectors.get_mut(&node) {
@@ -151,7 +151,7 @@ impl Peers {
         }
     }
 
-    /// Watches exactly these peers from now on.
+    /// Replaces the set of watched peers.
     fn watch(&mut self, nodes: &BTreeSet<NodeId>, now: Instant) {
         for (node, detector) in self.detectors.extract_if(.., |node, _| !nodes.contains(node)) {
             self.visitors.extend(detector.last_seen().map(|last_seen| (node, last_seen)));
@@ -164,7 +164,7 @@ impl Peers {
         }
     }
 
-    /// The heartbeats of a round, if it is time for one.
+    /// Starts a round if one is due, and returns the heartbeats to send.
     fn poll_heartbeats(&mut self, now: Instant) -> Option<Vec<(NodeId, MembershipMessage)>> {
         if now < self.next_heartbeat {
             return None;
@@ -188,7 +188,7 @@ impl Peers {
         Some(self.detectors.iter().enumerate().filter_map(to_send).collect())
     }
 
-    /// A heartbeat outside the rounds, for a peer that has just connected or has asked for one.
+    /// Builds an unscheduled heartbeat for a peer that has just connected or has requested one.
     fn extra_heartbeat(&mut self, node: NodeId, wants_response: bool) -> Option<MembershipMessage> {
         let echo = self.detectors.get(&node)?.sequence();
         self.sequence += 1;
@@ -218,7 +218,7 @@ impl Peers {
     }
 }
 
-/// A heartbeat without its clock, which is added when it is sent.
+/// Builds a heartbeat. The clock sample is added at send time.
 const fn heartbeat(sequence: u64, echo: u64, wants_response: bool) -> MembershipMessage {
     MembershipMessage::Heartbeat {
         sequence,
@@ -260,7 +260,7 @@ impl Membership {
         }
     }
 
-    /// Sends heartbeats and begins a gossip round in every interval.
+    /// Sends heartbeats and starts a gossip round, once per interval.
     pub(super) fn heartbeat_round(&mut self) {
         let Some(heartbeats) = self.peers.poll_heartbeats(self.now.instant) else { return };
         if !self.disk.knows_cluster {
@@ -316,8 +316,9 @@ impl Membership {
         self.greet(introduction);
     }
 
-    /// Sends the first messages to a peer of the same cluster. A restarted peer first gets this node's copy
-    /// of its fact, so that it detects a stale identity before it is asked to vote (rule 19, lost data).
+    /// Sends the initial messages to a peer in the same cluster. A restarted peer first gets its own last
+    /// known fact back, so that it can detect a stale identity before it is asked to vote (safety rule 19,
+    /// lost data).
     fn greet(&mut self, peer: Introduction) {
         if !self.disk.knows_cluster {
             return self.remember_contact(peer.node);

@@ -1,8 +1,9 @@
 //! Decides which staged changes a commit includes, and whether it would lose data.
 //!
-//! The paper, 4.8.1: an operator adds and removes nodes. This module maintains two invariants, even for
-//! changes staged by an older version. A joining node never displaces a live member with the same name. A
-//! plan that loses data lists the members that it gives up, and the commit must list them too.
+//! Nodes are added and removed by an operator (section 4.8.1 of the paper). This module maintains two
+//! invariants, even for changes staged by an older version. First, a joining node never displaces a live
+//! member with the same name. Second, a plan that loses data lists the members that it gives up, and the
+//! commit must list them too.
 
 mod absent;
 
@@ -113,13 +114,13 @@ impl Membership {
             && !self.is_gone(old, new)
     }
 
-    /// Whether an operator, rather than the new node itself, has staged that `new` replaces `old`.
+    /// Whether the replacement of `old` by `new` was staged by an operator rather than by `new` itself.
     fn is_replaced_by_operator(&self, old: NodeId, new: NodeId) -> bool {
         self.replacement_of(old)
             .is_some_and(|(replacement, staged_by)| replacement == new && staged_by != new)
     }
 
-    /// The node that is to replace a member, and the node that has staged this.
+    /// The staged replacement for `old`, and the node that staged it.
     fn replacement_of(&self, old: NodeId) -> Option<(NodeId, NodeId)> {
         let staged = self.facts.facts().staged.get(&(old, StageSlot::Membership))?;
         let Some(StagedChange::ReplaceBy(new)) = staged.change else { return None };
@@ -148,7 +149,8 @@ impl Membership {
         )
     }
 
-    /// Nodes that have not asked to join because a member with their name is up, each with that member.
+    /// Returns `(node, member)` pairs where `node` has not asked to join because the live `member` has its
+    /// name.
     pub(super) fn name_conflicts(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
         let facts = self.facts.facts();
         let ring = facts.ring.as_ref();
@@ -163,8 +165,8 @@ impl Membership {
         })
     }
 
-    /// Assesses declaring these nodes dead. Returns the nodes whose data would be lost, and warnings for the
-    /// operator.
+    /// Assesses the impact of declaring these nodes dead. Returns the nodes whose data would be lost, and
+    /// warnings for the operator.
     pub(super) fn assess_data_loss(
         &self,
         dead: &BTreeSet<NodeId>,
@@ -198,7 +200,8 @@ impl Membership {
         node == self.config.me || !self.peers.suspected.contains_key(&node)
     }
 
-    /// The number of partitions of which only `dead` nodes have copies, and those nodes.
+    /// Finds the partitions whose only copies are on `dead` nodes. Returns the nodes holding them and the
+    /// partition count.
     fn sole_holders(&self, dead: &BTreeSet<NodeId>) -> (BTreeSet<NodeId>, usize) {
         let (mut holders, mut partitions) = (BTreeSet::new(), 0);
         let Some(ring) = self.facts.ring() else { return (holders, partitions) };

@@ -1,8 +1,8 @@
 //! Recovers the cluster after the permanent loss of a majority.
 //!
-//! This is an operator's last resort, and an exception to rule 15: the next ring is forced, because no
-//! majority is left to choose it. If the abandoned members are alive after all and change their ring too,
-//! there are two clusters. Writes that only they have are lost. Recovery is therefore refused while a
+//! This is an operator's last resort, and an exception to safety rule 15: the next ring is forced, because no
+//! majority is left to choose it. Writes stored only on the abandoned members are lost. If those members are
+//! in fact alive and also change their ring, the cluster splits in two. Recovery is therefore refused while a
 //! majority is reachable, and every later ring records which versions were forced.
 
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::ring::{Change, StagedChange, plan_with_shards};
 use crate::time::Deadline;
 
 impl Membership {
-    /// Gives up all members that can't be reached. While partitions move, these members are only declared
-    /// dead, so that the change can finish without them.
+    /// Removes all unreachable members. If partitions are moving, only declares those members dead, so that
+    /// the change can finish without them.
     pub(super) fn recover(&mut self, id: AdminId, deadline: Deadline) -> Result<(), AdminError> {
         let ring = self.ring_as_member().cloned().ok_or(AdminError::NotMember)?;
         let (down, live): (Vec<NodeId>, Vec<NodeId>) =
@@ -42,7 +42,7 @@ impl Membership {
         next.forced.insert(next.version);
         let version = next.version;
         let next = Arc::new(next);
-        // Any attempt in the register of this ring is now void.
+        // The forced ring supersedes any commit attempt in progress.
         if let Some(requester) = self.attempt.take().and_then(|attempt| attempt.requester) {
             self.reply(requester.id, Err(AdminError::Superseded { chosen: version }));
         }
@@ -52,8 +52,8 @@ impl Membership {
         Ok(())
     }
 
-    /// The error for a refused recovery. `live` may include dead members that are not yet known to be down,
-    /// because they failed, or this node started, only a moment ago.
+    /// Builds the error for a refused recovery. `live` may include dead members that have not been detected
+    /// yet, because they have only just failed or this node has only just started.
     fn majority_alive_error(&self, live: Vec<NodeId>, majority: usize) -> AdminError {
         let name = |node: &NodeId| self.name_of(*node);
         let (reachable, missing): (Vec<NodeId>, Vec<NodeId>) =

@@ -1,9 +1,9 @@
-//! Spreads facts: by a gossip round in every heartbeat interval, and by direct pushes when an operator is
-//! waiting.
+//! Spreads facts through one gossip round per heartbeat interval, and through direct pushes when an operator
+//! is waiting.
 //!
-//! The paper, 4.8.1: each node gossips with a random peer every second. One round in ten also goes to a
-//! suspected peer, and to a seed if no peer is reachable, so that two separated halves of a cluster find each
-//! other again (the paper's logical partitions).
+//! Each node gossips with a random peer every second (section 4.8.1 of the paper). One round in ten also goes
+//! to a suspected peer, and to a seed if no peer is reachable, so that two separated halves of a cluster find
+//! each other again (the paper's logical partitions).
 
 mod buckets;
 
@@ -34,7 +34,7 @@ pub(super) enum PushQuorum {
     Majority,
     /// A majority, or all reachable members. A later commit requires a majority anyway.
     MajorityOrAllLive,
-    /// A majority and every reachable member; at the deadline, only a majority.
+    /// A majority and every reachable member. Once the deadline passes, a majority is enough.
     MajorityAndAllLive,
     /// All reachable members. The facts are already in effect, so the operator never gets an error.
     BestEffort,
@@ -138,7 +138,7 @@ impl Membership {
         }
     }
 
-    /// Begins to exchange facts with a peer, by sending a digest.
+    /// Starts a gossip exchange by sending a digest.
     pub(super) fn sync_with(&mut self, peer: NodeId) {
         let digest = self.facts.digest();
         self.send(peer, MembershipMessage::Digest(digest));
@@ -251,8 +251,8 @@ impl Membership {
         );
     }
 
-    /// The members of the newest ring and all other watched peers, except this node. (If the ring was adopted
-    /// in this very step, some of its members are not watched yet.)
+    /// The members of the newest ring and all other watched peers, excluding this node. Both sets are needed
+    /// because members of a ring adopted in this step may not be watched yet.
     pub(super) fn ring_peers(&self) -> Vec<NodeId> {
         let members = self.facts.ring().into_iter().flat_map(|ring| ring.members.keys().copied());
         let mut peers: BTreeSet<NodeId> = members.chain(self.peers.all()).collect();
@@ -260,7 +260,7 @@ impl Membership {
         peers.into_iter().collect()
     }
 
-    /// Sends pushes again to peers that have not confirmed them.
+    /// Resends pushes to peers that have not acknowledged them.
     pub(super) fn resend_pushes(&mut self) {
         let peers = self.ring_peers();
         let mut messages = Vec::new();

@@ -1,4 +1,4 @@
-//! The status of the cluster as this node sees it, for operators.
+//! Reports this node's view of the cluster to operators.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ impl Membership {
         let dead = self.facts.facts().dead();
         let members = ring.into_iter().flat_map(|ring| &ring.members);
         let members = members.map(|(&node, member)| {
-            // A node that was removed while it was down is still a member of the ring that it knows.
+            // A node that was removed while it was down is still listed as a member in its own stale ring.
             let is_expelled = node == self.config.me && self.is_removed();
             let state =
                 if is_expelled { MemberState::Removed } else { self.member_state(node, &dead) };
@@ -35,8 +35,8 @@ impl Membership {
         ClusterStatus { ring: ring.cloned(), members: statuses, change: self.change_status() }
     }
 
-    /// Nodes that were declared dead count as removed at once, since nothing waits for them or accepts anything
-    /// from them any more.
+    /// A member's state. Nodes declared dead count as removed immediately, since the cluster no longer waits
+    /// for them or accepts their messages.
     fn member_state(&self, node: NodeId, dead: &BTreeSet<NodeId>) -> MemberState {
         if dead.contains(&node) {
             MemberState::Removed
@@ -65,7 +65,7 @@ impl Membership {
         })
     }
 
-    /// Former members from which other nodes still take over partitions.
+    /// Former members that are still handing over partitions.
     fn leaving_status(&self, dead: &BTreeSet<NodeId>) -> impl Iterator<Item = MemberStatus> {
         let facts = self.facts.facts();
         let previous = facts.change.previous.iter().flat_map(|previous| &previous.members);

@@ -1,4 +1,4 @@
-//! Keeps the cluster's time ([`crate::membership::clocks`]), and reports a system clock that disagrees with it.
+//! Tracks cluster time ([`crate::membership::clocks`]), and reports when the system clock disagrees with it.
 
 use super::Membership;
 use crate::feature::Feature;
@@ -28,7 +28,7 @@ impl Membership {
         }
     }
 
-    /// The clock for the view.
+    /// The cluster clock to publish in the view.
     pub(super) fn cluster_clock(&self) -> ClusterClock {
         let is_awaited = |peer: NodeId| {
             peer != self.config.me
@@ -52,7 +52,8 @@ impl Membership {
         if !self.clocks.has_had_majority()
             && 2 * peers().filter(is_unknown).count() > peers().count()
         {
-            // This node has reached only a minority since its start, all of whose clocks may be ahead.
+            // This node has reached only a minority since startup. All of those clocks may be ahead, so
+            // dispute every expiry.
             return Some(ClockOrigin(0));
         }
         self.clocks.dissent(peers())

@@ -24,8 +24,8 @@ impl Membership {
         if unknown.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names: unknown }) }
     }
 
-    /// Fails if a joining node would ignore users or drops, or could not read typed objects or the staged
-    /// changes.
+    /// Fails if a joining node is too old for a feature in use: users, bucket drops, resizing or typed
+    /// objects.
     pub(super) fn check_joiner_versions(&self, plan: &Plan) -> Result<(), AdminError> {
         let joins =
             plan.changes.iter().filter(|staged| matches!(staged.change, StagedChange::Join { .. }));
@@ -61,7 +61,7 @@ impl Membership {
         nodes.map(|node| self.name_of(node)).collect()
     }
 
-    /// Whether a node has the feature. Until its first heartbeat, a node is assumed to have all.
+    /// Whether a node supports `feature`. Assumed to be true until its first heartbeat arrives.
     pub(super) fn supports(&self, node: NodeId, feature: Feature) -> bool {
         self.peers.version(node).is_none_or(|level| supports(PeerVersion::Level(level), feature))
     }
@@ -70,7 +70,8 @@ impl Membership {
         !self.supports(node, Feature::Users) && self.facts.facts().access.is_enforced()
     }
 
-    /// Records a peer's feature level. Warns if the peer is too old to enforce the existing users.
+    /// Records a peer's feature level. Warns if users exist and the peer is too old to enforce access
+    /// control.
     pub(super) fn record_version(&mut self, from: NodeId, feature_level: u32) {
         let before = self.peers.version(from);
         self.peers.set_version(from, feature_level);

@@ -15,7 +15,7 @@ use crate::time::Instant;
 pub(super) struct PublishedView {
     view: Option<Arc<View>>,
     addresses: Arc<BTreeMap<NodeId, String>>,
-    /// The revision of the facts and the heartbeat round for which the addresses were last computed.
+    /// The facts revision and heartbeat round at which the addresses were last computed.
     cache_key: Option<(u64, Instant)>,
 }
 
@@ -54,8 +54,8 @@ impl Membership {
         self.out.push(MembershipEffect::Publish { view, addresses });
     }
 
-    /// The nodes that no move waits for. Includes this node if peers have reported its removal, since its own
-    /// ring still lists it as a member.
+    /// The dead nodes to publish in the view. Includes this node if peers have reported its removal while its
+    /// own ring still lists it as a member.
     fn dead_for_view(&self) -> Arc<BTreeSet<NodeId>> {
         let dead = &self.disk.facts.dead;
         let me = self.config.me;
@@ -96,8 +96,8 @@ impl Membership {
         addresses.filter(|(_, address)| !address.is_empty())
     }
 
-    /// Whether this node keeps connections to `node`. A non-member may be long gone, and its address may have
-    /// been reassigned.
+    /// Whether this node keeps connections to `node`. Long-silent non-members are excluded, because their
+    /// addresses may have been reassigned.
     fn connects_to(&self, node: NodeId) -> bool {
         let facts = self.facts.facts();
         let is_member = |ring: &Arc<Ring>| ring.members.contains_key(&node);
@@ -107,8 +107,8 @@ impl Membership {
     }
 }
 
-/// Whether two views are equal. Rings are compared by version, and buckets and users by pointer, since these
-/// are created anew only when one of them has changed.
+/// Whether two views are equal. Rings are compared by version. Buckets and users are compared by pointer,
+/// since they are only reallocated when they change.
 fn views_equal(a: &View, b: &View) -> bool {
     let version = |view: &View| view.ring.as_ref().map(|ring| ring.version);
     version(a) == version(b)

@@ -1,4 +1,4 @@
-//! Passes the register's messages to the acceptor and the proposer of this node.
+//! Routes register messages to this node's acceptor and proposer.
 //!
 //! Rule 15: a majority of the members of ring v chooses ring v + 1. A node votes only in the register of the
 //! newest ring that it knows. If a message belongs to another register, the two nodes first bring each other
@@ -14,7 +14,7 @@ use crate::membership::register::{AcceptorResponse, RegisterMessage};
 use crate::ring::{Ring, RingVersion};
 
 impl Membership {
-    /// Handles a message of the register that chooses the ring after `base`.
+    /// Handles a message for the register that chooses the successor of `base`.
     pub(super) fn on_register_message(
         &mut self,
         from: NodeId,
@@ -42,7 +42,7 @@ impl Membership {
     }
 
     fn vote(&mut self, from: NodeId, ring: &Arc<Ring>, message: &RegisterMessage) {
-        // A vote replaces those for the previous ring, so the result of those must be durable.
+        // Voting overwrites the votes that chose the current ring, so that ring must be durable first.
         if self.ring_as_member().is_none() || self.disk.ring_version() != ring.version {
             return;
         }
@@ -67,7 +67,7 @@ impl Membership {
     }
 }
 
-/// Whether the rings in a message could follow `ring`.
+/// Whether the ring in a message, if any, is a valid successor of `ring`.
 fn is_valid(ring: &Ring, message: &RegisterMessage) -> bool {
     let proposed = match message {
         RegisterMessage::Accept { ring, .. } => Some(ring),

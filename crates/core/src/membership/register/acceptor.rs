@@ -15,8 +15,8 @@ pub struct Acceptor {
 #[derive(Clone, Debug, PartialEq)]
 #[must_use]
 pub enum AcceptorResponse {
-    /// Save [`Acceptor::votes`] durably, and send this vote only then. This also applies to an old vote that
-    /// is repeated, since its save may still be in progress.
+    /// Send this vote only after persisting [`Acceptor::votes`]. This also applies to a repeated vote, whose
+    /// earlier save may still be in progress.
     AfterSaving(RegisterMessage),
     /// A refusal. It commits the acceptor to nothing, so send it immediately.
     Immediate(RegisterMessage),
@@ -38,18 +38,18 @@ impl AcceptorResponse {
 }
 
 impl Acceptor {
-    /// An acceptor with earlier votes: the saved ones after a restart, none for a new node.
+    /// Creates an acceptor from its saved votes, which are empty for a new node.
     pub const fn new(votes: Votes) -> Self {
         Self { votes }
     }
 
-    /// The votes, which must be durable before anything is sent that depends on them.
+    /// The votes. They must be durable before any message that depends on them is sent.
     pub const fn votes(&self) -> &Votes {
         &self.votes
     }
 
-    /// Handles a message for the register that follows ring `base`. The caller makes sure that this node is a
-    /// member of that ring, and that the ring was chosen.
+    /// Handles a message for the register that chooses the successor of `base`. The caller must ensure that
+    /// `base` was chosen and has this node as a member.
     pub fn step(&mut self, base: RingVersion, message: &RegisterMessage) -> AcceptorResponse {
         if base < self.votes.base {
             return AcceptorResponse::Stale;
@@ -95,8 +95,8 @@ impl Acceptor {
         AcceptorResponse::AfterSaving(RegisterMessage::Accepted { ballot })
     }
 
-    /// Changes to the register that follows `base`, if it is a later one. Promises and votes in the previous
-    /// register have no meaning there.
+    /// Switches to the register for `base` if it is newer. Promises and votes don't carry over between
+    /// registers.
     fn advance_to(&mut self, base: RingVersion) {
         if base > self.votes.base {
             self.votes = Votes { sequence: self.votes.sequence + 1, base, ..Votes::default() };

@@ -7,8 +7,10 @@ use super::{Ballot, RegisterMessage};
 use crate::identity::NodeId;
 use crate::ring::Ring;
 
-/// An attempt by one member. It sends nothing and has no timers: the caller sends its messages to all members of
-/// the previous ring, including its own node, and calls [`Self::start`] again if there is no result after a while.
+/// One member's attempt to choose the next ring.
+///
+/// The proposer has no I/O or timers. The caller sends its messages to all members of the base ring,
+/// including the local node, and calls [`Self::start`] again on timeout.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposer {
     me: NodeId,
@@ -43,18 +45,18 @@ enum Phase {
 #[must_use]
 pub enum ProposerStep {
     Wait,
-    /// Send this to all members that vote.
+    /// Send this to all voting members.
     Broadcast(RegisterMessage),
-    /// This ring was chosen. It is the proposed one, or one that was accepted earlier for another proposer.
+    /// This ring was chosen. It is either the local proposal or another proposer's previously accepted ring.
     Chosen(Arc<Ring>),
     /// A member has promised a higher ballot to another proposer. Call [`Proposer::start`] again after a
-    /// random pause, or let the other one go first. Until then, votes that arrive still count.
+    /// random delay, or yield to that proposer. Votes that arrive in the meantime still count.
     Retry,
 }
 
 impl Proposer {
-    /// Creates an attempt by `me` to make `proposal` follow `base`. Its rounds are above `promised_round`,
-    /// the last round that this node's own acceptor has promised and saved.
+    /// Creates a proposer that proposes `proposal` as the successor of `base`. Its rounds start above
+    /// `promised_round`, the last round that the local acceptor has durably promised.
     pub const fn new(
         me: NodeId,
         base: Arc<Ring>,
@@ -82,8 +84,8 @@ impl Proposer {
         ProposerStep::Broadcast(RegisterMessage::Prepare { ballot: self.ballot })
     }
 
-    /// Handles an acceptor's message. Late messages, messages for other ballots, and messages of nodes
-    /// without a vote change nothing.
+    /// Handles an acceptor's message. Ignores messages that are late, for another ballot, or from
+    /// non-members.
     pub fn on_message(&mut self, from: NodeId, message: RegisterMessage) -> ProposerStep {
         if !self.base.members.contains_key(&from) {
             return ProposerStep::Wait;

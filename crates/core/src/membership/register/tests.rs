@@ -14,8 +14,7 @@ use crate::random::Random;
 use crate::ring::{Member, Weight};
 use crate::token::PartitionCount;
 
-/// The first ring of a cluster with members 1 to `members`, for tests of the register, in which only the list
-/// of members matters.
+/// Builds an initial ring with members 1 to `members`. Only the member list matters to the register tests.
 pub(super) fn base_ring(members: u64) -> Arc<Ring> {
     let member = |number: u64| Member {
         name: format!("n{number}"),

@@ -104,7 +104,7 @@ fn conflict_rules_round_trip() {
     }
 }
 
-/// Any of these states would give two different states the same digest, or break a rule of merging.
+/// Accepting any of these would give two different states the same digest, or break a merge invariant.
 #[test]
 fn rejects_impossible_states() {
     use ConflictRule::{LastWriteWins, Siblings};

@@ -1,4 +1,4 @@
-//! Seals contexts and opens them again.
+//! Seals contexts with a MAC, and verifies them.
 //!
 //! ```text
 //! sealed  = format (1 byte, 1) key id (1 byte) payload mac (16 bytes)
@@ -57,7 +57,8 @@ pub struct SealedContext(Repr);
 #[derive(Clone, Debug)]
 enum Repr {
     Bytes(Bytes),
-    /// Sealed only if it leaves the node. Most contexts never do: Redis clients get none.
+    /// Sealed lazily, when the context leaves the node. Most never do, since Redis clients don't receive
+    /// contexts.
     Deferred(Arc<Unsealed>),
 }
 
@@ -69,7 +70,7 @@ struct Unsealed {
 }
 
 impl SealedContext {
-    /// Bytes from a client or a peer. They are checked when they are opened.
+    /// Wraps bytes from a client or a peer. They are not verified until opened.
     pub const fn new(bytes: Bytes) -> Self {
         Self(Repr::Bytes(bytes))
     }
@@ -118,8 +119,8 @@ impl Unsealed {
     }
 }
 
-/// Seals with the current key, and opens with any key. To rotate a secret, put the new one first, and drop
-/// the old one when no client can have its contexts any more.
+/// Seals contexts with the current key, and opens them with any known key. To rotate a secret, put the new
+/// one first, and drop the old one once clients no longer hold contexts sealed with it.
 #[derive(Clone, Debug)]
 pub struct Sealer {
     current: ContextKey,

@@ -44,7 +44,7 @@ proptest! {
         }
     }
 
-    /// Covers the trap "a context is forged": changing any bit invalidates a context.
+    /// Guards against forgery: changing any bit invalidates a context.
     #[test]
     fn tampered_context_is_refused(
         context in context(), index in any::<prop::sample::Index>(), bits in 1_u8..,

@@ -1,8 +1,8 @@
-//! Legacy objects: ordinary objects that a version without strong keys has stored in a bucket named `strong.…`.
+//! Legacy objects: ordinary objects written to a `strong.…` bucket by a release that predates strong keys.
 //!
-//! Such an object stays unchanged on disk, and is merged, repaired and collected like any other, until a
-//! client writes its key. Until then it is the key's state at ballot 0. Reads merge the owners' copies and
-//! write nothing, so a value that only an unreachable owner has is not lost.
+//! Until a client writes its key, a legacy object serves as the key's state at ballot 0. It stays unchanged
+//! on disk, and is merged, repaired and collected like any ordinary object. Reads merge the owners' copies
+//! without writing, so a value held only by an unreachable owner is not lost.
 
 use super::super::state::{Content, ObjectState, Sibling};
 use super::super::visible::rank;
@@ -15,8 +15,8 @@ use crate::version::{Dot, VersionVector};
 const MAX_VERSION: u64 = 1 << 40;
 
 impl ObjectState {
-    /// The version of a legacy object. It grows with every merge that adds something, so a condition on it fails if there
-    /// is a sibling that its client has not seen.
+    /// The version of a legacy object. It grows with every merge that adds a write, so a conditional write
+    /// fails if the client has missed a sibling.
     pub(crate) fn legacy_version(&self) -> u64 {
         let counters = self.vector.entries().iter().map(|&(_, counter)| counter);
         counters.fold(0, u64::saturating_add).min(MAX_VERSION)
@@ -24,7 +24,7 @@ impl ObjectState {
 }
 
 impl StrongState {
-    /// The state of a key that is stored as a legacy object.
+    /// Converts a legacy object into its key's initial strong state.
     pub fn from_legacy(object: ObjectState) -> Self {
         let (version, written_at) = (object.legacy_version(), object.newest_stamp().wall());
         Self { version, written_at, ..Self::default() }.with_legacy(object)

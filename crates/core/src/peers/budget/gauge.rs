@@ -11,7 +11,7 @@ use crate::time::Instant;
 const SUB_BINS: u32 = 4;
 /// The bins reach up to 2^25 µs, three times the maximum deadline.
 const BINS: usize = 26 * SUB_BINS as usize;
-/// One in this many requests is slower than the tail: the 95th percentile.
+/// Defines the tail as the slowest 1 in 20 requests, or the 95th percentile.
 const TAIL_DIVISOR: u32 = 20;
 /// The number of samples normally required for an evaluation.
 const TARGET_SAMPLES: u32 = TAIL_DIVISOR;
@@ -21,9 +21,9 @@ const SAMPLING_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_SAMPLES: u32 = 5;
 /// Smaller differences are normal disk and network jitter.
 const NOISE_MICROS: u64 = 1_000;
-/// After each window, the baseline moves towards the tail by their difference divided by these: down quickly,
-/// up slowly.
+/// After each window, the baseline falls by `1 / FALL_DIVISOR` of the gap to a lower tail latency.
 const FALL_DIVISOR: u64 = 8;
+/// Like `FALL_DIVISOR`, for a higher tail latency. The baseline rises more slowly than it falls.
 const RISE_DIVISOR: u64 = 16;
 
 /// Request latency relative to the baseline.

@@ -7,7 +7,8 @@ use std::time::Duration;
 use crate::protocol::message::RequestId;
 use crate::time::{BytesPerSecond, Instant};
 
-/// This many may always be in flight, so that the peer prepares one response while this node merges another.
+/// The number of in-flight requests that is always allowed, so that the peer can prepare one response while
+/// this node merges another.
 const MIN_IN_FLIGHT: usize = 2;
 const MAX_IN_FLIGHT: usize = 256;
 /// The expected time for a response, in addition to the round trip.
@@ -17,7 +18,7 @@ const INITIAL_RESPONSE_BYTES: u64 = 128 << 10;
 
 #[derive(Clone, Debug)]
 pub struct Pulls {
-    /// Each request with its expiry time, in case its exchange was dropped.
+    /// In-flight requests and their expiry times. Expiry frees the slots of dropped exchanges.
     in_flight: BTreeMap<RequestId, Instant>,
     /// The estimated response size. Rises immediately and decays gradually.
     response_bytes: u64,

@@ -152,7 +152,7 @@ proptest! {
         prop_assert_eq!(budget.allowance(), rate(ceiling));
     }
 
-    /// A task that is refused is always woken soon enough, and then finds some budget.
+    /// A refused task is always woken within a bounded time, and then has budget available.
     #[test]
     fn waiter_is_woken_and_served(ceiling in 1..200 * MIB, debt in 0..64 * MIB) {
         let mut budget = BackgroundBudget::new(rate(ceiling));
@@ -241,7 +241,7 @@ fn slow_puts_are_not_hidden_by_fast_gets() {
     assert!(matches!(run_window(30, 50), Some(AllowanceChange::Cut(_))));
 }
 
-/// There are no requests, so background work gets the whole node within seconds.
+/// Without requests, the allowance reaches the ceiling within seconds.
 #[test]
 fn allowance_doubles_without_requests() {
     let mut budget = BackgroundBudget::new(rate(64 * MIB));

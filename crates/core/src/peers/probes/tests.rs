@@ -18,7 +18,7 @@ fn untimed_message() -> ShardMessage {
     }
 }
 
-/// The peer's clock is 5 s ahead.
+/// Connects a peer whose clock is 5 s ahead.
 fn connected_probes() -> Probes {
     let mut probes = Probes::default();
     probes.on_connected(PEER);

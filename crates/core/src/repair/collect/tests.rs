@@ -85,7 +85,7 @@ fn single_node_collects_tombstone() {
     assert!(world.objects(node(1)).is_empty());
 }
 
-/// Age alone is never a reason to collect.
+/// A tombstone is never collected based on age alone.
 #[test]
 fn tombstone_is_kept_while_owner_is_down() {
     let mut world = three_owners_with(&tombstone(), 2);
@@ -200,7 +200,7 @@ fn owner_adopts_later_round_of_requester() {
     assert_eq!(replicate(&mut world, node(2), &tombstone(), CollectRound(8)), refusal);
 }
 
-/// If no owner knows the round any more, there are no old states left for it to reject.
+/// If every owner has lost the round, no stale states remain that would need rejecting.
 #[test]
 fn owners_accept_states_after_all_stores_are_lost() {
     let mut world = three_owners_with(&tombstone(), 6);

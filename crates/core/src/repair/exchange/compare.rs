@@ -40,7 +40,7 @@ pub(super) fn differing_leaves(
     )
 }
 
-/// The objects of one token that have to be pulled.
+/// A token whose objects must be pulled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pull {
     /// The peer's sum for these objects.
@@ -49,10 +49,10 @@ pub(super) struct Pull {
     pub(super) exists_locally: bool,
 }
 
-/// The differences in some leaves.
+/// The differences found in a batch of leaves.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Differences {
-    /// Tokens whose objects only the peer has, or has in another version.
+    /// Tokens whose objects are missing or different locally.
     pub(super) pull: BTreeMap<Token, Pull>,
     /// Tokens whose objects the peer is missing.
     pub(super) push: Vec<Token>,

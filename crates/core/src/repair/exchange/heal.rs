@@ -1,7 +1,7 @@
-//! Restores damaged objects from the other owners (rule 19, lost data; the paper, 4.7).
+//! Restores damaged objects from the other owners (safety rule 19, lost data; section 4.7 of the paper).
 //!
-//! A damaged object is quarantined and serves no reads. It is healed once enough owners have responded that
-//! every acknowledged write must be on one of them. Their states are merged with any local writes since.
+//! A damaged object is quarantined and excluded from reads. It is healed once enough owners have responded to
+//! cover every acknowledged write. Their states are merged with any local writes made during the quarantine.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,7 +41,8 @@ pub struct Heal {
     deadline: Instant,
 }
 
-/// Heals the objects that were overwritten since their quarantine. No other node has their earlier data.
+/// Heals the objects that were overwritten since their quarantine. Used when there is no other owner to
+/// restore them from.
 fn heal_locally(id: RequestId, objects: &[ObjectKey], cx: &mut StepContext<'_>) {
     for key in objects {
         if cx.replica.quarantine.was_replaced(key) {
@@ -62,7 +63,7 @@ impl Heal {
         cx: &mut StepContext<'_>,
     ) -> Option<Self> {
         let ring = cx.view.ring.clone()?;
-        // While the partition moves, new owners don't have everything yet.
+        // Use the read ring, since the new owners of a moving partition don't have all its data yet.
         let ring = cx.view.placement(&ring, partition, None).read_ring;
         let all_owners = &ring.table[partition.index()];
         let owners = cx.peers.healthy_by_speed(
@@ -186,7 +187,7 @@ impl Heal {
         {
             return self.query_next_owner(cx);
         }
-        // Each page reports damage only among the tokens of its request.
+        // Check every page, since each only reports damage among the tokens requested for it.
         if !completeness.is_complete() {
             return self.query_next_owner(cx);
         }

@@ -16,8 +16,7 @@ use crate::token::{Partition, PartitionCount, Token};
 const MAX_PAGE_BYTES: u64 = 1 << 20;
 
 /// Responds to one exchange request. This node must own the partition in its own ring. Returns `NotReady` if
-/// the request can't be served or is too large. A response with states has at most about `budget_bytes`, the
-/// remaining budget.
+/// the request can't be served or is too large. The returned states are limited to roughly `budget_bytes`.
 pub fn respond(
     ring: &Ring,
     partition: Partition,

@@ -25,7 +25,7 @@ const MOVE_JITTER: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent exchanges per shard with nearby peers. Distant peers get more.
 pub const MAX_EXCHANGES: usize = 4;
 
-/// A partition and another owner of it.
+/// A partition and one of its other owners.
 pub type Pair = (Partition, NodeId);
 
 /// When each pair will be compared.
@@ -38,7 +38,7 @@ pub struct Schedule {
     last_in_sync: BTreeMap<Pair, Instant>,
     /// Pairs whose peer was down, with the time of its return. Removed once they are in sync again.
     out_of_sync: BTreeMap<Pair, Instant>,
-    /// How often each pair has been rescheduled since the last progress of the change.
+    /// The number of retries for each pair since the ring change last made progress.
     retries: BTreeMap<Pair, u32>,
 }
 
@@ -155,7 +155,7 @@ pub fn is_initiator(me: NodeId, pair: Pair) -> bool {
     (partition.get() % 2 == 0) == (me < peer)
 }
 
-/// All pairs of one shard of an owner, in the order of partitions.
+/// All pairs that belong to this node's `shard`, in partition order.
 pub fn pairs(ring: &Ring, me: NodeId, shard: u8, shards: u8) -> impl Iterator<Item = Pair> {
     ring.partitions
         .all()

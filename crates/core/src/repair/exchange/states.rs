@@ -16,7 +16,8 @@ use crate::replica::{Durability, Waiter};
 use crate::step::StepContext;
 use crate::token::{Partition, Token};
 
-/// The number of tokens per request to a nearby peer. Client requests wait while their states are merged.
+/// The number of tokens per request to a nearby peer. Kept small because client requests wait while the
+/// pulled states are merged.
 const PULL_BATCH_SIZE: usize = 16;
 /// The maximum number of tokens per request to a distant peer.
 const MAX_PULL_BATCH_SIZE: usize = 256;
@@ -24,7 +25,7 @@ const MAX_PULL_BATCH_SIZE: usize = 256;
 const MAX_UNSYNCED_BYTES: usize = 1 << 20;
 /// The maximum number of concurrent Paxos rounds for strong keys.
 const MAX_UNDECIDED_KEYS: usize = 64;
-/// With more tokens than this to push, no further leaves are compared.
+/// Leaf comparison pauses while this many tokens are waiting to be pushed.
 const MAX_PUSH_BACKLOG: usize = 4096;
 
 /// An exchange's queued and in-flight transfers.
@@ -37,18 +38,20 @@ pub(super) struct StateTransfer {
     /// Tokens that were requested.
     pulling: BTreeMap<Token, Pull>,
     to_push: VecDeque<Token>,
-    /// Objects of the last token that exceeded the send capacity. Only their keys are kept, because a waiting
-    /// state may be deleted and collected, and must not be resurrected (rule 13).
+    /// The last token's objects that didn't fit in the send window. Only keys are kept, because an object may
+    /// be deleted and collected while it waits, and sending a stale state would resurrect it (safety rule
+    /// 13).
     deferred: VecDeque<ObjectKey>,
-    /// The sizes of the states that were merged here and are not on disk yet, and their sum.
+    /// The sizes of the locally merged states that are not on disk yet.
     unsynced: VecDeque<usize>,
+    /// The sum of `unsynced`.
     unsynced_bytes: usize,
     /// The number of strong keys with a Paxos round in progress.
     undecided: usize,
     /// States that were sent and have not been acknowledged.
     in_flight: usize,
     transferred: u64,
-    /// States that could not be merged here.
+    /// The number of states that failed to merge locally.
     failed_pulls: u64,
     /// States that the peer did not accept.
     failed_pushes: u64,
@@ -83,7 +86,7 @@ impl StateTransfer {
         self.to_push.extend(diff.push);
     }
 
-    /// Whether more leaves may be compared before the known differences have been moved.
+    /// Whether the transfer backlog is small enough to compare more leaves.
     pub(super) fn wants_more(&self, scale: usize) -> bool {
         self.to_pull.len() < batch_size(scale) && self.to_push.len() < MAX_PUSH_BACKLOG
     }
@@ -92,7 +95,7 @@ impl StateTransfer {
         !self.to_pull.is_empty()
     }
 
-    /// The tokens to request next.
+    /// Takes the next batch of tokens to request, and marks them as in flight.
     pub(super) fn next_to_pull(&mut self, scale: usize) -> Vec<Token> {
         let next: Vec<_> =
             std::iter::from_fn(|| self.to_pull.pop_first()).take(batch_size(scale)).collect();
@@ -219,7 +222,7 @@ impl StateTransfer {
             && cx.may_deliver(self.peer, DeliveryReason::Task(self.id))
     }
 
-    /// The current states of the next deferred key or token.
+    /// Takes the next deferred key or queued token, and reads its current states.
     fn next_to_push(&mut self, cx: &StepContext<'_>) -> Option<Vec<(ObjectKey, EncodedState)>> {
         let deferred = self.deferred.pop_front();
         let token = deferred.as_ref().map(ObjectKey::token).or_else(|| self.to_push.pop_front())?;
@@ -276,7 +279,7 @@ impl StateTransfer {
         cx.counts.exchanged_bytes += bytes as u64;
     }
 
-    /// Whether the exchange waits for the disk, or for a majority of owners.
+    /// Whether the exchange is waiting for a disk sync or a Paxos round.
     pub(super) fn is_waiting(&self) -> bool {
         !self.unsynced.is_empty() || self.undecided > 0
     }
@@ -293,7 +296,7 @@ impl StateTransfer {
             && !self.is_waiting()
     }
 
-    /// Whether everything that was requested is on disk here.
+    /// Whether all requested states are on the local disk.
     pub(super) fn pulled_all(&self) -> bool {
         self.failed_pulls == 0
             && self.to_pull.is_empty()

@@ -7,7 +7,7 @@ use crate::merkle::{LeafIndex, Tree, TreeSum};
 use crate::protocol::message::{MAX_RANGES_PER_REQUEST, TokenRange};
 use crate::token::{Partition, PartitionCount, Token};
 
-/// The streams that wait for their next page to be requested. Each is a list of ascending ranges.
+/// The streams whose next page has yet to be requested. Each is a list of ascending ranges.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Streams(VecDeque<Vec<TokenRange>>);
 

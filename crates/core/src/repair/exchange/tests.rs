@@ -74,7 +74,7 @@ proptest! {
         prop_assert_eq!(&world.objects(node(2)), &expected);
     }
 
-    /// Three replicas converge although messages are lost and one replica is killed in between.
+    /// Three replicas converge despite lost messages and a crash partway through.
     #[test]
     fn three_replicas_converge_despite_message_loss(
         writes in prop::collection::vec((1_u64..=3, any::<u8>()), 0..120),
@@ -174,8 +174,7 @@ fn responses_with_large_states_are_bounded() {
     assert_eq!(world.objects(node(1)), world.objects(node(2)));
 }
 
-/// The connection breaks in the middle, so the exchange is aborted. After the peer's return, another one
-/// completes the work.
+/// A broken connection aborts the exchange. Once the peer returns, a new exchange completes the work.
 #[test]
 fn aborted_exchange_is_retried_when_peer_returns() {
     let mut world = World::new(2, 4);

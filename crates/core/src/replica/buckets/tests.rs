@@ -162,7 +162,7 @@ fn listed_size_includes_members_unless_page_splits_them() {
     assert_eq!(listed_bytes(Some(ListPosition(first.to_be_bytes().to_vec().into()))), head_bytes);
 }
 
-/// Older releases saved incomplete counts under these keys.
+/// Counts must not share keys with the incomplete counts that older releases saved.
 #[test]
 fn ignores_counts_from_older_releases() {
     let mut fixture = Fixture::new();

@@ -1,9 +1,9 @@
 //! A map from keys to byte rows, stored in a single bounded buffer.
 //!
 //! The buffer is a circular log with second-chance eviction (CLOCK). Rows are appended, and overwrite the
-//! oldest ones once the buffer is full. A row that was read since it was written or last spared survives one
-//! more pass. Rows are not allocated individually, so millions of them don't fragment the heap. A lookup
-//! touches two memory locations: the index entry and the row.
+//! oldest ones once the buffer is full. Reading a row lets it survive the next eviction pass. Rows are not
+//! allocated individually, so millions of them don't fragment the heap. A lookup touches two memory
+//! locations: the index entry and the row.
 //!
 //! ```text
 //! row = size (4 bytes) state len (4) payload len (4) key len (2) flags (1) values (1) digest (16)
@@ -26,16 +26,16 @@ const SUM_OFFSET: usize = 32;
 const HEADER_LEN: usize = 48;
 /// Row alignment, which lets a four-byte index entry address 64 GiB.
 const ALIGN: usize = 16;
-/// Maximum number of rows spared during one allocation.
+/// Maximum number of rows that get a second chance during one allocation.
 const MAX_SECOND_CHANCES: usize = 8;
 /// The size of the smallest object's row, in bytes.
 const MIN_ROW_BYTES: usize = 96;
 /// The average size of an index entry, in bytes.
 const INDEX_ENTRY_BYTES: usize = 8;
 
-/// The index refers to this row.
+/// Flag set while the index points to the row.
 const LIVE: u8 = 1;
-/// The row was read.
+/// Flag set when the row is accessed, which gives it a second chance.
 const REFERENCED: u8 = 2;
 
 /// The fixed fields of a row.
@@ -79,7 +79,7 @@ pub(super) struct CircularLog {
 }
 
 impl CircularLog {
-    /// An empty log of at most this many bytes, including the average size of the index.
+    /// Creates an empty log that uses at most `bytes`, including the estimated size of its index.
     pub(super) fn with_capacity(bytes: u64) -> Self {
         let capacity = bytes as usize / (MIN_ROW_BYTES + INDEX_ENTRY_BYTES) * MIN_ROW_BYTES;
         Self { bytes: Vec::new(), capacity, index: HashTable::new(), head: 0, oldest: 0, end: 0 }
@@ -142,7 +142,7 @@ impl CircularLog {
             if self.oldest < self.end {
                 self.evict_oldest(&mut chances);
             } else if self.capacity - self.head >= size {
-                // The rest of the buffer, after the rows from before the wraparound, is free.
+                // All rows from before the wraparound have been evicted, so the rest of the buffer is free.
                 self.oldest = self.capacity;
             } else {
                 (self.end, self.head, self.oldest) = (self.head, 0, 0);

@@ -21,7 +21,7 @@ const PARTITION: Partition = Partition::new(0);
 /// An operation on one of a few objects.
 #[derive(Clone, Debug)]
 enum Op {
-    /// A client writes, with or without the context of what it has seen.
+    /// A client writes, with or without its latest context.
     Mint { key: usize, with_context: bool, last_write_wins: bool, above_seen: bool },
     /// The state of the other replica arrives.
     Merge { key: usize },
@@ -104,7 +104,7 @@ impl TestNode {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// A replica with a cache behaves like one that reads everything.
+    /// A replica behaves the same with and without a cache.
     #[test]
     fn cached_replica_matches_uncached(ops in prop::collection::vec(op(), 1..60)) {
         let keys = [object("carts", b"a"), object("carts", b"b"), object("carts", b"c")];
@@ -211,7 +211,7 @@ fn purging_partition_clears_its_entries() {
     assert_eq!(node.digest(&key), None);
 }
 
-/// The state of an object with one value of this size, both encoded and decoded.
+/// Builds a state with a single value of the given size, and returns it both encoded and decoded.
 fn state(bytes: usize) -> (EncodedState, ObjectState) {
     let mut node = TestNode::new(1, true);
     let key = object("carts", b"a");
@@ -263,7 +263,7 @@ fn zero_capacity_caches_nothing() {
     assert_eq!(cache.digest(&store_key), None);
 }
 
-/// Holds whether the object's previous row was larger, smaller or much smaller.
+/// The sizes vary so that each row replaces a larger, smaller or much smaller one.
 #[test]
 fn caches_small_states_fully_and_large_ones_as_outlines() {
     let mut cache = ObjectCache::with_capacity(CACHE_BYTES);
@@ -300,7 +300,7 @@ fn second_read_hits_cache() {
     assert_eq!(node.digest(&key), first.map(|state| state.digest()));
 }
 
-/// A scrub finds that a cached object is damaged. From then on the object is treated as absent.
+/// Once a scrub finds a cached object damaged, the cache treats it as absent.
 #[test]
 fn quarantine_evicts_object() {
     let mut node = TestNode::new(1, true);

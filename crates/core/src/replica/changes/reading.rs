@@ -16,8 +16,8 @@ use crate::token::Partition;
 const MAX_PAGE_ENTRIES: usize = 256;
 
 impl ChangeLogs {
-    /// Reads the next page of a bucket's log, and extends the log's life. Returns `None` if the log is missing
-    /// or unreadable.
+    /// Reads the next page of a bucket's log and postpones the log's expiry. Returns `None` if the log is
+    /// missing or unreadable.
     pub(in crate::replica) fn read_page(
         &mut self,
         now: Now,
@@ -69,8 +69,9 @@ impl ChangeLogs {
     }
 }
 
-/// Truncates `entries` at the first switch between key and partition entries, and returns whether it did. A
-/// page of keys may be read several times, which must not restart a scan each time.
+/// Truncates `entries` at the first switch between key and partition entries, and returns whether it did. The
+/// kinds are kept apart because a page of keys may be reread, and a partition entry in it would restart a
+/// scan each time.
 fn truncate_to_one_kind(entries: &mut Entries) -> bool {
     let is_partition = |entry: &Entry| matches!(entry.kind, EntryKind::Partition(_));
     let kinds = entries.iter().map(|(_, entry)| entry.as_ref().map(is_partition));
@@ -79,7 +80,8 @@ fn truncate_to_one_kind(entries: &mut Entries) -> bool {
     boundary.inspect(|&boundary| entries.truncate(boundary)).is_some()
 }
 
-/// The last entry of each key with this prefix, in order. Entries about partitions go to `partitions`.
+/// Returns the latest entry for each key that starts with `prefix`, in offset order. Appends partition
+/// entries to `partitions`.
 fn latest_per_key(
     entries: Entries,
     prefix: &[u8],

@@ -44,8 +44,9 @@ pub(super) struct LogHead {
     pub(super) expires_at: WallTime,
     /// The time of the last read in this run.
     pub(super) read_at: WallTime,
-    /// Total number of entries appended, and its value when this head was last saved.
+    /// Total number of entries appended.
     pub(super) appended: u64,
+    /// The value of `appended` when this head was last saved.
     pub(super) saved: u64,
     /// The partitions in which every change gets an entry.
     pub(super) covered: BTreeSet<Partition>,
@@ -66,11 +67,12 @@ pub(super) enum EntryKind {
     Key(Key, Fingerprint),
     /// The member with this name has changed.
     Member(Key, Bytes),
-    /// A collection's head has a new stamp, as after every insertion, but is otherwise unchanged.
+    /// A collection's head changed only in its stamp, which happens on every insertion.
     Touched(Key, Fingerprint),
     /// This node has received the whole partition.
     Partition(Partition),
-    /// The node has started. Readers get a checkpoint of this run even if nothing is written.
+    /// The node has started. This entry gives readers a checkpoint in the new run even if nothing else is
+    /// written.
     Boot,
 }
 
@@ -104,7 +106,7 @@ impl LogId {
         Ok(store.get(Keyspace::Meta, &self.head_key())?.is_some_and(|head| head.is_empty()))
     }
 
-    /// The entries after an offset, and whether there may be more.
+    /// Reads the entries after an offset. Also returns whether there may be more.
     pub(super) fn entries(
         self,
         after: Offset,
@@ -122,7 +124,7 @@ impl LogId {
     }
 }
 
-/// The logs of all shards, each with its head unless it has ended or the head is damaged.
+/// Loads the log heads of all shards. A head is `None` if it is damaged or its log has ended.
 pub(super) fn load_heads(
     store: &dyn ReadStore,
 ) -> Result<Vec<(LogId, Option<LogHead>)>, StoreError> {
@@ -181,7 +183,7 @@ impl LogHead {
         self.recent.front().copied().filter(|first| first.offset <= durable)
     }
 
-    /// Whether `checkpoint` came from this log. Assumes that the reader has missed no trimmed entry.
+    /// Whether `checkpoint` came from this log. Assumes that the reader has already read every trimmed entry.
     pub(super) fn has_checkpoint(&self, checkpoint: Checkpoint, store: &dyn ReadStore) -> bool {
         if checkpoint.offset <= self.trimmed {
             // The reader is past the last trimmed entry, so this log can't have given it an older checkpoint.

@@ -87,7 +87,7 @@ impl Rig {
         page.expect("there is a log")
     }
 
-    /// The keys of the next page, and `scan` for each partition.
+    /// Reads the next page and returns its keys, followed by `scan` for each partition entry.
     fn read(&mut self) -> Vec<String> {
         let page = self.page();
         assert!(!page.is_rolled_back);

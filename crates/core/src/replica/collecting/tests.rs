@@ -115,8 +115,8 @@ fn expiring(actor: u64, millis: u64) -> ObjectState {
     state([], [actor], &content)
 }
 
-/// Each replica goes by its own clock, and never drops a value that hasn't expired locally. An expired value
-/// is collected like a tombstone.
+/// An expired value is collected like a tombstone, but a replica never drops a value that is still live
+/// according to its own clock.
 #[test]
 fn value_is_collected_only_after_expiry() {
     let mut fixture = Fixture::new();
@@ -182,7 +182,7 @@ fn sibling_and_local_actor_entries_are_not_pruned() {
     let minted = mint(&mut fixture.replica, &mut fixture.disk, &object("carts", b"mine"), "x");
     let mut local = minted.encoded.decode().expect("a state");
     let tombstone = Sibling { content: Content::Tombstone, ..local.siblings()[0].clone() };
-    // A sibling of another actor replaces the one that was minted here.
+    // Supersede the locally minted sibling with a write from another actor.
     let dot = Dot { actor: ActorId::new(1), counter: 2 };
     let seen = Context { dots: vec![minted.dot], ..Context::default() };
     local.write(ConflictRule::Siblings, &seen, Sibling { dot, content: value(), ..tombstone });
@@ -264,7 +264,8 @@ fn agrees_only_to_later_rounds() {
     assert!(fixture.agree(CollectRound(2), &[]).is_none());
 }
 
-/// Rule 1: dropped tombstones may have been minted here, whereas pruning removes no locally minted dot.
+/// Dropped tombstones may have been minted locally, so the actor id must be retired (safety rule 1). Pruning
+/// never removes a locally minted dot.
 #[test]
 fn dropping_retires_actor_id_but_pruning_does_not() {
     let mut fixture = Fixture::new();
@@ -302,7 +303,7 @@ fn strong_tombstone_is_dropped_when_old_and_unfenced() {
         let mut candidates = Candidates::default();
         let encoded = EncodedState::from_bytes(state.encode());
         assert_eq!(candidates.may_drop_strong(&encoded, wall), is_dropped, "{state:?}");
-        // The next versions must be higher.
+        // Future versions must exceed the dropped one.
         assert_eq!(candidates.max_version, if is_dropped { 12 } else { 0 });
     }
 }

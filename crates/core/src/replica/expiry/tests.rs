@@ -140,7 +140,8 @@ fn stripping_is_deferred_in_mixed_version_cluster() {
     assert!(!node.state(&key).has_values());
 }
 
-/// Otherwise the other replica's copy would become the counter's base, and the increment would expire with it.
+/// If an unstripped copy survived the merge, it would become the counter's base and the increment would
+/// expire with it.
 #[test]
 fn increment_after_strip_supersedes_unstripped_copies() {
     let (mut node, key) = (Node::new(1), object("b", b"hits"));

@@ -17,8 +17,8 @@ use crate::replica::{StoreKey, Unreadable};
 use crate::token::Token;
 
 impl IndexReader {
-    /// Returns about `limit` keys, plus the last key if there are more. Returns `None` if the index is
-    /// damaged.
+    /// Returns about `limit` keys and, if more remain, the key to resume after. Returns `None` if the index
+    /// is damaged.
     pub(in crate::replica) fn read_keys(
         &self,
         request: &KeysRequest,
@@ -70,8 +70,9 @@ impl IndexReader {
         Ok(Some((keys, end_key)))
     }
 
-    /// Reads the bucket's next rows, including member rows, in a range of the partition that spans `tokens`.
-    /// Returns `None` if the index can't advance, because a whole page of it shares one member range.
+    /// Reads the bucket's next rows in `range`, including member rows. `tokens` is the partition's token
+    /// range. Returns `None` if a whole index page falls within one member range, so that no progress is
+    /// possible.
     pub(in crate::replica) fn read_rows(
         &self,
         tokens: TokenRange,
@@ -122,5 +123,5 @@ impl IndexReader {
     }
 }
 
-/// Keys with their outlines, and the last one if there are more.
+/// Keys with their outlines and, if more remain, the key to resume after.
 type KeyBatch = (BTreeMap<Bytes, IndexEntry>, Option<Bytes>);

@@ -24,12 +24,13 @@ const HEAD_PREFIX: &[u8] = b"i/h/";
 const ROW_PREFIX: &[u8] = b"i/r/";
 const ID_BYTES: usize = 13;
 
-/// The last byte of a head. An older release omits it when resuming the index, which forces a rebuild. That
-/// is needed because the older release may mark a partition as covered based on a wrong count.
+/// The format marker that ends a head. An older release omits it when it resumes the index, which forces a
+/// rebuild. The rebuild is needed because that release may mark a partition as covered based on a wrong
+/// count.
 const FORMAT: u8 = 1;
 
-/// A row key holds at most this many bytes of the object's key, followed by its hash. Keys that share such a
-/// prefix are sorted when read.
+/// Maximum number of bytes of an object's key stored in its row key. Longer keys are truncated and followed
+/// by a hash, so keys with the same truncated prefix must be sorted when read.
 const MAX_SORT_PREFIX_BYTES: usize = 2000;
 
 /// The key range of all indexes. It is safe to lose the whole range, because listings rebuild them.
@@ -125,7 +126,7 @@ impl IndexEntry {
         row.freeze()
     }
 
-    /// None if the row is damaged.
+    /// Decodes a row into its key and entry. Returns `None` if the row is damaged.
     pub(super) fn decode(row: &ScanItem) -> Option<(Bytes, Self)> {
         let mut value = Reader::new(row.value.clone().ok()?);
         let (rest, bytes) = (value.bytes().ok()?, value.number().ok()?);
@@ -134,8 +135,8 @@ impl IndexEntry {
     }
 }
 
-/// The boot and shard layout under which an index was last maintained. After a mismatch, the index may have
-/// missed writes.
+/// The boot and shard layout under which an index was last maintained. If these don't match at startup, the
+/// index may have missed writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct IndexScope {
     pub(super) boot: BootNumber,

@@ -9,7 +9,7 @@ use crate::time::{Deadline, Instant, WallTime};
 
 const PARTITION: Partition = Partition::new(0);
 
-/// Creates a sole owner on which this object is damaged.
+/// Creates a replica that is its partition's only owner and has `key` quarantined.
 fn replica_with_lost(key: &ObjectKey) -> (Replica, Disk) {
     let (mut replica, mut disk, mut out) = (replica(1), Disk::default(), Effects::new());
     replica.quarantine.set_sole_owned([PARTITION].into());

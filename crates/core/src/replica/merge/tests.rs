@@ -61,9 +61,9 @@ fn manifest_supersedes_only_on_overwrite() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// `seen` picks an earlier state as the context, counted from the newest.
+    /// Writes with an earlier state as the context. `seen` is that state's index, newest first.
     Write { writer: usize, millis: u64, seen: usize, is_delete: bool, is_lww: bool, is_amend: bool },
-    /// Delivers an earlier state, counted from the newest.
+    /// Delivers an earlier state. `state` is its index, newest first.
     Deliver { to: usize, state: usize },
 }
 
@@ -83,7 +83,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Two observers receive every state in the order of writing, one with manifests and one without.
+    /// Two observers receive every state in write order, one with manifests and the other without.
     #[test]
     fn manifest_does_not_affect_merge_result(
         steps in prop::collection::vec(step(), 1..20),

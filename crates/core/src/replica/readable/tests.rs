@@ -50,7 +50,7 @@ fn one_intact_owner_does_not_cover_two_losses() {
     readable.record_synced(PARTITION, first, at(20));
     readable.record_peer_loss(PARTITION, second, BootNumber(2), at(21), at(22));
     readable.record_peer_loss(PARTITION, second, BootNumber(2), at(23), at(24));
-    // The two that have lost their data may have had a write that the first never had.
+    // The two owners that lost their data may have held a write that never reached `first`.
     assert!(!readable.unreadable[&PARTITION].is_complete([first, second].iter()));
     readable.record_synced(PARTITION, second, at(25));
     assert!(readable.unreadable[&PARTITION].is_complete([first, second].iter()));

@@ -53,7 +53,7 @@ impl Unsynced {
         Some(self.keys.get(store_key)?.newest().0)
     }
 
-    /// Records a write of `state` to a key that has `durable` on disk.
+    /// Records an unsynced write of `state`. `durable` is the key's current state on disk.
     pub(super) fn insert(
         &mut self,
         store_key: &StoreKey,

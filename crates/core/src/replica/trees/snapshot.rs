@@ -36,10 +36,10 @@ use crate::time::WallTime;
 use crate::token::Partition;
 
 const PREFIX: &[u8] = b"trees/";
-/// The version of the digests behind the sums. Snapshots with another version are ignored.
+/// The version of the digest algorithm used for the sums. Snapshots with another version are ignored.
 const DIGEST_VERSION: &[u8] = b"2/";
-/// The counts of earlier releases (`buckets/1/` to `buckets/3/`) may be incomplete. They are not read, and the objects are
-/// counted again.
+/// Key prefix for bucket counts. Counts saved by earlier releases (`buckets/1/` to `buckets/3/`) may be
+/// incomplete, so they are ignored and the objects are recounted.
 const BUCKETS_PREFIX: &[u8] = b"buckets/4/";
 
 const GARBAGE_PREFIX: &[u8] = b"garbage/1/";
@@ -49,7 +49,7 @@ pub fn snapshot_rows() -> KeyRange {
     KeyRange::for_prefix(PREFIX)
 }
 
-/// Deletes the saved tree of a partition whose objects change.
+/// Deletes a partition's tree snapshot, which becomes invalid when its objects change.
 pub fn delete_snapshot(batch: &mut Batch, partition: Partition) {
     batch.delete(Keyspace::Meta, row_key(partition));
 }
@@ -158,8 +158,8 @@ fn garbage_key(partition: Partition) -> Bytes {
     [PREFIX, GARBAGE_PREFIX, &partition.get().to_be_bytes()].concat().into()
 }
 
-/// Decodes the number of rows awaiting collection and each task's due time, provided that the row was written
-/// during `boot` and reflects all bucket drops.
+/// Decodes the number of rows awaiting collection and the due times for expiry and collection. Returns `None`
+/// unless the row was written during `boot` and reflects all bucket drops.
 fn decode_garbage(
     boot: BootNumber,
     drops: u64,

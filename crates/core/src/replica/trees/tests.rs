@@ -36,7 +36,7 @@ enum Op {
     Scrub,
     Restart,
     Stop,
-    /// A stop, with a merge after the trees were saved.
+    /// A clean shutdown during which a merge arrives after the trees were saved.
     StopWithMerge(u8),
     Damage(u8),
 }
@@ -305,7 +305,7 @@ fn scrub_repairs_and_reports_tree_drift() {
     assert_eq!(fixture.replica.trees.merkle(PARTITION), Some(&fixture.expected_tree(PARTITION)));
 }
 
-/// Otherwise, damage in the last partitions would never be found.
+/// Damage in a starved partition would never be found.
 #[test]
 fn slow_scrub_starves_no_partition() {
     let partitions = PartitionCount::new(4).expect("a power of two");
@@ -350,7 +350,7 @@ fn scrub_detects_damage_and_excludes_it_from_tree() {
     assert_ne!(fixture.replica.trees.merkle(PARTITION).expect("a tree").root(), intact_root);
 }
 
-/// Otherwise, the new tree would include the object until the next scrub.
+/// An object found damaged after the scrub has passed it must not stay in the new tree until the next scrub.
 #[test]
 fn damage_behind_scrub_cursor_is_excluded_from_tree() {
     let mut fixture = Fixture::new();

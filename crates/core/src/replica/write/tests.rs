@@ -50,9 +50,9 @@ impl LwwReplica {
     }
 }
 
-/// One client reads a value, another one sets a new value, and the first writes the old value back with a
-/// new expiry. If that write were the newest, an acknowledged value would be lost. The order in which
-/// replicas learn of the two must not matter.
+/// Client A reads a value, client B sets a new one, and A writes the old value back with a new expiry. If A's
+/// write won, B's acknowledged value would be lost. B's write must win regardless of the order in which
+/// replicas see them.
 #[test]
 fn metadata_update_does_not_overwrite_concurrent_set() {
     let mut local = LwwReplica { actor: 1, ..LwwReplica::default() };

@@ -175,8 +175,8 @@ fn moves_lower_bound(before: &Ring, after: &Ring) -> usize {
     moves_for_balance(before, after).max(total - max_retained)
 }
 
-/// The fewest replicas that members must gain if each ends at its ideal, rounded down or up, and each zone
-/// keeps its bound.
+/// The fewest replicas that members must gain for each to reach its ideal (rounded down or up) within the
+/// zone constraints.
 fn moves_for_balance(before: &Ring, after: &Ring) -> usize {
     let (partitions, replica_count) = (after.table.len(), replica_count(after));
     let ideals = ideals(after);

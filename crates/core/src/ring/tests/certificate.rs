@@ -1,12 +1,11 @@
-//! Proves that no other table would move fewer replicas, for rings of any size: no exchange of replicas,
-//! however long the chain, would save a move.
+//! Proves that a plan has the fewest possible moves, for rings of any size, by showing that no chain of
+//! replica exchanges would save a move.
 //!
-//! A flow has the least cost exactly if its residual network has no cycle of negative cost (Klein, 1967).
-//! The Bellman-Ford algorithm finds such a cycle if there is one. This module builds the residual network
-//! only from the finished table and rule 14 (planning), without the planner's network. In every table that
-//! follows the rule, all edges from the source and into the sink are full, so no cycle uses them. Replicas
-//! can only be exchanged between members, between zones, and with members that may have one more than the
-//! whole part of their ideal.
+//! A flow has minimum cost if and only if its residual network has no negative cycle (Klein, 1967), which
+//! Bellman-Ford can detect. This module builds the residual network from the finished table and safety rule
+//! 14 (planning) alone, without the planner's network. In any valid table, all source and sink edges are
+//! saturated, so no cycle uses them. Replicas can only be exchanged between members, between zones, and with
+//! members whose ideal may be rounded up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,8 +30,8 @@ struct ResidualNetwork<'a> {
 /// The vertex for the replicas gained by rounding ideals up.
 const SPARE: usize = 0;
 
-/// Whether `after` moves the fewest replicas from `before` among all tables for its members that follow rule
-/// 14.
+/// Whether `after` needs the fewest moves from `before` of any table that has the same members and satisfies
+/// safety rule 14.
 pub(super) fn has_minimal_moves(before: &Ring, after: &Ring) -> bool {
     let zones: BTreeSet<&str> = after.members.values().map(|member| &*member.zone).collect();
     let mut network = ResidualNetwork {

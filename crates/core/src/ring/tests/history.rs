@@ -57,8 +57,8 @@ impl Cluster {
         Self { ring, next_id: 2 }
     }
 
-    /// The staged changes for these actions. As in real staging, each member has at most one departure and
-    /// one other change, and at least one member stays.
+    /// Converts actions to staged changes. At most one change is staged per member, and at least one member
+    /// stays.
     pub(super) fn stage(&mut self, actions: &[Action]) -> Vec<Change> {
         let members: Vec<NodeId> = self.ring.members.keys().copied().collect();
         let mut touched = Vec::new();

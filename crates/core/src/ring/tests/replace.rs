@@ -34,7 +34,7 @@ proptest! {
             .expect("the index is in range");
         let mut changes = vec![replace(old)];
         if joins.select([0, 1]) == 1 {
-            // A joining node has a weight of its own, but takes over that of the old member.
+            // The joining node's own weight is overridden by the old member's.
             let zone = member.zone.trim_start_matches("zone-").parse().expect("a zone number");
             changes.push(Change { node: NEW_NODE, change: join(NEW_NODE, zone, 7) });
         }

@@ -1,4 +1,4 @@
-//! Large machines: plans spread each member's partitions over its shards.
+//! Tests that plans spread each member's partitions over its shards, which matters on large machines.
 
 use super::bounds::check;
 use super::history::{Action, Cluster};
@@ -12,7 +12,7 @@ fn uniform_shards(shards: u8) -> ShardCounts {
     (1..=100).map(|id| (NodeId::new(id), shards)).collect()
 }
 
-/// The mean load of a shard, divided by that of the busiest.
+/// The mean shard load divided by the maximum shard load.
 fn utilization(ring: &Ring, shards: u8) -> f64 {
     let load = |node: &NodeId, shard| {
         let partitions = ring.table.iter().skip(shard).step_by(shards.into());

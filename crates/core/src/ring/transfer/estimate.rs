@@ -1,4 +1,4 @@
-//! Estimates how long a change of the ring will take, for operators who are about to commit it.
+//! Estimates how long a ring change will take, for operators who are about to commit it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::identity::NodeId;
 use crate::ring::{Move, Ring};
 
-/// The duration of a change that moves almost no data, which is spent on propagating each step.
+/// The time needed to propagate the steps of a change, even if it moves almost no data.
 const MIN_DURATION: Duration = Duration::from_secs(2);
 
 /// Estimates the duration of `moves`, if each replica has `replica_bytes` and each node transfers
@@ -42,8 +42,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A ring with one node and four partitions, and the moves that give each of two other nodes a replica
-    /// of all of them.
+    /// A single-node ring with four partitions, and the moves that copy every partition to two more nodes.
     fn growing_from_one() -> (Ring, Vec<Move>) {
         let partitions = PartitionCount::new(4).expect("a power of two");
         let member =

@@ -48,12 +48,12 @@ impl<'a> Placement<'a> {
     }
 }
 
-/// A change of the ring: the old ring, the new one, and the level of every partition that moves.
+/// A ring change: the old ring, the new ring, and the level of every moving partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transition {
     from: Arc<Ring>,
     to: Arc<Ring>,
-    /// The level of each partition; none if it does not move.
+    /// The level of each partition, or `None` if it does not move.
     levels: Vec<Option<MoveLevel>>,
     /// Whether the whole change is known to be settled.
     settled: bool,
@@ -97,7 +97,7 @@ impl Transition {
         &self.to
     }
 
-    /// The level of a partition; none if it does not move.
+    /// The level of a partition, or `None` if it does not move.
     pub fn level(&self, partition: Partition) -> Option<MoveLevel> {
         self.levels.get(partition.index()).copied().flatten()
     }
@@ -192,9 +192,9 @@ impl Transition {
             && live_nodes(self.old_owners(partition), reports).all(reads_new)
     }
 
-    /// Whether any node reads from the new owners, which proves that all of them had confirmed at some point.
-    /// That suffices: a new owner that has since lost its store no longer reports its confirmation, but
-    /// doesn't serve reads either.
+    /// Whether any node reads from the new owners, which proves that they all confirmed at some point. A past
+    /// confirmation is enough: if a new owner has since lost its store, it stops reporting the confirmation,
+    /// but also stops serving reads.
     fn any_reads_new(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
         reports
             .progress
@@ -202,8 +202,8 @@ impl Transition {
             .any(|report| report.ring == self.to.version && report.reads_new.contains(&partition))
     }
 
-    /// Whether all owners have finished the change: each reads from the new owners, and each that leaves a
-    /// partition has handed it over. Only then can the next change be chosen.
+    /// Whether the change is complete: every owner reads from the new owners, and every departing owner has
+    /// handed over its partitions. Only then can the next change be chosen.
     pub fn is_settled(&self, reports: &MoveReports<'_>) -> bool {
         self.moving().all(|(partition, _)| self.is_done(partition, reports))
     }
@@ -213,7 +213,7 @@ impl Transition {
         self.moving().filter(|(partition, _)| !self.is_done(*partition, reports)).count()
     }
 
-    /// The number of replicas that live members gain and have not confirmed yet.
+    /// The number of new replicas on live members that are not confirmed yet.
     pub fn pending_pulls(&self, reports: &MoveReports<'_>) -> usize {
         let unconfirmed = |partition: Partition| {
             let old = self.old_owners(partition);
@@ -255,7 +255,7 @@ impl Transition {
             let is_last_step = self.all_read_new(partition, reports);
             let has_confirmed =
                 self.all_confirmed(partition, reports) || self.any_reads_new(partition, reports);
-            // Only nodes that block the next step count, not those of later steps.
+            // Report only the nodes that block the next step, and ignore later steps.
             let next_step: fn(&MoveReport) -> &BTreeSet<Partition> =
                 match (has_confirmed, is_last_step) {
                     (_, true) => |report| &report.handed_over,
@@ -297,8 +297,9 @@ impl Transition {
         Epoch { ring: self.to.version, level }
     }
 
-    /// Whether `me` refuses a write sent at `sender_epoch`. A sender that knows only the old ring might count
-    /// only old owners' acknowledgements, after the new owners have already pulled from them.
+    /// Whether `me` refuses a write sent at `sender_epoch`. A sender that knows only the old ring is refused
+    /// because it could reach a quorum on the old owners alone, after the new owners have already pulled from
+    /// them.
     pub fn refuses_write(&self, me: NodeId, partition: Partition, sender_epoch: Epoch) -> bool {
         match self.level(partition) {
             None => false,
@@ -309,8 +310,9 @@ impl Transition {
         }
     }
 
-    /// Whether `me` refuses a read sent at `sender_epoch`. A read from the old owners could miss writes that
-    /// other nodes already send only to the new ones.
+    /// Whether `me` refuses a read sent at `sender_epoch`. From `MoveLevel::ReadNew` on, reads from the old
+    /// owners are refused because they could miss writes that other nodes already send only to the new
+    /// owners.
     pub fn refuses_read(&self, me: NodeId, partition: Partition, sender_epoch: Epoch) -> bool {
         let Some(level) = self.level(partition) else { return false };
         let reads_new = Epoch { ring: self.to.version, level: MoveLevel::ReadNew };

@@ -1,6 +1,6 @@
-//! The fast path for reading a strong key with three owners, which is as cheap as a get. Two owners are a
-//! majority, so if they have the same state on disk, that state is the result (rule 21, strong keys).
-//! Otherwise the key's proposer executes the read.
+//! A fast path that makes reading a strong key with three owners as cheap as a get. Two owners are a
+//! majority, so if they have the same state on disk, that state is the result (safety rule 21). Otherwise the
+//! read falls back to the key's proposer.
 
 use super::routing::Attempts;
 use super::{Call, Executor, Host, IncomingPaxos, PendingRequest, Requester, StrongKeys};
@@ -44,7 +44,8 @@ pub(super) fn choose_targets(key: &ObjectKey, host: &mut Host<'_, '_>) -> Option
     let can_vote = host.can_vote(partition);
     let StepContext { view, peers, now, .. } = host.cx();
     let owners = &view.ring.as_ref()?.table[partition.index()][..];
-    // A bucket with a lower `n` has legacy objects, which only its first owners store.
+    // Exclude buckets whose `n` is below the owner count, since only their primaries store their legacy
+    // objects.
     let is_eligible = owners.len() <= usize::from(view.bucket(key.bucket()).fixed.n.min(3))
         && !view.is_moving(partition);
     if !is_eligible {

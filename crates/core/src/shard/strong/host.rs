@@ -65,7 +65,7 @@ impl<'a, 'env> Host<'a, 'env> {
         self.witness.mark_for(self.env.now.instant, peer)
     }
 
-    /// Passes an event to the task that waits for a key, if it is still running.
+    /// Passes an event to a task that is waiting on a key, unless the task has ended.
     pub(super) fn notify_task(&mut self, task: RequestId, event: Event) {
         self.tasks.step(task, event, &mut self.shared.context(self.env));
     }

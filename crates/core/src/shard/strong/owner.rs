@@ -1,7 +1,7 @@
 //! The acceptor role: serves proposers' requests for the strong keys that this node owns.
 //!
-//! An owner can't vote in a partition whose data it has lost, until it has recovered (rule 19, lost data). It
-//! stays silent, as if it were unreachable.
+//! An owner that has lost a partition's data can't vote on its keys until it has recovered (safety rule 19).
+//! Meanwhile it stays silent, as if it were unreachable.
 
 use bytes::{Buf, Bytes};
 
@@ -112,8 +112,8 @@ impl StrongKeys {
         }
     }
 
-    /// Acknowledges a state that a proposer sent at `epoch` and that is now on disk. The epoch is rechecked:
-    /// if the voters have changed meanwhile, the proposer could otherwise reach a majority without them.
+    /// Acknowledges a proposer's state once it is on disk. Rechecks `epoch` first, because the voters may
+    /// have changed during the sync and the proposer must not reach a majority without the new ones.
     pub(in crate::shard) fn on_state_synced(
         &mut self,
         requester: Requester,
@@ -142,7 +142,8 @@ impl StrongKeys {
         );
     }
 
-    /// Persists a higher ceiling. Until it is on disk, nothing above the current one is promised.
+    /// Persists a higher ceiling. No ballot above the current ceiling is promised until the new one is on
+    /// disk.
     fn raise_ceiling(&mut self, ceiling: u64, incoming: IncomingPaxos, host: &mut Host<'_, '_>) {
         if let Some(pending) = &mut self.pending_ceiling {
             return pending.requests.push(incoming);
@@ -194,8 +195,8 @@ fn required_epoch(view: &View, partition: Partition, proposer_epoch: Epoch) -> O
     view.refuses_write(partition, proposer_epoch)
 }
 
-/// The collection round that a request requires. Ballots must stay close to the round, because a node that
-/// has lost its store uses the round to bound its forgotten promises.
+/// The collection round to advance to before serving a request. Ballots must stay close to the round, because
+/// a node that has lost its store uses the round to bound its forgotten promises.
 fn required_round(body: &strong::PaxosRequest, current: CollectRound) -> CollectRound {
     let ballot = match body {
         strong::PaxosRequest::Prepare(ballot) => *ballot,

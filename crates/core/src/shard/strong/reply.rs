@@ -1,4 +1,4 @@
-//! Builds replies to requests for strong keys, matching the kind of request.
+//! Builds the reply to a strong key request, in the form that its origin expects.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(in crate::shard) fn refuse(
     Call { info, origin, key }.reply(Err(error), host);
 }
 
-/// The result of a request that a proposer has finished. `needed` is the size of a majority.
+/// Converts a proposer's outcome into a request result. `needed` is the size of a majority.
 pub(super) fn result_of(outcome: Outcome, needed: u8) -> Result<StrongOutcome, RequestError> {
     match outcome {
         Outcome::Done(state) => Ok(StrongOutcome::State(state)),

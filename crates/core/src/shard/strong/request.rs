@@ -1,7 +1,7 @@
 //! Turns operations into requests for strong keys.
 //!
-//! Clients may read, write and delete strong keys like any others. The context then holds the version that
-//! was read, and a put with that context is refused if the key has changed since.
+//! Clients can use plain gets, puts and deletes on strong keys. The context then holds the version that was
+//! read, and a put with that context is refused if the key has changed since.
 
 use crate::identity::{ActorId, NodeId};
 use crate::object::ObjectKey;

@@ -3,7 +3,7 @@
 //! The preferred proposer is the first responsive owner, so that usually only one node proposes. A node that
 //! can't reach a majority of the owners refuses a forwarded request, and the next node is tried. A request
 //! can therefore succeed even if the client's node can't reach a majority. Slow reads are hedged to the next
-//! node; writes wait for their response.
+//! node, but writes never are.
 
 use super::{Call, Executor, Host, PendingRequest, StrongKeys, majority, voters};
 use crate::collections::{NodeSet, Nodes};
@@ -48,7 +48,7 @@ impl Majority {
 }
 
 impl StrongKeys {
-    /// Proposes a request here, forwards it to a node that was not tried, or refuses it.
+    /// Proposes a request locally, forwards it to an untried node, or refuses it.
     pub(super) fn route(
         &mut self,
         call: Call,
@@ -60,7 +60,7 @@ impl StrongKeys {
         let (info, key, now) = (call.info, &call.key, cx.now.instant);
         if matches!(&work, Work::Write(write) if matches!(write.condition, Condition::Unchanged(_)))
         {
-            // Older releases would compare only the version.
+            // Skip peers on older releases, which would check only the version for this condition.
             for peer in cx.view.peers_without(Feature::UnchangedCondition) {
                 if !attempts.nodes.contains(&peer) {
                     attempts.nodes.push(peer);
@@ -221,7 +221,7 @@ impl StrongKeys {
     }
 }
 
-/// The value of a put, which its proposer need not send back.
+/// The value written by `work`, if it is a put. The proposer can omit this value from its response.
 const fn put_value(work: &Work) -> Option<&Value> {
     match work {
         Work::Write(Write { change: Change::Put(value), .. }) => Some(value),
@@ -255,7 +255,7 @@ fn next_proposer(key: &ObjectKey, tried: &[NodeId], cx: &StepContext<'_>) -> Opt
         .find(|node| !tried.contains(node) && holders.is_none_or(|holders| holders.contains(node)))
 }
 
-/// The majority that this node would have if it proposed a request.
+/// Checks whether this node could reach a majority if it proposed the request itself.
 fn local_majority(call: &Call, cx: &StepContext<'_>) -> Majority {
     let (view, is_client) = (cx.view, call.origin.is_client());
     if is_client
@@ -269,8 +269,9 @@ fn local_majority(call: &Call, cx: &StepContext<'_>) -> Majority {
     })
 }
 
-/// The primaries of a bucket that was created as an ordinary one with a lower `n`. Only they have its legacy
-/// objects, so one of them must propose: a majority without them would report the key as absent.
+/// Returns the key's primaries if its bucket was created as an ordinary bucket with `n` below the owner
+/// count. Only they hold its legacy objects, so one of them must propose: a majority without them would
+/// report the key as absent.
 fn legacy_holders<'a>(view: &'a View, key: &ObjectKey) -> Option<&'a [NodeId]> {
     let (fixed, partition) = (view.bucket(key.bucket()).fixed, partition_of(view, key));
     let ring = view.placement(view.ring.as_ref()?, partition, None).read_ring;
@@ -283,8 +284,8 @@ fn is_responsive(peer: NodeId, cx: &StepContext<'_>) -> bool {
     cx.peers.may_still_respond(cx.view, peer) && !cx.peers.probes.is_silent(peer)
 }
 
-/// The majority formed by this node and the available peers. For a moving partition, returns the one with the
-/// smaller margin.
+/// Counts the available voters, including this node, against the majority needed. For a moving partition,
+/// reports the voter set with the smallest margin.
 fn majority_among(view: &View, key: &ObjectKey, is_available: impl Fn(NodeId) -> bool) -> Majority {
     let (_, owners) = voters(view, key, None);
     let majority = |owners: &NodeSet| {

@@ -1,4 +1,4 @@
-//! The cost of delivering hints for a node that has many.
+//! Tests the cost of hint delivery on a node that holds many hints.
 
 use super::rig::Rig;
 use crate::shard::handoff::{MAX_COUNTED_PER_STEP, MAX_HINTS_PER_STEP};

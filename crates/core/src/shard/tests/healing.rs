@@ -1,4 +1,4 @@
-//! Damaged objects are healed only from owners that are in sync, and only from enough of them.
+//! Tests that healing a damaged object requires responses from enough in-sync owners.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::token::Partition;
 const ID: RequestId = RequestId::new(0, 77);
 const PARTITION: Partition = Partition::new(0);
 
-/// One node of three, and its messages.
+/// One node of a three-node cluster, and its outgoing effects.
 struct Fixture {
     now: Now,
     driver: Driver,
@@ -140,7 +140,7 @@ fn heal_merges_states_of_both_owners() {
     assert_eq!(fixture.driver.shard.shared.counts.refilled_objects, 1);
 }
 
-/// An owner that has quarantined the same object doesn't count either.
+/// An owner doesn't count towards healing if it has lost its store or quarantined the same object.
 #[test]
 fn incomplete_owner_prevents_healing() {
     for completeness in [Completeness::Lost(BootNumber(2)), Completeness::Damaged] {

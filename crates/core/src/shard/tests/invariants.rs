@@ -1,4 +1,4 @@
-//! The driver notices broken bookkeeping at the next step.
+//! Tests that the driver detects inconsistent bookkeeping on the next step.
 
 use super::single_node::SingleNode;
 use crate::protocol::effect::{DiskLevel, Input, Ticket};

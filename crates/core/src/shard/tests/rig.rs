@@ -1,4 +1,4 @@
-//! A manually driven cluster of real shards, whose links deliver and whose disks sync on command.
+//! A manually driven cluster of real shards. Messages are delivered and disks are synced only on command.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -250,7 +250,7 @@ impl Rig {
         }
     }
 
-    /// A node's view in which the only partition moves to these owners.
+    /// Builds a view for `target` in which the ring's single partition is moving to `owners`.
     fn moving_view(&self, target: NodeId, level: &str, owners: &[&str]) -> View {
         let from = self.ring.clone().expect("a cluster");
         let mut to = Ring::clone(&from);

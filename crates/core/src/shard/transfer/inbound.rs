@@ -1,8 +1,8 @@
-//! Takes over incoming partitions: pulls their data from the old owners, then confirms them. Rule 17; the
-//! paper, 4.9.
+//! Takes over incoming partitions by pulling their data from the old owners and then confirming them (safety
+//! rule 17; section 4.9 of the paper).
 //!
-//! A new owner is like a replica that has lost its store: it pulls data through exchanges, and serves no
-//! reads until it has confirmed. A node that was already an owner stays readable.
+//! Like a replica that has lost its store, a new owner pulls data through exchanges. It doesn't serve reads
+//! until it has confirmed the partition. A node that was already an owner stays readable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,22 +17,24 @@ use crate::step::StepContext;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// The smallest write quorum that any request may use, regardless of bucket settings. It makes new owners
-/// pull from all live old owners, which costs no time, since a ring change waits for every live owner anyway.
+/// The smallest write quorum that any request may use, regardless of bucket settings. As a result, new owners
+/// must pull from all live old owners. This adds no delay, since a ring change waits for every live owner
+/// anyway.
 const MIN_W: u8 = 1;
 
-/// The number of `old` owners that a partition must be pulled from, if every write was acknowledged by at
-/// least `w` of them. Any `w` owners then include a source or a dead node.
+/// How many of the `old` owners a partition must be pulled from, given that at least `w` of them acknowledged
+/// each write. With this many sources, every write quorum includes a source or a dead node.
 pub fn sources_needed(old: &[NodeId], w: u8, dead: &BTreeSet<NodeId>) -> usize {
     let live = old.iter().filter(|owner| !dead.contains(owner)).count();
     (old.len() + 1).saturating_sub(usize::from(w)).min(live)
 }
 
-/// Tracks which old owners a new owner has fully pulled from, for one ring change. A source counts if it was
-/// in sync and knew the new ring before it was read.
+/// Tracks which old owners a new owner has fully pulled from during one ring change. A source counts only if
+/// it was in sync and knew the new ring before the pull began.
 #[derive(Clone, Debug, Default)]
 pub struct Inbound {
-    /// When this node learned of the ring. Earlier exchanges don't show whether the source knew it.
+    /// When this node learned of the new ring. Earlier exchanges don't count, since their source may not have
+    /// known that ring.
     started_at: Instant,
     sources: BTreeMap<Partition, BTreeSet<NodeId>>,
     confirmed: Milestone,
@@ -45,7 +47,7 @@ impl Inbound {
         Ok(Self { started_at: now, sources: BTreeMap::new(), confirmed })
     }
 
-    /// Records that all data that `source` had at the time of the exchange is on disk here.
+    /// Records that this node has durably stored everything that `source` held at the time of the exchange.
     pub fn add_source(&mut self, partition: Partition, source: NodeId) {
         self.sources.entry(partition).or_default().insert(source);
     }
@@ -56,7 +58,8 @@ impl Inbound {
             && !self.sources.get(&partition).is_some_and(|sources| sources.contains(&source))
     }
 
-    /// Whether a partition was pulled from enough old owners to be confirmed, if its smallest write quorum is `w`.
+    /// Whether a partition has been pulled from enough old owners to be confirmed, given a minimum write
+    /// quorum of `w`.
     pub fn has_enough_sources(
         &self,
         transition: &Transition,
@@ -103,8 +106,9 @@ impl Inbound {
         }
     }
 
-    /// This shard's unconfirmed incoming partitions whose old owners are still guaranteed to have all data.
-    /// At later levels, a lost store is refilled from the new owners (rule 19, lost data).
+    /// This shard's unconfirmed incoming partitions at level `Both` or below, where the old owners are still
+    /// guaranteed to have all data. At later levels, a lost store is refilled from the new owners instead
+    /// (safety rule 19).
     fn unconfirmed(&self, cx: &StepContext<'_>) -> impl Iterator<Item = Partition> {
         let moving = cx.view.transition.iter().flat_map(|transition| transition.moving());
         moving
@@ -148,9 +152,11 @@ impl Inbound {
             .collect()
     }
 
-    /// Records a finished exchange. If the peer is an in-sync old owner that knew the new ring, this node now
-    /// has every write that only the old owners may have acknowledged. As in rule 19, any writes that this
-    /// node acknowledged with a since-lost store must have been decided before the exchange started.
+    /// Records a finished exchange. If the peer is an in-sync old owner that knew the new ring, it counts as
+    /// a source for the writes that only old owners may have acknowledged.
+    ///
+    /// If this node lost its store, the exchange counts only if it started after every write acknowledged
+    /// from that store had completed or timed out (safety rule 19).
     pub(super) fn record_pull(&mut self, outcome: &ExchangeOutcome, cx: &mut StepContext<'_>) {
         let Some(transition) = &cx.view.transition else { return };
         let is_source = transition.old_owners(outcome.partition).contains(&outcome.peer)
@@ -164,7 +170,8 @@ impl Inbound {
         }
     }
 
-    /// Confirms the partitions that were pulled from enough old owners. This node may be one of them.
+    /// Confirms the partitions that have been pulled from enough old owners. This node counts as a source if
+    /// it is an old owner itself.
     pub(super) fn confirm_pulled(&mut self, cx: &mut StepContext<'_>) {
         let unconfirmed = self.unconfirmed(cx).collect();
         self.confirm(unconfirmed, cx);

@@ -9,7 +9,7 @@ use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
 use crate::ring::RingVersion;
 use crate::token::Partition;
 
-/// The set of partitions that have reached a milestone. Each counts once its row is on disk.
+/// The set of partitions that have reached a milestone. A partition counts only once its row is on disk.
 #[derive(Clone, Debug, Default)]
 pub struct Milestone {
     prefix: &'static [u8],
@@ -39,12 +39,12 @@ impl Milestone {
         Ok(Self { prefix, ring, pending: Vec::new(), durable })
     }
 
-    /// The ring that the change leads to.
+    /// The target version of the ring change.
     pub const fn ring(&self) -> RingVersion {
         self.ring
     }
 
-    /// The partitions that have durably reached the milestone in the change to `ring`.
+    /// The partitions that have durably reached the milestone; empty unless `ring` is the target ring.
     pub fn durable_in(&self, ring: RingVersion) -> BTreeSet<Partition> {
         if self.ring == ring { self.durable.clone() } else { BTreeSet::new() }
     }

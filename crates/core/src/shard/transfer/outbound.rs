@@ -1,9 +1,11 @@
-//! Hands over outgoing partitions: sends their data to the new owners, then drops it. Rule 17; the paper,
-//! 4.9.
+//! Hands over outgoing partitions by sending their data to the new owners and then dropping it (safety rule
+//! 17; section 4.9 of the paper).
 //!
-//! Invariant: nothing is dropped until a majority of the new owners durably has all data that was here after
-//! the last local write, and nothing is written here afterwards. Hints that this node may not store in the
-//! new ring are handed off too. For a node that leaves the cluster, that means all of its hints.
+//! Invariant: a partition is dropped only after it has stopped receiving local writes and a majority of the
+//! new owners have its final contents on disk.
+//!
+//! Hints that the new ring assigns elsewhere are handed off too. A node that is leaving the cluster hands off
+//! all of its hints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,17 +24,18 @@ use crate::token::Partition;
 
 /// Maximum number of objects dropped per step.
 const MAX_DROPS_PER_STEP: usize = 512;
-/// Large objects count for more, since the engine may have to read them.
+/// The number of dropped bytes charged as one extra object against `MAX_DROPS_PER_STEP`, since the engine may
+/// have to read large objects.
 const BYTES_PER_DROPPED_OBJECT: u64 = 4 << 10;
 
 /// The number of new owners that must have a partition before the old owner drops it: a majority, or all live
-/// ones if there are fewer. Never 0, since this may be the last copy.
+/// new owners if fewer than a majority are alive. Never 0, since the old owner may hold the last copy.
 pub fn receivers_needed(new: &[NodeId], dead: &BTreeSet<NodeId>) -> usize {
     let live = new.iter().filter(|owner| !dead.contains(owner)).count();
     (new.len() / 2 + 1).min(live).max(1)
 }
 
-/// The partitions that a node hands over in one change of the ring.
+/// Tracks the partitions that a node hands over during one ring change.
 #[derive(Clone, Debug, Default)]
 pub struct Outbound {
     handovers: BTreeMap<Partition, Handover>,
@@ -44,7 +47,8 @@ enum Handover {
     /// The partition is being compared with the new owners. Only exchanges that started after the last local
     /// write count.
     Pushing { started_at: Instant, receivers: BTreeSet<NodeId> },
-    /// Enough new owners have everything. The local data after this key has yet to be dropped.
+    /// Enough new owners have the data, so the local copy is being dropped. `after` is the last key dropped
+    /// so far.
     Dropping { after: Option<StoreKey> },
 }
 
@@ -80,7 +84,7 @@ impl Outbound {
         }
     }
 
-    /// Records that `owner` durably has all data that was here when the exchange started.
+    /// Records that `owner` has durably stored everything that this node held when the exchange started.
     fn add_receiver(&mut self, partition: Partition, owner: NodeId, exchange_start: Instant) {
         if let Some(Handover::Pushing { started_at, receivers }) =
             self.handovers.get_mut(&partition)
@@ -90,7 +94,7 @@ impl Outbound {
         }
     }
 
-    /// Whether enough new owners have everything.
+    /// Whether enough live new owners have all of the partition's data.
     fn is_pushed(
         &self,
         transition: &Transition,
@@ -106,8 +110,8 @@ impl Outbound {
         live_receivers.count() >= receivers_needed(new, dead)
     }
 
-    /// A partition with data that has yet to be dropped, and the last key that was dropped. A drop stops if all receivers
-    /// are declared dead meanwhile.
+    /// Returns the next partition to continue dropping, and the last key dropped from it. Skips partitions
+    /// whose new owners have all since been declared dead.
     fn next_to_drop(&self, view: &View) -> Option<(Partition, Option<StoreKey>)> {
         let transition = view.transition.as_ref()?;
         let has_receiver = |partition| {
@@ -146,7 +150,7 @@ impl Outbound {
         self.handed_over.on_synced(ticket)
     }
 
-    /// Starts handing over the partitions that move away from this node, and no longer receive writes.
+    /// Starts handing over the outgoing partitions that no longer receive writes on this node.
     pub(super) fn start(&mut self, transition: &Transition, cx: &StepContext<'_>) {
         for (partition, level) in transition.moving() {
             if level == MoveLevel::New
@@ -188,7 +192,8 @@ impl Outbound {
         }
     }
 
-    /// Drops a batch of data that enough new owners have. Returns whether there is more.
+    /// Deletes a batch of data that has been handed over to enough new owners. Returns whether there is more
+    /// to delete.
     pub(super) fn drop_handed_over(&mut self, cx: &mut StepContext<'_>) -> bool {
         let mut remaining = MAX_DROPS_PER_STEP;
         while let Some((partition, after)) = self.next_to_drop(cx.view) {

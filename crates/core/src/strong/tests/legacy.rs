@@ -1,4 +1,4 @@
-//! Requests for a key that its three owners store as a legacy object.
+//! Tests requests for a key that its three owners store as a legacy object.
 
 use bytes::Bytes;
 
@@ -28,7 +28,7 @@ impl Owners {
         Self { stored, live_count: 3, acceptors }
     }
 
-    /// Only the last owner has the second sibling.
+    /// Creates owners where only the last one has the second sibling.
     fn divergent() -> Self {
         let tea = legacy_object(1, "tea", None);
         Self::new([Some(tea.clone()), Some(tea), Some(legacy_object(2, "milk", None))])

@@ -33,8 +33,8 @@ async fn connected_to_raw_socket() -> (Links, TcpStream) {
 }
 
 /// All frames that a flush sends to a peer form one record, which is encrypted and written once. A record per
-/// frame would cost a system call and a tag for each message. Only data beyond the record size (64 KiB) may
-/// need more.
+/// frame would cost a system call and a tag for each message. Only a flush larger than the maximum record
+/// size (64 KiB) needs several records.
 #[tokio::test]
 async fn flush_sends_one_record_per_peer() {
     run_local(async {
@@ -52,8 +52,8 @@ async fn flush_sends_one_record_per_peer() {
     .await;
 }
 
-/// A shard serves clients on the same thread that sends. If a flush wrote as much as a fast socket accepts, a
-/// message of many megabytes would stall them.
+/// A shard sends to peers and serves clients on the same thread. If a flush wrote as much as a fast socket
+/// accepts, a multi-megabyte message would stall the clients.
 #[tokio::test]
 async fn flush_writes_only_part_of_large_message() {
     const MESSAGE_LEN: usize = 16 << 20;

@@ -6,7 +6,7 @@ use stator_wire::proto::decode_shard_frame;
 
 use super::*;
 
-/// The links of a node's first shards, and their events.
+/// Creates the links and event inboxes for a node's first `N` shards.
 fn shards<const N: usize>(me: &Arc<Me>) -> [(Links, Arc<Inbox<LinkEvent>>); N] {
     let trunks = Arc::default();
     std::array::from_fn(|shard| {

@@ -1,9 +1,10 @@
 //! `SCAN` cursors. They are below 2^53, because clients store them in a native number type, which may be a
 //! signed integer or a double.
 //!
-//! From the top, a cursor consists of a 1 bit, the first 40 bits of a token, and a 12-bit checksum. Nodes of
-//! earlier versions send the first 64 bits of a token instead, and a scan started there can continue here.
-//! One in 2^24 such legacy cursors is mistaken for a new one.
+//! Starting with the most significant bit, a cursor consists of a set format bit, the first 40 bits of a
+//! token, and a 12-bit checksum. Earlier versions use the first 64 bits of a token instead. These legacy
+//! cursors are still accepted, so that a scan can continue on an upgraded node, though one in 2^24 is
+//! mistaken for the new format.
 
 /// The number of leading token bits in a cursor.
 const GROUP_BITS: u32 = 40;

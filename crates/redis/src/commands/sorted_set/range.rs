@@ -112,7 +112,7 @@ impl Range {
         }
     }
 
-    /// Selects from members that are in ascending order.
+    /// Applies the range to `members`, which must be in ascending order.
     pub(super) fn select(self, mut members: Vec<ScoredMember>) -> Vec<ScoredMember> {
         if self.order == Order::Descending {
             members.reverse();
@@ -130,7 +130,7 @@ impl Range {
                 (first, resolve_rank(last).saturating_sub(first).saturating_add(1).max(0))
             }
         };
-        // A negative offset selects nothing, and a negative count all.
+        // A negative offset selects nothing, and a negative count means no limit.
         let [offset, count] =
             [offset, count].map(|number| usize::try_from(number).unwrap_or(usize::MAX));
         members.into_iter().skip(offset).take(count).collect()

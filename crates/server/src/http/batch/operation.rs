@@ -1,5 +1,5 @@
-//! One operation of a batch, parsed from its JSON. Its members correspond to the headers of a single
-//! request, and are checked by the same code.
+//! Parses and executes one batch operation. Its JSON fields correspond to the headers of a standalone
+//! request, and are validated by the same code.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -105,8 +105,7 @@ impl Amount {
     }
 }
 
-/// Bytes that are decoded from base64 while they are read, so that the text is never in memory as
-/// well.
+/// Bytes decoded from base64 during deserialisation, to avoid allocating a copy of the encoded text.
 #[derive(Debug)]
 struct Base64Bytes(Bytes);
 
@@ -157,8 +156,9 @@ enum Action {
 }
 
 impl ParsedOperation {
-    /// Parses an operation. Missing options are taken from the request's own `params`. A malformed
-    /// operation is an error; one that is too large or impossible fails with its own outcome.
+    /// Parses an operation, taking missing options from the batch's `params`. A malformed operation returns
+    /// an error. An oversized or unsatisfiable operation parses successfully, and reports the error in its
+    /// outcome.
     pub(super) fn parse(api: &ApiState, params: &QueryParams, line: &str) -> Result<Self, Problem> {
         let raw_operation: Written<'_> = serde_json::from_str(line).map_err(|error| {
             Problem::new(kind::BATCH_MALFORMED, format!("the operation is invalid: {error}"))
@@ -233,7 +233,8 @@ impl Written<'_> {
         Ok(ObjectRequest { key, action, options })
     }
 
-    /// The value to store. Text and JSON determine the content type unless the operation has one.
+    /// Takes the value to store. Text and JSON values also set the content type, unless it was given
+    /// explicitly.
     fn take_value(&mut self) -> Result<Option<Bytes>, Problem> {
         let text = self.text.take().map(|text| ("text/plain; charset=utf-8", text.into()));
         let json = self
@@ -252,7 +253,7 @@ impl Written<'_> {
         Ok(Some(value))
     }
 
-    /// The value's metadata and context, as the headers of a single request.
+    /// Converts the metadata and context into the headers that a standalone request would have.
     fn take_headers(&mut self) -> Result<HeaderMap, Problem> {
         let mut header_map = HeaderMap::new();
         if let Some(text) = self.content_type.take() {

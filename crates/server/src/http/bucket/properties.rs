@@ -1,4 +1,4 @@
-//! The names of a bucket's properties, and their values in JSON.
+//! The JSON representation of bucket properties.
 
 use std::time::Duration;
 
@@ -219,7 +219,7 @@ impl PropertyChanges {
         Ok(())
     }
 
-    /// The parts of the mutable properties that these changes affect.
+    /// Returns the property groups that these changes affect.
     pub(super) fn parts(&self) -> Vec<PropertyGroup> {
         let part = |change: &Change| match change {
             Change::Level("r" | "pr", _) => PropertyGroup::Reads,
@@ -262,8 +262,8 @@ impl PropertyChanges {
                 }
             }
         }
-        // An existing bucket's n is immutable. Skip the quorum check, so that the request fails later with
-        // that error.
+        // An existing bucket's `n` is immutable. Skip the quorum check so that it doesn't mask the later
+        // error about changing `n`.
         if fact.is_some() && self.n.is_some_and(|n| n != current.fixed.n) {
             return Ok(mutable);
         }

@@ -14,9 +14,10 @@ use crate::http::kv::current::Current;
 use crate::http::path;
 use crate::http::query::DbOptions;
 
-/// Maximum members per line: when scanning a whole collection (replicas also cap the bytes), and when sending
-/// only changed members.
+/// The maximum number of members per line when scanning a whole collection. Replicas also limit a page's size
+/// in bytes.
 const SCAN_PAGE_SIZE: u32 = 1024;
+/// The maximum number of members per line when sending only changed members.
 const CHANGED_PAGE_SIZE: usize = 16;
 
 /// The members of a collection that are yet to be sent.
@@ -46,7 +47,7 @@ impl PendingMembers {
         Self { key, kind, remaining: Remaining::Names(names) }
     }
 
-    /// The next line, and the members that remain.
+    /// Reads the next page, and returns its line along with the remaining members.
     pub(super) async fn next(self, api: &ApiState) -> Result<(Option<Line>, Option<Self>), Error> {
         let (Self { key, kind, remaining }, db) = (self, api.db(DbOptions::default()));
         let (members, mut names, remaining) = match remaining {

@@ -104,7 +104,7 @@ pub(super) fn parse_give_up(document: &Map<String, Value>) -> Result<BTreeSet<St
     })
 }
 
-/// Parses a join. The zone and weight default to the node's own.
+/// Parses a join. The zone and weight default to those that the node advertises.
 fn parse_join(document: &Map<String, Value>, node: &MemberStatus) -> Result<StagedChange, Problem> {
     let zone =
         if document.contains_key("zone") { string_field(document, "zone")? } else { &node.zone };

@@ -1,4 +1,4 @@
-//! A plan as a document: the staged changes, the moves, and the members' shares of the ring.
+//! The JSON representation of a plan: staged changes, replica moves and each member's share of the ring.
 
 use serde::Serialize;
 use stator_core::identity::NodeId;
@@ -165,7 +165,7 @@ fn move_document(plan: &Plan, view: &View, replica_move: &Move) -> Moved {
     }
 }
 
-/// All nodes that are members before or after the change.
+/// Returns the ring shares of all nodes that are members before or after the change.
 fn members(plan: &Plan, view: &View) -> Vec<Share> {
     let before = view.ring.as_deref();
     let leaving = before.into_iter().flat_map(|ring| ring.members.keys());
@@ -179,7 +179,7 @@ fn members(plan: &Plan, view: &View) -> Vec<Share> {
     shares.collect()
 }
 
-/// The name of a node in the new ring or in the current one, or else its id.
+/// Looks up a node's name in the planned ring, then in the current ring, falling back to its id.
 fn node_name(plan: &Plan, view: &View, node: NodeId) -> String {
     let current = view.ring.as_deref().and_then(|ring| ring.members.get(&node));
     let member = plan.ring.members.get(&node).or(current);

@@ -19,9 +19,9 @@ pub(in crate::http) struct LocalStatus {
     pub(super) id: NodeId,
     /// The number of hints that the node stores.
     pub(super) hints: u64,
-    /// The average size of its replicas in bytes, which is also assumed for other nodes.
+    /// The average size of the node's replicas in bytes. Also used as an estimate for other nodes.
     pub(super) replica_bytes: u64,
-    /// The losses that the cluster can survive; none without a ring.
+    /// The failures that the cluster can tolerate, or `None` if there is no ring yet.
     pub(super) fault_tolerance: Option<FaultTolerance>,
 }
 
@@ -82,7 +82,7 @@ impl Document {
     }
 }
 
-/// The cluster as this node sees it.
+/// Describes the cluster from this node's point of view.
 pub(in crate::http) fn document(status: &ClusterStatus, local: &LocalStatus) -> ClusterDocument {
     let forced = status.ring.iter().flat_map(|ring| &ring.forced);
     let change = status.change.as_ref();

@@ -1,9 +1,9 @@
 //! Detects responses that stall because the client has stopped reading.
 //!
-//! A response is sent in chunks, and each chunk written counts as progress. The client is held responsible
-//! from the start of the response until its last chunk is written, except while the server is still producing
-//! the next chunk. Tracking each response separately also covers HTTP/2, where one stream can stall on flow
-//! control while others keep the connection busy.
+//! A response is sent in chunks, and each chunk written counts as progress. The stall timer runs from the
+//! start of the response until its last chunk is written, except while the server is still producing the next
+//! chunk. Tracking each response separately also covers HTTP/2, where one stream can stall on flow control
+//! while others keep the connection busy.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ struct Responses {
 #[derive(Clone, Copy, Debug)]
 struct ResponseState {
     id: u64,
-    /// The time of the last progress.
+    /// When the response last made progress.
     last_progress: Instant,
     /// Chunks passed to hyper but not yet written.
     queued_chunks: u32,
@@ -47,7 +47,7 @@ struct ResponseState {
     is_producing: bool,
     /// Whether all chunks have been queued.
     is_finished: bool,
-    /// Set only if the response holds reserved memory.
+    /// The progress used for eviction decisions. Only set if the response holds reserved memory.
     memory_progress: Option<Progress>,
 }
 
@@ -95,7 +95,7 @@ impl ResponseTracker {
         self.closing.has_changed().is_err()
     }
 
-    /// Waits until the server stops.
+    /// Waits until the server starts shutting down.
     pub(super) async fn wait_closing(&self) {
         // Nothing is ever sent here: this resolves when the server drops the sender.
         let _ = self.closing.clone().changed().await;

@@ -1,11 +1,11 @@
-//! Reads the first bytes of a connection to detect the HTTP version, and a request target too long for
-//! [`http::Uri`].
+//! Reads the first bytes of a connection to detect the HTTP version and to extract a request target that is
+//! too long for [`http::Uri`].
 //!
-//! A key can be 64 KiB, or three times that when percent-encoded, but a `Uri` holds at most 65,534 bytes. So
-//! the first request line is read here. An oversized target is extracted, and the line keeps just enough of
-//! it for routing. Such a connection serves only that request, which avoids having to find where its body
-//! ends. An oversized target later on a connection gets a 414 and closes the connection; the client can retry
-//! on a new one.
+//! A key can be 64 KiB, or three times that when percent-encoded, but a `Uri` holds at most 65,534 bytes.
+//! This module therefore reads the first request line itself and extracts an oversized target, leaving just
+//! enough of it for routing. The connection then serves only that request, which avoids having to find the
+//! end of its body. An oversized target in a later request gets a 414 and closes the connection; the client
+//! can retry on a new connection.
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -13,14 +13,14 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::http::path::LongTarget;
 use crate::memory::{Memory, Reservation};
 
-/// The beginning of an HTTP/2 connection with prior knowledge.
+/// The HTTP/2 connection preface, sent by clients with prior knowledge.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Targets up to this many bytes are left to the HTTP parser, which accepts 65,534.
 const MAX_INLINE_TARGET: usize = 65_000;
 
-/// Fits a fully percent-encoded 64 KiB key and 1 KiB bucket name, plus a query. A longer request line gets a
-/// 414.
+/// The maximum length of a request line: a fully percent-encoded 64 KiB key and 1 KiB bucket name, plus a
+/// query. Longer lines get a 414.
 const MAX_LINE_BYTES: usize = 3 * (64 * 1024 + 1024) + 4096;
 
 /// How much of a long target stays in the request line.
@@ -75,7 +75,7 @@ impl Preamble {
                 return Err(PreambleError::TooLong);
             }
             if reservation.is_none() && buf.len() == buf.capacity() {
-                // For the line, and for a copy of its target.
+                // Reserve enough for both the line and a copy of its target.
                 reservation =
                     Some(memory.try_reserve(2 * MAX_LINE_BYTES).ok_or(PreambleError::NoMemory)?);
             }

@@ -33,7 +33,7 @@ use crate::http::path::LongTarget;
 use crate::http::sign_in::Peer;
 use crate::memory::ResponseMemory;
 
-/// Larger heads must reserve memory.
+/// Request heads larger than this must reserve memory.
 const SMALL_HEAD_BYTES: usize = 8 * 1024;
 
 #[derive(Clone)]

@@ -12,7 +12,7 @@ use hyper::body::{Body as _, Frame, SizeHint};
 use super::outbound::ResponseTracker;
 use crate::memory::ResponseMemory;
 
-/// A client that reads less than one chunk within its timeout is disconnected.
+/// The maximum chunk size. A client that reads less than one chunk within the write timeout is disconnected.
 const MAX_CHUNK_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]

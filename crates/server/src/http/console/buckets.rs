@@ -25,7 +25,7 @@ pub(super) use self::manage::handle_post;
 
 /// The maximum number of buckets on the page.
 const MAX_BUCKETS: usize = 500;
-/// How many characters of a long name are shown.
+/// The maximum number of characters shown for a name.
 const MAX_NAME_CHARS: usize = 160;
 
 /// The page's parameters: the selected bucket, if any, and its view options.
@@ -43,7 +43,7 @@ impl BucketsParams {
         Ok(bytes.map(BucketName::new).transpose()?)
     }
 
-    /// Only the bucket list updates live; keys are read on demand.
+    /// Whether the page updates live. Only the bucket list does; keys are read on demand.
     pub(super) fn is_live(&self) -> bool {
         self.form.get("bucket").is_none()
     }
@@ -73,7 +73,7 @@ pub(super) async fn content(api: &ApiState, params: &BucketsParams) -> Result<Co
         .live("buckets", table(&usage)))
 }
 
-/// A form that opens a bucket by its name.
+/// Renders the form for opening a bucket by name.
 fn open_form() -> Markup {
     html! {
         form class="line" action="/console/buckets" method="get" {

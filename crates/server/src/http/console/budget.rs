@@ -3,7 +3,7 @@
 
 use maud::{Markup, PreEscaped};
 
-/// A list ends with the row that reaches this size.
+/// A soft limit on the rendered size of a list. The row that crosses it is still included.
 pub(super) const MAX_LIST_BYTES: usize = 256 << 10;
 
 /// Renders rows until the list is full. Returns the markup and the row count.

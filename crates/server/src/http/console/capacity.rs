@@ -14,9 +14,9 @@ use crate::member_state::state_name;
 pub(super) struct Disks<'a> {
     /// The total size of their stores; `None` if no node responded.
     pub(super) used: Option<u64>,
-    /// None if no node reports its disk.
+    /// The total free space; `None` if no node reports disk statistics.
     pub(super) free: Option<u64>,
-    /// The node whose file system is the fullest, and the fraction of it that is in use.
+    /// The node with the fullest file system, and its utilisation as a fraction.
     pub(super) fullest: Option<(&'a SurveyEntry, f64)>,
 }
 

@@ -147,7 +147,7 @@ fn describe_change(cluster: &ClusterStatus, plan: &Plan, change: &Change) -> Str
     }
 }
 
-/// The share of the ring that each node owns before and after.
+/// Renders each node's share of the ring before and after the change.
 fn shares(cluster: &ClusterStatus, plan: &Plan) -> Markup {
     let before = |node: NodeId| cluster.ring.as_ref().map_or(0.0, |ring| ring.share(node));
     let mut gains: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -182,7 +182,7 @@ fn shares(cluster: &ClusterStatus, plan: &Plan) -> Markup {
     }
 }
 
-/// The buttons that commit or discard the plan.
+/// Renders the form for committing or discarding the plan.
 fn commit_form(api: &ApiState, plan: &Result<Option<Plan>, String>) -> Markup {
     let (plan_id, loses_data) = match plan {
         Ok(None) => return html! {},
@@ -210,7 +210,7 @@ fn commit_form(api: &ApiState, plan: &Result<Option<Plan>, String>) -> Markup {
     }
 }
 
-/// The field for the admin token, which is required unless the listener is on loopback.
+/// Renders the admin token field, unless the listener is on loopback or user permissions apply instead.
 fn token_field(api: &ApiState) -> Markup {
     html! {
         @if super::needs_token(api) {

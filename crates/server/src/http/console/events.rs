@@ -1,5 +1,4 @@
-//! Keeps pages up to date with server-sent events, which contain the blocks of a page that have
-//! changed.
+//! Live page updates. Changed blocks are sent to the browser as server-sent events.
 //!
 //! While a client is connected, the page is re-rendered every second by the code that serves it initially, so
 //! live updates always match a reload.
@@ -31,7 +30,7 @@ const KEEP_ALIVE_TICKS: u32 = 10;
 /// How long a stream lasts. Browsers reconnect on their own.
 const STREAM_LIFETIME: Duration = Duration::from_mins(30);
 
-/// `GET /console/events/…`: the stream of a page.
+/// `GET /console/events/…`: streams a page's live updates.
 pub(super) fn handle(api: SharedApi, page: Page) -> HandlerResult {
     let client = &api.client;
     let audience = if client.allows(&[Permission::Cluster], Resource::Cluster) {
@@ -120,7 +119,7 @@ impl LivePage {
         }
     }
 
-    /// Re-renders the page and returns events for the changed blocks. Returns none if rendering fails.
+    /// Re-renders the page and returns events for the changed blocks, or an empty string if rendering fails.
     async fn render_changes(&mut self) -> String {
         let mut text = String::new();
         let Ok(content) = self.page.content(&self.api).await else { return text };

@@ -22,7 +22,7 @@ impl Form {
         field.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// Like [`Self::get`], but also returns an empty value.
+    /// Like [`Self::get`], but doesn't treat an empty value as missing.
     pub(super) fn raw(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }

@@ -14,15 +14,16 @@ use stator_core::types;
 use super::budget::MAX_LIST_BYTES;
 use crate::http::timestamp;
 
-/// How many bytes of a text value are shown.
+/// The maximum number of bytes shown for a text value.
 const MAX_TEXT_BYTES: usize = 2048;
-/// How many bytes of any other value are shown, in hex.
+/// The maximum number of bytes shown, as hex, for a binary value.
 const MAX_HEX_BYTES: usize = 256;
 
 /// The size of the largest value that can be edited.
 pub(super) const MAX_EDITABLE_BYTES: usize = 64 << 10;
-/// How many members of a set or a map are shown, and how many characters of each.
+/// The maximum number of set or map members shown.
 const MAX_MEMBERS: usize = 100;
+/// The maximum number of characters shown per member.
 const MAX_MEMBER_CHARS: usize = 200;
 
 /// The number of colours for nodes; with more nodes, colours repeat.
@@ -40,7 +41,7 @@ pub(super) fn colour(members: &[MemberStatus], id: stator_core::identity::NodeId
     index.map_or_else(|| "c-none".to_owned(), |index| format!("c{}", index % COLOURS))
 }
 
-/// Renders a terminal message as HTML, turning text between backticks into code.
+/// Renders a plain-text message as HTML, turning text between backticks into code.
 pub(super) fn prose(text: &str) -> Markup {
     let parts: Vec<&str> = text.split('`').collect();
     html! {
@@ -80,7 +81,7 @@ pub(super) fn count(number: u64) -> String {
     text
 }
 
-/// A rate or a similar number, rounded to about three digits.
+/// Formats a number, such as a rate, with fewer decimal places the larger it is.
 pub(super) fn number(number: f64) -> String {
     match number {
         number if (number - number.round()).abs() < 1e-9 => count(number.round() as u64),
@@ -94,7 +95,7 @@ pub(super) fn percent(fraction: f64) -> String {
     format!("{:.1} %", fraction * 100.0)
 }
 
-/// A duration in its two largest units.
+/// Formats a duration using its two most significant units.
 pub(super) fn duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {
@@ -106,13 +107,13 @@ pub(super) fn duration(duration: Duration) -> String {
     }
 }
 
-/// The time of day, in UTC.
+/// Formats the time of day in UTC.
 pub(super) fn time_of_day(time: WallTime) -> String {
     let timestamp = timestamp::rfc3339(time);
     timestamp.get(11..19).unwrap_or(&timestamp).to_owned()
 }
 
-/// The first digits of a long id in hex.
+/// Abbreviates a hex id to its first eight digits.
 pub(super) fn short_hex(hex: &str) -> &str {
     hex.get(..8).unwrap_or(hex)
 }
@@ -250,7 +251,7 @@ fn as_text(prefix: &[u8], total_len: usize) -> Option<&str> {
     (!text.chars().any(is_control)).then_some(text)
 }
 
-/// The beginning of a value in hex, sixteen bytes per line, and the number of bytes shown.
+/// Formats the start of a value as hex, sixteen bytes per line. Also returns the number of bytes shown.
 fn hex_dump(prefix: &[u8]) -> (String, usize) {
     let prefix = &prefix[..prefix.len().min(MAX_HEX_BYTES)];
     let pair = |byte: &u8| Hex(&[*byte]).to_string();
@@ -259,14 +260,14 @@ fn hex_dump(prefix: &[u8]) -> (String, usize) {
     (lines.join("\n"), prefix.len())
 }
 
-/// A value as text that can be edited and stored again unchanged; none if that is impossible or the
-/// value is too long.
+/// Returns a value as editable text, or `None` if it is too long or wouldn't survive a round trip through a
+/// form.
 pub(super) fn editable(value: &[u8]) -> Option<&str> {
     if value.len() > MAX_EDITABLE_BYTES {
         return None;
     }
     let text = std::str::from_utf8(value).ok()?;
-    // Browsers send line breaks as CR LF, so a single CR would be lost.
+    // Browsers normalise line breaks to CRLF, so a CR in the value would be lost.
     let is_lossy = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
     (!text.chars().any(is_lossy)).then_some(text)
 }

@@ -18,7 +18,7 @@ use crate::http::api_state::{ApiState, SharedApi};
 use crate::http::console_state::{Survey, SurveyEntry};
 use crate::http::problem::{HandlerResult, Problem, kind};
 
-/// A disk is low when less than this fraction is available for new values.
+/// A node is low on disk space when less than this fraction of its disk is available for new values.
 const LOW_DISK_RATIO: f64 = 0.15;
 
 impl Survey {
@@ -57,7 +57,7 @@ impl SurveyEntry {
     }
 }
 
-/// The health banner at the top of the overview.
+/// Renders the health banner at the top of the overview.
 pub(super) fn banner(survey: &Survey) -> Markup {
     let is_open = |node: &&SurveyEntry| {
         node.report.as_ref().is_ok_and(|report| !report.node.open_to_all.is_empty())

@@ -51,7 +51,7 @@ impl KeyParams {
     }
 }
 
-/// Refuses clients that may not read the object, if one is requested.
+/// Checks that the client may read the requested object, if any.
 pub(super) fn authorize(api: &ApiState, params: &KeyParams) -> Result<(), Problem> {
     match params.key(api) {
         Ok(Some(key)) => api.authorize(&[Permission::Read], &key),
@@ -104,7 +104,7 @@ fn search_form(params: &KeyParams) -> Markup {
     }
 }
 
-/// Shown if no object is requested: the busiest keys of this node.
+/// Renders this node's busiest keys, which are shown when no object is requested.
 fn hot_keys(api: &ApiState) -> Markup {
     let top = api.backend.top_keys(8);
     html! {

@@ -21,14 +21,14 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; i
                       connect-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
-/// An error may echo a form field, which can be as large as an object.
+/// The maximum displayed length of an error, which may echo a form field as large as an object.
 const MAX_DETAIL_CHARS: usize = 4096;
 
 /// Adds the security headers that every console response carries.
 pub(super) fn add_security_headers(headers: &mut HeaderMap) {
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // A stricter policy would hide the origin of forms, which would then be refused.
+    // With a stricter policy, browsers would hide the origin of form submissions, failing the CSRF check.
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
 }
 
@@ -159,7 +159,7 @@ fn frame(
                 div class="where" {
                     span { "as " strong { (name) } " sees it" }
                     @if let Some(ring) = ring { span class="quiet" { "ring " (ring) } }
-                    // Unhidden by the script, since live updates depend on it.
+                    // Hidden until the script runs, since live updates don't work without it.
                     button id="live" type="button" hidden aria-pressed="true" { "live" }
                     (user(api))
                 }

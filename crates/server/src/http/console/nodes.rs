@@ -171,7 +171,7 @@ fn warnings(node: &NodeDocument) -> Markup {
     }
 }
 
-/// The hints that other nodes store for a node.
+/// Renders the number of hints that each of the other nodes stores for `member`.
 fn hints_for(survey: &Survey, member: &MemberStatus) -> Markup {
     let id = member.id.to_string();
     let holders: Vec<(&str, &HintsDocument)> = survey

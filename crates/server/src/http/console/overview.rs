@@ -91,7 +91,7 @@ fn latencies(steps: &[StepDocument]) -> Markup {
     }
 }
 
-/// Recent events, as this node saw them.
+/// Renders the recent events observed by this node.
 fn recent_events(api: &ApiState) -> Markup {
     let events = api.history.events(MAX_EVENTS);
     html! {

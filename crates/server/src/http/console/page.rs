@@ -31,11 +31,11 @@ pub(super) const TABS: [(&str, &str); 7] = [
 ];
 
 impl Page {
-    /// The page at a path below `/console`, with the parameters of its query.
+    /// Parses a path below `/console` and its query parameters.
     pub(super) fn parse(path: &str, form: &Form) -> Result<Self, Problem> {
         match path {
             "" if form.get("partition").is_none() => Ok(Self::Overview),
-            // Bookmarks of a partition may lack the path.
+            // Bookmarks may link to a partition as `/console?partition=N`, without `/ring`.
             "" | "ring" => Ok(Self::Ring(ring::RingParams::parse(form)?)),
             "nodes" => Ok(Self::Nodes(nodes::NodesParams::parse(form))),
             "buckets" => Ok(Self::Buckets(buckets::BucketsParams::parse(form))),

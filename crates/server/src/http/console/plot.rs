@@ -1,5 +1,5 @@
-//! Draws series as small plots. They are made on the server and coloured by the style sheet; the
-//! newest value is at the right edge.
+//! Small time series plots, rendered on the server and coloured by the stylesheet. The newest value is at the
+//! right edge.
 
 use maud::{Markup, html};
 
@@ -13,9 +13,9 @@ const WINDOW_MINUTES: usize = history::MAX_SAMPLES / 60;
 
 pub(super) struct Series {
     pub(super) name: &'static str,
-    /// The class that determines its colour.
+    /// The CSS class that sets the series' colour.
     pub(super) class: &'static str,
-    /// The values, oldest first; none where there is no data.
+    /// The values, oldest first. `None` marks a gap in the data.
     pub(super) values: Vec<Option<f64>>,
 }
 
@@ -33,7 +33,7 @@ impl Plot {
         html! { figure class="plot" { figcaption { strong { (self.title) } } (self.chart()) } }
     }
 
-    /// The curves with their axes, and a legend with the newest values.
+    /// Renders the curves, the axes and a legend with the latest values.
     pub(super) fn chart(&self) -> Markup {
         let y_max = ceiling(self.series.iter().flat_map(|series| &series.values).flatten());
         let last = |series: &Series| series.values.last().copied().flatten();
@@ -90,7 +90,8 @@ pub(super) fn sparkline(
     )
 }
 
-/// Labels the axes of a drawing. The labels are HTML, since text in the drawing would be stretched with it.
+/// Adds axis labels to an SVG drawing. The labels are HTML, since SVG text would be stretched along with the
+/// drawing.
 fn with_axes(unit: &str, y_max: f64, drawing: &Markup) -> Markup {
     html! {
         div class="chart" {
@@ -144,7 +145,7 @@ fn runs(values: &[Option<f64>], slots: usize, y_max: f64, height: f64) -> Vec<St
         .collect()
 }
 
-/// A round number that no value exceeds: 1, 2 or 5 times a power of ten.
+/// Rounds the largest value up to 1, 2 or 5 times a power of ten.
 pub(super) fn ceiling<'a>(values: impl Iterator<Item = &'a f64>) -> f64 {
     let max = values.copied().filter(|value| value.is_finite()).fold(0.0, f64::max);
     if max <= 0.0 {

@@ -1,4 +1,4 @@
-//! The ring: its owners, and the replicas of one partition side by side.
+//! The ring page: partition ownership, and a comparison of one partition's replicas.
 
 use std::ops::Range;
 
@@ -77,7 +77,7 @@ fn no_ring(cluster: &ClusterStatus) -> Markup {
     }
 }
 
-/// The nodes or, in a large cluster, the zones, and the share of the ring that each one owns.
+/// Renders the share of the ring owned by each node, or by each zone in a large cluster.
 fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
     let members = &cluster.members;
     let is_by_zone = is_large(members.len());
@@ -133,13 +133,13 @@ fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
     }
 }
 
-/// Counts the partitions in whose preference list `node` has one of these ranks.
+/// Counts the partitions where `node`'s position in the preference list is within `ranks`.
 fn count_owned(ring: &Ring, node: NodeId, ranks: Range<usize>) -> usize {
     let rank_in = |owners: &Vec<NodeId>| owners.iter().position(|owner| *owner == node);
     ring.table.iter().filter_map(rank_in).filter(|rank| ranks.contains(rank)).count()
 }
 
-/// Lets users choose a partition with the keyboard.
+/// Renders a form for selecting a partition with the keyboard.
 fn partition_picker(ring: &Ring, params: &RingParams) -> Markup {
     let last = ring.partitions.get() - 1;
     html! {

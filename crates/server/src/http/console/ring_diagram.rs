@@ -1,5 +1,5 @@
-//! Draws the ring: partitions clockwise from the top in token order, each with a band for every
-//! replica, the first one on the outside.
+//! Draws the ring. Partitions run clockwise from the top in token order. Each has one band per replica, with
+//! the first replica outermost.
 
 use std::collections::BTreeMap;
 use std::f64::consts::TAU;
@@ -16,15 +16,17 @@ use super::format;
 
 const SIZE: f64 = 400.0;
 const CENTRE: f64 = SIZE / 2.0;
-/// The centre radius of the outermost band, and the total width of all bands.
+/// The radius of the outermost band's centre line.
 const OUTER_RADIUS: f64 = 172.0;
+/// The total width of all bands.
 const BANDS_WIDTH: f64 = 84.0;
 const GAP: f64 = 2.0;
 /// The radius of the marker on moving partitions.
 const MOVING_RADIUS: f64 = 190.0;
-/// Partition counts above which the bands become too small to see: first only the outer band is drawn, then
-/// no diagram at all.
+/// Above this many partitions, only the outer band is drawn, because the inner bands would be too small to
+/// see.
 const MAX_PARTITIONS_ALL_BANDS: u32 = 512;
+/// Above this many partitions, the diagram is omitted.
 const MAX_PARTITIONS_DRAWN: u32 = 2048;
 
 pub(super) struct RingDiagram<'a> {
@@ -85,7 +87,7 @@ impl RingDiagram<'_> {
         }
     }
 
-    /// A frame around a partition.
+    /// Draws an outline around a partition.
     fn outline(&self, partition: Partition) -> Markup {
         let (from, to) = self.angles(partition);
         let (outer, inner) = (OUTER_RADIUS + 15.0, OUTER_RADIUS - BANDS_WIDTH + 12.0);

@@ -21,10 +21,10 @@ use crate::http::path::Target;
 use crate::http::problem::{HandlerResult, Problem};
 use crate::http::sign_in::{self, Peer, SESSION_COOKIE};
 
-/// The path of the page below `/console`.
+/// The path of the sign-in page, relative to `/console`.
 pub(super) const SIGN_IN: &str = "sign-in";
 pub(super) const SIGN_OUT: &str = "sign-out";
-/// No node accepts a longer URL.
+/// The maximum length of a redirect URL. Nodes would reject anything longer.
 const MAX_URL_BYTES: usize = 64 << 10;
 
 /// `GET` and `POST /console/sign-in`.

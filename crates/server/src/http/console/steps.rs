@@ -59,7 +59,7 @@ pub(super) fn rates(
     Series { name, class, values }
 }
 
-/// A quantile of the latencies in each step, in milliseconds.
+/// Builds a series from a latency quantile of each step, in milliseconds.
 pub(super) fn quantiles(
     steps: &[StepDocument],
     name: &'static str,
@@ -74,13 +74,13 @@ pub(super) fn quantiles(
     }
 }
 
-/// A quantile with its unit.
+/// Formats a latency quantile with its unit, or a dash if there is no data.
 pub(super) fn latency(micros: &Latencies, fraction: f64) -> String {
     quantile(micros, fraction)
         .map_or_else(|| "–".to_owned(), |ms| format!("{} ms", format::number(ms)))
 }
 
-/// The sum of several nodes' steps, aligned at the newest one.
+/// Sums several nodes' histories step by step, aligning them at their newest step.
 pub(super) fn aggregate(nodes: &[&SurveyEntry]) -> Vec<StepDocument> {
     let histories: Vec<&[StepDocument]> = nodes
         .iter()

@@ -1,7 +1,7 @@
 //! Collects reports from the other nodes, concurrently ([`crate::http::peer`]).
 //!
-//! An unreachable node is shown as such and never delays the others. Reports are cached briefly, so the
-//! number of requests doesn't grow with the number of viewers.
+//! Unreachable nodes are marked as unreachable and never delay the other nodes' reports. Reports are cached
+//! briefly, so the number of requests doesn't grow with the number of viewers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,12 +29,13 @@ use crate::http::{node, replica, staleness};
 
 /// How long a survey is reused.
 const CACHE_TTL: Duration = Duration::from_millis(900);
-/// A busy node is slow to estimate staleness. A separate timeout keeps it from appearing unreachable.
+/// The timeout for a node's staleness estimate. Busy nodes are slow to compute it, and would appear
+/// unreachable without a separate timeout.
 const STALENESS_TIMEOUT: Duration = Duration::from_millis(700);
-/// How long a page waits for the staged changes, which only refine its advice.
+/// The timeout for fetching the staged changes. It is short because they only refine the health advice.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The cluster as this node sees it, with the members in the natural order of their names.
+/// Returns this node's view of the cluster, with members sorted by name in natural order.
 pub(super) async fn cluster(api: &ApiState) -> Result<ClusterStatus, Problem> {
     let mut cluster = peer::cluster(api).await?;
     cluster.members.sort_by(|a, b| natural_order(&a.name, &b.name));

@@ -18,7 +18,7 @@ use crate::http::console_state::SurveyEntry;
 use crate::http::history;
 use crate::http::problem::Problem;
 
-/// The requested node; none for the whole cluster.
+/// The page's parameters: the selected node, or `None` for the whole cluster.
 pub(super) struct TrafficParams {
     node: Option<String>,
 }

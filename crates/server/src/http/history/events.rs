@@ -1,4 +1,4 @@
-//! Detects events by comparing the node's view of the cluster with that of a second earlier.
+//! Detects events by comparing the node's view of the cluster from one second to the next.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ const HINT_EVENT_THRESHOLD: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::http) struct Event {
-    /// When this node noticed it, by its own clock.
+    /// When this node observed the event, according to its local clock.
     pub(in crate::http) at: WallTime,
     pub(in crate::http) text: String,
 }
@@ -23,7 +23,7 @@ pub(super) struct EventDetector {
     members: BTreeMap<NodeId, (String, MemberState)>,
     ring: Option<u64>,
     moving: Option<u64>,
-    /// For each owner with hints on this node, the number of consecutive comparisons that found some.
+    /// The number of consecutive comparisons in which this node held hints, by hint owner.
     hints: BTreeMap<NodeId, u32>,
     unreadable_partitions: usize,
 }
@@ -38,7 +38,8 @@ impl EventDetector {
         status: &ShardStatus,
     ) -> Vec<String> {
         let mut events = Vec::new();
-        // Without a ring nothing is known: the node has just started, or membership was too slow.
+        // The status is empty if it has no ring: either the node has just started, or the membership request
+        // timed out.
         if let Some(ring) = &cluster.ring {
             self.compare_ring(ring.version.0, &mut events);
             self.compare_members(cluster, &mut events);
@@ -46,7 +47,7 @@ impl EventDetector {
             self.compare_hints(me, status, &mut events);
         }
         let refill = self.compare_refill(id, me, cluster, status);
-        // Logged here for all partitions together; shards would log one line for each.
+        // Log once for all partitions here. Logging in the shards would produce a line per partition.
         if let Some(refill) = &refill {
             tracing::info!("{refill}");
         }
@@ -91,7 +92,8 @@ impl EventDetector {
         self.moving = current.map(|change| change.version.0);
     }
 
-    /// Promptly delivered hints aren't reported: the peer was only briefly slow.
+    /// Reports hints that persist, and their eventual delivery. Short-lived hints are ignored, since the peer
+    /// was only briefly slow.
     fn compare_hints(&mut self, me: &str, status: &ShardStatus, events: &mut Vec<String>) {
         let name_of = |node: &NodeId| {
             self.members.get(node).map_or_else(|| node.to_string(), |(name, _)| name.clone())
@@ -132,8 +134,8 @@ impl EventDetector {
     }
 }
 
-/// Counts the partitions that a node owns but has yet to copy. Uses the ring, because shards learn of it at
-/// different times and their reports may omit some partitions.
+/// Counts the partitions that a node owns but has yet to copy. Ownership comes from the ring, because shards
+/// learn of a new ring at different times, so their reports may omit some partitions.
 fn partitions_to_copy(me: NodeId, cluster: &ClusterStatus, status: &ShardStatus) -> usize {
     let Some(ring) = &cluster.ring else { return 0 };
     let is_copied =

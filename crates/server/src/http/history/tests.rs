@@ -38,7 +38,7 @@ fn only_complete_steps_are_reported() {
 
 #[test]
 fn step_boundaries_survive_eviction() {
-    // Between the samples s and s + 5 there are 10 s + 25 gets, which shows where a step begins.
+    // A step that starts at sample `s` has `10 * s + 25` gets, so its count reveals where it starts.
     let squares = |samples: u64| history((0..samples).map(|second| second * second));
     for extra in [0, 1, 4, 5, 17] {
         let counts = gets(&squares(MAX_SAMPLES as u64 + extra));

@@ -79,7 +79,7 @@ pub(in crate::http) struct Count {
 }
 
 impl Count {
-    /// None if there is only one version.
+    /// Returns `None` unless there are multiple versions.
     pub(in crate::http) fn from_versions(versions: VersionCounts) -> Option<Self> {
         let VersionCounts { values, deletions } = versions;
         (versions.total() > 1).then_some(Self { values, deletions })

@@ -19,7 +19,7 @@ use crate::http::path;
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::QueryParams;
 
-/// `GET` and `HEAD` of one object. The server itself omits the body of a `HEAD`.
+/// Handles `GET` and `HEAD` for an object. The HTTP server strips the body from `HEAD` responses.
 pub(super) async fn get(
     api: &ApiState,
     key: ObjectKey,

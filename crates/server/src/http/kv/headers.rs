@@ -94,7 +94,8 @@ fn content_type(headers: &HeaderMap) -> Result<Bytes, Problem> {
     Ok(Bytes::copy_from_slice(value.as_bytes()))
 }
 
-/// User metadata, sorted by name. A header that appears several times becomes one list, as in HTTP.
+/// Parses user metadata, sorted by name. Repeated headers are joined into a comma-separated list, as is
+/// standard in HTTP.
 fn user_metadata(headers: &HeaderMap) -> Result<Vec<(Bytes, Bytes)>, Problem> {
     let mut entries: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
     for (name, value) in headers {
@@ -137,7 +138,7 @@ pub(in crate::http) fn expiry(headers: &HeaderMap, now: WallTime) -> Result<Expi
     })
 }
 
-/// The value's time to live.
+/// Parses the `Stator-TTL` header.
 fn ttl(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let mut values = headers.get_all(TTL).iter();
     let Some(value) = values.next() else { return Ok(None) };
@@ -174,7 +175,7 @@ pub(in crate::http) fn describe(value: &Value) -> HeaderMap {
     headers
 }
 
-/// The header with the number of versions, if there is more than one.
+/// Builds the `Stator-Versions` header, if there are multiple versions.
 pub(super) fn versions(versions: VersionCounts) -> Option<(HeaderName, HeaderValue)> {
     let VersionCounts { values, deletions } = versions;
     let text = format!("values={values}; deletions={deletions}");
@@ -187,12 +188,12 @@ pub(in crate::http) fn etag(digest: &ObjectDigest) -> HeaderValue {
     HeaderValue::from_str(&format!("\"{digest}\"")).expect("hex in quotes is a valid header value")
 }
 
-/// The entity tag of one version: its dot, which identifies it for ever.
+/// Builds a version's entity tag from its dot, which is never reused.
 pub(in crate::http) fn sibling_etag(sibling: &Sibling) -> String {
     format!("\"{}-{:x}\"", sibling.dot.actor, sibling.dot.counter)
 }
 
-/// The time when a version was written, as a header's value.
+/// Builds the `Last-Modified` header value for a version.
 pub(super) fn last_modified(sibling: &Sibling) -> HeaderValue {
     let date = timestamp::http_date(sibling.stamp.wall());
     HeaderValue::from_str(&date).expect("a date is a valid header value")

@@ -1,8 +1,8 @@
 //! Lists a bucket's keys, in token order or in key order, streamed as NDJSON.
 //!
-//! There is one line per key: `{"key", "state", "siblings", "token", "cursor"}`. The key is written as in a URL. With
-//! `after=`, a listing continues after the cursor of any line. However large the bucket is, a listing holds only one page
-//! in memory.
+//! There is one line per key: `{"key", "state", "siblings", "token", "cursor"}`. Keys are encoded as in URLs.
+//! Passing a line's cursor as `after=` resumes the listing after that line. Only one page is held in memory,
+//! regardless of the bucket's size.
 
 pub(in crate::http) mod cursor;
 pub(in crate::http) mod line;
@@ -31,14 +31,15 @@ pub(in crate::http) const PARAMS: &[&str] =
 
 const PAGE_SIZE: u32 = Throttle::PAGE_SIZE;
 
-/// Limits on the number and approximate total size of values read concurrently.
+/// The maximum number of values read concurrently.
 const MAX_VALUES_IN_FLIGHT: usize = 32;
+/// The approximate limit on the total size of values read concurrently.
 const MAX_BYTES_IN_FLIGHT: u64 = 1 << 20;
 
 /// Marks the response as a full scan, whose cost grows with the bucket.
 const SCAN: HeaderName = HeaderName::from_static("stator-scan");
 
-/// `GET` and `HEAD` of `/v1/kv/{bucket}`. The server itself omits the body of a `HEAD`.
+/// Handles `GET` and `HEAD` for `/v1/kv/{bucket}`. The HTTP server strips the body from `HEAD` responses.
 pub(super) async fn handle(
     api: SharedApi,
     bucket: BucketName,
@@ -152,7 +153,7 @@ impl Listing {
         Ok(())
     }
 
-    /// Takes the entries whose lines are sent together.
+    /// Takes the next batch of entries to send.
     fn next_entries(&mut self) -> Vec<ListEntry> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let limit = self
@@ -165,7 +166,7 @@ impl Listing {
             && let Some(entry) = self.entries.pop_front()
         {
             if self.with_values {
-                // The size of a collection is unknown.
+                // A collection's size is unknown, so assume that it fills the batch.
                 let mut values = entry
                     .outline
                     .siblings()

@@ -21,7 +21,7 @@ use crate::http::api_state::ApiState;
 use crate::http::problem::{HandlerResult, Problem, kind};
 use crate::http::query::QueryParams;
 
-/// The cursor of the next page; absent after the last one.
+/// The header that carries the next page's cursor. Omitted on the last page.
 const NEXT: HeaderName = HeaderName::from_static("stator-next");
 
 const DEFAULT_LIMIT: u64 = 100;

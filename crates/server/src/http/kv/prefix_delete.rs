@@ -1,4 +1,4 @@
-//! `DELETE /v1/kv/{bucket}?prefix=…`: lists the keys with a prefix, and deletes each as a client would.
+//! `DELETE /v1/kv/{bucket}?prefix=…`: lists the keys under a prefix and issues an ordinary delete for each.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ impl PrefixDelete {
         prefix: Bytes,
         options: DbOptions,
     ) -> Result<Self, Problem> {
-        // An unset shell variable must not empty a bucket.
+        // Reject an empty prefix, so that an unset shell variable can't wipe a bucket.
         if prefix.is_empty() {
             let detail = "DELETE requires a key or a prefix, but the URL names only a bucket: use /v1/kv/BUCKET/KEY or /v1/kv/BUCKET?prefix=PREFIX. To delete all keys, drop the bucket with DELETE /v1/buckets/BUCKET";
             return Err(Problem::new(kind::QUERY_INVALID, detail));
@@ -97,9 +97,9 @@ impl PrefixDelete {
         Ok(())
     }
 
-    /// Takes the next batch, counting each key against the rate limit. When limited, returns a smaller batch
-    /// instead of waiting: if the client sent bytes after its request, a disconnect is only detected by
-    /// writing the next progress line.
+    /// Takes the next batch, charging each key to the rate limit. When rate-limited, returns a smaller batch
+    /// rather than waiting to fill it. This keeps progress lines flowing, and writing them is the only way to
+    /// detect a disconnect if the client sent extra bytes after its request.
     async fn next_batch(&mut self) -> Vec<ObjectKey> {
         let mut batch = Vec::new();
         while let Some(key) = self.keys.last().filter(|_| batch.len() < BATCH_SIZE) {

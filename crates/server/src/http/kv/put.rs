@@ -30,7 +30,7 @@ pub(super) async fn put(api: &ApiState, key: ObjectKey, request: Request) -> Han
     respond(api.db(options).write(key, mutation, guard).await.map_err(Problem::from_write)?, false)
 }
 
-/// A value with the metadata in these headers, and its expiry.
+/// Builds a value from `bytes`, parsing its metadata and expiry from `headers`.
 pub(in crate::http) fn value(
     headers: &HeaderMap,
     bytes: Bytes,
@@ -39,8 +39,8 @@ pub(in crate::http) fn value(
     Ok((Value { bytes, metadata }, headers::expiry(headers, clock::now())?))
 }
 
-/// `DELETE`: deletes the versions that the context covers; without a context, those that the
-/// coordinator reads first.
+/// `DELETE`: deletes the versions covered by the context. Without a context, the coordinator reads the object
+/// first and deletes the versions it finds.
 pub(super) async fn delete(
     api: &ApiState,
     key: ObjectKey,

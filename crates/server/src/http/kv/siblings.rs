@@ -18,8 +18,8 @@ use super::{documents, headers};
 use crate::http::json;
 use stator_db::context;
 
-/// Returns all versions in the preferred format. If the client accepts neither, falls back to
-/// `multipart/mixed`, which is more useful than an error.
+/// Returns all versions in the preferred format. If the client accepts neither JSON nor multipart, falls back
+/// to `multipart/mixed`, which is more useful than an error.
 pub(super) fn respond(
     siblings: &[&Sibling],
     reply: &GetResponse,

@@ -1,6 +1,7 @@
 //! Strong keys (buckets whose names begin with `strong.`): conditions, counters and fencing tokens.
 //!
-//! The entity tag of a strong key is its version: a number that only grows, and that also serves as a fencing token.
+//! A strong key's entity tag is its version, a monotonically increasing number that doubles as a fencing
+//! token.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ pub(super) struct Conditions {
 }
 
 impl Conditions {
-    /// Parses the conditions that the key supports. Others are rejected, never ignored.
+    /// Parses the preconditions for a write to `key`. Unsupported conditions are rejected, never ignored.
     pub(super) fn parse(key: &ObjectKey, headers: &HeaderMap) -> Result<Self, Problem> {
         if !key.bucket().is_strong() {
             reject_conditions(headers, &CONDITIONS)?;
@@ -62,7 +63,8 @@ impl Conditions {
         Ok(Self { guard, idempotency_key: idempotency_key(headers)? })
     }
 
-    /// Updates of typed objects accept an idempotency key, but no conditions in any bucket.
+    /// Parses the headers of a typed object update, which may have an idempotency key but no conditions, even
+    /// in a strong bucket.
     pub(super) fn for_update(headers: &HeaderMap) -> Result<Self, Problem> {
         reject_conditions(headers, &CONDITIONS)?;
         reject_conditions(headers, &UNSUPPORTED)?;
@@ -156,7 +158,7 @@ fn refusal_problem(refusal: Refusal, state: &StrongState) -> Problem {
     .with_member("version", version.into())
 }
 
-/// The entity tag of a version; none if there is no value.
+/// Builds the entity tag for a version. Returns `None` for version 0, which means that there is no value.
 fn tag(version: u64) -> Option<HeaderValue> {
     let tag =
         HeaderValue::from_str(&format!("\"{version}\"")).expect("digits are a header's value");
@@ -169,11 +171,11 @@ pub(in crate::http) fn etag_from_digest(digest: &ObjectDigest) -> HeaderValue {
     tag(version).unwrap_or_else(|| HeaderValue::from_static("\"0\""))
 }
 
-/// The condition in `If-Match` or `If-None-Match` (RFC 9110, 13.1).
+/// Parses the condition in `If-Match` or `If-None-Match` (RFC 9110, 13.1).
 fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
     let (if_match, if_none_match) =
         (entity_tags(headers, &IF_MATCH), entity_tags(headers, &IF_NONE_MATCH));
-    // An empty variable in a script must not make a write unconditional.
+    // Reject empty headers, so that an unset variable in a script can't make a write unconditional.
     let is_empty =
         |name: &HeaderName, tags: &[&[u8]]| headers.contains_key(name) && tags.is_empty();
     if is_empty(&IF_MATCH, &if_match) || is_empty(&IF_NONE_MATCH, &if_none_match) {
@@ -187,7 +189,8 @@ fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
         ([], []) => Ok(Condition::None),
         ([b"*"], []) => Ok(Condition::Exists),
         ([], [b"*"]) => Ok(Condition::absent()),
-        // Reject anything else: a quoted `*` would always hold, letting one client take another's lock.
+        // Reject tags that aren't versions. `If-None-Match` with a quoted `*` would always pass, letting one
+        // client take another's lock.
         (tags, []) | ([], tags) if !tags.iter().all(is_version) => {
             let detail = "If-Match and If-None-Match take the ETag of an answer, such as \"17\", or * without quotes";
             Err(Problem::new(kind::CONDITION_INVALID, detail))
@@ -204,7 +207,7 @@ fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
     }
 }
 
-/// The entity tags in all headers of this name.
+/// Collects the entity tags from all occurrences of a header.
 fn entity_tags<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<&'a [u8]> {
     let values = headers.get_all(name).iter();
     let tags = values.flat_map(|value| value.as_bytes().split(|&byte| byte == b','));

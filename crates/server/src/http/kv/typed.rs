@@ -13,7 +13,7 @@ use crate::http::api_state::ApiState;
 use crate::http::problem::{HandlerResult, Intent, Problem, kind};
 use crate::http::query::QueryParams;
 
-/// Builds the response to an update: the new value, as plain text for `?add=`.
+/// Builds the response to an update, which contains the new value. For `?add=`, it is sent as plain text.
 pub(super) fn updated(updated: &UpdateOutcome, returns_sum: bool) -> Response {
     let mut response = respond(updated.after.as_ref());
     if returns_sum {

@@ -130,7 +130,7 @@ fn fault_tolerance(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fm
     )
 }
 
-/// The ring change in progress, and the nodes that are holding it up.
+/// Writes metrics for the ring change in progress, including the nodes that are holding it up.
 fn change(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     let change = snapshot.cluster.as_ref().and_then(|cluster| cluster.change.as_ref());
     let value =

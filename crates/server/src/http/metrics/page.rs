@@ -82,7 +82,7 @@ impl<'a> MetricsPage<'a> {
     }
 }
 
-/// Histograms that count microseconds are reported in seconds.
+/// The divisor for exporting microsecond histograms in seconds.
 pub(super) const MICROS_PER_SECOND: f64 = 1e6;
 
 pub(super) fn label(name: &'static str, value: impl Into<String>) -> Labels {

@@ -16,7 +16,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Reads `/proc/self`; none if it does not exist.
+    /// Reads `/proc/self`. Returns `None` if it is unavailable.
     pub(super) fn read() -> Option<Self> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
         let (user_ticks, system_ticks, threads, pages) = parse_stat(&stat)?;
@@ -26,7 +26,7 @@ impl Process {
             cpu_seconds: ticks / rustix::param::clock_ticks_per_second() as f64,
             resident_bytes: pages * rustix::param::page_size() as u64,
             threads,
-            // The directory itself is open while it is read.
+            // Exclude the descriptor used to read the directory.
             open_files: open_files.saturating_sub(1),
         })
     }
@@ -37,7 +37,7 @@ impl Process {
 fn parse_stat(stat: &str) -> Option<(u64, u64, u64, u64)> {
     let after_name = stat.rsplit_once(") ")?.1;
     let fields: Vec<&str> = after_name.split(' ').collect();
-    // The state, field 3 of proc(5), is the first here.
+    // Fields are numbered as in proc(5). `fields` starts at field 3, the process state.
     let number = |field: usize| fields.get(field - 3)?.trim().parse().ok();
     Some((number(14)?, number(15)?, number(20)?, number(24)?))
 }
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn parses_name_with_spaces_and_parentheses() {
-        // Each field after the name has its own number as its value, as proc(5) counts them.
+        // Set each numeric field after the name to its field number in proc(5).
         let rest: Vec<String> = (4..=30).map(|number| number.to_string()).collect();
         let stat = format!("4711 (stator (a) b) S {}\n", rest.join(" "));
         assert_eq!(parse_stat(&stat), Some((14, 15, 20, 24)));

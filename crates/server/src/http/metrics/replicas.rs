@@ -1,4 +1,4 @@
-//! The replicas and hints that the node stores, and its background work.
+//! Metrics for the node's replicas, hints and background work.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -90,14 +90,14 @@ fn hints(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result 
     )
 }
 
-/// Hints by the owner's name. All other members are included, so that those without hints have 0.
+/// Groups hint statistics by owner name. Includes every other member, so that members without hints report 0.
 fn by_owner(snapshot: &MetricsSnapshot) -> BTreeMap<String, HintStats> {
     let ring = snapshot.view.ring.as_ref();
     let others = ring.iter().flat_map(|ring| ring.members.keys()).filter(|id| **id != snapshot.me);
     let mut totals: BTreeMap<String, HintStats> =
         others.map(|&id| (name_of(snapshot, id), HintStats::default())).collect();
     for (&owner, hints) in &snapshot.node_status.total.hints {
-        // A replacement may have the name of the node that it replaces.
+        // Sum by name, since a replacement node may reuse its predecessor's name.
         let sum = totals.entry(name_of(snapshot, owner)).or_default();
         sum.objects += hints.objects;
         sum.bytes += hints.bytes;
@@ -205,7 +205,7 @@ fn partitions(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Re
     )
 }
 
-/// How long ago replicas were last checked.
+/// Writes metrics for the time since replicas were last compared and scrubbed.
 fn ages(snapshot: &MetricsSnapshot, page: &mut MetricsPage<'_>) -> fmt::Result {
     let ages = CheckAges::new(&snapshot.node_status.total.partitions, snapshot.stats.uptime);
     page.gauge(

@@ -8,7 +8,7 @@ use stator_node::{ApiStats, RequestOutcome, RequestStats};
 use super::page::{Labels, MICROS_PER_SECOND, MetricsPage, label};
 use super::snapshot::MetricsSnapshot;
 
-/// The label of all buckets that are not counted by name.
+/// The catch-all label for buckets that aren't tracked individually.
 const OTHER_BUCKETS: &str = "*";
 /// Characters that would break a label or make it ambiguous.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'*').add(b'"').add(b'\\');

@@ -24,8 +24,8 @@ use crate::http::api_state::ApiState;
 use crate::http::peer;
 use crate::http::staleness as estimates;
 
-/// How long membership may take to report the cluster's status. Without the status, the page is still
-/// written: an incomplete scrape is more useful than a failed one.
+/// The timeout for fetching the cluster status from the membership thread. On timeout, the other metrics are
+/// still written, since an incomplete scrape is more useful than a failed one.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -41,14 +41,14 @@ pub(super) struct MetricsSnapshot {
     pub(super) staleness: Arc<StalenessDocument>,
     /// This node's share of the cluster's storage usage.
     pub(super) usage: PartialUsage,
-    /// `None` if membership did not respond.
+    /// `None` if the membership thread did not respond.
     pub(super) cluster: Option<ClusterStatus>,
     /// HTTP response counts by status class.
     pub(super) responses: [u64; 5],
     pub(super) failed_sign_ins: u64,
-    /// When the certificate for TLS expires, in seconds since 1970; none without one.
+    /// The TLS certificate's expiry as a Unix timestamp in seconds, if there is a certificate.
     pub(super) certificate_expires: Option<i64>,
-    /// None if the system does not report it.
+    /// `None` if the OS doesn't provide process statistics.
     pub(super) process: Option<Process>,
     pub(super) taken_at: WallTime,
 }

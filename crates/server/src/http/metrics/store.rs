@@ -1,4 +1,4 @@
-//! The store, its writer, and the queues of the shards.
+//! Metrics for the store, its writer and the shard queues.
 
 use std::fmt;
 

@@ -18,7 +18,7 @@ use crate::http::query::QueryParams;
 
 /// How often a sample is taken.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long membership may take to report the cluster's status.
+/// The timeout for fetching the cluster status from the membership thread.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Takes samples until the API state is dropped.

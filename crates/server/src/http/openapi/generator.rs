@@ -106,7 +106,7 @@ const ABOUT: &str = "A leaderless, always-writable, replicated key-value store. 
 const TOKEN: &str = "token";
 const PASSWORD: &str = "password";
 
-/// A token, a password, or nothing in a cluster without users.
+/// The accepted authentication methods: a token, a password, or none if the cluster has no users.
 fn security() -> [SecurityRequirement; 3] {
     let scheme = |name| SecurityRequirement::new(name, Vec::<String>::new());
     [scheme(TOKEN), scheme(PASSWORD), SecurityRequirement::default()]
@@ -184,14 +184,14 @@ impl Schemas {
     }
 }
 
-/// Merges the parts of a schema, or of each of its alternatives, into one object.
+/// Merges an `allOf` schema into a single object. For `oneOf`, flattens each alternative.
 fn flatten(schema: &mut RefOr<Schema>) {
     match schema {
         RefOr::T(Schema::OneOf(alternatives)) => alternatives.items.iter_mut().for_each(flatten),
         RefOr::T(Schema::AllOf(parts)) => {
             let mut object = ObjectBuilder::new().description(parts.description.take()).build();
             for mut part in parts.items.drain(..) {
-                // A flattened field with a description has parts of its own.
+                // A flattened field with a description is itself an `allOf`.
                 flatten(&mut part);
                 if let RefOr::T(Schema::Object(part)) = part {
                     object.properties.extend(part.properties);
@@ -213,7 +213,7 @@ fn require_fields(schema: &mut RefOr<Schema>) {
         let (default, kind) = match field {
             RefOr::T(Schema::Object(field)) => (&mut field.default, &field.schema_type),
             RefOr::T(Schema::Array(field)) => (&mut field.default, &field.schema_type),
-            // Null, or another document.
+            // A nullable reference to another schema.
             RefOr::T(_) => continue,
             RefOr::Ref(_) => (&mut None, &SchemaType::AnyValue),
         };

@@ -1,6 +1,6 @@
 //! The table of problem kinds, with their slugs, statuses and titles.
 
-/// A kind of problem. Its slug is the end of `type`.
+/// A kind of problem. Its slug is the last segment of the `type` URI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Kind {
     pub(crate) status: u16,

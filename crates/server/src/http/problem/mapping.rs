@@ -1,4 +1,4 @@
-//! Turns the node's errors into problems: the only place that decides the status of each error.
+//! Converts node errors to problems. This is the only place where they are mapped to HTTP statuses.
 
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue};
@@ -135,8 +135,8 @@ fn request_kind(error: &RequestError, intent: Intent) -> Kind {
         RequestError::NotMember => kind::NOT_MEMBER,
         RequestError::Expired => kind::EXPIRED,
         RequestError::Indeterminate { .. } => kind::INDETERMINATE,
-        // A delete without a context reads first. If that read fails, nothing was written, and a 504
-        // for a write would say that its outcome is unknown.
+        // A delete without a context reads first. If that read fails, nothing was written, so avoid a 504,
+        // which would imply an unknown outcome.
         RequestError::ReadTimeout { .. } if intent == Intent::Write => kind::READ_REFUSED,
         RequestError::ReadTimeout { .. } => kind::READ_TIMEOUT,
         RequestError::Damaged(_) => kind::DAMAGED,

@@ -22,16 +22,17 @@ use crate::http::api_state::ApiState;
 use crate::http::problem::{Problem, kind};
 use crate::http::query::DbOptions;
 
-/// Limits on the number and total length of separately counted prefixes. Keys arrive in hash order, so large
-/// prefixes tend to be found first.
+/// The maximum number of separately counted prefixes. Keys arrive in hash order, so the prefixes with the
+/// most keys tend to be found first.
 const MAX_PREFIXES: usize = 1000;
+/// The limit on the total length of separately counted prefixes.
 const MAX_PREFIX_BYTES: usize = 1 << 20;
 
 /// The key prefix to summarise, and the delimiter between levels.
 #[derive(Clone, Debug, Default)]
 pub(in crate::http) struct LevelQuery {
     pub(in crate::http) prefix: Bytes,
-    /// If it is empty, there are no further levels.
+    /// The separator between levels. If empty, keys are not grouped.
     pub(in crate::http) delimiter: Bytes,
 }
 
@@ -62,9 +63,9 @@ pub(in crate::http) struct LevelUsage {
     pub(in crate::http) keys: StorageUsage,
     pub(in crate::http) prefixes: BTreeMap<Bytes, StorageUsage>,
     prefix_bytes: usize,
-    /// The number of objects listed without a size, by nodes of the first release.
+    /// The number of objects listed without a size, which version 0.1.0 nodes don't report.
     without_size: u64,
-    /// Objects under prefixes beyond the limits.
+    /// Objects whose prefixes didn't fit in `prefixes`.
     pub(in crate::http) others: StorageUsage,
 }
 
@@ -76,7 +77,7 @@ impl LevelUsage {
     pub(in crate::http) fn add(&mut self, entry: &ListEntry) {
         let key = entry.key.key().as_bytes();
         let Some(rest) = self.query.strip_prefix(key) else { return };
-        // Evaluate at the epoch, so that expired values still count.
+        // Evaluate as of the Unix epoch, so that expired values still count.
         let values = entry.outline.outlined_versions(WallTime::default()).values;
         let object = StorageUsage::object(values, entry.bytes);
         self.without_size += u64::from(entry.bytes == 0);
@@ -89,7 +90,7 @@ impl LevelUsage {
                     self.prefixes.len() < MAX_PREFIXES && self.prefix_bytes < MAX_PREFIX_BYTES;
                 if has_capacity && !self.prefixes.contains_key(prefix) {
                     self.prefix_bytes += end;
-                    // A copy, since the key may share the memory of a whole page.
+                    // Copy the prefix so that it doesn't keep the whole page's buffer alive.
                     self.prefixes.insert(Bytes::copy_from_slice(prefix), StorageUsage::default());
                 }
                 self.prefixes.get_mut(prefix).unwrap_or(&mut self.others)
@@ -103,7 +104,7 @@ impl LevelUsage {
         self.total.objects + self.total.deletions
     }
 
-    /// Whether all objects were read, with their sizes.
+    /// Whether every object was scanned and its exact size is known.
     pub(in crate::http) fn is_exact(&self, scan: &TimedScan) -> bool {
         scan.is_complete() && !scan.has_estimates && self.without_size == 0
     }
@@ -125,7 +126,7 @@ pub(in crate::http) struct TimedScan {
     scan: ThrottledScan,
     start: u64,
     deadline: Instant,
-    /// Whether the size of some object's members is an estimate.
+    /// Whether any collection's size was estimated.
     has_estimates: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Measures the members of an object that don't fit into one page of a listing.
+//! Measures the size of a collection whose members span multiple listing pages.
 
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
@@ -18,8 +18,8 @@ pub(super) struct Size {
     pub(super) is_exact: bool,
 }
 
-/// Scans members until the deadline or an error, and extrapolates the rest, which works because they arrive
-/// in hash order.
+/// Sums member sizes until the deadline or an error, then extrapolates. Members arrive in hash order, so a
+/// partial scan is an unbiased sample.
 pub(super) async fn measure(
     api: &ApiState,
     key: &ObjectKey,
@@ -42,7 +42,8 @@ pub(super) async fn measure(
         }),
     };
     let (mut bytes, timeout) = (0, api.config.request_timeout);
-    // Permission to list a key is enough to learn its size, even without read permission.
+    // Bypass access control: permission to list a key is enough to see its size, even without read
+    // permission.
     while let Ok(Response::List(page)) =
         api.unguarded.request(Operation::List(Box::new(request.clone())), timeout).await
     {

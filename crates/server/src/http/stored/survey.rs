@@ -1,7 +1,7 @@
 //! Sums the storage counts of all nodes ([`stator_core::protocol::stored`]).
 //!
-//! Each partition is counted by the first of its primaries that responds. If a node is down or too old to
-//! count, the query is repeated without it, so that other replicas count its partitions.
+//! Each partition is counted by its first responsive primary. If a node is down or its version doesn't report
+//! usage, the query is repeated without it, so that other replicas count its partitions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(in crate::http) async fn all(api: &ApiState) -> Result<Arc<UsageSnapshot>, P
     }
     let Sum { part, omits_names, unresponsive } = sum;
     excluded.extend(unresponsive);
-    // A node that was removed has no objects any more.
+    // Removed nodes no longer hold objects, so don't report them as unreachable.
     let is_missing = |member: &&MemberStatus| {
         excluded.contains(&member.id) && member.state != MemberState::Removed
     };

@@ -16,10 +16,11 @@ use super::super::api_state::SharedApi;
 use crate::freeze::{Arrival, TrackedSocket};
 use crate::memory::{Memory, Reservation, StallTracker};
 
-/// How much is read at a time. Quiet connections get a small buffer, so that they cost little.
+/// The read size for quiet connections, kept small to save memory.
 const SMALL_READ_SIZE: usize = 8 * 1024;
+/// The read size for busy connections.
 const LARGE_READ_SIZE: usize = 64 * 1024;
-/// Calls up to this size are read without a reservation of memory.
+/// Calls up to this size are read without reserving memory.
 const MAX_UNRESERVED_BYTES: usize = 16 * 1024;
 
 /// The read half of a client's connection.
@@ -33,8 +34,9 @@ pub(super) struct Reader {
     /// The memory reserved for the frame that is being read.
     reservation: Option<Reservation>,
     stall_tracker: Arc<StallTracker>,
-    /// The timeouts within a frame and between frames.
+    /// The read timeout in the middle of a frame.
     frame_timeout: Duration,
+    /// The read timeout between frames.
     idle_timeout: Duration,
     closing: watch::Receiver<()>,
     read_size: usize,
@@ -79,8 +81,7 @@ impl Reader {
         }
     }
 
-    /// The next frame; none if the client has closed the connection or is silent for too long, or if
-    /// the node stops.
+    /// Reads the next frame. Returns `None` on EOF, idle timeout or shutdown.
     pub(super) async fn next(&mut self) -> io::Result<Option<IncomingFrame>> {
         loop {
             let frame = self.frames.next_frame().map_err(invalid_frame)?;

@@ -88,7 +88,7 @@ impl Writer {
     fn append(&mut self, response: &NodeResponse) {
         let result = append_frame(&mut self.plain, |out| proto::encode_response(response, out));
         if let Err(error) = result {
-            // Only a read can be this large: it has many siblings of the largest size.
+            // Only a get with many maximum-size siblings can exceed the frame size limit.
             let outcome = Err(RequestError::Damaged(error.to_string()).into());
             let fallback = NodeResponse { outcome, ..*response };
             let _ = append_frame(&mut self.plain, |out| proto::encode_response(&fallback, out));

@@ -34,10 +34,10 @@ pub(super) fn select(client: &mut Client, arguments: &[Bytes]) -> CommandResult 
     Ok(Reply::OK)
 }
 
-/// The password or token in `AUTH` or `HELLO`. A password without a name is that of the user `default`, as in Redis.
+/// Extracts the credentials from `AUTH` or `HELLO`. As in Redis, the username defaults to `default`.
 pub(crate) fn credentials<'a>(command: &str, arguments: &'a [Bytes]) -> Option<Credentials<'a>> {
     let credentials = |name: &'a [u8], password: &'a Bytes| {
-        // No user has a name that is not UTF-8.
+        // Usernames are always UTF-8, so replace an invalid name with one that can't match.
         Credentials::Password(std::str::from_utf8(name).unwrap_or("\0"), password)
     };
     match (command, arguments) {

@@ -14,7 +14,7 @@ use stator_redis::{
 use crate::locate::location;
 use crate::resp::api_state::ApiState;
 
-/// The version of Redis that the replies follow. Clients use it to decide which commands they send.
+/// The Redis version that this API emulates. Clients use it to decide which commands to send.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 /// Values are never evicted.
@@ -92,8 +92,8 @@ fn lower_name(command: &Command) -> Reply {
     Reply::text(command.name.to_ascii_lowercase())
 }
 
-/// Name, arity, flags, positions of keys; then categories, tips, key specifications and subcommands,
-/// which are left empty.
+/// Builds a `COMMAND INFO` entry with the name, arity, flags and key positions. Categories, tips, key
+/// specifications and subcommands are left empty.
 fn command_info(Row { command, .. }: Row) -> Reply {
     let flag = match command.access {
         Access::Writes | Access::Clears => "write",
@@ -122,7 +122,8 @@ fn command_docs(Row { group, command }: Row) -> (Reply, Reply) {
 
 /// `CONFIG GET pattern …`: supports the settings that client libraries commonly query.
 pub(super) fn config(api: &ApiState, arguments: &[Bytes]) -> CommandResult {
-    // Libraries turn notifications on before they subscribe. Here they are always on.
+    // Client libraries enable notifications before subscribing. They are always enabled here, so accept this
+    // as a no-op.
     if let [_, set, name, _] = arguments
         && set.eq_ignore_ascii_case(b"SET")
         && name.eq_ignore_ascii_case(b"notify-keyspace-events")

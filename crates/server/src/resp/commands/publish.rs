@@ -13,7 +13,7 @@ use crate::resp::api_state::ApiState;
 use crate::resp::channels::{self, SubscriptionKind};
 use crate::resp::client::Client;
 
-/// A message is copied for every node.
+/// The maximum message size, kept low because each message is copied to every node.
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// `PUBLISH channel message`. As in Redis Cluster, the reply counts only this node's subscribers.
@@ -42,7 +42,8 @@ pub(super) async fn publish(api: &ApiState, client: &Client, arguments: &[Bytes]
     Ok(Reply::count(api.channels.deliver(channel, payload)))
 }
 
-/// `PUBSUB NUMSUB [channel …]`, for the whole cluster: socket.io learns from it how many servers will respond.
+/// `PUBSUB NUMSUB [channel …]`. Counts subscribers across the whole cluster, because socket.io uses the
+/// result to determine how many servers will respond.
 pub(super) async fn pubsub(api: &ApiState, client: &Client, arguments: &[Bytes]) -> CommandResult {
     if !arguments[1].eq_ignore_ascii_case(b"NUMSUB") {
         return other_subcommand("PUBSUB", &["NUMSUB [<channel> ...]"], &arguments[1..]);

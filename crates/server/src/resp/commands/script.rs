@@ -9,8 +9,8 @@ use stator_script::ScriptError;
 use super::info::other_subcommand;
 use crate::resp::api_state::ApiState;
 
-/// Compilation can take quadratic time. A script that exceeds this is cached unchecked, and reports any error
-/// when it runs.
+/// The time limit for checking that a script compiles, which can take quadratic time. On timeout, the script
+/// is cached unchecked, and any error is reported when it runs.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// `SCRIPT LOAD script`, `SCRIPT EXISTS digest …` and `SCRIPT FLUSH`.

@@ -1,4 +1,4 @@
-//! `SENTINEL` and `ROLE`, so that clients that are configured for Redis Sentinel fail over.
+//! `SENTINEL` and `ROLE`, which provide failover for clients configured for Redis Sentinel.
 //!
 //! Every node acts as a sentinel and names itself as the master while it is ready. A client that loses its
 //! node queries the next sentinel, and so finds a reachable node without waiting for failure detection.
@@ -15,7 +15,7 @@ use super::info::other_subcommand;
 use crate::resp::api_state::ApiState;
 use crate::resp::channels::SubscriptionKind;
 
-/// The names in `SENTINEL MASTERS`. The other subcommands accept any name.
+/// The master names listed by `SENTINEL MASTERS`. The other subcommands accept any name.
 const MASTER_NAMES: [&str; 2] = ["mymaster", "stator"];
 
 const SUBCOMMANDS: [&str; 6] = [
@@ -97,7 +97,8 @@ pub(super) async fn sentinel(api: &ApiState, arguments: &[Bytes]) -> CommandResu
             };
             Ok(Reply::Array(Topology::fetch(api).await?.sentinels.iter().map(describe).collect()))
         }
-        // Clients check that a replica's role is `slave`, and read from the master if there is none.
+        // Report no replicas, since clients would require their role to be `slave`. Clients then read from
+        // the master.
         ("REPLICAS" | "SLAVES", [_]) => Ok(Reply::Array(Vec::new())),
         (name, _) if SUBCOMMANDS.iter().any(|usage| usage.split(' ').next() == Some(name)) => {
             Err(Failure::wrong_arity(&format!("sentinel|{name}")))
@@ -120,7 +121,8 @@ impl Topology {
             .filter(|member| matches!(member.state, MemberState::Up | MemberState::Down))
             .filter_map(Endpoint::from_member)
             .collect();
-        // By default the Redis protocol listens only on loopback, whichever host the node advertises to its peers.
+        // By default, the Redis API listens only on loopback, so the host advertised to peers may not work
+        // for clients. Report the listen address instead.
         if let Some(local) = &mut local
             && api.listen_ip.is_loopback()
             && local.host != "localhost"

@@ -1,5 +1,5 @@
-//! Executes flushes and other many-key writes, stopping them if the client disconnects. They can take
-//! minutes, and a client that has given up may write the same keys again.
+//! Executes flushes and other writes to many keys, stopping them if the client disconnects. They can take
+//! minutes, and could otherwise clobber keys that the client writes again after giving up.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,11 +16,13 @@ use super::Connection;
 /// Writes of more keys than this are stopped when the client disconnects.
 const MAX_UNWATCHED_KEYS: usize = 1000;
 
-/// A flush starts once its client has been idle for one interval, or after the maximum number of checks.
+/// A flush starts once its client has been idle for this long.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// A flush starts after this many idle checks, even if its client is still sending.
 const MAX_IDLE_CHECKS: usize = 20;
 
-/// Exceeds the typical combined socket buffers of client and node.
+/// How far to read ahead when looking for EOF. Larger than the typical client and server socket buffers
+/// combined.
 const MAX_READ_AHEAD_BYTES: usize = 8 << 20;
 
 const STOPPED: &str = "the command stopped because the client closed its connection: send it again, and wait for the reply";
@@ -42,18 +44,19 @@ impl Connection {
         command: &'static Command,
         arguments: Vec<Bytes>,
     ) -> io::Result<()> {
-        // Like any write, this one may still apply until its timeout, which started no later than the last
-        // traffic.
+        // Like any write, this may keep running after a disconnect until its timeout expires. The timeout
+        // started no later than the last activity on the connection.
         let deadline = self.stream.last_activity() + self.api.config.request_timeout;
         self.drain_batch().await?;
         self.stream.try_write(&mut self.write_buf)?;
-        // A flush deletes keys that the client never named, so it gets no such grace period.
+        // A flush deletes keys that the client never named, so it stops on disconnect without waiting for the
+        // timeout.
         let is_flush = command.access == Access::Clears;
         let stops_immediately = is_flush && !self.half_closes_immediately().await;
         let mut write = Arc::clone(&self.executor).execute(database, command, arguments);
         // The command only starts writes when polled, so a disconnect needs no separate wake-up.
         let response = poll_fn(|context| {
-            // Reading ahead of every bulk load would take too much memory.
+            // Only read ahead for flushes. Doing so for every bulk load would use too much memory.
             let is_eof =
                 is_flush && self.has_input_ended(context) || self.stream.is_closed_by_client();
             if is_eof && (stops_immediately || Instant::now() >= deadline) {
@@ -72,7 +75,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether EOF immediately follows the commands. Such a client, like `nc -N`, may still read its replies.
+    /// Whether the client half-closes the connection right after its commands, as `nc -N` does. If so, it may
+    /// still be reading replies.
     async fn half_closes_immediately(&mut self) -> bool {
         for _ in 0..MAX_IDLE_CHECKS {
             let received = self.read_buf.len();
@@ -89,7 +93,8 @@ impl Connection {
         false
     }
 
-    /// Checks for EOF by reading ahead, since it can't arrive while a pipeline fills the socket.
+    /// Checks for EOF. Reads ahead, because the EOF can't arrive while pipelined commands fill the socket
+    /// buffers.
     fn has_input_ended(&mut self, context: &mut Context<'_>) -> bool {
         while self.read_buf.len() < MAX_READ_AHEAD_BYTES
             && self.can_read_ahead()

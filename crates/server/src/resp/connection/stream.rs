@@ -22,8 +22,8 @@ use crate::socket::Socket;
 
 /// Bytes per read.
 const READ_SIZE: usize = 16 * 1024;
-/// How long the rest of a refused client's input is read and discarded. Otherwise the error could be
-/// lost when the connection closes.
+/// How long to drain a refused client's input. Closing with unread input could cause the error reply to be
+/// lost.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum input to drain.
 const MAX_DRAIN_BYTES: usize = 16 * 1024 * 1024;
@@ -43,7 +43,7 @@ pub(super) enum ReadMode {
     /// Between commands.
     Idle,
     MidCommand,
-    /// Between a subscriber's commands, which has no timeout.
+    /// Between commands on a subscribed connection. No timeout applies.
     Subscriber,
 }
 
@@ -80,7 +80,7 @@ struct Timeouts {
     /// Fires no later than the read's deadline. It is reset lazily if it fires early.
     timer: Pin<Box<Sleep>>,
     shutdown: MaybeDone<BoxFuture<'static, ()>>,
-    /// The task that both will wake, and the limit for which the timer was set.
+    /// The waker registered with `timer` and `shutdown`, and the timeout that `timer` was set for.
     registered: Option<(Waker, Duration)>,
 }
 
@@ -106,7 +106,7 @@ impl Timeouts {
         started_at: Instant,
         limit: Duration,
     ) -> Poll<()> {
-        // Without a budget, tokio registers nothing and polls the task again.
+        // If the task's cooperative budget is exhausted, tokio reschedules it without registering the waker.
         self.registered = has_budget_remaining().then(|| (context.waker().clone(), limit));
         let shutdown_deadline = self
             .shutdown
@@ -199,7 +199,8 @@ impl Stream {
         // Best effort: at worst, a client checks before the FIN arrives.
         #[cfg(target_os = "linux")]
         let _ = SockRef::from(self.stream.tcp()).set_tcp_cork(true);
-        // Elsewhere, Nagle's algorithm holds back at least the replies behind an unacknowledged one.
+        // On other platforms, enable Nagle's algorithm, which at least delays replies while earlier data is
+        // unacknowledged.
         #[cfg(not(target_os = "linux"))]
         let _ = self.stream.tcp().set_nodelay(false);
     }
@@ -310,7 +311,7 @@ impl Stream {
         Ok(event)
     }
 
-    /// Closes the connection once everything was sent.
+    /// Closes the connection once all data has been sent.
     pub(super) async fn close(&mut self) {
         // Don't wait for ever on a client that has stopped reading.
         let _ = timeout(DRAIN_TIMEOUT, self.stream.shutdown()).await;
@@ -329,7 +330,7 @@ impl Stream {
             }
             io::Result::Ok(())
         };
-        // The connection ends here in any case.
+        // Ignore errors, since the connection is closing anyway.
         let _ = timeout(DRAIN_TIMEOUT, drain).await;
     }
 }

@@ -49,7 +49,7 @@ impl Connection {
                 self.send(Response { result: Ok(reply), memory: memory.clone() }).await?;
             }
         }
-        // A scan may need this memory.
+        // Release the memory first, since a scan among the remaining commands may need it.
         drop(memory);
         self.execute_in_order(after).await
     }

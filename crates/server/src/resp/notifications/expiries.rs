@@ -1,5 +1,5 @@
-//! Generates `expired` events. The change log sees an expiry only seconds later, so a node with subscribers
-//! scans the database and keeps the upcoming expiries in memory.
+//! Generates `expired` events. Expiries take seconds to appear in the change log, so a node with subscribers
+//! scans the database and tracks upcoming expiries in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +17,15 @@ use super::{Database, POLL_INTERVAL, expiry, is_written_after};
 use crate::clock;
 use crate::local::LocalNode;
 
-/// The approximate memory limit for a database's expiries, and the overhead per entry.
+/// The approximate memory limit for a database's tracked expiries.
 const MAX_BYTES: usize = 32 << 20;
+/// The approximate memory overhead per tracked expiry.
 const ENTRY_OVERHEAD: usize = 160;
 const MAX_CONCURRENT_CHECKS: usize = 16;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Replicas strip a value soon after it expires, so the scan must run ahead of that.
+/// How far ahead of the first unknown expiry to scan. The scan must find values before replicas strip them,
+/// which happens soon after they expire.
 const SCAN_LOOKAHEAD: Duration = Duration::from_secs(10);
 
 /// For this long after a typed object expires, its deletion isn't reported as a separate event.
@@ -45,8 +47,8 @@ impl Expiries {
         Self { unknown_from: Some(time), ..Self::default() }
     }
 
-    /// Sets or removes a key's expiry and returns the previous one. Evicts the latest expiries when over the
-    /// memory limit.
+    /// Sets or removes a key's expiry and returns the previous one. When over the memory limit, evicts the
+    /// expiries furthest in the future.
     pub(super) fn set(&mut self, key: &ObjectKey, expiry: Option<WallTime>) -> Option<WallTime> {
         let previous = self.remove(key.key());
         // Copy the key, which may share the buffer of a whole page.
@@ -96,7 +98,7 @@ impl Database {
         }
     }
 
-    /// Lists the database whenever the known expiries run out.
+    /// Rescans the database whenever the tracked expiries are about to run out.
     pub(super) async fn learn_expiries(&self) {
         loop {
             let unknown_from = self
@@ -125,24 +127,27 @@ impl Database {
             };
             let mut expiries = self.expiries();
             for entry in page.entries {
-                // An entry from the feed may be newer than the scan.
+                // Keep existing entries, since the feed may be more recent than the scan.
                 if !expiries.by_key.contains_key(entry.key.key()) {
                     expiries.set(&entry.key, expiry(&entry.outline).filter(|at| *at >= from));
                 }
             }
         }
-        // If more keys expire in one millisecond than fit, another listing would find the same ones.
+        // Advance by at least a millisecond. Otherwise, if more keys expire in one millisecond than fit in
+        // memory, every scan would find the same keys.
         if let Some(time) = &mut self.expiries().unknown_from {
             *time = from.after(Duration::from_millis(1)).max(*time);
         }
     }
 
-    /// Reads a key that is due, since it may just have been renewed. If that fails, the key stays due.
+    /// Rereads a due key before reporting its expiry, since it may have just been renewed. If the read fails,
+    /// the key stays due.
     async fn check(&self, due: WallTime, key: Key) {
         let key = ObjectKey::new(self.bucket.clone(), key);
         let node = LocalNode::Internal(Arc::clone(&self.backend));
         let Ok(reply) = node.reader(self.timeout).get_row(key.clone()).await else { return };
-        // The get has made the owners of a strong key delete it, which the feed reports in a moment.
+        // Reading an expired strong key makes its owners delete it, so wait for the feed to report the
+        // deletion.
         let awaits_feed = self.bucket.is_strong() && clock::now() < due.after(5 * RETRY_INTERVAL);
         let mut expiries = self.expiries();
         if awaits_feed || expiries.by_key.get(key.key()) != Some(&due) {

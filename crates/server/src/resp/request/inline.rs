@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-/// The words of a line; none if its quotes don't match.
+/// Splits a line into words. Returns `None` if its quotes are unbalanced.
 pub(super) fn split(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
@@ -33,7 +33,8 @@ fn take_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// Moves quoted text into `word`. Returns what follows the closing quote; none if that is missing.
+/// Unescapes quoted text into `word`. Returns the input after the closing quote, or `None` if the quote is
+/// unterminated.
 fn take_quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         rest = match rest {

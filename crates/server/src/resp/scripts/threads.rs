@@ -20,14 +20,14 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Owner {
     User(String),
-    /// In a cluster without users. The number differs between open connections.
+    /// Used if the cluster has no users. The id is unique among open connections.
     Connection(usize),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Priority {
     Normal,
-    /// Skips its owner's queue, since it holds memory that others may be waiting for.
+    /// Bypasses the owner's queue, because the script holds memory that others may be waiting for.
     High,
 }
 
@@ -42,13 +42,13 @@ struct Shares(Mutex<HashMap<Owner, Share>>);
 
 #[derive(Clone)]
 struct Share {
-    /// Lets one script of normal priority at a time wait for `permits`.
+    /// Allows only one normal-priority script at a time to wait for `permits`.
     queue: Arc<Semaphore>,
     permits: Arc<Semaphore>,
     in_flight: usize,
 }
 
-/// Keeps an owner's share while one of its scripts runs or waits.
+/// Keeps an owner's share alive while one of its scripts is running or queued.
 struct Lease {
     shares: Arc<Shares>,
     owner: Owner,
@@ -129,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    /// A script that runs or waits. It ends once `finish` is dropped.
+    /// A running or queued script that blocks until `finish` is dropped.
     struct BlockedScript<'a> {
         request: BoxFuture<'a, Result<(), Failure>>,
         finish: Sender<()>,
@@ -169,7 +169,7 @@ mod tests {
         let threads = Threads::new();
         let mut scripts = start_many(&threads, "ann", 8);
         let large = start(&threads, "ann", Priority::High);
-        // The fourth is at the head of the queue already.
+        // The fourth script is already at the head of the queue, so it runs before the high-priority script.
         finish(scripts.remove(0)).await;
         finish(scripts.remove(2)).await;
         finish(large).await;

@@ -59,8 +59,8 @@ async fn endless_request_target_is_refused() {
     assert!(fake.operations().is_empty());
 }
 
-/// Once concurrent long request lines exhaust their memory, further ones get a 503, while short requests are
-/// still served.
+/// Once long request lines have exhausted their memory budget, further long requests get a 503. Short
+/// requests are still served.
 #[tokio::test]
 async fn long_request_lines_use_bounded_memory() {
     let config =

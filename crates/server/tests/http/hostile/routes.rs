@@ -1,6 +1,6 @@
-//! Sends large counts, repeated parameters, long patterns and expanding bodies to every route in the OpenAPI
-//! description. The test measures allocations on the connection's thread, so new routes are covered
-//! automatically.
+//! Sends large counts, repeated parameters, long patterns and bodies that expand when parsed, and measures
+//! allocations on the connection's thread. The routes come from the OpenAPI description, so new ones are
+//! covered automatically.
 
 use serde_json::Value;
 use stator_server::{ConnectionLimits, HttpConfig, Memory};
@@ -8,9 +8,10 @@ use stator_server::{ConnectionLimits, HttpConfig, Memory};
 use crate::client::Api;
 use crate::fake::Fake;
 
-/// The total that a route may allocate before it moves to a worker, excluding copies of the request.
+/// The most that a route may allocate on the connection's thread, excluding copies of the request. Heavier
+/// work belongs on a worker.
 const MAX_BYTES_ON_THREAD: usize = 4 << 20;
-/// Copies of the request made by the client and the server together.
+/// The number of request copies allowed for the client and the server combined.
 const REQUEST_COPIES: usize = 12;
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 

@@ -63,8 +63,8 @@ async fn slow_but_steady_reader_stays_connected() {
     }
 }
 
-/// Two large responses fit in memory. Small requests need none of it, and a large one evicts the reader that
-/// has stalled the longest.
+/// The memory budget fits two large responses. Small requests bypass the budget, and a large request evicts
+/// the longest-stalled reader.
 #[tokio::test]
 async fn stalled_reader_is_evicted_under_memory_pressure() {
     let config = HttpConfig {

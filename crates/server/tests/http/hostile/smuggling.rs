@@ -1,5 +1,5 @@
-//! Request smuggling: ambiguous requests that two parsers may split differently. The bytes after one must
-//! never be parsed as a new request, since a proxy may have treated them as something else.
+//! Request smuggling: ambiguous requests that two parsers may split differently. The bytes after an ambiguous
+//! request must never be parsed as a new request, since a proxy may have interpreted them differently.
 
 use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::Operation;

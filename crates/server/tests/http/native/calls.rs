@@ -55,7 +55,8 @@ async fn get_returns_expired_siblings_as_tombstones() {
     api.close().await;
 }
 
-/// Given several siblings, clients of the first release would ask the application to merge them.
+/// Version 0.1.0 clients ask the application to merge any siblings, so duplicates and tombstones must be left
+/// out.
 #[tokio::test]
 async fn single_value_is_returned_with_deletion_count() {
     let versions = [value(b"apple"), Content::Tombstone, value(b"apple")];

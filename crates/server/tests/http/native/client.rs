@@ -28,7 +28,7 @@ use crate::fake::Fake;
 /// The timeout for every wait.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An API, open until it is closed or dropped.
+/// A running API server, which stops when closed or dropped.
 pub(super) struct Api {
     clients: mpsc::Sender<ClientConnection>,
     close: oneshot::Sender<()>,

@@ -85,7 +85,7 @@ async fn stale_or_failed_retry_returns_behind() {
     }
 }
 
-/// A version that no primary has any more was garbage-collected.
+/// If no primary has the version that the client has seen, it must have been garbage-collected.
 #[tokio::test]
 async fn response_from_all_primaries_is_authoritative() {
     let (fake, _) = stale_fake(Ok(all_primaries(sealed())));

@@ -58,8 +58,8 @@ async fn distinct_keys_run_with_bounded_concurrency() {
     assert_eq!(node.gate.max_in_flight(), 32, "the in-flight limit per connection");
 }
 
-/// A value's size is unknown until it is read, but the memory for reads must still be bounded. Connections
-/// with a history of small values get additional capacity.
+/// A value's size is unknown until it is read, so memory is bounded by limiting concurrent reads. The limit
+/// is higher for connections with a history of small values.
 #[tokio::test]
 async fn reads_are_bounded_across_connections() {
     let node = memory_node().gated(|_| true);
@@ -85,7 +85,8 @@ async fn reads_are_bounded_across_connections() {
     }
 }
 
-/// A client that requests large values without reading them holds only one, and blocks no other client.
+/// A client that requests large values without reading the replies ties up only one value, and doesn't block
+/// other clients.
 #[tokio::test]
 async fn large_values_are_read_sequentially() {
     let node = memory_node().gated(|_| true);
@@ -115,7 +116,7 @@ async fn commands_on_same_key_run_sequentially() {
     assert_eq!(node.gate.max_in_flight(), 1);
 }
 
-/// Otherwise a client could time out, although most of its commands were executed.
+/// Otherwise, a client could time out even though most of its commands had completed.
 #[tokio::test]
 async fn replies_do_not_wait_for_slower_commands() {
     let node = memory_node().gated(|_| true);
@@ -253,8 +254,8 @@ async fn stalled_reader_is_evicted_under_memory_pressure() {
     assert!(rest.len() < 20 * LARGE_BYTES);
 }
 
-/// The slow client has reads in flight when the first large value arrives. They must complete even though it
-/// reads no replies.
+/// The slow client has more reads in flight when the first large value arrives. Those must complete even
+/// though the client isn't consuming replies.
 #[tokio::test]
 async fn stalled_reader_does_not_block_other_reads() {
     const MIB: usize = 1024 * 1024;
@@ -286,13 +287,13 @@ async fn stalled_reader_does_not_block_other_reads() {
 /// Sends `command` on a new connection. Returns the reply, or `None` if the API disconnects.
 async fn call_once(api: &Api, command: &[u8]) -> Option<String> {
     let mut conn = api.connect().await;
-    // The reply shows whether the whole command was accepted.
+    // Ignore write errors, since the reply shows whether the whole command was accepted.
     let _ = tokio::io::AsyncWriteExt::write_all(&mut conn.stream, command).await;
     conn.reply().await
 }
 
-/// Together, the values exceed the memory limit. Each reserves its full size or waits, so that none gets
-/// stuck halfway.
+/// Together, the values exceed the memory limit. Each `SET` waits until it can reserve its full size, so that
+/// none gets stuck halfway.
 #[tokio::test]
 async fn concurrent_large_sets_all_succeed() {
     const LARGE_BYTES: usize = 4 * 1024 * 1024;
@@ -309,7 +310,8 @@ async fn concurrent_large_sets_all_succeed() {
     assert!(all_succeed().await || all_succeed().await);
 }
 
-/// In a bulk import, part of the next command has always arrived by the time a reply is sent.
+/// A bulk import never leaves the connection idle: part of the next command arrives before each reply is
+/// sent.
 #[tokio::test]
 async fn shutdown_ends_import_and_replies_to_executed_commands() {
     let node = memory_node();

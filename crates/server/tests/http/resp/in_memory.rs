@@ -24,7 +24,7 @@ pub(crate) fn memory_node() -> Arc<Fake> {
     Fake::with_handler(move |operation| Ok(store.execute(operation)))
 }
 
-/// A node with these objects, whose writes fail.
+/// Returns a node that holds `objects` and responds to every write by calling `write`.
 pub(super) fn read_only(
     objects: impl IntoIterator<Item = (ObjectKey, ObjectState)>,
     write: impl Fn() -> ClientResult + Send + 'static,

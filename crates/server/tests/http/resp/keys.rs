@@ -29,7 +29,7 @@ async fn del_writes_only_for_existing_keys() {
     assert_eq!(writes, 6, "three sets and three deletes");
 }
 
-/// Redis allows the empty key, so clients read it like any other.
+/// Redis allows the empty key, so clients expect to be able to read it.
 #[tokio::test]
 async fn empty_key_reads_as_missing_and_refuses_writes() {
     let fake = memory_node();
@@ -60,7 +60,8 @@ async fn empty_key_reads_as_missing_and_refuses_writes() {
     assert_eq!(fake.operations().len(), before);
 }
 
-/// phpredis can't parse an error here, and libraries scan collections that were never created.
+/// Scanning a missing key must succeed, because libraries scan collections that were never created and
+/// phpredis can't parse an error reply to a scan.
 #[tokio::test]
 async fn member_scans_handle_missing_key_and_wrong_type() {
     let api = Api::open(memory_node()).await;
@@ -161,7 +162,8 @@ async fn keys_and_flush_cover_whole_database() {
     );
 }
 
-/// Legacy cursors are the first 64 bits of a token. A scan must resume from one after an upgrade.
+/// A legacy cursor is the first 64 bits of a token. It must remain valid so that a scan can resume after an
+/// upgrade.
 #[tokio::test]
 async fn scan_accepts_legacy_cursor() {
     let api = Api::open(memory_node()).await;

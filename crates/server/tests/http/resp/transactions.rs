@@ -90,7 +90,7 @@ async fn transaction_can_be_discarded_but_not_nested() {
     assert!(fake.operations().is_empty());
 }
 
-/// A client that ignores the refusal would believe that the keys haven't changed.
+/// Otherwise, a client that ignores the `WATCH` error would assume that the watched keys hadn't changed.
 #[tokio::test]
 async fn refused_watch_aborts_transaction() {
     let fake = memory_node();

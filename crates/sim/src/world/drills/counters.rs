@@ -1,4 +1,4 @@
-//! A deleted or dropped total never returns, and a counter's state doesn't grow over time (rule 24).
+//! A deleted or dropped total never reappears, and a counter's state doesn't grow over time (safety rule 24).
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ fn tally_does_not_resurrect_dropped_total() {
         drill.update(0, &key, Update::Set(Document::Counter(0.into())), Expiry::Never);
         let next = Mutation::Update(tally(drill, 2, 51), Expiry::Never);
         assert!(drill.write(0, &key, next.clone()).is_err());
-        // Without an owner, the update is written blind.
+        // With no owner reachable, the update becomes a blind write.
         drill.split(&nodes[..3], 20);
         drill.wait(10);
         assert!(drill.write(nodes[3], &key, next).is_err());

@@ -39,7 +39,8 @@ fn renewal_on_one_owner_and_in_hints_survives_split() {
     });
 }
 
-/// The round proposes the head for pruning, and is so slow that the old expiry passes before it ends.
+/// The round proposes to prune the head, and runs so slowly that the old expiry time passes before it
+/// completes.
 #[test]
 fn renewal_during_collection_round_survives() {
     run_drill(3, 1, |drill| {

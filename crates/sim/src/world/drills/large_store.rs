@@ -1,4 +1,4 @@
-//! Small databases in a store with far more rows than one step reads (rule 28).
+//! Operations on small databases in a store that has far more rows than one step can read (safety rule 28).
 
 use stator_core::membership::admin::AdminRequest;
 use stator_db::Expiry;

@@ -47,7 +47,8 @@ fn survivors_do_not_outvote_last_copy() {
     });
 }
 
-/// All three owners lose their stores. Only the first runs long enough to find that out, and is then killed too.
+/// Wipes all three owners' stores. Only the first owner runs long enough to learn that all are lost, and is
+/// then killed too.
 fn lose_all_stores(drill: &mut Drill) {
     wipe(drill, &[0, 1, 2]);
     drill.start(&[0]);
@@ -133,7 +134,8 @@ fn two_quick_ring_changes_allow_no_stale_strict_read() {
         drill.wait_until(|world| world.layout.ring.replicas == 3);
         let mut nodes = drill.nodes_for(&cart);
         nodes.retain(|&node| node != old_owner);
-        // This node still reads from the one old owner, since it can't save the next level.
+        // `lagging` keeps reading from the single old owner, because its slow disk can't save the next move
+        // level.
         let (new_owner, lagging) = (nodes[0], nodes[3]);
         drill.wait_until(|world| {
             world.view_of(lagging).is_some_and(|view| view.ring_version().0 == 3)

@@ -1,7 +1,8 @@
 //! Checks that an unchanging key is listed if and only if a strict get finds it (rule 26).
 //!
-//! Each auditor has keys of its own, of every type, and either writes or compares. It abandons a key after a failed write, which
-//! may still arrive. Nothing expires during a run, so clocks don't matter; the expiries themselves are compared.
+//! Each auditor has its own keys, covering every type, and never writes while it compares. It abandons a key
+//! after a failed write, since the write may still take effect. Expiry times are compared too, but nothing
+//! expires during a run, so clocks don't matter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,14 +30,14 @@ struct Auditor {
     rng: Rng,
     bucket: BucketName,
     prefix: String,
-    /// How often each key was abandoned for a new name.
+    /// For each slot, how many times its key was abandoned and replaced by a new one.
     renames: [u32; KEYS],
 }
 
 #[derive(Clone, Debug)]
 enum Step {
     Write(usize, Mutation),
-    /// In key order if there is a prefix.
+    /// Compares a listing with gets. The listing is in key order if there is a prefix.
     Compare {
         prefix: Option<String>,
         limit: u32,

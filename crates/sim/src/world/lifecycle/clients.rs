@@ -1,4 +1,5 @@
-//! The clients of buckets that are dropped. Their quorums are strict, except in Redis databases, where hints matter.
+//! Clients of the buckets that get dropped. They use strict quorums, except in Redis databases, where hints
+//! need to be exercised.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +25,9 @@ const CLIENTS: usize = 3;
 const LOCK_COUNT: u64 = 6;
 const PREFIXES: [&str; 4] = ["a", "ab", "b", ""];
 
-/// The maximum size of a client's sorted set, and how many top members it queries.
+/// The maximum size of a client's sorted set.
 const MAX_MEMBERS: u64 = 40;
+/// The number of top-ranked members that a client queries.
 const TOP_COUNT: usize = 5;
 
 #[derive(Debug)]
@@ -205,7 +207,7 @@ async fn list(
     Ok(keys.filter(|key| !key.starts_with("ranking")).collect())
 }
 
-/// Compares the index's results with the merged rows, unless the rows change in between.
+/// Checks a sorted set's index against its merged rows. Skips the check if the rows change in the meantime.
 async fn check_rank_index(db: &Db<'_>, key: &ObjectKey) -> Result<Option<String>, Error> {
     let range = ScoreRange::all(true);
     let before = db.document(key, Kind::Sorted).await?;

@@ -1,5 +1,5 @@
-//! Checks shard state directly. Clients notice a wrong count or a low round only if a whole quorum has it at
-//! the right moment.
+//! Checks shard state directly, because clients notice a wrong row count or a round number that is too low
+//! only if it affects a whole quorum at just the right moment.
 
 use stator_core::object::ObjectKey;
 use stator_core::protocol::store::Keyspace;
@@ -14,7 +14,7 @@ impl World {
         self.nodes[node].shards.get(usize::from(self.layout.shard_of(node, key)))
     }
 
-    /// Checks that any count that lets listings skip a partition is exact (rule 26).
+    /// Checks that a row count never makes listings skip a partition that has rows (safety rule 26).
     pub(super) fn check_counts(&mut self, node: usize) {
         let disk = &self.nodes[node].disk;
         let hidden = disk
@@ -34,8 +34,8 @@ impl World {
         }
     }
 
-    /// Checks that no majority of this node's read owners would reuse a version of a dropped strong key (rule
-    /// 27).
+    /// Checks that no majority of the owners that this node reads from would reuse a version of a dropped
+    /// strong key (safety rule 27).
     pub(super) fn check_version_floors(&mut self, node: usize) {
         let view = self.nodes[node].view(&self.layout);
         let newest = view.ring.as_ref().filter(|ring| ring.version == self.layout.ring.version);

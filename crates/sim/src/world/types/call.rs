@@ -1,4 +1,4 @@
-//! The calls of a client of typed objects.
+//! Client operations on typed objects.
 
 use stator_core::object::{Cell, ObjectKey, Writer};
 use stator_core::time::WallTime;
@@ -17,7 +17,7 @@ impl TypedOperation {
         matches!(self, Self::Update(update) if update.has_tally())
     }
 
-    /// The tally from which the client can continue.
+    /// Returns this update's tally, if any, which the client's next increment builds on.
     pub(super) const fn tally(&self) -> Option<Tally> {
         if let Self::Update(Update::Tally(tally)) = self { Some(*tally) } else { None }
     }

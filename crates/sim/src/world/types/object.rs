@@ -50,8 +50,9 @@ impl Object {
         Self { key, values: first..history.len(), is_strict }
     }
 
-    /// Whether the model can predict the result of a delete. It has no stamps, which order a write and a
-    /// concurrent delete for members with sloppy quorums and for last-write-wins counters.
+    /// Whether the model can predict the result of a delete. The model doesn't track stamps, which decide
+    /// between a write and a concurrent delete in two cases: members under sloppy quorums, and
+    /// last-write-wins counters.
     pub(super) fn may_be_deleted(&self, clocks_differ: bool) -> bool {
         let last_wins = self.key.bucket().as_bytes().starts_with(b"redis.");
         if self.values.len() == 1 { !(last_wins && clocks_differ) } else { self.is_strict }

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use crate::disk::ReadFile;
 use crate::file_system;
 
-/// The lock is never held while a file is opened, read or closed.
+/// The open files, by reader id. The lock is never held while a file is opened, read or closed.
 pub(super) struct FileCache {
     max_open: usize,
     files: RwLock<BTreeMap<u64, CachedFile>>,
@@ -55,7 +55,8 @@ impl FileCache {
         Some(Arc::clone(&entry.file))
     }
 
-    /// Returns the replaced and the evicted file, if any, for the caller to close outside the lock.
+    /// Caches a file. Returns any replaced or evicted files, so that the caller can close them outside the
+    /// lock.
     fn insert(&self, id: u64, file: Arc<File>) -> [Option<CachedFile>; 2] {
         let now = self.clock.fetch_add(1, Ordering::Relaxed) + 1;
         let mut files = self.files_mut();

@@ -9,7 +9,7 @@ fn put(key: u16, length: usize) -> [Batch; 1] {
     [batch]
 }
 
-/// The disk fills up at a random call, and later has space again, with or without a crash in between.
+/// The disk fills up at a random call and space is freed later, with or without a crash in between.
 #[test]
 fn full_disk_refuses_write_then_recovers() {
     let mut random = Random::from_seed([8; 32]);

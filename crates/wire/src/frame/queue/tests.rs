@@ -28,7 +28,7 @@ impl Link {
         self.queue.push(|out| out.extend_from_slice(payload)).expect("it is not too long");
     }
 
-    /// Encrypts once and returns the messages that are complete at the other end.
+    /// Calls `seal_next` once and returns the messages that have fully arrived at the other end.
     fn deliver(&mut self) -> Vec<Vec<u8>> {
         let mut raw = BytesMut::new();
         self.queue.seal_next(&mut self.sealer, &mut raw).expect("nonces are not exhausted");

@@ -1,5 +1,5 @@
-//! A compact encoding of the most frequent messages between shards, from protocol 4 on. One frame carries a batch of them.
-//! All other messages, and rare forms of these, are protobuf.
+//! A compact encoding for the most frequent shard messages, used since protocol 4. Each frame carries a batch
+//! of messages. All other messages, including rare variants of the frequent ones, use protobuf.
 //!
 //! ```text
 //! batch      = 0 record…
@@ -20,8 +20,9 @@
 //! ballot     = round draw
 //! ```
 //!
-//! No protobuf message begins with 0, which would be field 0. `request` and `draw` have 8 bytes, little-endian, and the other
-//! numbers are LEB128. There is no room for new fields: a message that has one must be sent as protobuf.
+//! The leading 0 is unambiguous, because protobuf has no field 0. `request` and `draw` are 8-byte
+//! little-endian integers, and all other numbers are LEB128. The format is not extensible, so a message that
+//! uses a new field must be sent as protobuf.
 
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ pub(crate) fn state_bytes(message: &ShardMessage) -> Option<usize> {
     }
 }
 
-/// Appends a message to a batch. It must have a compact form ([`state_bytes`]).
+/// Appends a message to a batch. The message must have a compact form ([`state_bytes`]).
 pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut BytesMut) {
     let mut out = Writer { header, out };
     match message {
@@ -234,7 +235,7 @@ impl Writer<'_> {
     }
 }
 
-/// Decodes the messages of a batch, up to the first invalid one.
+/// Decodes a batch, calling `on_message` for each message. Stops at the first invalid message.
 #[inline]
 pub(crate) fn decode(
     frame: &Bytes,

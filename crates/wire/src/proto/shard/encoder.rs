@@ -20,8 +20,8 @@ impl ShardEncoder {
         Self { protocol, header: Header::default() }
     }
 
-    /// Queues a message. Consecutive reads, writes and responses share a frame, including its ring version
-    /// and mark.
+    /// Queues a message. Consecutive reads, writes and responses are batched into one frame, where they share
+    /// the ring version and sync mark.
     #[inline]
     pub fn push(
         &mut self,

@@ -74,7 +74,8 @@ fn decode_state(
     })
 }
 
-/// Legacy siblings go in a separate field, which nodes without support for them skip.
+/// Encodes the state's legacy siblings. They go in a separate field so that nodes that don't support them can
+/// skip it.
 fn encode_legacy(state: &StrongState) -> Option<Bytes> {
     state.legacy.as_deref().map(ObjectState::encode)
 }
@@ -91,7 +92,7 @@ impl From<StrongBallotMessage> for Ballot {
     }
 }
 
-/// Encodes a request, and separately the legacy siblings of its state.
+/// Encodes a request. Any legacy siblings in its state are returned separately.
 fn encode_request(request: &PaxosRequest) -> (RequestKind, Option<Bytes>) {
     let parts = |encoded: &EncodedStrong| match encoded.decode() {
         Ok(state) if state.legacy.is_some() => {

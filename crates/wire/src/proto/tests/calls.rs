@@ -23,7 +23,7 @@ use crate::client::{CallResponse, ClientCall, NodeResponse};
 
 fn request() -> BoxedStrategy<CallRequest> {
     let get = (values::object_key(), values::quorum(), option::of(values::sealed_context()));
-    // Clients send typed updates over HTTP.
+    // Exclude typed updates, which clients send over HTTP instead.
     let is_plain = |request: &PutRequest| !matches!(request.value, NewValue::Typed(_));
     let put = (
         values::put_request().prop_filter("a plain value", is_plain),

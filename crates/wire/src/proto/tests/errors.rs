@@ -47,7 +47,8 @@ fn forwarded_put_errors_round_trip() {
     }
 }
 
-/// The generators omit these, because changing them would alter the golden digests of released messages.
+/// The generators omit these messages, because adding them would alter the golden digests of released
+/// messages.
 #[test]
 fn pins_and_loss_states_round_trip() {
     let (request, round) = (RequestId::new(1, 2), CollectRound(3));

@@ -3,7 +3,7 @@
 //! `golden.txt` has a digest of many seeded samples for each kind of message, and the bytes of the explicit
 //! samples below. Other tests check that the seeded samples round-trip.
 //!
-//! A change to the strategies, or to proptest, changes the seeded samples too. Make it in a commit that
+//! Changing the strategies or upgrading proptest also changes the seeded samples. Do so in a commit that
 //! leaves the encoding alone, and run this test with `UPDATE_GOLDEN=1`.
 
 use std::collections::BTreeMap;
@@ -89,7 +89,7 @@ impl Golden {
     }
 }
 
-/// The number of a frame's only field, which is the kind of its message.
+/// The number of a frame's only field, which identifies the message kind.
 fn field_number<T>(message: &T, encode: fn(&T, &mut BytesMut)) -> u32 {
     prost::encoding::decode_key(&mut to_bytes(message, encode)).unwrap().0
 }
@@ -161,7 +161,7 @@ fn key() -> ObjectKey {
     ObjectKey::new(BucketName::new("carts".into()).unwrap(), Key::new("alice".into()).unwrap())
 }
 
-/// Includes the calls and responses that no strategy generates.
+/// Adds sample calls and responses, including those that no strategy generates.
 fn calls_and_responses(golden: &mut Golden) {
     let quorum = stator_core::quorum::QuorumOptions::default();
     for (name, request) in [
@@ -208,7 +208,8 @@ fn backup_responses(golden: &mut Golden) {
     }
 }
 
-/// Newer fields, which the seeded samples omit so that their digests still match released nodes.
+/// Adds samples for newer fields. The seeded samples omit these fields so that their digests still match
+/// released nodes.
 fn newer_fields(golden: &mut Golden) {
     let forward = ShardMessage::ForwardStrong {
         request: RequestId::from_bits(1),
@@ -256,7 +257,7 @@ fn first_sample<T: std::fmt::Debug>(strategy: impl Strategy<Value = T>) -> T {
     strategy.new_tree(&mut TestRunner::new_with_rng(Config::default(), rng)).unwrap().current()
 }
 
-/// Streamed ranges, and changes of the whole ring.
+/// Adds samples for streamed ranges and ring-wide changes.
 fn scaling_messages(golden: &mut Golden) {
     let (request, round, token) = (RequestId::from_bits(1), CollectRound(2), Token::new);
     let body = ExchangeRequest::Ranges {

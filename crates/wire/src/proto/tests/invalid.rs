@@ -103,7 +103,7 @@ fn rejects_malformed_responses() {
     assert_eq!(error, WireError::UnknownKind { field: "request_error.kind" });
 }
 
-/// A put of a value with these metadata names and a deadline in `nanos`.
+/// Builds a forwarded put with the given metadata names, and `nanos` nanoseconds left until its deadline.
 fn forward(names: &[&[u8]], nanos: u64) -> Proto {
     let value = names.iter().fold(proto(), |value, name| value.message(3, proto().bytes(1, name)));
     let request = proto()

@@ -16,7 +16,7 @@ fn generate(schema: &Path, package: &str) -> String {
     let modules = Config::new()
         // Keys, states and values share the bytes of their frame.
         .bytes(["."])
-        // The comments are not written for rustdoc.
+        // Omit the schema's comments, which are not written for rustdoc.
         .disable_comments(["."])
         .generate(requests.collect())
         .expect("the schema is valid");

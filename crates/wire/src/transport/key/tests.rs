@@ -10,7 +10,7 @@ fn builder(cipher: Cipher) -> Builder<'static> {
     Builder::new(pattern.parse().expect("a pattern"))
 }
 
-/// Both sides of a handshake with Noise's own cipher.
+/// Runs a Noise handshake configured with `cipher`, and returns both sides.
 fn noise(cipher: Cipher) -> (HandshakeState, HandshakeState) {
     let mut dialler = builder(cipher).build_initiator().expect("keys");
     let mut accepter = builder(cipher).build_responder().expect("keys");

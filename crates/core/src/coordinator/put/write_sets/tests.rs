@@ -9,7 +9,7 @@ use crate::ring::RingVersion;
 
 const NODES: u64 = 7;
 
-/// One ring's replicas of the partition, best first, as this node sees them.
+/// Builds one ring's replicas from a preference list, whose first three nodes are the primaries.
 fn replicas(ring: u64, order: &[NodeId]) -> Replicas<'_> {
     let count = ReplicaCount { configured: 3, existing: 3 };
     let (w, defaults) = (Some(Level::Count(2)), QuorumOptions::default());

@@ -39,8 +39,8 @@ impl Membership {
         warnings.collect()
     }
 
-    /// The members that are down and that the change would wait for: owners of partitions that move, and nodes that
-    /// leave, unless they are declared dead.
+    /// The down members that would block the change: owners of moving partitions and leaving nodes, unless
+    /// they are declared dead.
     fn blocking_down_members(&self, ring: &Ring, next: &Ring) -> BTreeSet<NodeId> {
         let known_dead = self.facts.facts().dead();
         let moving = ring.table.iter().zip(&next.table).filter(|(old, new)| old != new);

@@ -1,5 +1,5 @@
-//! Lists all buckets. Gossip may not yet have spread those that were just created on other nodes, so every
-//! member is queried.
+//! Lists all buckets. Every member is queried, because gossip may not have spread recently created buckets
+//! yet.
 //!
 //! The query has two steps, which work with nodes of every version. First the member acknowledges an empty
 //! push, which proves that its later messages are newer than the request. Then a probe with a wrong
@@ -19,8 +19,8 @@ use crate::time::{Deadline, Instant};
 
 /// How long to wait for members. The response lists those that timed out.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Two nodes need one or two exchanges to agree. If a node still differs after these, it is probed again only
-/// with the next heartbeats.
+/// The maximum number of probes to a member per heartbeat round. Two nodes normally converge in one or two
+/// exchanges.
 const MAX_PROBES_PER_ROUND: u8 = 4;
 
 /// A request for all buckets, identified by the number of its push.
@@ -28,7 +28,7 @@ const MAX_PROBES_PER_ROUND: u8 = 4;
 pub(super) struct BucketListing {
     requester: AdminId,
     deadline: Instant,
-    /// Members that have confirmed the push.
+    /// Members that have acknowledged the push.
     acked: BTreeMap<NodeId, ProbeState>,
     /// Members that know the same buckets as this node.
     in_sync: BTreeSet<NodeId>,
@@ -89,8 +89,8 @@ impl Membership {
         self.send(to, MembershipMessage::Push { number, facts });
     }
 
-    /// A member has sent the digest of its buckets. If these differ from those known here, the exchange of
-    /// facts is already in progress, and the member is probed again after it.
+    /// Compares a member's bucket hash with the local one. If they differ, the member is probed again after
+    /// the gossip exchange that is already under way.
     pub(super) fn compare_buckets(&mut self, from: NodeId, theirs: u64) {
         if self.pushes.listings.is_empty() {
             return;

@@ -60,7 +60,7 @@ fn has_settled(world: &World) -> bool {
     })
 }
 
-/// Returns how many rings were chosen.
+/// Runs one seed, and returns the number of rings chosen.
 fn run(seed: u64) -> usize {
     let mut world = World::cluster(seed, NODES);
     world.faults = NetworkFaults { loss_percent: 5, duplicate_percent: 5, delay_max_millis: 100 };

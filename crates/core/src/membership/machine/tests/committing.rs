@@ -155,7 +155,7 @@ fn indeterminate_commit_completes_later() {
     world.call(id(1), stage_weight(id(1), 300)).expect("all are up");
     let request_id = world.submit_with_timeout(id(1), commit(3), Duration::from_secs(3));
     world.run_until("an accept is sent", |w| w.sent.iter().any(|(_, _, kind)| *kind == "accept"));
-    // The votes are given, but they don't reach the proposer.
+    // The votes are cast, but never reach the proposer.
     world.cut_links.extend([2, 3, 4].map(|other| (id(other), id(1))));
     world.run_until("a response", |world| world.response(request_id).is_some());
     let result = world.response(request_id).expect("the request has completed").clone();
@@ -186,7 +186,7 @@ fn sent_by(world: &World, node: NodeId) -> Vec<&'static str> {
     world.sent.iter().filter(|(from, ..)| *from == node).map(|(.., kind)| *kind).collect()
 }
 
-/// Rule 15: the register of a ring that already has a successor is decided.
+/// Once a ring has a successor, its register is decided (safety rule 15).
 #[test]
 fn prepare_for_old_ring_gets_no_promise() {
     let mut world = World::cluster(1, 3);

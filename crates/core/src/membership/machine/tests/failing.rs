@@ -95,7 +95,7 @@ fn process_with_copied_identity_stops() {
         boot: BootNumber(world.nodes[&id(2)].directory.boot),
         nonce: BootNonce(0),
     };
-    // Node 1 must first send it the stored fact about node 2.
+    // Node 1 must first send the copy its stored fact about node 2.
     world.sent.clear();
     world.step(id(1), MembershipInput::Introduced(copy));
     assert_eq!(world.sent[0], (id(1), id(2), "delta"), "before anything else");

@@ -1,4 +1,4 @@
-//! A cluster begins as one node and grows by staged joins.
+//! Tests founding a single-node cluster and growing it through staged joins.
 
 use std::time::Duration;
 

@@ -148,7 +148,7 @@ fn levels_survive_random_crashes() {
     }
 }
 
-/// Rule 19: losing the votes never leads to a second vote, since a node without them has a new id.
+/// A node that loses its votes also gets a new id, so it can never vote twice (safety rule 19).
 #[test]
 fn wiped_node_replaces_its_old_identity() {
     let mut world = World::cluster(1, 3);
@@ -204,7 +204,7 @@ fn minority_continues_after_forced_recovery() {
     assert_eq!(ring.members.keys().copied().collect::<Vec<_>>(), [id(1), id(2)]);
     assert!(ring.forced.contains(&RingVersion(3)) && ring.dead.contains(&id(5)));
 
-    // Every later ring remembers this, and the nodes that were given up are refused.
+    // Later rings keep the record of the forced version, and the abandoned nodes are refused.
     stage_weight(&mut world, 1, 50);
     assert_committed(&world.commit(id(1), 4));
     assert!(world.nodes[&id(1)].ring().is_some_and(|ring| ring.forced.contains(&RingVersion(3))));
@@ -253,7 +253,7 @@ fn recovery_unblocks_change_in_progress() {
     world.run_until("the change settles", |world| all_have_settled(world, 3));
 }
 
-/// Without a majority, nothing can be committed.
+/// Asserts that commits fail without a majority.
 fn assert_minority_cannot_commit(world: &mut World) {
     let weight = Weight::new(50).expect("a valid weight");
     assert_eq!(stage(world, 1, StagedChange::Weight(weight)), Ok(AdminResponse::Staged));

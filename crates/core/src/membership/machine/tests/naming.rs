@@ -62,7 +62,7 @@ fn join_with_taken_name_waits_until_member_is_down() {
     assert!(ring.dead.contains(&id(3)) && ring.members[&id(9)].name == "n3");
 }
 
-/// Stages the changes that a first-release node stages when it joins under a member's name.
+/// Stages the same changes as a version 0.1.0 node that joins under an existing member's name.
 fn stage_legacy_join(world: &mut World, new: u64, old: u64) {
     let at = (Stamp::at(WallTime::from_millis(1_700_000_900_000)), id(new));
     let join = StagedChange::Join {

@@ -1,4 +1,4 @@
-//! Staged changes and buckets' properties, which gossip spreads.
+//! Tests how staged changes and bucket properties spread by gossip.
 
 use std::time::Duration;
 
@@ -210,8 +210,8 @@ fn minority_side_reports_unreachable_members() {
     assert!(world.facts(id(5)).buckets.contains_key(&carts()), "the bucket spreads anyway");
 }
 
-/// The other side could create the same bucket with different properties, and lose values when the sides
-/// merge.
+/// Otherwise the other side of a split could create the same bucket with different properties, and values
+/// could be lost when the split heals.
 #[test]
 fn set_bucket_is_refused_without_majority() {
     let mut world = World::cluster(1, 3);

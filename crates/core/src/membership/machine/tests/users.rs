@@ -1,4 +1,4 @@
-//! Users during splits, crashes and upgrades, and types during upgrades.
+//! Tests users during splits, crashes and upgrades, and typed objects during upgrades.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -45,7 +45,7 @@ pub(super) struct Directory {
 pub(super) struct Flags {
     pub(super) bootstrap: Option<ClusterId>,
     pub(super) seeds: Vec<String>,
-    /// The node's address. By default it follows from the node's number.
+    /// The node's address. By default it is derived from the node's number.
     pub(super) address: Option<String>,
 }
 
@@ -100,7 +100,7 @@ pub(super) struct World {
     pub(super) faults: NetworkFaults,
     /// Nodes whose shards make no progress.
     pub(super) stalled_nodes: BTreeSet<NodeId>,
-    /// The levels that each node has published for each ring. They never fall.
+    /// The levels that each node has published for each ring. They must never decrease.
     levels: BTreeMap<(NodeId, RingVersion), BTreeMap<Partition, MoveLevel>>,
     /// Nodes that run a version without user support.
     pub(super) old_nodes: BTreeSet<NodeId>,
@@ -144,7 +144,7 @@ impl World {
         }
     }
 
-    /// Node 1 has founded the cluster, and nodes 2 to `count` have staged their joins.
+    /// Creates a cluster founded by node 1, where nodes 2 to `count` have staged their joins.
     pub(super) fn with_joiners(seed: u64, count: u64) -> Self {
         let mut world = Self::new(seed);
         world.bootstrap(count);

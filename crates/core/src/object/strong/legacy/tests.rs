@@ -6,7 +6,7 @@ use crate::object::{Ballot, ConflictRule, Metadata, Value};
 
 pub(crate) const NOW: WallTime = WallTime::from_millis(1000);
 
-/// An object with one write of this actor. Higher actors write later; an empty text is a deletion.
+/// An object with one write by `actor`. Higher actors get later stamps, and an empty `text` is a deletion.
 pub(crate) fn legacy_object(
     actor: u64,
     text: &'static str,

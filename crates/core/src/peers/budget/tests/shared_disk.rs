@@ -15,13 +15,14 @@ const REQUESTS_PER_SECOND: u64 = 200;
 const CHUNK_BYTES: u64 = MIB;
 
 struct Outcome {
-    /// The 99th percentile of the requests in the second half.
+    /// The p99 request latency in the second half of the run.
     p99: Duration,
-    /// Background bytes a second in the second half.
+    /// Background throughput in the second half of the run, in bytes per second.
     background: u64,
 }
 
-/// Requests arrive at a steady rate, in bursts of four. `background` always has more to do.
+/// Simulates a steady request rate, in bursts of four. Background work never runs out, and `background`
+/// decides when the next chunk may start.
 fn run(
     seconds: u64,
     mut background: impl FnMut(&mut BackgroundBudget, Instant) -> bool,

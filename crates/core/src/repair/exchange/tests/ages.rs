@@ -9,7 +9,7 @@ use crate::shard::StoreCondition;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// The status of the only partition, as a node reports it.
+/// The last comparison of the only partition, as reported by a node.
 fn compared(world: &World, id: u64) -> LastComparison {
     world.status(node(id)).partitions[&Partition::new(0)].last_comparison
 }

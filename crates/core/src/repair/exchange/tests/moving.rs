@@ -133,7 +133,7 @@ fn confirmation_survives_crash_but_not_store_loss() {
     assert!(world.run_until(seconds(200), all_confirmed));
 }
 
-/// Only the other old owners have the data that an old owner has lost.
+/// A wiped old owner's data exists only on the other old owners.
 #[test]
 fn wiped_old_owner_refills_from_old_owners() {
     let mut world = five_nodes(7);

@@ -1,5 +1,6 @@
-//! A node that lost its store (rule 19, lost data) is refilled immediately. It becomes readable only after
-//! exchanges with enough other owners, which must start at least the maximum deadline after its restart.
+//! A node that lost its store (safety rule 19, lost data) is refilled immediately, but becomes readable only
+//! after exchanges with enough other owners. Exchanges only count if they start once the maximum request
+//! timeout has elapsed since the restart.
 
 use super::world::{NetworkFaults, World, node, object, size};
 use super::*;
@@ -126,7 +127,8 @@ fn continues_after(completeness: Completeness) -> bool {
     world.inject(peer, initiator, message).iter().any(is_leaves_request)
 }
 
-/// The replica pulls data by exchanges of its own. If others pushed as well, everything would be sent twice.
+/// A refilling replica pulls data through its own exchanges. If others pushed as well, everything would be
+/// sent twice.
 #[test]
 fn nothing_is_pushed_to_refilling_replica() {
     assert!(continues_after(Completeness::Complete));
@@ -159,7 +161,8 @@ fn unreadable_owners_cannot_settle_others() {
     assert!(matches!(read(&mut world, node(3)), ReadResponse::State(Some(_))));
 }
 
-/// Data that is lost everywhere can't be recovered, and new writes must be readable.
+/// Data that is lost everywhere can't be recovered, so the owners must settle anyway to make new writes
+/// readable.
 #[test]
 fn owners_settle_after_all_stores_are_lost() {
     let mut world = three_with_data(8);
@@ -174,8 +177,8 @@ fn owners_settle_after_all_stores_are_lost() {
     }
 }
 
-/// The node is killed before it is in sync. After the restart it has its store, but is not readable until the
-/// maximum deadline has passed again.
+/// The node is killed before it is in sync. It restarts with its store intact, but must wait out the maximum
+/// request timeout again before serving reads.
 #[test]
 fn settling_resumes_after_restart() {
     let mut world = three_with_data(5);
@@ -195,7 +198,7 @@ fn unsettled_replica_accepts_writes() {
     let mut world = three_with_data(6);
     world.faults = NetworkFaults { loss_percent: 20, duplicate_percent: 20 };
     world.restart(LOST_NODE, StoreCondition::Lost);
-    // The node first has to learn the collection round of the others.
+    // The node must first learn the collection round from the other owners.
     world.run_for(seconds(5));
     assert!(!is_settled(&world));
     let (key, state) =

@@ -38,7 +38,7 @@ fn low_ceiling_slows_but_completes_transfer() {
     let ceiling = 64 << 10;
     let min_time = Duration::from_secs(bytes / ceiling);
     let elapsed = time_to_copy(ceiling);
-    // The budget may have saved up a quarter of a second.
+    // Allow for a burst of a quarter second's budget.
     assert!(elapsed + Duration::from_secs(1) >= min_time, "{elapsed:?}, less than {min_time:?}");
     // Both sides read, and one of them first scrubs everything that it has.
     assert!(elapsed < min_time * 5, "{elapsed:?}, and {min_time:?} would do");
@@ -90,8 +90,8 @@ fn allowance_follows_get_latency() {
     assert_eq!(changes.collect::<Vec<_>>()[..2], ["cut", "restored"]);
 }
 
-/// A state that waits for the budget may be deleted and collected meanwhile. Sending the stale copy would
-/// resurrect the object.
+/// A state may be deleted and collected while it waits for budget. Sending the stale copy would resurrect the
+/// object.
 #[test]
 fn deferred_state_is_reread_before_sending() {
     let mut world =

@@ -46,7 +46,7 @@ pub(crate) struct World {
     /// Each node's last progress report for a ring change.
     progress: BTreeMap<NodeId, MoveReport>,
     ring: Arc<Ring>,
-    /// The views of nodes that know of a change of the ring.
+    /// The views of nodes that know about a ring change.
     moving_views: BTreeMap<NodeId, View>,
     pub(crate) now: Instant,
     in_flight: Vec<(NodeId, NodeId, ShardMessage)>,
@@ -176,7 +176,7 @@ impl World {
         }
     }
 
-    /// Kills a node and starts it again. It loses its unsynced data, or everything.
+    /// Kills and restarts a node. It loses its unsynced data, or its whole store if `store` is `Lost`.
     pub(crate) fn restart(&mut self, id: NodeId, store: StoreCondition) {
         self.disconnect(id);
         let view = self.view(id);
@@ -288,7 +288,7 @@ impl World {
 
     fn deliver(&mut self, index: usize) {
         let (from, to, message) = self.in_flight.swap_remove(index);
-        // Never drop probes, which would keep exchanges from starting.
+        // Never drop probes, since losing them would keep exchanges from starting.
         let roll = if message.is_probe() { 100 } else { self.random.below(100) };
         if roll < self.faults.loss_percent {
             return;
@@ -341,7 +341,7 @@ impl World {
         self.nodes[&id].shard.status()
     }
 
-    /// The objects on a node's disk after all writes have reached it.
+    /// Syncs a node's disk and returns its objects.
     pub(crate) fn objects(&mut self, id: NodeId) -> BTreeMap<Bytes, Bytes> {
         self.sync(id);
         self.nodes[&id].disk.rows(Keyspace::Objects)
@@ -352,7 +352,7 @@ impl World {
         self.nodes[&id].disk.rows(Keyspace::Meta)
     }
 
-    /// The exchanges that have ended, and how many objects each has transferred.
+    /// The initiator and the number of transferred objects for each finished exchange.
     pub(crate) fn exchanges(&self) -> Vec<(NodeId, Option<u64>)> {
         let exchanges =
             self.observations.iter().filter_map(|(id, observation)| match observation {

@@ -1,6 +1,6 @@
 //! A simplified cluster of six nodes in which one partition moves. A store is a set of writes, gossip and
-//! messages arrive in any order or never, and nodes crash and lose stores. Levels, reports, sets of replicas,
-//! refusals and confirmations come from the production code.
+//! messages may be reordered or lost, and nodes crash and lose their stores. Move levels, reports, replica
+//! sets, refusals and confirmations use the production code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::random::Random;
 
 pub(super) const NODES: u64 = 6;
 
-/// An injected bug, which omits one clause of the rule.
+/// An injected bug that omits one clause of the move protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bug {
     None,
@@ -22,9 +22,9 @@ pub(super) enum Bug {
     PullFromOne,
     /// Writes stop going to the old owners although other nodes may still read from them.
     SkipAcknowledgement,
-    /// A node acts on a level before that is on disk.
+    /// A node acts on a level before persisting it.
     ForgetLevels,
-    /// An old owner is accepted as a source before it has learned of the ring.
+    /// An old owner is accepted as a source before it has learned of the new ring.
     UnlearnedSource,
 }
 
@@ -45,14 +45,14 @@ struct Host {
     facts: FactBase,
     buffer: BTreeSet<u32>,
     inbound: Inbound,
-    /// Whether the node is readable as an old owner (rule 19, lost data), and the owners that it has synced
-    /// with since its loss.
+    /// Whether the node may serve reads as an old owner (safety rule 19, lost data).
     is_readable: bool,
+    /// The owners that the node has pulled from since losing its store.
     refilled_from: BTreeSet<u64>,
 }
 
 impl Host {
-    /// The transition, at the levels on which this node acts.
+    /// The persisted transition, which holds the levels that this node acts on.
     fn transition(&self) -> Option<&Transition> {
         self.disk.transition.as_ref()
     }
@@ -72,10 +72,11 @@ enum OpKind {
 struct Op {
     kind: OpKind,
     coordinator: u64,
-    /// Whether the request must wait for a newer ring, and the lowest level at which it may continue.
+    /// Whether the request must wait for a newer ring.
     awaits_ring: bool,
+    /// The lowest epoch at which the request may continue.
     epoch: Epoch,
-    /// Incremented on each restart. Read responses from earlier attempts are ignored.
+    /// Incremented on each retry. Read responses from earlier attempts are ignored.
     attempt: u32,
     responses: BTreeMap<u64, BTreeSet<u32>>,
     required_writes: BTreeSet<u32>,
@@ -190,7 +191,7 @@ impl Model {
         self.save(host_id);
     }
 
-    /// Saves the facts with the level that follows from them, and then reports that level.
+    /// Persists the facts and the level derived from them, then reports that level.
     fn save(&mut self, host_id: u64) {
         let (bug, to) = (self.bug, Arc::clone(&self.to));
         let from = Arc::clone(&self.from);
@@ -265,7 +266,7 @@ impl Model {
         self.save(to);
     }
 
-    /// A new owner pulls from an old one, or an old owner that lost its store pulls from another old one.
+    /// Pulls data from an old owner, to fill a new owner or to refill an old owner that lost its store.
     fn pull(&mut self) {
         let (host_id, source) = (self.random_host(), self.random_host());
         self.refill(host_id, source);
@@ -296,7 +297,8 @@ impl Model {
         }
     }
 
-    /// Rule 19 for an old owner, and for a new one that may no longer confirm from old owners.
+    /// Refills a lost store (safety rule 19). Applies to old owners, and to new owners once it is too late to
+    /// confirm by pulling from the old ones.
     fn refill(&mut self, host_id: u64, source: u64) {
         let (me, other) = (&self.hosts[host_id as usize], &self.hosts[source as usize]);
         let reads_have_moved = me.transition().and_then(|transition| transition.level(PARTITION))
@@ -348,7 +350,7 @@ impl Model {
         if !self.has_lost_store && self.write_quorum(&self.from.clone()) > 1 {
             self.has_lost_store = true;
             self.crash(host_id);
-            // The writes that the node had acknowledged are decided before it is readable again (rule 19).
+            // Writes that the node acknowledged must finish before it serves reads again (safety rule 19).
             for op in self.ops.values_mut().filter(|op| op.kind == OpKind::Write) {
                 op.done |= op.responses.contains_key(&host_id);
             }

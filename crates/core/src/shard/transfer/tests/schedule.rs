@@ -1,5 +1,5 @@
-//! Tests the move protocol under random schedules: no strict read is stale, and each clause of the rule is
-//! needed.
+//! Tests the move protocol under random schedules: no strict read is stale, and every clause of the protocol
+//! is needed.
 
 use super::model::{Bug, Model};
 use super::*;

@@ -3,7 +3,7 @@ use stator_core::bucket::FixedProperties;
 
 use super::*;
 
-/// The properties of a new bucket with three replicas after these changes.
+/// Applies the changes in `document` to a new bucket with three replicas, and returns its properties.
 fn apply_changes(document: &Value) -> Result<Document, Problem> {
     let changes = PropertyChanges::parse(document.as_object().expect("an object"))?;
     let name = BucketName::new("b".into()).expect("a name");

@@ -29,9 +29,9 @@ use crate::http::{stored, timestamp};
 const SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Separates the levels of a key.
 const DELIMITER: &[u8] = b"/";
-/// Limits on the number of breadcrumbs and the total size of their prefixes. The last breadcrumb is always
-/// shown.
+/// The maximum number of breadcrumbs.
 const MAX_BREADCRUMBS: usize = 32;
+/// The maximum total size of the breadcrumbs' prefixes. The last breadcrumb is always shown.
 const MAX_BREADCRUMB_BYTES: usize = 32 << 10;
 
 /// The scan results for one page.
@@ -40,7 +40,8 @@ struct Listing<'a> {
     level: LevelUsage,
     keys: KeyPage,
     scan: TimedScan,
-    /// The last key that the client may list, or else the start of the last page scanned.
+    /// The position of the last scanned page's last key that the client may list, or of the page's start if
+    /// there is none.
     last_visible: Option<ListPosition>,
     /// Whether this is a continuation page, which shows only keys.
     is_continuation: bool,
@@ -79,7 +80,8 @@ pub(super) async fn content(
             listing.level.add(entry);
             listing.keys.add(entry, now);
         }
-        // Only a first page without a search shows totals, so only it scans on once full.
+        // Stop once the page is full, unless totals are needed. They are only shown on the first page, and
+        // not for searches.
         let is_full = listing.keys.next.is_some() && (is_continuation || !text.is_empty());
         // Without the deadline, a scan that starts inside a large set would read all its members.
         if is_full || Instant::now() >= deadline {
@@ -105,7 +107,8 @@ fn breadcrumbs(listing: &Listing<'_>) -> Markup {
     if levels.last() != Some(&prefix.len()) && !prefix.is_empty() {
         levels.push(prefix.len());
     }
-    // Each link repeats the prefix up to its level, so only the last ones are shown.
+    // Each link contains the whole prefix up to its level, so show only the deepest levels to limit the page
+    // size.
     let mut bytes = 0;
     let fitting = levels.iter().rev().take(MAX_BREADCRUMBS).take_while(|end| {
         bytes += **end;
@@ -278,7 +281,7 @@ fn footer(listing: &Listing<'_>, text: &str) -> Markup {
     }
 }
 
-/// A part of a key or a prefix: as text if it is readable, otherwise in hex.
+/// Renders part of a key or prefix: as text if printable, otherwise as hex.
 fn display_name(bytes: &[u8]) -> Markup {
     let (encoding, text) = form::encode_name(bytes);
     html! {

@@ -24,7 +24,8 @@ pub(super) struct KeyRow {
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyFilter {
     pub(super) prefix: Bytes,
-    /// Keys that contain this after the prefix belong to a deeper level. Empty disables levels.
+    /// Keys that contain the delimiter after the prefix belong to a deeper level and are skipped. If empty,
+    /// keys at all levels match.
     pub(super) delimiter: Bytes,
     /// Lowercase text that the key must contain after the prefix. Matching ignores case.
     pub(super) text: Vec<u8>,
@@ -49,7 +50,7 @@ pub(super) struct KeyPage {
     pub(super) rows: Vec<KeyRow>,
     bytes: usize,
     last: Option<ListPosition>,
-    /// Where the next page continues, if there are more such keys.
+    /// The position to resume from, if more keys match.
     pub(super) next: Option<ListPosition>,
 }
 
@@ -76,7 +77,7 @@ impl KeyPage {
         self.bytes += key.len();
         self.last = Some(entry.position.clone());
         self.rows.push(KeyRow {
-            // A copy, since the key may share the memory of a whole page.
+            // Copy the key so that it doesn't keep the whole page's buffer alive.
             key: Bytes::copy_from_slice(key),
             values,
             bytes: entry.bytes,

@@ -25,7 +25,7 @@ use crate::http::query::{ADMIN_TIMEOUT, DbOptions};
 /// The time limit for one submission of the delete form.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The forms that the client may use for a bucket.
+/// Renders the bucket management forms that the client is allowed to use.
 pub(super) fn forms(api: &ApiState, bucket: &BucketName, params: &Form) -> Result<Markup, Problem> {
     let prefix = form::decode_field(params, "prefix", "prefix_form")?.unwrap_or_default();
     let ((bucket_form, name), (prefix_form, prefix_text)) =

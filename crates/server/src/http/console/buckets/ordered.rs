@@ -1,4 +1,4 @@
-//! The keys of a bucket that begin with a prefix, in key order.
+//! Lists a bucket's keys under a prefix, in key order.
 
 use maud::html;
 use stator_core::object::{BucketName, Key};

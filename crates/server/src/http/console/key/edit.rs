@@ -1,5 +1,5 @@
-//! The result of a quorum read, and forms to change the object. Each form has the context of that
-//! read, so that it replaces only what was shown.
+//! Shows the result of a quorum read, with forms for changing the object. Each form carries the read's
+//! context, so it replaces only the versions shown.
 
 use std::collections::HashSet;
 
@@ -19,7 +19,7 @@ use crate::http::query::DbOptions;
 use crate::http::timestamp;
 use stator_db::context;
 
-/// The maximum total size of siblings that are prefilled into the text field.
+/// The text field is only prefilled if the siblings' total size is within this limit.
 const MAX_MERGED_BYTES: usize = 2 * format::MAX_EDITABLE_BYTES;
 
 pub(super) async fn forms(api: &ApiState, key: &ObjectKey) -> Result<Markup, Problem> {
@@ -150,7 +150,7 @@ fn put_form(fields: &HiddenFields, values: &[&Value], texts: &[Option<&str>]) ->
             @else if texts.len() > 1 {
                 p class="quiet" { "Prefilled with all siblings, one below the other." }
             }
-            // Browsers remove the first line break of a text field.
+            // Browsers strip a leading newline from a `textarea`, so add one to keep the value intact.
             textarea id="value" name="value" rows="5" spellcheck="false" { (PreEscaped("\n")) (text) }
             @if let [value] = values { (metadata_fields(value)) }
             @else if values.iter().copied().any(has_metadata) {

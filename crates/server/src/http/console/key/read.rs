@@ -7,13 +7,14 @@ use stator_db::{Db, Error, json};
 
 use super::super::format::MAX_EDITABLE_BYTES;
 
-/// Member rows per scan, and scans per console page. Removed members also have rows.
+/// The number of member rows per scan, including the rows of removed members.
 const SCAN_PAGE_SIZE: u32 = 256;
+/// The maximum number of scans per console page.
 const MAX_PAGES: usize = 64;
 
 pub(super) struct ObjectView {
     pub(super) reply: GetResponse,
-    /// A sample of the members of a large set or map, whose value in `reply` is then empty.
+    /// A sample of the members of a large set or map. If present, the value in `reply` is empty.
     pub(super) sample: Option<Document>,
 }
 

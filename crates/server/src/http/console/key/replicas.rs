@@ -1,4 +1,4 @@
-//! The copies of an object on the nodes of its preference list, side by side.
+//! Compares an object's copies across the nodes in its preference list.
 
 use std::cmp::Reverse;
 
@@ -23,7 +23,7 @@ const PREVIEW_BYTES: usize = 160;
 /// How many entries of a version vector are shown.
 const MAX_VECTOR_ENTRIES: usize = 12;
 
-/// A node of the preference list, and its copy.
+/// A node in the preference list, and its copy of the object.
 struct NodeCopy {
     node: LocatedNode,
     role: String,

@@ -52,7 +52,7 @@ fn quorum(form: &Form) -> Result<QuorumOptions, Problem> {
     Ok(QuorumOptions { w: level, ..QuorumOptions::default() })
 }
 
-/// The fields of a form, as the headers of a put.
+/// Converts form fields into the equivalent put headers.
 fn to_headers(form: &Form) -> Result<HeaderMap, Problem> {
     let mut header_map = HeaderMap::new();
     let params: [(HeaderName, _); 2] =
@@ -102,7 +102,7 @@ fn text_put(key: &ObjectKey, form: &Form) -> Result<Put, Problem> {
     Ok(Put::new(key.clone(), context(form)?, value, expiry(form)?.map_or(default, Expiry::At)))
 }
 
-/// A put of one sibling, which replaces everything that the form's context covers.
+/// Builds a put that keeps the chosen sibling's value, replacing all versions covered by the form's context.
 async fn sibling_put(api: &ApiState, key: &ObjectKey, form: &Form) -> Result<Put, Problem> {
     let response = api.db(DbOptions::default()).get(key).await.map_err(Problem::from_read)?;
     let tag = form.get("etag");

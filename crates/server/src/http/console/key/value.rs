@@ -18,7 +18,7 @@ pub(super) fn needs_read(state: &StateDocument) -> bool {
     state.siblings_count > 1 || state.siblings.iter().any(is_partial)
 }
 
-/// Renders the value panel. `url` is the object's page.
+/// Renders the value panel. `url` is the URL of the object's page.
 pub(super) fn panel(copies: &Copies, url: &str) -> Markup {
     html! {
         section class="panel" {
@@ -38,7 +38,7 @@ pub(super) fn panel(copies: &Copies, url: &str) -> Markup {
 }
 
 fn versions(state: &StateDocument) -> Markup {
-    // Times in RFC 3339 and UTC sort as text.
+    // RFC 3339 timestamps in UTC can be compared as strings.
     let now = timestamp::rfc3339(clock::now());
     let is_live = |version: &&VersionDocument| {
         !version.deleted && version.expires_at.as_ref().is_none_or(|expiry| *expiry > now)

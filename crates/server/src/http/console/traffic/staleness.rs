@@ -6,7 +6,7 @@ use stator_client::{EstimateDocument, StalenessDocument};
 use super::super::format;
 use crate::http::console_state::SurveyEntry;
 
-/// The combined estimates of these nodes.
+/// Renders the combined staleness estimates of `nodes`.
 pub(super) fn table(nodes: &[&SurveyEntry]) -> Markup {
     let reports: Vec<&StalenessDocument> =
         nodes.iter().filter_map(|node| node.report.as_ref().ok()?.staleness.as_ref()).collect();

@@ -14,7 +14,7 @@ pub(in crate::http) fn encode(position: &ListPosition) -> String {
     URL_SAFE_NO_PAD.encode(&position.0)
 }
 
-/// Parses a position, and the token that it begins with.
+/// Decodes a token-order cursor into its leading token and its position.
 pub(in crate::http) fn decode(text: &str) -> Result<(Token, ListPosition), Problem> {
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid())?;
     let token = bytes.first_chunk::<16>().ok_or_else(invalid)?;

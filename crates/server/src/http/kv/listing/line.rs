@@ -45,8 +45,7 @@ impl KeyState {
 pub(super) struct Include([Option<KeyState>; 3]);
 
 impl Include {
-    /// Parses `include=`: states, separated by commas. Without it, live objects and conflicts are
-    /// listed.
+    /// Parses `include=`, a comma-separated list of states. Defaults to `live,conflict`.
     pub(super) fn parse(text: Option<&str>) -> Result<Self, Problem> {
         let mut included = [None; 3];
         for word in text.unwrap_or("live,conflict").split(',') {
@@ -79,15 +78,16 @@ impl Include {
 /// How keys are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyFormat {
-    /// In a form that can be used in a URL.
+    /// Ready to append to a bucket's URL, using `?key=…` where necessary.
     ForUrls,
-    /// Only percent-encoded.
+    /// Percent-encoded, but never prefixed with `?key=`.
     Encoded,
 }
 
 impl KeyFormat {
-    /// Picks the format that the client understands. Clients of the first release percent-decode the whole
-    /// key and can't parse `?key=…`. They are recognised by sending none of these common headers.
+    /// Picks a format that the client understands. Version 0.1.0 clients percent-decode the whole key and
+    /// can't parse `?key=…`. They can be recognised because they send no `User-Agent`, `Accept` or
+    /// `Accept-Encoding` header.
     pub(super) fn for_client(headers: &HeaderMap) -> Self {
         let is_recent_client =
             [USER_AGENT, ACCEPT, ACCEPT_ENCODING].iter().any(|name| headers.contains_key(name));

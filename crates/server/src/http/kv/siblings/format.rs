@@ -18,7 +18,7 @@ impl SiblingFormat {
         if json.0 > 0 && json > multipart { Self::Json } else { Self::Multipart }
     }
 
-    /// Distinguishes the entity tags of the two formats.
+    /// The format's name, which is mixed into entity tags so that they differ between formats.
     pub(in super::super) const fn name(self) -> &'static str {
         match self {
             Self::Multipart => "multipart",

@@ -1,4 +1,4 @@
-//! The end mark, which every operation that streams NDJSON offers.
+//! Documents the end mark for every operation that streams NDJSON.
 
 use serde_json::json;
 use utoipa::openapi::RefOr;

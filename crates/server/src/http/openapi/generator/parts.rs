@@ -107,7 +107,8 @@ pub(super) fn body(description: &str, name: &str, example: Value) -> RequestBody
         .build()
 }
 
-/// Client generators recognise this media type, but omit a body declared only as `*/*`.
+/// The media type for binary bodies. Client generators recognise it, whereas they omit a body declared only
+/// as `*/*`.
 pub(super) const BYTES: &str = "application/octet-stream";
 
 pub(super) fn bytes() -> Content {
@@ -215,7 +216,8 @@ fn level() -> Schema {
     Schema::OneOf(levels.build())
 }
 
-/// Returns a parameter's schema, description and example. Panics if it has none, which fails the test.
+/// Returns a parameter's schema, description and example. Panics on an undocumented parameter, which fails
+/// the generator test.
 fn describe_param(name: &str) -> (Schema, &'static str, Value) {
     let plain = |object: Object| Schema::Object(object);
     let millis = || ObjectBuilder::from(integer(1)).maximum(Some(10_000_u64)).build();

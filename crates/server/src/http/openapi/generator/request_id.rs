@@ -12,7 +12,7 @@ pub(super) fn example() -> RequestTag {
     RequestTag::from_u64(0x9d3f_0a6b_5c2e_4718)
 }
 
-/// Adds the id to the parameters and responses of all operations of a path.
+/// Adds the request id headers to every operation on a path, and to its responses.
 pub(super) fn add_to(mut item: PathItem) -> PathItem {
     let PathItem { get, put, post, patch, delete, head, .. } = &mut item;
     [get, put, post, patch, delete, head].into_iter().flatten().for_each(describe);
@@ -29,7 +29,7 @@ fn describe(operation: &mut Operation) {
     }
 }
 
-/// The headers with which a client can supply its own id.
+/// The headers that let a client supply its own request id.
 fn request_headers() -> [Parameter; 2] {
     [
         parts::in_header(

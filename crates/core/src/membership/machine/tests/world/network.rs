@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// Cuts the nodes of one side off from those of the other, in both directions.
+    /// Cuts all links between `left` and `right`, in both directions.
     pub(in super::super) fn split(&mut self, left: &[u64], right: &[u64]) {
         for &a in left {
             for &b in right {

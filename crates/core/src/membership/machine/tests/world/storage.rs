@@ -1,5 +1,4 @@
-//! The shards of a node, which pull and hand over data instantly and report it, and the checks that every
-//! view must pass.
+//! Simulates a node's shards, which move data instantly, and checks the invariants of every published view.
 
 use std::sync::Arc;
 
@@ -46,8 +45,8 @@ impl World {
         progress
     }
 
-    /// Checks that there is one ring per version (rule 15, majorities), that the node knows its predecessor,
-    /// and that levels never decrease (rule 17, moving partitions).
+    /// Checks that there is one ring per version (safety rule 15, majorities), that the node knows the
+    /// previous ring, and that levels never decrease (safety rule 17, moving partitions).
     pub(super) fn check_view(&mut self, node: NodeId, view: &View) {
         let Some(ring) = &view.ring else { return };
         let entry = self.rings.entry((ring.cluster, ring.version));

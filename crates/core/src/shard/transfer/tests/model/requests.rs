@@ -4,7 +4,8 @@ use super::*;
 
 impl Model {
     pub(super) fn start_op(&mut self, kind: OpKind) {
-        // Of two random nodes, usually pick the one that is further behind, where the rule matters most.
+        // Usually pick the less up-to-date of two random nodes, since stale coordinators stress the protocol
+        // most.
         let (a, b) = (self.random_host(), self.random_host());
         let level = |host_id: u64| {
             self.hosts[host_id as usize]
@@ -129,8 +130,8 @@ impl Model {
             host.buffer.insert(id);
             return self.messages.push(Message::Synced { host_id: to, op: id, boot });
         }
-        // Nodes that read from the new owners know that all of those have confirmed. A new owner may have
-        // lost its store since.
+        // Reads only go to the new owners once all of them have confirmed, but this owner may have lost its
+        // store since then.
         let is_new_owner_read = epoch.ring == RingVersion(2) && epoch.level >= MoveLevel::ReadNew;
         let is_readable = if is_new_owner_read { host.disk.confirmed } else { host.is_readable };
         if is_readable {
