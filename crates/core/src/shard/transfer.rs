@@ -46,8 +46,7 @@ impl Transfers {
     pub(super) fn load_handovers(&mut self, ring: RingVersion, store: &dyn ReadStore) -> bool {
         let is_new = self.outbound.handed_over().ring() != ring;
         if is_new {
-            // On a read error, all partitions are handed over again.
-            self.outbound = Outbound::load(ring, store).unwrap_or_default();
+            self.outbound = Outbound::load(ring, store);
             self.has_unreported_progress = false;
         }
         is_new

@@ -15,6 +15,8 @@ pub(crate) struct Disk {
     pub(crate) unsynced: VecDeque<(Ticket, Batch)>,
     /// Entries that can't be read until they are written again.
     pub(crate) damaged: Vec<Bytes>,
+    /// Makes every scan return an error.
+    pub(crate) fails_scans: bool,
     /// Number of hints read by scans.
     pub(crate) hints_read: Cell<usize>,
     /// Number of objects read by scans.
@@ -98,6 +100,9 @@ impl ReadStore for Disk {
         range: &KeyRange,
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError> {
+        if self.fails_scans {
+            return Err(StoreError::Damaged("a table".into()));
+        }
         let Some(rows) = self.synced.get(&keyspace) else { return Ok(Vec::new()) };
         let rows = rows.range(range.from.clone()..).take_while(|(key, _)| range.contains(key));
         let item = |(key, value): (&Bytes, &Bytes)| {

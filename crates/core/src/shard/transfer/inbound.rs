@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::identity::NodeId;
 use crate::protocol::effect::Ticket;
-use crate::protocol::store::{Batch, ReadStore, StoreError};
+use crate::protocol::store::{Batch, ReadStore};
 use crate::repair::exchange::{ExchangeOutcome, Pair};
 use crate::ring::RingVersion;
 use crate::ring::transfer::{MoveLevel, Transition};
@@ -42,9 +42,9 @@ pub struct Inbound {
 
 impl Inbound {
     /// Starts tracking a ring change, loading any earlier confirmations for the same ring from the store.
-    fn load(ring: RingVersion, now: Instant, store: &dyn ReadStore) -> Result<Self, StoreError> {
-        let confirmed = Milestone::load(b"confirmed/", ring, store)?;
-        Ok(Self { started_at: now, sources: BTreeMap::new(), confirmed })
+    fn load(ring: RingVersion, now: Instant, store: &dyn ReadStore) -> Self {
+        let confirmed = Milestone::load(b"confirmed/", ring, store);
+        Self { started_at: now, sources: BTreeMap::new(), confirmed }
     }
 
     /// Records that this node has durably stored everything that `source` held at the time of the exchange.
@@ -89,9 +89,7 @@ impl Inbound {
     pub(super) fn start(&mut self, transition: &Transition, cx: &mut StepContext<'_>) {
         let ring = transition.to().version;
         if self.confirmed.ring() != ring {
-            // On a read error, all partitions are confirmed again.
-            let loaded = Self::load(ring, cx.now.instant, cx.store);
-            *self = loaded.unwrap_or_default();
+            *self = Self::load(ring, cx.now.instant, cx.store);
         }
         let me = cx.view.me;
         let incoming: Vec<Partition> = self.unconfirmed(cx).collect();

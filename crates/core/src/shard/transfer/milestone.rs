@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::{Buf, Bytes};
 
 use crate::protocol::effect::Ticket;
-use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
+use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore};
 use crate::ring::RingVersion;
 use crate::token::Partition;
 
@@ -21,14 +21,12 @@ pub struct Milestone {
 }
 
 impl Milestone {
-    /// Loads the rows for the change to `ring`, ignoring those of other rings.
-    pub fn load(
-        prefix: &'static [u8],
-        ring: RingVersion,
-        store: &dyn ReadStore,
-    ) -> Result<Self, StoreError> {
+    /// Loads the rows for the change to `ring`, ignoring those of other rings. A partition whose row is
+    /// unreadable has to reach the milestone again.
+    pub fn load(prefix: &'static [u8], ring: RingVersion, store: &dyn ReadStore) -> Self {
         let mut durable = BTreeSet::new();
-        for row in store.scan(Keyspace::Meta, &KeyRange::for_prefix(prefix), usize::MAX)? {
+        let rows = store.scan(Keyspace::Meta, &KeyRange::for_prefix(prefix), usize::MAX);
+        for row in rows.unwrap_or_default() {
             let row_ring = row.value.ok().and_then(|mut value| value.try_get_u64().ok());
             if let Some(partition) = parse_row_key(prefix, &row.key)
                 && row_ring == Some(ring.0)
@@ -36,7 +34,7 @@ impl Milestone {
                 durable.insert(partition);
             }
         }
-        Ok(Self { prefix, ring, pending: Vec::new(), durable })
+        Self { prefix, ring, pending: Vec::new(), durable }
     }
 
     /// The target version of the ring change.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::identity::NodeId;
 use crate::protocol::effect::Ticket;
-use crate::protocol::store::{ReadStore, StoreError};
+use crate::protocol::store::ReadStore;
 use crate::repair::exchange::{ExchangeOutcome, Pair};
 use crate::replica::StoreKey;
 use crate::ring::RingVersion;
@@ -54,9 +54,9 @@ enum Handover {
 
 impl Outbound {
     /// Starts tracking a ring change, loading any earlier handovers for the same ring from the store.
-    pub(super) fn load(ring: RingVersion, store: &dyn ReadStore) -> Result<Self, StoreError> {
-        let handed_over = Milestone::load(b"handed-over/", ring, store)?;
-        Ok(Self { handed_over, ..Self::default() })
+    pub(super) fn load(ring: RingVersion, store: &dyn ReadStore) -> Self {
+        let handed_over = Milestone::load(b"handed-over/", ring, store);
+        Self { handed_over, ..Self::default() }
     }
 
     /// Starts sending a partition to its new owners. The local copy no longer receives writes.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::*;
+use crate::driver::Disk;
 use crate::identity::{ClusterId, NodeId};
 use crate::ring::transfer::{Epoch, MoveLevel, MoveReport, MoveReports, Transition};
 use crate::ring::{Member, Ring, RingVersion, Weight};
@@ -31,4 +32,13 @@ fn ring(version: u64, owners: &[u64]) -> Arc<Ring> {
 
 fn no_nodes() -> BTreeSet<NodeId> {
     BTreeSet::new()
+}
+
+#[test]
+fn unreadable_handovers_restart_in_same_ring() {
+    let (mut transfers, mut disk) = (Transfers::default(), Disk::default());
+    disk.fails_scans = true;
+    assert!(transfers.load_handovers(RingVersion(3), &disk));
+    assert_eq!(transfers.outbound.handed_over().ring(), RingVersion(3));
+    assert!(!transfers.load_handovers(RingVersion(3), &disk), "later views keep the progress");
 }
