@@ -61,7 +61,9 @@ impl Membership {
         let me = self.config.me;
         let is_member =
             self.disk.facts.ring.as_ref().is_some_and(|ring| ring.members.contains_key(&me));
-        if !is_member || !self.is_removed() || dead.contains(&me) {
+        // A graceful leaver is also a member of its durable ring until the new one is saved.
+        let is_expelled = is_member && self.is_removed() && !self.facts.facts().has_just_left(me);
+        if !is_expelled || dead.contains(&me) {
             return Arc::clone(dead);
         }
         if let Some(last_view) =

@@ -109,6 +109,15 @@ fn leaving_node_hands_over_and_keeps_coordinating() {
 }
 
 #[test]
+fn leaving_node_coordinates_while_it_saves_new_ring() {
+    let mut world = World::cluster(1, 4);
+    assert_eq!(stage(&mut world, 4, StagedChange::Leave), Ok(AdminResponse::Staged));
+    assert_committed(&world.commit(id(1), 3));
+    world.run_until("the change settles", |world| all_have_settled(world, 3));
+    assert!(world.ever_dead.is_empty(), "{:?}", world.ever_dead);
+}
+
+#[test]
 fn declaring_replaced_node_dead_unblocks_change() {
     let mut world = World::cluster(1, 4);
     world.start(id(6), &super::world::Flags { seeds: vec!["n1".into()], ..Default::default() });

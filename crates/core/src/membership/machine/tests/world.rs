@@ -104,6 +104,8 @@ pub(super) struct World {
     levels: BTreeMap<(NodeId, RingVersion), BTreeMap<Partition, MoveLevel>>,
     /// Nodes that run a version without user support.
     pub(super) old_nodes: BTreeSet<NodeId>,
+    /// Nodes that any published view has listed as dead.
+    pub(super) ever_dead: BTreeSet<NodeId>,
     pub(super) random: Random,
     responses: BTreeMap<AdminId, AdminResult>,
     last_request_id: u64,
@@ -134,6 +136,7 @@ impl World {
             cut_links: BTreeSet::new(),
             stalled_nodes: BTreeSet::new(),
             old_nodes: BTreeSet::new(),
+            ever_dead: BTreeSet::new(),
             levels: BTreeMap::new(),
             faults: NetworkFaults { delay_max_millis: 10, ..NetworkFaults::default() },
             random: Random::from_seed(bytes),

@@ -48,6 +48,7 @@ impl World {
     /// Checks that there is one ring per version (safety rule 15, majorities), that the node knows the
     /// previous ring, and that levels never decrease (safety rule 17, moving partitions).
     pub(super) fn check_view(&mut self, node: NodeId, view: &View) {
+        self.ever_dead.extend(view.dead.iter());
         let Some(ring) = &view.ring else { return };
         let entry = self.rings.entry((ring.cluster, ring.version));
         assert_eq!(
