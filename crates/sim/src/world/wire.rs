@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use stator_core::identity::NodeId;
 use stator_core::membership::MembershipMessage;
 use stator_core::protocol::message::ShardMessage;
 
@@ -49,9 +50,7 @@ impl World {
         let release = self.common_release(direction);
         if release < Release::Current {
             if let Some(fact) = release.unknown_fact(&message) {
-                // A feature is enabled once all members support it, so a former member may be sent facts that
-                // it doesn't know.
-                if self.layout.ring.members.contains_key(&self.layout.nodes[direction.to]) {
+                if self.is_member_or_leaving(self.layout.nodes[direction.to]) {
                     self.report_message(
                         direction,
                         format!("{fact}, unknown to release {release:?}"),
@@ -62,6 +61,23 @@ impl World {
             release.strip_gossip(&mut message);
         }
         round_trip_membership(&message).map_err(|error| self.report_message(direction, error)).ok()
+    }
+
+    /// Whether features must wait for the node. After its handover, they wait only while it is reachable.
+    fn is_member_or_leaving(&self, node: NodeId) -> bool {
+        let ring = &self.layout.ring;
+        let mut views = (0..self.nodes.len())
+            .filter_map(|index| self.view_of(index))
+            .filter(|view| view.ring_version() == ring.version)
+            .peekable();
+        ring.members.contains_key(&node)
+            || views.peek().is_some()
+                && views.all(|view| {
+                    let change =
+                        view.transition.as_ref().filter(|change| !change.is_marked_settled());
+                    !view.dead.contains(&node)
+                        && change.is_some_and(|change| change.from().members.contains_key(&node))
+                })
     }
 
     /// The older of the two nodes' releases, which limits their protocol and fields.

@@ -14,6 +14,7 @@ use crate::feature::FEATURE_LEVEL;
 use crate::identity::NodeId;
 use crate::membership::detector::Detector;
 use crate::membership::effect::{Introduction, MembershipEffect, MembershipObservation};
+use crate::membership::facts::Facts;
 use crate::membership::{MembershipMessage, staging};
 use crate::ring::Ring;
 use crate::ring::view::Suspicion;
@@ -104,13 +105,27 @@ impl Peers {
 
     /// Records a peer's feature level.
     pub(super) fn set_version(&mut self, peer: NodeId, version: u32) {
-        if self.detectors.contains_key(&peer) {
-            self.versions.insert(peer, version);
-            if self.older_versions.get(&peer) != (version < FEATURE_LEVEL).then_some(&version) {
-                let mut older_versions = self.versions.clone();
-                older_versions.retain(|_, version| *version < FEATURE_LEVEL);
-                self.older_versions = Arc::new(older_versions);
-            }
+        if self.versions.insert(peer, version) != Some(version) {
+            self.update_older_versions();
+        }
+    }
+
+    /// Forgets the feature levels of unwatched nodes, except for former members that may still be running.
+    fn prune_versions(&mut self, now: Instant, facts: &Facts) {
+        let mut versions = std::mem::take(&mut self.versions);
+        versions.retain(|&node, _| {
+            self.detectors.contains_key(&node)
+                || facts.has_just_left(node) && self.may_be_alive(now, node)
+        });
+        self.versions = versions;
+        self.update_older_versions();
+    }
+
+    fn update_older_versions(&mut self) {
+        let older = self.versions.iter().filter(|(_, version)| **version < FEATURE_LEVEL);
+        if !older.clone().eq(self.older_versions.iter()) {
+            self.older_versions =
+                Arc::new(older.map(|(&node, &version)| (node, version)).collect());
         }
     }
 
@@ -156,7 +171,6 @@ impl Peers {
         for (node, detector) in self.detectors.extract_if(.., |node, _| !nodes.contains(node)) {
             self.visitors.extend(detector.last_seen().map(|last_seen| (node, last_seen)));
         }
-        self.versions.retain(|node, _| nodes.contains(node));
         let interval = self.interval * cycle_length(nodes.len()) as u32;
         for &node in nodes {
             let detector = self.detectors.entry(node);
@@ -266,6 +280,7 @@ impl Membership {
         if !self.disk.knows_cluster {
             return;
         }
+        self.peers.prune_versions(self.now.instant, self.facts.facts());
         self.compare_clocks();
         for (to, message) in heartbeats {
             self.send(to, message);

@@ -8,14 +8,21 @@ use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::ring::{Plan, StagedChange};
 
 impl Membership {
-    /// Fails unless every member has reported support for `feature`.
+    /// Fails unless every member has reported support for `feature`. A leaving node counts as a member until
+    /// its handover is complete, and afterwards for as long as it runs, because it still serves requests.
     pub(super) fn require_feature(
         &self,
         feature: Feature,
         make_error: fn(Vec<String>) -> AdminError,
     ) -> Result<(), AdminError> {
-        let others =
-            self.member_ring()?.members.keys().copied().filter(|node| *node != self.config.me);
+        let facts = self.facts.facts();
+        let leavers =
+            facts.change.previous.iter().flat_map(|ring| ring.members.keys()).filter(|&&node| {
+                facts.has_just_left(node)
+                    && (facts.is_leaving(node) || self.peers.version(node).is_some())
+            });
+        let nodes = self.member_ring()?.members.keys().chain(leavers);
+        let others = nodes.copied().filter(|node| *node != self.config.me);
         let too_old = self.names_of(others.clone().filter(|node| !self.supports(*node, feature)));
         if !too_old.is_empty() {
             return Err(make_error(too_old));
@@ -73,6 +80,9 @@ impl Membership {
     /// Records a peer's feature level. Warns if users exist and the peer is too old to enforce access
     /// control.
     pub(super) fn record_version(&mut self, from: NodeId, feature_level: u32) {
+        if self.peers.detector(from).is_none() && !self.facts.facts().has_just_left(from) {
+            return;
+        }
         let before = self.peers.version(from);
         self.peers.set_version(from, feature_level);
         if before != self.peers.version(from) && self.ignores_users(from) {

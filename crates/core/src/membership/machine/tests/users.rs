@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::world::{Flags, NetworkFaults, World, assert_refused, id};
+use super::world::{Flags, NetworkFaults, World, assert_committed, assert_refused, id};
 use crate::access::{ChangeError, Grant, Revocation, Secret, SecretId, UserChange, UserName};
+use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult};
 use crate::membership::effect::MembershipObservation;
+use crate::ring::StagedChange;
 
 const NODES: u64 = 5;
 
@@ -155,6 +157,37 @@ fn adding_user_requires_support_on_all_members() {
     world.restart(id(3));
     world.run(Duration::from_secs(5));
     assert!(add(&mut world, 1).is_ok());
+}
+
+#[test]
+fn old_leaver_blocks_features_until_it_is_stopped() {
+    let is_too_old = |error: &AdminError| {
+        *error == AdminError::UsersUnsupported { names: vec!["n4".to_owned()] }
+    };
+    let mut world = World::new(1);
+    world.old_nodes.insert(id(4));
+    world.grow_to(4);
+    world.stalled_nodes.insert(id(4));
+    assert!(
+        world.call(id(1), AdminRequest::Stage { node: id(4), change: StagedChange::Leave }).is_ok()
+    );
+    assert_committed(&world.commit(id(1), 3));
+    assert_refused(&add(&mut world, 1), is_too_old);
+
+    world.stalled_nodes.clear();
+    for node in [id(1), id(4)] {
+        world.kill(node);
+        world.restart(node);
+    }
+    world.run(Duration::from_mins(3));
+    assert!(world.is_settled(id(1)));
+    assert_refused(&add(&mut world, 1), is_too_old);
+
+    world.kill(id(4));
+    world.run(Duration::from_mins(3));
+    assert!(add(&mut world, 1).is_ok());
+    let view = world.nodes[&id(2)].view.as_ref().expect("a view");
+    assert!(view.all_support(Feature::OrderedListings));
 }
 
 #[test]
