@@ -178,7 +178,7 @@ fn cert_never_overwrites_by_mistake_or_replaces_ca() {
         assert!(run_cert(&[host], 2).contains("without scheme and port"));
     }
     let ca_pem = std::fs::read_to_string(certificate.file("ca.pem")).expect("it was made");
-    assert!(run_cert(&["ca", "--renew"], 2).contains("authority"));
+    assert!(run_cert(&["ca", "--renew"], 2).contains("reserved for the CA"));
     assert_eq!(std::fs::read_to_string(certificate.file("ca.pem")).expect("it stays"), ca_pem);
     run_cert(&["n2"], 0);
     assert_eq!(std::fs::read_to_string(certificate.cert()).expect("it was made"), before);
