@@ -214,7 +214,7 @@ fn set_merges_updates_from_both_sides_of_outage() {
     insert(&cluster.nodes[0], json!({"insert": ["milk"], "remove": ["apple", "pear"]}));
     cluster.nodes[..2].iter_mut().for_each(Node::kill);
     cluster.nodes[2].start(&[]);
-    wait_until("it is up", || Request::get("/healthz").try_send(&cluster.nodes[2].http));
+    wait_until("it is up", || Request::get("/livez").try_send(&cluster.nodes[2].http));
     insert(&cluster.nodes[2], json!({"insert": ["pear", "tea"]}));
     cluster.nodes[..2].iter_mut().for_each(|node| node.start(&[]));
     cluster.wait_up();

@@ -156,6 +156,10 @@ proptest! {
         let superseded: Vec<u64> = world.ancestors.iter().flatten().copied().collect();
         for write in 0..world.ancestors.len() as u64 {
             prop_assert!(
+                !(survivors.contains(&write) && superseded.contains(&write)),
+                "write {write} is resurrected: {survivors:?}"
+            );
+            prop_assert!(
                 survivors.contains(&write) || superseded.contains(&write),
                 "write {write} is lost: {survivors:?}"
             );

@@ -81,6 +81,7 @@ struct World {
     writes: u8,
     history: Vec<OpResult>,
     refused: BTreeSet<u8>,
+    first_delete_at: u64,
 }
 
 impl World {
@@ -115,6 +116,7 @@ impl World {
             writes: 0,
             history: Vec::new(),
             refused: BTreeSet::new(),
+            first_delete_at: u64::MAX,
         }
     }
 
@@ -169,7 +171,10 @@ impl World {
                 _ => Condition::None,
             };
             let change = match self.random.below(12) {
-                0 => Change::Delete,
+                0 => {
+                    self.first_delete_at = self.first_delete_at.min(self.now);
+                    Change::Delete
+                }
                 _ => Change::Append(Bytes::copy_from_slice(&[self.writes])),
             };
             Write {
@@ -395,6 +400,11 @@ impl World {
             let [first, second] = pair else { continue };
             if first.version == second.version && first.value != second.value {
                 return Err(format!("version {} has two values", first.version));
+            }
+            let may_be_deleted = self.first_delete_at <= second.ended_at
+                && !second.value.iter().any(|number| first.value.contains(number));
+            if !second.value.starts_with(&first.value) && !may_be_deleted {
+                return Err(format!("{:?} does not extend {:?}", second.value, first.value));
             }
         }
         for result in &self.history {

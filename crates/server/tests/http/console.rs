@@ -308,7 +308,7 @@ async fn edit_preserves_metadata_and_expiry() {
     let fake = fake_with(vec![content("milk")]);
     let api = Api::open(fake.clone()).await;
     let page = api.get("/console/key?bucket=carts&key=alice&edit=yes").await;
-    for expected in ["stator-meta-zone: north", "expires 2100-01-01T00:00:00.000Z"] {
+    for expected in ["stator-meta-zone: north", "expiry time: 2100-01-01T00:00:00.000Z"] {
         assert!(page.text().contains(expected), "{expected}: {}", page.text());
     }
     let form =
