@@ -137,7 +137,10 @@ impl Stores {
                 Some(ScanItem { key, value })
             })
         });
-        Ok((items.take(page_size).collect(), end))
+        let page: Vec<ScanItem> = items.take(page_size).collect();
+        // Together, the layers may have more entries before `end` than fit into the page.
+        let cut = page.last().filter(|_| page.len() == page_size).map(|item| item.key.clone());
+        Ok((page, cut.or(end)))
     }
 }
 

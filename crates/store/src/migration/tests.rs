@@ -136,3 +136,19 @@ fn migration_waits_for_disk_space() {
     }
     assert!(FjallStore::exists_in(dir.path()));
 }
+
+#[test]
+fn scan_returns_all_interleaved_keys_of_both_layers() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut model = create_old_store(dir.path());
+    let store = open(dir.path());
+    store.stores.is_stopping.store(true, Ordering::Release);
+    let mut batch = Batch::new();
+    for number in 0..OBJECTS {
+        let key = next_key(&key(number));
+        batch.put(Keyspace::Objects, key.clone(), key.clone());
+        model.insert(key.clone(), key);
+    }
+    store.write(&[batch]).expect("written");
+    check(&store, &model, &mut Random::from_seed([3; 32]));
+}
