@@ -223,6 +223,18 @@ fn set_merges_updates_from_both_sides_of_outage() {
 }
 
 #[test]
+fn client_finds_members_with_reserved_characters() {
+    let set = client(&Cluster::shared().nodes).set("reserved-characters", "set");
+    runtime().block_on(async {
+        for member in ["best score", "a@b", "50%", "a+b&c=d", "käse", "$9"] {
+            assert!(!set.contains(member).await.expect("a read"), "{member}");
+            set.insert([member]).await.expect("an insert");
+            assert!(set.contains(member).await.expect("a read"), "{member}");
+        }
+    });
+}
+
+#[test]
 fn typed_objects_survive_backup_and_export() {
     let dir = tempfile::tempdir().expect("a folder");
     let path = |name: &str| dir.path().join(name).to_str().expect("plain").to_owned();

@@ -37,7 +37,7 @@ use crate::human;
 use crate::members::page_query;
 pub use crate::members::{MemberPage, ScorePage, ScoreQuery};
 use crate::outcome::Effect;
-use crate::path::{Query, direct_path, encode};
+use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
 use crate::route::{RetryPolicy, Route};
 use crate::transport::{Call, Client, problem};
@@ -115,8 +115,8 @@ impl TypedObject {
 
     /// Reads one map field or set member. A set member is returned as a flag.
     pub async fn member(&self, name: impl AsRef<[u8]>) -> Result<Option<Document>, ClientError> {
-        let name = encode(json::text(name.as_ref()).as_bytes());
-        self.read(Query::default().with("member", Some(name))).await
+        let name = json::text(name.as_ref());
+        self.read(Query::default().with_bytes("member", Some(name.as_bytes()))).await
     }
 
     /// Reads a page of roughly `limit` set or map members, in no particular order. `after` is the previous
