@@ -79,7 +79,7 @@ impl Route {
             };
             let is_indeterminate = error.outcome() == Outcome::Indeterminate;
             if !is_indeterminate && !error.is_retryable() {
-                return Err(error);
+                return Err(indeterminate.unwrap_or(error));
             }
             self.demote(&endpoint);
             if Instant::now() + RETRY_DELAY >= deadline

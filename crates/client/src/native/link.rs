@@ -198,28 +198,27 @@ impl Link {
         deadline: Instant,
         grace: Duration,
     ) -> Result<NodeResponse, LinkError> {
-        let sent = Arc::new(AtomicBool::new(false));
+        let claimed = Arc::new(AtomicBool::new(false));
         let upload_timeout = upload_time(value_size(&request));
         let mut call = std::pin::pin!(async {
             // While the link is held, the semaphore and the channel only close when the connection ends.
             let closed = || LinkError::NotSent("the connection is closed".to_owned());
             let _permit = self.permits.acquire().await.map_err(|_| closed())?;
             let (reply, response) = oneshot::channel();
-            let outgoing = Outgoing { request, deadline, reply, sent: Arc::clone(&sent) };
+            let outgoing = Outgoing { request, deadline, reply, claimed: Arc::clone(&claimed) };
             self.calls.send(outgoing).await.map_err(|_| closed())?;
             response.await.map_err(|_| LinkError::Broken("the connection is closed".to_owned()))?
         });
         let remaining = deadline.saturating_duration_since(Instant::now()) + grace;
         let mut outcome = timeout(remaining, &mut call).await;
-        if outcome.is_err() && sent.load(Ordering::SeqCst) {
+        let was_sent = claimed.swap(true, Ordering::SeqCst);
+        if outcome.is_err() && was_sent {
             outcome = timeout(upload_timeout, &mut call).await;
         }
         match outcome.unwrap_or(Err(LinkError::TimedOut)) {
             // Regardless of the error, a call that the writer never picked up was not sent.
-            Err(LinkError::Broken(reason)) if !sent.load(Ordering::SeqCst) => {
-                Err(LinkError::NotSent(reason))
-            }
-            Err(LinkError::TimedOut) if !sent.load(Ordering::SeqCst) => Err(LinkError::NotSent(
+            Err(LinkError::Broken(reason)) if !was_sent => Err(LinkError::NotSent(reason)),
+            Err(LinkError::TimedOut) if !was_sent => Err(LinkError::NotSent(
                 "the connection had no capacity for another call before the deadline".to_owned(),
             )),
             outcome => outcome,

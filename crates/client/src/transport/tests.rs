@@ -5,6 +5,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::object::{Context, Fetched, NewObject, ObjectName, RequestOptions};
+use crate::route::{RetryPolicy, Route};
 
 const NAME: ObjectName<'static> = ObjectName { bucket: b"carts", key: b"alice" };
 
@@ -56,6 +57,19 @@ async fn broken_connection_makes_only_writes_indeterminate() {
     let (reader, _server) = serve_once(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nab").await;
     let error = reader.get(NAME, &RequestOptions::default()).await.expect_err("cut off");
     assert_eq!(error.outcome(), Outcome::Refused, "{error:?}");
+}
+
+#[tokio::test]
+async fn refused_retry_keeps_write_indeterminate() {
+    let (broken, _first) = serve_once(b"").await;
+    let (denying, _second) = serve_once(
+        b"HTTP/1.1 403 Forbidden\r\nContent-Type: application/problem+json\r\n\r\n\
+          {\"type\":\"/problems/forbidden\",\"title\":\"Forbidden\",\"status\":403,\"detail\":\"no\"}",
+    ).await;
+    let call = Call::write(Method::PUT, "/v1/kv/b/k".to_owned(), Bytes::new());
+    let route = Route::new(&[broken, denying]);
+    let result = route.send(call, RetryPolicy::Always, Duration::from_mins(2)).await;
+    assert_eq!(result.expect_err("no success").outcome(), Outcome::Indeterminate);
 }
 
 #[test]

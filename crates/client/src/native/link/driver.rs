@@ -33,8 +33,9 @@ pub(super) struct Outgoing {
     pub(super) request: CallRequest,
     pub(super) deadline: Instant,
     pub(super) reply: ReplySender,
-    /// Set before the first byte of the call is sent.
-    pub(super) sent: Arc<AtomicBool>,
+    /// Set by the writer before it sends the call, or by the caller when it gives up. Whoever is first decides
+    /// whether the call is sent.
+    pub(super) claimed: Arc<AtomicBool>,
 }
 
 type ReplySender = oneshot::Sender<Result<NodeResponse, LinkError>>;
@@ -195,9 +196,9 @@ async fn write_loop(
 
 /// Encodes a call, unless its caller has given up.
 fn encode_outgoing(outgoing: Outgoing, next_id: &mut u64, plain: &mut BytesMut, pending: &Pending) {
-    let Outgoing { request, deadline, reply, sent } = outgoing;
+    let Outgoing { request, deadline, reply, claimed } = outgoing;
     let timeout = deadline.saturating_duration_since(Instant::now());
-    if reply.is_closed() || timeout.is_zero() {
+    if reply.is_closed() || timeout.is_zero() || claimed.swap(true, Ordering::SeqCst) {
         return;
     }
     let id = *next_id;
@@ -209,7 +210,6 @@ fn encode_outgoing(outgoing: Outgoing, next_id: &mut u64, plain: &mut BytesMut, 
         let _ = reply.send(Ok(NodeResponse { id, ring, outcome }));
         return;
     }
-    sent.store(true, Ordering::SeqCst);
     let mut pending = pending.lock();
     // Callers that gave up leave their entries behind if no response ever arrives.
     if pending.len() >= 2 * stator_wire::client::MAX_CALLS {
