@@ -67,6 +67,8 @@ fn user_changes_reach_nodes_that_were_down() {
     });
 
     let mut connection = Redis::connect(&cluster.nodes[1].resp);
+    let hello = connection.call(&["HELLO", "2", "SETNAME", "auth", "AUTH", "bob", token]);
+    assert!(hello.contains("proto"), "{hello}");
     assert_eq!(connection.call(&["AUTH", "bob", token]), "+OK");
     assert_eq!(connection.command("GET none"), "nil");
     cluster.nodes[2].kill();

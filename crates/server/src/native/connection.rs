@@ -68,7 +68,7 @@ pub fn serve_with_limits(
             let task = async move {
                 let (name, from) = (client.name.clone(), client.remote_addr);
                 let result = if is_full {
-                    reject(client, &api).await
+                    reject(client, &api, "the node has reached its limit of connections").await
                 } else {
                     serve_connection(client, api, closing).await
                 };
@@ -86,7 +86,7 @@ pub fn serve_with_limits(
         while let Ok(client) = clients.try_recv() {
             let api = Arc::clone(&api);
             connections.spawn(async move {
-                let _ = reject(client, &api).await;
+                let _ = reject(client, &api, "the node is shutting down").await;
             });
         }
         drop((clients, closing_tx));
@@ -95,10 +95,10 @@ pub fn serve_with_limits(
     })
 }
 
-/// Refuses a client with a connection limit error. Also used for clients that are still queued at shutdown.
-async fn reject(client: ClientConnection, api: &SharedApi) -> io::Result<()> {
+/// Closes a connection without accepting any call.
+async fn reject(client: ClientConnection, api: &SharedApi, reason: &str) -> io::Result<()> {
     let (_, write) = TcpStream::from_std(client.stream)?.into_split();
-    let text = "the node has reached its limit of connections: ask another node".to_owned();
+    let text = format!("{reason}: ask another node");
     close(write, client.transport.sealer, api, text).await
 }
 

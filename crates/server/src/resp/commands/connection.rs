@@ -44,7 +44,10 @@ pub(crate) fn credentials<'a>(command: &str, arguments: &'a [Bytes]) -> Option<C
         ("AUTH", [_, password]) => Some(credentials(b"default", password)),
         ("AUTH", [_, name, password]) => Some(credentials(name, password)),
         ("HELLO", [_, _, rest @ ..]) => {
-            let index = rest.iter().position(|word| word.eq_ignore_ascii_case(b"AUTH"))?;
+            // A client's name may be "auth" too.
+            let names = rest.chunks(2).take_while(|pair| pair[0].eq_ignore_ascii_case(b"SETNAME"));
+            let index = 2 * names.count();
+            rest.get(index).filter(|word| word.eq_ignore_ascii_case(b"AUTH"))?;
             Some(credentials(rest.get(index + 1)?, rest.get(index + 2)?))
         }
         _ => None,
