@@ -92,15 +92,24 @@ impl Quarantine {
         self.partitions = Some(partitions);
     }
 
-    /// Loads the quarantine from the store.
-    pub(crate) fn load(&mut self, store: &dyn ReadStore) -> Result<(), Unreadable> {
+    /// Loads the quarantine from the store. Returns the partitions and keys of unreadable records.
+    pub(crate) fn load(
+        &mut self,
+        store: &dyn ReadStore,
+    ) -> Result<Vec<(Partition, Bytes)>, Unreadable> {
+        let mut unreadable = Vec::new();
         let rows = store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX);
-        let Some(partitions) = self.partitions else { return Ok(()) };
+        let Some(partitions) = self.partitions else { return Ok(unreadable) };
         for row in rows.map_err(Unreadable::from_error)? {
-            let value = row.value.map_err(Unreadable::from_error)?;
-            let Some((store_key, name)) = decode_row(&value) else { continue };
-            let Some(token) = store_key.token() else { continue };
+            let Some(token) = StoreKey::from_bytes(row.key.slice(PREFIX.len()..)).token() else {
+                continue;
+            };
             let partition = partitions.partition_of(token);
+            let Some((store_key, name)) = row.value.ok().and_then(|value| decode_row(&value))
+            else {
+                unreadable.push((partition, row.key));
+                continue;
+            };
             let mut entry = QuarantineEntry::new(partition, name);
             if let Some(encoded) = rewritten_state(&store_key, store) {
                 entry.is_written = true;
@@ -108,7 +117,7 @@ impl Quarantine {
             }
             self.objects.insert(store_key, entry);
         }
-        Ok(())
+        Ok(unreadable)
     }
 
     /// Returns the partition's quarantined objects that are ready to heal and have a known name.
