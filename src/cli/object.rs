@@ -87,13 +87,13 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "N")]
     pub(crate) pr: Option<Level>,
     #[command(flatten)]
-    pub(crate) patience: RequestArgs,
+    pub(crate) request: RequestArgs,
 }
 
 impl ReadArgs {
     /// Converts the flags to client options.
     pub(crate) fn options(&self) -> RequestOptions {
-        self.patience.to_options(QuorumOptions {
+        self.request.to_options(QuorumOptions {
             r: self.r,
             pr: self.pr,
             ..QuorumOptions::default()
@@ -114,7 +114,7 @@ pub(crate) struct WriteArgs {
     #[arg(long, value_name = "N")]
     pub(crate) dw: Option<Level>,
     #[command(flatten)]
-    pub(crate) patience: RequestArgs,
+    pub(crate) request: RequestArgs,
     /// The context from an earlier read; this write replaces the versions that it covers
     #[arg(long, value_name = "CONTEXT")]
     pub(crate) context: Option<String>,
@@ -125,7 +125,7 @@ impl WriteArgs {
     pub(crate) fn options(&self) -> RequestOptions {
         let quorum =
             QuorumOptions { w: self.w, pw: self.pw, dw: self.dw, ..QuorumOptions::default() };
-        self.patience.to_options(quorum)
+        self.request.to_options(quorum)
     }
 
     /// The causal context to send with the write.

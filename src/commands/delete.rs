@@ -19,7 +19,7 @@ pub(super) async fn run(args: DeleteArgs) -> CommandResult {
     }
     if let Some(conditions) = args.conditional.conditions(false, &args.write, &bucket) {
         let strong =
-            args.connection.strong_bucket(bucket.clone(), args.write.patience.timeout).await?;
+            args.connection.strong_bucket(bucket.clone(), args.write.request.timeout).await?;
         let outcome = strong.delete_if(&key, conditions).await?;
         return put::report_conditional(outcome, "deleted", &bucket, &key, args.connection.json);
     }

@@ -24,7 +24,7 @@ pub(super) async fn run(args: PutArgs) -> CommandResult {
     };
     if let Some(conditions) = args.conditional.conditions(args.if_absent, &args.write, &bucket) {
         let strong =
-            args.connection.strong_bucket(bucket.clone(), args.write.patience.timeout).await?;
+            args.connection.strong_bucket(bucket.clone(), args.write.request.timeout).await?;
         let outcome = strong.put_if(&key, object, conditions).await?;
         return report_conditional(outcome, "stored", &bucket, &key, args.connection.json);
     }

@@ -12,7 +12,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{
     BatchSpanProcessor, SpanData, SpanEvents, SpanLinks, SpanProcessor,
 };
-use stator_node::{Attribute, Span, SpanName, SpanSink, Traces};
+use stator_node::{Attribute, Span, SpanIds, SpanSink, Traces};
 use tokio::runtime::Handle;
 
 use super::collector::Collector;
@@ -129,7 +129,7 @@ fn to_span_data(span: Span, instrumentation_scope: InstrumentationScope) -> Span
     }
 }
 
-fn context(name: SpanName, is_remote: bool) -> SpanContext {
+fn context(name: SpanIds, is_remote: bool) -> SpanContext {
     let (trace, span) = (TraceId::from(name.trace.get()), SpanId::from(name.span.get()));
     SpanContext::new(trace, span, TraceFlags::SAMPLED, is_remote, TraceState::NONE)
 }

@@ -70,7 +70,7 @@ pub use restore::{RestoreOutcome, RestoreScope, declare_restore};
 pub use salvage::{AcceptedLoss, accept_loss};
 pub use span::Traces;
 #[cfg(feature = "otlp")]
-pub use span::{Attribute, Span, SpanId, SpanKind, SpanName, SpanSink, TraceId, TraceParent};
+pub use span::{Attribute, Span, SpanId, SpanIds, SpanKind, SpanSink, TraceId, TraceParent};
 pub use stator_core::hints::HintLimits;
 pub use stator_core::time::BytesPerSecond;
 pub use stats::{

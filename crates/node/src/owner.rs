@@ -67,7 +67,7 @@ pub(crate) enum ClaimOutcome {
 }
 
 impl ClaimOutcome {
-    pub(crate) fn standing(self) -> StoreCondition {
+    pub(crate) fn store_condition(self) -> StoreCondition {
         match self {
             Self::Existing | Self::New => StoreCondition::Intact,
             Self::Lost => StoreCondition::Lost,

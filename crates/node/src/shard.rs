@@ -57,7 +57,7 @@ pub(crate) struct ShardParts {
     pub(crate) random: Random,
     pub(crate) store_dir: PathBuf,
     /// Whether the store has survived since the node last ran.
-    pub(crate) standing: StoreCondition,
+    pub(crate) store_condition: StoreCondition,
 }
 
 /// All shards of a node. They don't start until the cluster id is known, because they need it to seal

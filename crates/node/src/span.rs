@@ -14,18 +14,18 @@ use stator_core::protocol::message::RequestId;
 use stator_core::time::Instant;
 
 /// The root of a request's trace.
-pub(crate) use self::ids::SpanName as Traced;
-pub use self::ids::{SpanId, SpanName, TraceId};
+pub(crate) use self::ids::SpanIds as Traced;
+pub use self::ids::{SpanId, SpanIds, TraceId};
 pub use self::parent::TraceParent;
 use crate::clock::Clock;
 
 /// A finished span.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Span {
-    pub name: SpanName,
-    pub parent: Option<SpanName>,
+    pub name: SpanIds,
+    pub parent: Option<SpanIds>,
     /// Related spans of other traces.
-    pub links: Vec<SpanName>,
+    pub links: Vec<SpanIds>,
     /// A short name for the operation.
     pub title: &'static str,
     pub kind: SpanKind,
@@ -99,7 +99,7 @@ impl fmt::Debug for Traces {
 impl Span {
     /// Creates an internal span without a parent or attributes.
     pub(crate) fn new(
-        name: SpanName,
+        name: SpanIds,
         title: &'static str,
         started_at: Instant,
         ended_at: Instant,
@@ -118,7 +118,7 @@ impl Span {
         }
     }
 
-    pub(crate) fn with_parent(mut self, parent: SpanName) -> Self {
+    pub(crate) fn with_parent(mut self, parent: SpanIds) -> Self {
         self.parent = Some(parent);
         self
     }
@@ -128,26 +128,22 @@ impl Span {
         self
     }
 
-    pub(crate) fn with_link(mut self, link: Option<SpanName>) -> Self {
+    pub(crate) fn with_link(mut self, link: Option<SpanIds>) -> Self {
         self.links.extend(link);
         self
     }
 
-    pub(crate) fn with_text(
-        self,
-        name: &'static str,
-        with_text: impl Into<Cow<'static, str>>,
-    ) -> Self {
-        self.with_attribute(name, Attribute::Text(with_text.into()))
+    pub(crate) fn with_text(self, name: &'static str, text: impl Into<Cow<'static, str>>) -> Self {
+        self.with_attribute(name, Attribute::Text(text.into()))
     }
 
-    pub(crate) fn with_number(self, name: &'static str, with_number: impl Into<i64>) -> Self {
-        self.with_attribute(name, Attribute::Number(with_number.into()))
+    pub(crate) fn with_number(self, name: &'static str, number: impl Into<i64>) -> Self {
+        self.with_attribute(name, Attribute::Number(number.into()))
     }
 
-    pub(crate) fn with_key(self, with_key: &ObjectKey) -> Self {
-        self.with_text("stator.bucket", with_key.bucket().to_string())
-            .with_text("stator.key", with_key.for_logs())
+    pub(crate) fn with_key(self, key: &ObjectKey) -> Self {
+        self.with_text("stator.bucket", key.bucket().to_string())
+            .with_text("stator.key", key.for_logs())
     }
 
     pub(crate) fn with_error(mut self, reason: impl fmt::Display) -> Self {

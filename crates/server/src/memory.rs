@@ -26,7 +26,7 @@ pub(crate) use workspace::{IsNext, Workspace};
 /// The default memory budget for all requests.
 const DEFAULT_BUDGET_BYTES: usize = 512 * 1024 * 1024;
 /// Requests and responses up to this size use the small pool.
-const SMALL_BYTES: usize = 16 * 1024;
+const MAX_SMALL_BYTES: usize = 16 * 1024;
 /// The small pool's size is `budget / SMALL_POOL_DIVISOR`.
 const SMALL_POOL_DIVISOR: usize = 8;
 /// How long a client may stall before it can be evicted to free its memory.
@@ -99,7 +99,7 @@ impl Pools {
         };
         Self {
             large: Arc::new(pool(bytes)),
-            small: Arc::new(pool((bytes / SMALL_POOL_DIVISOR).max(SMALL_BYTES))),
+            small: Arc::new(pool((bytes / SMALL_POOL_DIVISOR).max(MAX_SMALL_BYTES))),
             responses: Arc::new(pool(bytes - bytes / REQUEST_RESERVE_DIVISOR)),
             shared: Arc::new(pool(shared)),
             overflow: Arc::new(Semaphore::new(1)),
@@ -201,7 +201,7 @@ impl Memory {
             let permits = self.permits(bytes, is_small, is_response)?;
             Some(Reservation { permits, is_small, is_response, memory: self.clone() })
         };
-        (bytes <= SMALL_BYTES).then(|| from_pool(true)).flatten().or_else(|| from_pool(false))
+        (bytes <= MAX_SMALL_BYTES).then(|| from_pool(true)).flatten().or_else(|| from_pool(false))
     }
 
     fn permits(&self, bytes: usize, is_small: bool, is_response: bool) -> Option<Permits> {
@@ -324,7 +324,7 @@ impl Reservation {
             return true;
         };
         let permits = |bytes, is_small| self.memory.permits(bytes, is_small, self.is_response);
-        let same_pool = !self.is_small || bytes <= SMALL_BYTES;
+        let same_pool = !self.is_small || bytes <= MAX_SMALL_BYTES;
         if let Some(extra) = same_pool.then(|| permits(missing, self.is_small)).flatten() {
             self.permits.merge(extra);
             return true;

@@ -151,7 +151,7 @@ impl Identity {
         }
         // Rejected files are retried, since a certificate that isn't valid yet may become valid.
         let configs = Configs::new(&self.files, &contents)?;
-        if let Some(cause) = configs.leaf.worse_than(&self.configs.load().leaf, now) {
+        if let Some(cause) = configs.leaf.regression_from(&self.configs.load().leaf, now) {
             return Err(TlsError::Unusable { path: self.files.certificate.clone(), cause });
         }
         *in_use = contents;

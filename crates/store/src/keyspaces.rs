@@ -7,12 +7,14 @@ use stator_core::protocol::store::Keyspace;
 pub(crate) struct PerKeyspace<T>([T; Keyspace::ALL.len()]);
 
 impl<T> PerKeyspace<T> {
-    pub(crate) fn make(make: impl FnMut(Keyspace) -> T) -> Self {
+    pub(crate) fn from_fn(make: impl FnMut(Keyspace) -> T) -> Self {
         Self(Keyspace::ALL.map(make))
     }
 
     /// Creates a value for each keyspace, stopping at the first error.
-    pub(crate) fn try_make<E>(mut make: impl FnMut(Keyspace) -> Result<T, E>) -> Result<Self, E> {
+    pub(crate) fn try_from_fn<E>(
+        mut make: impl FnMut(Keyspace) -> Result<T, E>,
+    ) -> Result<Self, E> {
         let [first, second, third] = Keyspace::ALL;
         Ok(Self([make(first)?, make(second)?, make(third)?]))
     }

@@ -21,7 +21,7 @@ use crate::plan::RespTargets;
 use crate::tally::ErrorKind;
 
 /// The initial capacity of the read buffer.
-const INFALLIBLE: usize = 16 * 1024;
+const READ_BUFFER_BYTES: usize = 16 * 1024;
 
 /// The timeout for `WAIT` and `WAITAOF`. Matches a Stator node's default timeout.
 const WAIT_MILLIS: &[u8] = b"2000";
@@ -82,7 +82,7 @@ impl RespProtocol {
             name: String::new(),
             write_buf: Vec::new(),
             expected: Vec::new(),
-            read_buf: BytesMut::with_capacity(INFALLIBLE),
+            read_buf: BytesMut::with_capacity(READ_BUFFER_BYTES),
         }
     }
 
@@ -175,7 +175,7 @@ impl RespProtocol {
                 if consumed == expected.len() {
                     break Ok(());
                 }
-                read_buf.reserve(INFALLIBLE);
+                read_buf.reserve(READ_BUFFER_BYTES);
                 match reader.read_buf(read_buf).await {
                     Ok(1..) => {}
                     _ => break Err(ErrorKind::from("connection broken")),

@@ -383,7 +383,7 @@ fn mint(
         partition: plan.partition,
         context,
         value: request.value.clone(),
-        is_seen_outdated: request
+        is_read_stale: request
             .value
             .was_read_before(rounds.is_known(plan.partition).then_some(round)),
         undisputed_time: cx.view.dissenting_clock.map(|clock| cx.now.undisputed_time(Some(clock))),

@@ -92,7 +92,7 @@ impl Fallback {
             precedence: Precedence::Newest,
             rule: ConflictRule::Siblings,
             max_siblings: 3,
-            is_seen_outdated: false,
+            is_read_stale: false,
             undisputed_time: None,
         };
         let Self { hints, commits, disk, out, stamps, .. } = self;

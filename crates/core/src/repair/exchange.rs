@@ -476,13 +476,13 @@ impl Exchange {
         None
     }
 
-    fn send_request(&mut self, send_request: ExchangeRequest, cx: &mut StepContext<'_>) {
+    fn send_request(&mut self, body: ExchangeRequest, cx: &mut StepContext<'_>) {
         self.deadline = cx.now.instant.after(STEP_TIMEOUT);
-        let request = cx.send_exchange_request(self.peer, self.partition, send_request.clone());
-        if matches!(send_request, ExchangeRequest::States(_) | ExchangeRequest::Ranges { .. }) {
+        let request = cx.send_exchange_request(self.peer, self.partition, body.clone());
+        if matches!(body, ExchangeRequest::States(_) | ExchangeRequest::Ranges { .. }) {
             cx.budget.pulls.start(request, self.deadline);
         }
-        self.in_flight.push((request, send_request));
+        self.in_flight.push((request, body));
     }
 
     /// Handles the timer, and sets it again if the deadline has been extended.

@@ -118,7 +118,7 @@ impl Collector {
             } else {
                 let is_prunable =
                     state.vector().len() > PRUNE_THRESHOLD && state.has_prunable(live);
-                must_be_cleared(&key, &state, wall)
+                has_expired_head(&key, &state, wall)
                     || (is_prunable
                         || has_many_runs(&state)
                         || members.is_garbage(&key, &state, wall))
@@ -188,11 +188,11 @@ pub(super) fn load_candidate(
     let is_same = TreeSum::for_object(&key, encoded.digest()) == candidate.sum;
 
     (is_same
-        && (must_be_cleared(&key, &state, wall) || members.allows_collecting(&key, &state, wall)))
+        && (has_expired_head(&key, &state, wall) || members.allows_collecting(&key, &state, wall)))
     .then_some((key, encoded, state))
 }
 
-pub(super) fn must_be_cleared(key: &ObjectKey, state: &ObjectState, safe_time: WallTime) -> bool {
+pub(super) fn has_expired_head(key: &ObjectKey, state: &ObjectState, safe_time: WallTime) -> bool {
     cleared_at(key, state).is_some_and(|expiry| expiry <= safe_time)
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::changes::WriteCause;
-use super::collecting::{Candidates, Search, is_compactable, load_candidate, must_be_cleared};
+use super::collecting::{Candidates, Search, has_expired_head, is_compactable, load_candidate};
 use super::expiry::{DueTimes, ExpiryOutcome, ExpiryStep, extent_of};
 use super::marks::{Extent, PassStep};
 use super::members::Members;
@@ -213,7 +213,7 @@ impl Replica {
                 continue;
             }
             // A head must outlive its members, so an expired head is first given a floor that deletes them.
-            let has_expired = must_be_cleared(&key, &state, wall);
+            let has_expired = has_expired_head(&key, &state, wall);
             if !has_expired && self.members(store).is_garbage(&key, &state, wall) {
                 self.write_state(&key, &before, None, WriteCause::Changed, out);
                 dropped.tombstones += 1;

@@ -90,7 +90,7 @@ impl Replica {
         };
         let members = self.members(store);
         let mut page = self.paginate(request, scan, is_listed, |mut entry| {
-            entry.is_emptied = members.examine_members(&entry.key, &entry.outline, &mut evidence);
+            entry.is_emptied = members.check_emptied(&entry.key, &entry.outline, &mut evidence);
             ListEntry { outline: entry.outline.outline(), ..entry }
         })?;
         for entry in &mut page.entries {
@@ -289,7 +289,7 @@ impl Replica {
                 continue;
             };
             if partitions.contains(&count.partition_of(key.token())) {
-                let is_emptied = self.members(store).examine_members(&key, &outline, evidence);
+                let is_emptied = self.members(store).check_emptied(&key, &outline, evidence);
                 let key = key.in_generation(Generation::FIRST);
                 page.entries.push(ListEntry {
                     position: ListPosition(Bytes::new()),

@@ -89,7 +89,7 @@ impl<'a> Members<'a> {
 
     /// Returns whether this is the head of a collection with no local members. If it has members, records the
     /// first in `evidence`.
-    pub(super) fn examine_members(
+    pub(super) fn check_emptied(
         &self,
         key: &ObjectKey,
         state: &ObjectState,

@@ -42,7 +42,7 @@ pub(super) fn write<'a>(
         precedence: Precedence::Newest,
         rule,
         max_siblings,
-        is_seen_outdated: false,
+        is_read_stale: false,
         undisputed_time: None,
     }
 }

@@ -30,7 +30,7 @@ pub struct Write<'a> {
     pub context: Context,
     pub value: NewValue,
     /// Whether a typed change is based on a read from before this replica's collection round (rule 13).
-    pub is_seen_outdated: bool,
+    pub is_read_stale: bool,
     /// The latest time that no clock disputes. Only set while clocks disagree (safety rule 25).
     pub undisputed_time: Option<WallTime>,
     /// The write's rank under last-write-wins.
@@ -141,7 +141,7 @@ impl Write<'_> {
             NewValue::Value(value) => Content::Value(value),
             NewValue::Tombstone => Content::Tombstone,
             NewValue::Typed(change) => {
-                let state = merge_seen(state, &change, self.is_seen_outdated)?;
+                let state = merge_seen(state, &change, self.is_read_stale)?;
                 if self
                     .undisputed_time
                     .is_some_and(|time| change.removes_disputed(&state, wall, time))

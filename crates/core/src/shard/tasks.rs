@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::ShardConfig;
 use super::after_sync::AfterSync;
 use super::collect::Collections;
-use super::transfer::{Transfers, is_old_pair};
+use super::transfer::{Transfers, are_old_co_owners};
 use crate::coordinator::read_repair::ReadRepair;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
@@ -349,7 +349,7 @@ impl Tasks {
             ring.table.get(outcome.partition.index()).is_some_and(|owners| owners.contains(&pair.1))
         };
         if !cx.view.ring.as_ref().is_some_and(|ring| is_owner(ring))
-            && !is_old_pair(pair.0, pair.1, cx.view)
+            && !are_old_co_owners(pair.0, pair.1, cx.view)
         {
             return;
         }

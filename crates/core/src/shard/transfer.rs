@@ -189,7 +189,7 @@ impl Transfers {
 
 /// Whether this node and the peer are both old owners of a moving partition. Old owners keep repairing each
 /// other for as long as they may serve reads or be pulled from by new owners.
-pub(super) fn is_old_pair(partition: Partition, peer: NodeId, view: &View) -> bool {
+pub(super) fn are_old_co_owners(partition: Partition, peer: NodeId, view: &View) -> bool {
     let are_old_owners = |transition: &Transition| {
         let old = transition.old_owners(partition);
         let serves_reads = transition.level(partition) < Some(MoveLevel::New);
@@ -198,13 +198,13 @@ pub(super) fn is_old_pair(partition: Partition, peer: NodeId, view: &View) -> bo
     peer != view.me && view.transition.as_deref().is_some_and(are_old_owners)
 }
 
-/// All pairs of this shard for which [`is_old_pair`] is true.
+/// All pairs of this shard for which [`are_old_co_owners`] is true.
 fn old_pairs(slot: ShardSlot, view: &View) -> Vec<Pair> {
     let Some(transition) = &view.transition else { return Vec::new() };
     let local = transition.moving().filter(|(partition, _)| slot.owns(*partition));
     local
         .flat_map(|(p, _)| transition.old_owners(p).iter().map(move |&owner| (p, owner)))
-        .filter(|&(partition, peer)| is_old_pair(partition, peer, view))
+        .filter(|&(partition, peer)| are_old_co_owners(partition, peer, view))
         .collect()
 }
 

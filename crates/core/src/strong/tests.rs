@@ -271,7 +271,7 @@ impl World {
         }
     }
 
-    fn on_request(&mut self, from: NodeId, to: NodeId, rpc_id: u64, on_request: &PaxosRequest) {
+    fn on_request(&mut self, from: NodeId, to: NodeId, rpc_id: u64, request: &PaxosRequest) {
         let bug = self.bug;
         let node = self.node(to);
         let mut held = node.held.clone();
@@ -279,11 +279,11 @@ impl World {
             held.durable = held.newest.clone();
         }
         let key = Bytes::from_static(KEY);
-        let verdict = match node.acceptor.on_request(&key, on_request, &held, 0) {
+        let verdict = match node.acceptor.on_request(&key, request, &held, 0) {
             AcceptorAction::RaiseCeiling(ceiling) => {
                 node.ceiling = ceiling;
                 node.acceptor.raise_ceiling(ceiling);
-                node.acceptor.on_request(&key, on_request, &held, 0)
+                node.acceptor.on_request(&key, request, &held, 0)
             }
             verdict => verdict,
         };
@@ -292,7 +292,7 @@ impl World {
             AcceptorAction::Ignore => return,
             AcceptorAction::Write(state) => {
                 node.held.newest = state;
-                if matches!(on_request, PaxosRequest::Copy(_)) {
+                if matches!(request, PaxosRequest::Copy(_)) {
                     return;
                 }
                 node.pending_acks.push((from, rpc_id));

@@ -95,8 +95,9 @@ fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     reconcile_with_ring(&mut config, &identity);
     let (store, claim) = claim_store(&config.engine, &data_dir, &mut identity)?;
     log_startup(&config, &identity, claim, &data_dir);
-    let standing = claim.standing();
-    NodeParts { config, clock, data_dir, listener, identity, store, standing, random }.assemble()
+    let store_condition = claim.store_condition();
+    NodeParts { config, clock, data_dir, listener, identity, store, store_condition, random }
+        .assemble()
 }
 
 fn validate(config: &NodeConfig) -> Result<(), StartError> {
@@ -279,7 +280,7 @@ struct NodeParts {
     listener: TcpListener,
     identity: Identity,
     store: Arc<dyn Store>,
-    standing: StoreCondition,
+    store_condition: StoreCondition,
     random: Random,
 }
 
@@ -309,7 +310,7 @@ impl NodeParts {
             counters: Arc::clone(&counters.shards),
             random: self.random.child("shards"),
             store_dir: self.data_dir.store(),
-            standing: self.standing,
+            store_condition: self.store_condition,
         }));
         let writer = self.spawn_writer(&writes, &shards, &counters.writer, &me)?;
         let (saver, saver_thread) = {

@@ -422,13 +422,13 @@ impl CoreLoop {
     }
 
     #[cold]
-    fn respond(&mut self, id: QueryId, mut respond: QueryResponse) {
-        if let QueryResponse::Status(status) = &mut respond {
+    fn respond(&mut self, id: QueryId, mut response: QueryResponse) {
+        if let QueryResponse::Status(status) = &mut response {
             self.traffic.add_to(&mut status.background);
         }
         if let Some(reply) = self.queries.remove(&id) {
             // The caller may have timed out.
-            let _ = reply.send(respond);
+            let _ = reply.send(response);
         }
     }
 

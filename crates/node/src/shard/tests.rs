@@ -57,7 +57,7 @@ fn shards(me: &Arc<Me>) -> Shards {
         counters: (0..me.shards).map(|_| Arc::default()).collect(),
         random: Random::from_seed([0; 32]),
         store_dir: PathBuf::new(),
-        standing: StoreCondition::Intact,
+        store_condition: StoreCondition::Intact,
     })
 }
 

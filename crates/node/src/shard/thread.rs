@@ -45,7 +45,7 @@ impl Setup {
             shards: parts.me.shards,
             sealer,
             boot: parts.me.boot,
-            store: parts.standing,
+            store: parts.store_condition,
             hint_limits: node.hint_limits,
             cache_bytes: node.cache_bytes / u64::from(parts.me.shards),
             scrub_interval: node.scrub_interval,

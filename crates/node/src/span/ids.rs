@@ -21,7 +21,7 @@ pub struct TraceId(u128);
 pub struct SpanId(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct SpanName {
+pub struct SpanIds {
     pub trace: TraceId,
     pub span: SpanId,
 }
@@ -64,7 +64,7 @@ impl SpanId {
     }
 }
 
-impl SpanName {
+impl SpanIds {
     /// The span that covers the whole request, as seen by the client API.
     pub(crate) fn root(coordinator: NodeId, request: RequestId) -> Self {
         Self::seeded(ROOT_SEED, coordinator, request)
@@ -112,8 +112,8 @@ mod tests {
     #[test]
     fn derived_ids_are_stable() {
         let (node, request) = (NodeId::new(0x0123_4567_89ab_cdef), RequestId::new(3, 77));
-        let root = SpanName::root(node, request);
-        let coordinator = SpanName::coordinator(node, request);
+        let root = SpanIds::root(node, request);
+        let coordinator = SpanIds::coordinator(node, request);
         assert_eq!(root.trace, coordinator.trace);
         assert_ne!(root.span, coordinator.span);
         assert_eq!(format!("{:?}", root.trace), "TraceId(ad9a42bf22f89873013c0de5ae8c3d52)");

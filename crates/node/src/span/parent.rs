@@ -1,12 +1,12 @@
 //! Parses the W3C Trace Context `traceparent` header, which links a request to the client's trace.
 
-use super::{SpanId, SpanName, TraceId};
+use super::{SpanId, SpanIds, TraceId};
 
 /// A client's span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceParent {
     /// The client's span that is the parent of the request.
-    pub name: SpanName,
+    pub name: SpanIds,
     /// Whether the client records its trace.
     pub sampled: bool,
 }
@@ -22,7 +22,7 @@ impl TraceParent {
         let span = SpanId::new(parse_hex(fields.next()?, 16)? as u64)?;
         let flags = parse_hex(fields.next()?, 2)?;
         let is_supported = version == 0 && fields.next().is_none() || (1..0xff).contains(&version);
-        is_supported.then_some(Self { name: SpanName { trace, span }, sampled: flags & 1 == 1 })
+        is_supported.then_some(Self { name: SpanIds { trace, span }, sampled: flags & 1 == 1 })
     }
 }
 

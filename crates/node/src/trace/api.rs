@@ -5,7 +5,7 @@ use stator_core::object::ObjectKey;
 use crate::me::Me;
 use crate::request_tag::RequestTag;
 use crate::slow::FinishedRequest;
-use crate::span::{Span, SpanName, Traces};
+use crate::span::{Span, SpanIds, Traces};
 use crate::stats::RequestOutcome;
 
 impl Traces {
@@ -37,7 +37,7 @@ impl Traces {
 }
 
 fn request_span(
-    name: SpanName,
+    name: SpanIds,
     me: &Me,
     request: &FinishedRequest,
     key: Option<&ObjectKey>,

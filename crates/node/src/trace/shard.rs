@@ -16,7 +16,7 @@ use stator_core::protocol::request::{ClientRequestId, ClientResult, RequestError
 use stator_core::time::{Deadline, Instant};
 
 use crate::me::Me;
-use crate::span::{Span, SpanName};
+use crate::span::{Span, SpanIds};
 use crate::stats::OperationKind;
 
 /// The age after which an unfinished request's state is dropped.
@@ -47,7 +47,7 @@ enum StepScope {
     /// A traced request that this shard coordinates.
     Coordinating(Origin),
     /// Another node's traced request.
-    Serving(SpanName),
+    Serving(SpanIds),
 }
 
 /// The source of a request that this shard coordinates.
@@ -68,14 +68,14 @@ struct CoordinatorSpan {
 
 struct ReplicaSpan {
     title: &'static str,
-    name: SpanName,
+    name: SpanIds,
     started_at: Instant,
     key: Option<ObjectKey>,
     owner: Option<NodeId>,
 }
 
 struct SyncSpan {
-    parent: SpanName,
+    parent: SpanIds,
     started_at: Instant,
 }
 
@@ -156,11 +156,11 @@ impl ShardTracer {
         title: &'static str,
         key: Option<&ObjectKey>,
         owner: Option<NodeId>,
-    ) -> Option<SpanName> {
+    ) -> Option<SpanIds> {
         if !self.me.traces.is_sampled(from, request) {
             return None;
         }
-        let name = SpanName::coordinator(from, request).new_span();
+        let name = SpanIds::coordinator(from, request).new_span();
         let started_at = self.me.clock.instant();
         let pending = ReplicaSpan { title, name, started_at, key: key.cloned(), owner };
         // If a request is repeated, or sent for a second owner, its span ends with the first response.
@@ -190,7 +190,7 @@ impl ShardTracer {
             self.start_coordinator_span(origin, title, request);
         }
         if let Some(ticket) = self.unassigned_ticket.take() {
-            self.start_sync_span(ticket, SpanName::coordinator(self.me.node, request));
+            self.start_sync_span(ticket, SpanIds::coordinator(self.me.node, request));
         }
     }
 
@@ -222,7 +222,7 @@ impl ShardTracer {
         }
     }
 
-    fn start_sync_span(&mut self, ticket: Ticket, parent: SpanName) {
+    fn start_sync_span(&mut self, ticket: Ticket, parent: SpanIds) {
         let started_at = self.me.clock.instant();
         self.syncs.push_back((ticket, SyncSpan { parent, started_at }));
     }
@@ -273,7 +273,7 @@ impl ShardTracer {
         let Some(pending) = self.replica_spans.remove(&(from, request)) else { return };
         let mut span = self
             .span(pending.name, pending.title, pending.started_at)
-            .with_parent(SpanName::coordinator(from, request))
+            .with_parent(SpanIds::coordinator(from, request))
             .with_server_kind()
             .with_text("stator.coordinator", from.to_string());
         if let Some(key) = &pending.key {
@@ -293,7 +293,7 @@ impl ShardTracer {
         &mut self,
         client: ClientRequestId,
         result: &ClientResult,
-    ) -> Option<SpanName> {
+    ) -> Option<SpanIds> {
         if self.coordinator_spans.is_empty() {
             return None;
         }
@@ -304,7 +304,7 @@ impl ShardTracer {
             Response::List(_) | Response::Keys(_) | Response::Changes(_) => None,
         });
         let first_id = self.end_coordinator_spans(Origin::Client(client), acked)?;
-        Some(SpanName::root(self.me.node, first_id))
+        Some(SpanIds::root(self.me.node, first_id))
     }
 
     /// Ends the spans of a request coordinated here. On success, `outcome` has the number of replicas that
@@ -319,7 +319,7 @@ impl ShardTracer {
         let me = self.me.node;
         for attempt in &attempts {
             self.origins.remove(&attempt.request);
-            let name = SpanName::coordinator(me, attempt.request);
+            let name = SpanIds::coordinator(me, attempt.request);
             let mut span = self.span(name, attempt.title, attempt.started_at);
             if let Some(ended_at) = attempt.ended_at {
                 span.ended_at = self.me.clock.to_system_time(ended_at);
@@ -327,11 +327,11 @@ impl ShardTracer {
             span = match origin {
                 // Only the first attempt is a child of the root span. Later attempts link to the first.
                 Origin::Client(_) if attempt.request == first_id => {
-                    span.with_parent(SpanName::root(me, first_id))
+                    span.with_parent(SpanIds::root(me, first_id))
                 }
-                Origin::Client(_) => span.with_link(Some(SpanName::coordinator(me, first_id))),
+                Origin::Client(_) => span.with_link(Some(SpanIds::coordinator(me, first_id))),
                 Origin::Node(from, remote_id) => {
-                    let remote_span = SpanName::coordinator(from, remote_id);
+                    let remote_span = SpanIds::coordinator(from, remote_id);
                     span.with_link(Some(remote_span))
                         .with_text("stator.coordinator", from.to_string())
                 }
@@ -363,7 +363,7 @@ impl ShardTracer {
     }
 
     /// Creates a span that ends now.
-    fn span(&self, name: SpanName, title: &'static str, started_at: Instant) -> Span {
+    fn span(&self, name: SpanIds, title: &'static str, started_at: Instant) -> Span {
         let clock = &self.me.clock;
         let span = Span::new(name, title, started_at, clock.instant(), clock);
         span.with_text("stator.node", self.me.node.to_string())

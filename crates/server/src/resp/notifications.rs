@@ -138,7 +138,7 @@ impl Database {
         }
         let learn = async {
             let _ = stage.subscribe().wait_for(|stage| *stage == Stage::Following).await;
-            self.learn_expiries().await;
+            self.run_expiry_scans().await;
         };
         tokio::join!(self.follow(since, &stage), learn, self.expire());
     }

@@ -14,7 +14,7 @@ use super::semaphore::{Permit, Semaphore};
 
 const MAX_WIDTH: usize = 32;
 /// Replies up to this size widen the window.
-const SMALL_BYTES: usize = 16 * 1024;
+const MAX_SMALL_BYTES: usize = 16 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Window {
@@ -74,7 +74,7 @@ impl Window {
     pub(super) fn expected_size(&self) -> ExpectedSize {
         match self.last_size.load(Ordering::Relaxed) {
             UNKNOWN => ExpectedSize::Unknown,
-            bytes if bytes > SMALL_BYTES => ExpectedSize::Large(bytes),
+            bytes if bytes > MAX_SMALL_BYTES => ExpectedSize::Large(bytes),
             _ => ExpectedSize::Small,
         }
     }
@@ -83,7 +83,7 @@ impl Window {
     pub(super) fn on_reply(&self, permit: Option<Permit<'_>>, bytes: usize) {
         let width = self.width.load(Ordering::Relaxed);
         self.last_size.store(bytes, Ordering::Relaxed);
-        if bytes > SMALL_BYTES {
+        if bytes > MAX_SMALL_BYTES {
             // Only free permits can be removed here. Permits in use are removed when their operations get
             // large replies.
             let mut removed = self.permits.forget_permits(width.saturating_sub(1));

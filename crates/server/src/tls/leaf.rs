@@ -44,7 +44,7 @@ impl Leaf {
 
     /// Checks whether clients that accept `in_use` would reject this certificate, and if so, returns the
     /// reason.
-    pub(super) fn worse_than(&self, in_use: &Self, now: WallTime) -> Option<String> {
+    pub(super) fn regression_from(&self, in_use: &Self, now: WallTime) -> Option<String> {
         let defect = self.defect.filter(|_| in_use.defect.is_none());
         let cause = defect.or_else(|| self.validity_error(now));
         cause.filter(|_| in_use.validity_error(now).is_none()).map(str::to_owned)

@@ -93,7 +93,7 @@ impl World {
             return false;
         }
         let started = match self.rng.below(10) {
-            0..=2 => self.join_spare(&members),
+            0..=2 => self.join_spare(),
             3 | 4 => self.remove_member(&members),
             5 => self.replace_member(&members),
             6 => self.kill_member(&members),
@@ -159,7 +159,7 @@ impl World {
         (0..self.nodes.len()).find(is_unused)
     }
 
-    fn join_spare(&mut self, _: &[usize]) -> bool {
+    fn join_spare(&mut self) -> bool {
         let Some(spare) = self.find_spare() else { return false };
         self.nodes[spare].is_absent = false;
         self.start(spare);

@@ -90,9 +90,9 @@ impl World {
         let peer = self.layout.nodes[direction.to];
         // Releases with the same feature level must always be compatible, because heartbeats can't tell them
         // apart.
-        let must_suit = release.feature_level() == sender.release.feature_level()
+        let must_be_compatible = release.feature_level() == sender.release.feature_level()
             || self.releases.is_known(self.now, sender.process(), shard, peer);
-        if release < sender.release && must_suit {
+        if release < sender.release && must_be_compatible {
             self.stats.frames_to_old_nodes += 1;
             if !release.understands(message) {
                 self.report_message(

@@ -51,7 +51,7 @@ pub(super) fn open(dir: &Path, settings: &FjallSettings) -> Result<FjallStore, O
     };
     let database = retry_while_busy(open, |error| matches!(error, fjall::Error::Locked))
         .map_err(|error| OpenError::from_engine(dir, error))?;
-    let keyspaces = PerKeyspace::try_make(|keyspace| {
+    let keyspaces = PerKeyspace::try_from_fn(|keyspace| {
         database.keyspace(keyspace.name(), || options(keyspace, settings))
     })
     .map_err(|error| OpenError::from_engine(dir, error))?;
@@ -60,7 +60,7 @@ pub(super) fn open(dir: &Path, settings: &FjallSettings) -> Result<FjallStore, O
         dir: dir.to_path_buf(),
         database,
         keyspaces,
-        buffer_bytes: PerKeyspace::make(|keyspace| settings.buffer_bytes(keyspace)),
+        buffer_bytes: PerKeyspace::from_fn(|keyspace| settings.buffer_bytes(keyspace)),
         journal,
         torn_tail,
         poison: Poison::default(),

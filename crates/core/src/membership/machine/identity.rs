@@ -94,7 +94,7 @@ impl Membership {
 
     /// Checks a peer's copy of this node's fact, and removes it from `facts`, since only this node may update
     /// it. Returns whether the node may keep running.
-    pub(super) fn check_facts(&mut self, facts: &mut Facts) -> bool {
+    pub(super) fn screen_facts(&mut self, facts: &mut Facts) -> bool {
         let Some(fact) = facts.nodes.remove(&self.config.me) else { return true };
         if fact.version.boot > self.config.boot {
             return self.stop(STALE_IDENTITY);

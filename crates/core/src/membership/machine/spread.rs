@@ -189,7 +189,7 @@ impl Membership {
 
     pub(super) fn on_delta(&mut self, from: NodeId, facts: &Facts, wants: Option<FactsDigest>) {
         let mut facts = facts.clone();
-        if !self.check_facts(&mut facts) {
+        if !self.screen_facts(&mut facts) {
             return;
         }
         self.merge_facts(&facts);
@@ -205,7 +205,7 @@ impl Membership {
 
     pub(super) fn on_push(&mut self, from: NodeId, number: u64, facts: &Facts) {
         let mut facts = facts.clone();
-        if !self.check_facts(&mut facts) {
+        if !self.screen_facts(&mut facts) {
             return;
         }
         self.merge_facts(&facts);

@@ -45,7 +45,7 @@ pub(super) struct LatencyGauge {
     /// When the first sample was taken.
     since: Instant,
     /// Whether there was significant background work since the first sample.
-    is_disturbed: bool,
+    had_background_load: bool,
     /// The tail latency with little background work, in microseconds. `None` until it has been measured.
     baseline: Option<u64>,
 }
@@ -56,7 +56,7 @@ impl Default for LatencyGauge {
             counts: [0; BINS],
             samples: 0,
             since: Instant::default(),
-            is_disturbed: false,
+            had_background_load: false,
             baseline: None,
         }
     }
@@ -81,13 +81,13 @@ impl LatencyGauge {
     /// Evaluates and clears the samples, if there are enough. `is_calm` means that there was hardly any
     /// background work.
     pub(super) fn evaluate(&mut self, now: Instant, is_calm: bool) -> Option<LatencyLevel> {
-        self.is_disturbed |= self.samples > 0 && !is_calm;
+        self.had_background_load |= self.samples > 0 && !is_calm;
         let timed_out = now.since(self.since) >= SAMPLING_TIMEOUT;
         if self.samples < TARGET_SAMPLES && !timed_out {
             return None;
         }
         let tail = (self.samples >= MIN_SAMPLES).then(|| self.tail());
-        let is_calm = !std::mem::take(&mut self.is_disturbed);
+        let is_calm = !std::mem::take(&mut self.had_background_load);
         (self.counts, self.samples) = ([0; BINS], 0);
         Some(self.compare(tail?, is_calm))
     }

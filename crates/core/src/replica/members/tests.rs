@@ -43,10 +43,10 @@ impl SetFixture {
         &mut self,
         key: &ObjectKey,
         change: Change,
-        is_seen_outdated: bool,
+        is_read_stale: bool,
     ) -> Result<(), MintError> {
         let (value, mut out) = (NewValue::Typed(Box::new(change)), Effects::new());
-        let write = Write { value, is_seen_outdated, ..write(key, "", Context::default(), 100) };
+        let write = Write { value, is_read_stale, ..write(key, "", Context::default(), 100) };
         self.replica.mint(WallTime::default(), write, WAITER, &self.disk, &mut out)?;
         self.replica.on_synced(self.disk.apply(&mut out).expect("a batch"));
         Ok(())

@@ -26,7 +26,7 @@ impl LwwReplica {
             precedence,
             rule: ConflictRule::LastWriteWins,
             max_siblings: 100,
-            is_seen_outdated: false,
+            is_read_stale: false,
             undisputed_time: None,
         };
         self.counter += 1;

@@ -128,17 +128,17 @@ impl StrongKeys {
     fn respond(
         &mut self,
         requester: Requester,
-        respond: Result<PaxosResponse, Epoch>,
+        result: Result<PaxosResponse, Epoch>,
         host: &mut Host<'_, '_>,
     ) {
         let Requester { node, request, number } = requester;
         if node == host.view().me {
-            return self.on_paxos_response(request, node, number, respond, host);
+            return self.on_paxos_response(request, node, number, result, host);
         }
         let mark = host.mark_for(node);
         host.cx().send(
             node,
-            ShardMessage::PaxosResponse { request, number, response: Box::new(respond), mark },
+            ShardMessage::PaxosResponse { request, number, response: Box::new(result), mark },
         );
     }
 

@@ -90,7 +90,7 @@ fn replica_span_ends_with_durable_ack() {
     let [sync_span, replica_span] = &spans.take()[..] else { panic!("two spans") };
     assert_eq!((sync_span.title, replica_span.title), ("sync", "replicate"));
     assert_eq!(sync_span.parent, Some(replica_span.name));
-    assert_eq!(replica_span.parent, Some(SpanName::coordinator(PEER, request)));
+    assert_eq!(replica_span.parent, Some(SpanIds::coordinator(PEER, request)));
     assert!(is_empty(&tracer));
 }
 
@@ -137,7 +137,7 @@ fn failed_request_span_records_error() {
     tracer.on_set_timer(Timer::Deadline(request));
     let error = RequestError::ReadTimeout { needed: 2, received: 1 };
     let root = tracer.on_reply(ClientRequestId(4), &Err(error.clone()));
-    assert_eq!(root, Some(SpanName::root(ME, request)));
+    assert_eq!(root, Some(SpanIds::root(ME, request)));
     let [span] = &spans.take()[..] else { panic!("one span") };
     assert_eq!((span.title, span.parent), ("coordinate get", root));
     assert_eq!(span.failure, Some(error.to_string()));

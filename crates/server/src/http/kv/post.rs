@@ -46,7 +46,7 @@ pub(super) async fn post(api: &ApiState, key: ObjectKey, request: Request) -> Ha
             ));
         }
     };
-    let guard = conditions.into_guard(api, &parts.headers, &params, &mutation);
+    let guard = conditions.into_preconditions(api, &parts.headers, &params, &mutation);
     let result = api.db(options).write(key, mutation, guard).await;
     respond(result.map_err(Problem::from_write)?, add.is_some())
 }

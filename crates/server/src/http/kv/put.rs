@@ -26,7 +26,7 @@ pub(super) async fn put(api: &ApiState, key: ObjectKey, request: Request) -> Han
     let buffered = body::read_object(api, &parts.headers, &mut body).await?;
     value.bytes = buffered.bytes.clone();
     let mutation = Mutation::Put(value, expiry);
-    let guard = conditions.into_guard(api, &parts.headers, &params, &mutation);
+    let guard = conditions.into_preconditions(api, &parts.headers, &params, &mutation);
     respond(api.db(options).write(key, mutation, guard).await.map_err(Problem::from_write)?, false)
 }
 
@@ -47,8 +47,12 @@ pub(super) async fn delete(
     params: &QueryParams,
     headers: &HeaderMap,
 ) -> HandlerResult {
-    let guard =
-        Conditions::parse(&key, headers)?.into_guard(api, headers, params, &Mutation::Delete);
+    let guard = Conditions::parse(&key, headers)?.into_preconditions(
+        api,
+        headers,
+        params,
+        &Mutation::Delete,
+    );
     let db = api.db(params.db_options()?);
     respond(db.write(key, Mutation::Delete, guard).await.map_err(Problem::from_write)?, false)
 }

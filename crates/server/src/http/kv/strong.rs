@@ -75,7 +75,7 @@ impl Conditions {
         if key.bucket().is_strong() { Self::parse(key, headers) } else { Self::for_update(headers) }
     }
 
-    pub(super) fn into_guard(
+    pub(super) fn into_preconditions(
         self,
         api: &ApiState,
         headers: &HeaderMap,

@@ -99,7 +99,7 @@ impl Database {
     }
 
     /// Rescans the database whenever the tracked expiries are about to run out.
-    pub(super) async fn learn_expiries(&self) {
+    pub(super) async fn run_expiry_scans(&self) {
         loop {
             let unknown_from = self
                 .expiries()

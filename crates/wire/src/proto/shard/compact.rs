@@ -168,12 +168,12 @@ impl Writer<'_> {
     }
 
     #[inline]
-    fn varint(&mut self, mut varint: u64) -> &mut Self {
-        while varint >= 0x80 {
-            self.fixed(&[varint as u8 | 0x80]);
-            varint >>= 7;
+    fn varint(&mut self, mut value: u64) -> &mut Self {
+        while value >= 0x80 {
+            self.fixed(&[value as u8 | 0x80]);
+            value >>= 7;
         }
-        self.fixed(&[varint as u8])
+        self.fixed(&[value as u8])
     }
 
     fn code(&mut self, value: impl Code) -> &mut Self {

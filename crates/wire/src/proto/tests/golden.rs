@@ -67,9 +67,9 @@ impl Golden {
         }
     }
 
-    fn add_bytes(&mut self, name: &str, add_bytes: &[u8]) {
+    fn add_bytes(&mut self, name: &str, bytes: &[u8]) {
         write!(self.0, "{name}:").unwrap();
-        for byte in add_bytes {
+        for byte in bytes {
             write!(self.0, " {byte:02x}").unwrap();
         }
         self.0.push('\n');

@@ -365,8 +365,8 @@ impl World {
 
 /// The approximate size of a message on the wire, in bytes.
 pub(crate) fn size(message: &ShardMessage) -> usize {
-    let state_size = |key: &ObjectKey, state_size: &EncodedState| {
-        key.bucket().as_bytes().len() + key.key().as_bytes().len() + state_size.as_bytes().len() + 8
+    let state_size = |key: &ObjectKey, state: &EncodedState| {
+        key.bucket().as_bytes().len() + key.key().as_bytes().len() + state.as_bytes().len() + 8
     };
     32 + match message {
         ShardMessage::Exchange { body, .. } => match body {
