@@ -60,6 +60,11 @@ struct World {
     clients: [(Context, Vec<u64>); 3],
     /// For each write, the writes that its writer had actually seen.
     ancestors: Vec<Vec<u64>>,
+    /// The siblings of each client's last read, until its next write.
+    last_reads: [Vec<u64>; 3],
+    /// Writes that were read and then overwritten. A put's context is weaker: its extra dots replace only
+    /// the siblings that the minting replica has.
+    replaced: Vec<u64>,
 }
 
 impl World {
@@ -70,6 +75,8 @@ impl World {
             counters: [0; 3],
             clients: Default::default(),
             ancestors: Vec::new(),
+            last_reads: Default::default(),
+            replaced: Vec::new(),
         }
     }
 
@@ -100,6 +107,10 @@ impl World {
         let number = self.ancestors.len() as u64;
         let (context, history) =
             if with_context { self.clients[client].clone() } else { Default::default() };
+        let read = std::mem::take(&mut self.last_reads[client]);
+        if with_context {
+            self.replaced.extend(read);
+        }
         self.counters[replica] += 1;
         let dot = Dot { actor: ActorId::new(replica as u64), counter: self.counters[replica] };
         let content = if tombstone { Content::Tombstone } else { value(&number.to_string()) };
@@ -125,6 +136,7 @@ impl World {
                 }
                 Op::Read { replica, client } => {
                     let state = self.replicas[replica].clone();
+                    self.last_reads[client] = Self::write_numbers(&state);
                     self.clients[client] =
                         (Context::from_state(&state), self.causal_history(&state));
                 }
@@ -146,7 +158,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     /// Checks safety rules 4 and 5 for a single object: a write disappears only if some writer had actually
-    /// seen it, and stays only if no known write covers it. Guards against the pitfalls of plain vector
+    /// seen it, and never stays once it was read and overwritten. Guards against the pitfalls of plain vector
     /// clocks, sibling explosion and forged contexts.
     #[test]
     fn no_write_is_lost_or_resurrected(ops in prop::collection::vec(any_op(), 1..60)) {
@@ -156,7 +168,7 @@ proptest! {
         let superseded: Vec<u64> = world.ancestors.iter().flatten().copied().collect();
         for write in 0..world.ancestors.len() as u64 {
             prop_assert!(
-                !(survivors.contains(&write) && superseded.contains(&write)),
+                !(survivors.contains(&write) && world.replaced.contains(&write)),
                 "write {write} is resurrected: {survivors:?}"
             );
             prop_assert!(
