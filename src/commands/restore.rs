@@ -26,7 +26,7 @@ const RETRY_ADVICE: &str = "run it again: what was restored is kept";
 pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     let started = Instant::now();
     let target = Target::open(&args.target, target_options(&args.key, &args.connection)).await?;
-    let backup = target.backup(args.at).await?;
+    let backup = target.find_backup(args.at).await?;
     let time = backup.started_at();
     let parts: Vec<Selector> = args.only.iter().map(|text| Selector::parse(text)).collect();
     check_buckets(&backup, &parts)?;

@@ -1,10 +1,10 @@
-//! Imports files from a directory ([`dir`]), JSON or CSV records, or Redis keys.
+//! Imports objects from a directory ([`dir`]), a JSON or CSV file, or Redis.
 //!
 //! ```text
 //! intake, store, totals    store a source's objects, and account for every record
 //! text, json, csv          decode a file and split it into records
 //! lines, records           turn those into objects: lines of an export, or plain records with a key field
-//! rdb, aof, redis, keys    read the files and servers of Redis
+//! rdb, aof, redis, keys    read Redis dump files and live servers
 //! copy                     mirrors one bucket to another
 //! ```
 

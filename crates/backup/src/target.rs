@@ -284,7 +284,7 @@ impl Target {
     }
 
     /// Reads the latest backup that started at or before `time`, or the latest overall if `time` is `None`.
-    pub async fn backup(&self, time: Option<Time>) -> Result<Backup, Failure> {
+    pub async fn find_backup(&self, time: Option<Time>) -> Result<Backup, Failure> {
         let times = self.backups().await?;
         let manifest =
             match times.iter().rfind(|started_at| time.is_none_or(|time| **started_at <= time)) {

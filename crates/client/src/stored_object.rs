@@ -27,7 +27,7 @@ const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 /// An object with all its values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredObject {
-    /// Covers all values. Pass it to the next put.
+    /// The causal context of this read. Pass it to the next put to replace all values.
     pub context: Option<Context>,
     /// The object's entity tag. For a strong key, this is its version.
     pub etag: Option<String>,

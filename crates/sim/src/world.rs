@@ -97,17 +97,17 @@ pub enum Life {
     TwoLosses,
     /// Like swarm, with continuous ring changes, often distant zones, and no damaged objects
     Elastic,
-    /// Adds strong keys to swarm (odd seeds) or elastic (even seeds)
+    /// Adds strong keys to `swarm` (odd seeds) or `elastic` (even seeds)
     Strong,
     /// Like elastic, with users created, changed and removed on all sides of a network partition
     Users,
-    /// Adds backups to swarm (odd seeds) or elastic (even seeds)
+    /// Adds backups to `swarm` (odd seeds) or `elastic` (even seeds)
     Backups,
-    /// Adds change feed consumers to elastic, or to swarm for every fourth seed
+    /// Adds change feed consumers to `elastic`, or to `swarm` for every fourth seed
     Feed,
-    /// Adds counters, sets and maps to swarm (odd seeds) or elastic (even seeds)
+    /// Adds counters, sets and maps to `swarm` (odd seeds) or `elastic` (even seeds)
     Types,
-    /// Adds real Redis commands to swarm (odd seeds) or elastic (even seeds)
+    /// Adds real Redis commands to `swarm` (odd seeds) or `elastic` (even seeds)
     Commands,
     /// Adds listings and buckets that are dropped or made strong to elastic, or to swarm for every fourth
     /// seed
@@ -558,7 +558,7 @@ impl World {
             Event::Committed(process) => self.on_committed(process),
             Event::Synced(process) => self.on_synced(process),
             Event::CheckLink(direction) => self.check_link(direction),
-            Event::Detect(direction) => self.detect(direction),
+            Event::Detect(direction) => self.update_suspicion(direction),
             Event::InjectFault(kind) => self.on_fault_due(kind),
             Event::Cut(direction, until) => self.cut(direction, until),
             Event::Recover(node) => self.recover(node),

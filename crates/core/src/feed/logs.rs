@@ -123,7 +123,7 @@ impl NodeLogs {
     }
 
     /// Whether all the node's logs were read to the end since the gap count reached `gaps`.
-    fn is_read_after(&self, gaps: u64) -> bool {
+    fn is_caught_up_since(&self, gaps: u64) -> bool {
         self.logs
             .iter()
             .all(|log| log.activity_at_end.is_some_and(|activity| activity.gaps == gaps))
@@ -181,14 +181,14 @@ impl Logs {
         // Nodes that joined and left while the client was disconnected.
         let unseen_removed = (ring.removed.len() as u64).saturating_sub(known_removed);
         let gaps = self.activity.gaps;
-        let is_exhausted = |node: &NodeLogs| node.is_read_after(gaps) || node.is_unreachable();
+        let is_exhausted = |node: &NodeLogs| node.is_caught_up_since(gaps) || node.is_unreachable();
         let (mut removed, mut lost) = (unseen_removed, unseen_removed);
         for (_, node) in self
             .nodes
             .extract_if(.., |_, node| node.has_left && node.is_idle() && is_exhausted(node))
         {
             removed += 1;
-            lost += u64::from(node.coverage == Coverage::Gap || !node.is_read_after(gaps));
+            lost += u64::from(node.coverage == Coverage::Gap || !node.is_caught_up_since(gaps));
         }
         self.removed_nodes += removed;
         self.lost_logs += lost;
@@ -218,7 +218,7 @@ impl Logs {
         let may_have_missed = gaps >= u64::from(ring.lowest_replicas())
             || gaps > 0 && count_with(Coverage::Complete) == 0;
         if !may_have_missed
-            && self.nodes.values().all(|node| node.is_read_after(self.activity.gaps))
+            && self.nodes.values().all(|node| node.is_caught_up_since(self.activity.gaps))
         {
             self.lost_logs = 0;
             self.nodes.values_mut().for_each(|node| node.coverage = Coverage::Complete);

@@ -45,7 +45,7 @@ pub struct NodeFact {
     pub shards: u8,
     /// The newest ring that the node knows.
     pub ring: RingVersion,
-    /// How many votes the node has cast in registers (a safeguard, rule 19).
+    /// How many votes the node has cast on ring changes. Peers use it to detect a rollback (rule 19).
     pub votes: u64,
     /// The node's progress in a ring change that moves partitions (rule 17).
     pub progress: MoveReport,

@@ -67,8 +67,8 @@ impl Acceptor {
         self.ceiling = self.ceiling.max(ceiling);
     }
 
-    /// Handles a request for a store key. All rounds up to `collected` count as promised, because their
-    /// states may have been dropped (rule 13, collection).
+    /// Handles a request for a store key. Ballot rounds up to `collected` count as promised, because
+    /// collection may have dropped the states accepted in them (rule 13).
     pub fn on_request(
         &mut self,
         key: &Bytes,

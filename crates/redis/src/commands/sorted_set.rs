@@ -362,7 +362,10 @@ enum SetOp {
 type Aggregate = fn(f64, f64) -> f64;
 
 /// Parses `[WEIGHTS weight …] [AGGREGATE SUM|MIN|MAX]` for `key_count` keys.
-fn parse_weights(mut args: &[Bytes], key_count: usize) -> Result<(Vec<f64>, Aggregate), Failure> {
+fn parse_weights_and_aggregate(
+    mut args: &[Bytes],
+    key_count: usize,
+) -> Result<(Vec<f64>, Aggregate), Failure> {
     let (mut weights, mut aggregate): (_, Aggregate) = (vec![1.0; key_count], |a, b| a + b);
     while let Some((arg, rest)) = args.split_first() {
         let values;
@@ -394,7 +397,7 @@ async fn store(call: Call<'_>, op: SetOp) -> CommandResult {
         .filter(|count| *count > 0);
     let (names, options) =
         count.and_then(|count| call.args_from(3).split_at_checked(count)).ok_or(Failure::Syntax)?;
-    let (weights, aggregate) = parse_weights(options, names.len())?;
+    let (weights, aggregate) = parse_weights_and_aggregate(options, names.len())?;
     // As in Redis, infinities that cancel each other give 0.
     let nan_to_zero = |score: f64| if score.is_nan() { 0.0 } else { score };
     let mut totals: BTreeMap<Bytes, (f64, usize)> = BTreeMap::new();

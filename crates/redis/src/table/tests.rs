@@ -41,7 +41,7 @@ fn command_names_are_unique_and_uppercase() {
 }
 
 #[test]
-fn database_and_bucket_keys_qualify_equally() {
+fn database_and_bucket_forms_name_same_key() {
     let qualified_keys = |database: u8, line: &str| {
         let arguments = request(line);
         let command = Command::lookup(&arguments).expect("it is a command");

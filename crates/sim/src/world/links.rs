@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    pub(super) fn detect(&mut self, direction: Direction) {
+    pub(super) fn update_suspicion(&mut self, direction: Direction) {
         let Direction { from, to } = direction;
         if !self.nodes[from].is_up() || self.is_elastic() {
             return;
