@@ -19,7 +19,7 @@ use crate::object::fields::{Reader, put_bytes, put_name};
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::observe::Observation;
-use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
+use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError};
 use crate::time::{Deadline, Instant};
 use crate::token::{Partition, PartitionCount, Token};
 
@@ -92,24 +92,14 @@ impl Quarantine {
         self.partitions = Some(partitions);
     }
 
-    /// Loads the quarantine from the store. Returns the partitions and keys of unreadable records.
-    pub(crate) fn load(
-        &mut self,
-        store: &dyn ReadStore,
-    ) -> Result<Vec<(Partition, Bytes)>, Unreadable> {
-        let mut unreadable = Vec::new();
+    /// Loads the quarantine from the store.
+    pub(crate) fn load(&mut self, store: &dyn ReadStore) -> Result<(), Unreadable> {
         let rows = store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX);
-        let Some(partitions) = self.partitions else { return Ok(unreadable) };
+        let Some(partitions) = self.partitions else { return Ok(()) };
         for row in rows.map_err(Unreadable::from_error)? {
-            let Some(token) = StoreKey::from_bytes(row.key.slice(PREFIX.len()..)).token() else {
-                continue;
-            };
+            let Some((store_key, name)) = recorded_object(&row, store) else { continue };
+            let Some(token) = store_key.token() else { continue };
             let partition = partitions.partition_of(token);
-            let Some((store_key, name)) = row.value.ok().and_then(|value| decode_row(&value))
-            else {
-                unreadable.push((partition, row.key));
-                continue;
-            };
             let mut entry = QuarantineEntry::new(partition, name);
             if let Some(encoded) = rewritten_state(&store_key, store) {
                 entry.is_written = true;
@@ -117,7 +107,7 @@ impl Quarantine {
             }
             self.objects.insert(store_key, entry);
         }
-        Ok(unreadable)
+        Ok(())
     }
 
     /// Returns the partition's quarantined objects that are ready to heal and have a known name.
@@ -294,6 +284,23 @@ fn row_value(store_key: &StoreKey, name: Option<&ObjectKey>) -> Bytes {
     row.freeze()
 }
 
+/// The object that a quarantine record refers to. If the record's value is damaged, its key still has the
+/// object's token and a hash of its store key.
+fn recorded_object(row: &ScanItem, store: &dyn ReadStore) -> Option<(StoreKey, Option<ObjectKey>)> {
+    row.value.as_ref().ok().and_then(decode_row).or_else(|| {
+        let token = row.key.slice_ref(row.key.strip_prefix(PREFIX)?.get(..16)?);
+        let range = KeyRange { from: token.clone(), to: token };
+        let objects = store.scan(Keyspace::Objects, &range, usize::MAX).ok()?;
+        let (store_key, record) = objects
+            .into_iter()
+            .map(|object| (StoreKey::from_bytes(object.key), object.value))
+            .find(|(store_key, _)| quarantine_row(store_key) == row.key)?;
+        let decoded = record.ok().and_then(|record| decode_record(&store_key, &record).ok());
+        let name = decoded.map(|(name, _)| name).or_else(|| store_key.object_key().ok()?);
+        Some((store_key, name))
+    })
+}
+
 fn decode_row(value: &Bytes) -> Option<(StoreKey, Option<ObjectKey>)> {
     let mut reader = Reader::new(value.clone());
     let store_key = StoreKey::from_bytes(reader.bytes().ok()?);
@@ -316,7 +323,7 @@ pub fn drop_lost_objects(
 ) -> Result<Vec<String>, StoreError> {
     let mut dropped = Vec::new();
     for row in store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX)? {
-        let Some((store_key, name)) = decode_row(&row.value?) else { continue };
+        let Some((store_key, name)) = recorded_object(&row, store) else { continue };
         let partition = store_key.token().map(|token| ownership.ring.partition_of(token));
         let Some(partition) = partition.filter(|partition| ownership.is_sole_owner(*partition))
         else {

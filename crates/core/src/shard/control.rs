@@ -14,7 +14,7 @@ use crate::lifecycle::Lifecycles;
 use crate::object::BucketName;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects, Timer};
-use crate::protocol::store::{Batch, Keyspace};
+use crate::protocol::store::ReadStore;
 use crate::replica::Replica;
 use crate::ring::transfer::Transition;
 use crate::ring::view::View;
@@ -43,9 +43,7 @@ impl Shard {
         self.recover(env);
         // A crash may have lost the round increase that followed a bucket drop.
         self.raise_rounds_after_drop(&Lifecycles::default(), env.out);
-        if self.config.store == StoreCondition::Intact {
-            self.shared.replica.load_trees(self.config.boot, env.store);
-        }
+        self.load_trees(env.store);
         let Shared { slot, view, replica, .. } = &mut self.shared;
         let Replica { key_indexes, commits, .. } = replica;
         key_indexes.load(*slot, self.config.boot, &view.lifecycles, env.store, commits, env.out);
@@ -74,15 +72,9 @@ impl Shard {
     fn recover(&mut self, env: &mut Env<'_>) {
         let cx = &mut self.shared.context(env);
         let is_local = |partition| cx.slot.owns(partition);
-        // Without its quarantine record, a rewritten object would look complete.
-        let unreadable_records = cx.replica.quarantine.load(cx.store).map(|records| {
-            let local = records.into_iter().filter(|(partition, _)| is_local(*partition));
-            local.map(|(_, key)| key).collect::<Vec<_>>()
-        });
         let is_loaded = cx.readable.load(cx.now.instant, is_local, cx.store).is_ok()
             && cx.replica.rounds.load(is_local, cx.store).is_ok()
-            && self.strong.load(cx.store).is_ok()
-            && unreadable_records.as_ref().is_ok_and(Vec::is_empty);
+            && self.strong.load(cx.store).is_ok();
         if self.config.store == StoreCondition::Lost || !is_loaded {
             let partitions: Vec<Partition> = cx.slot.partitions(cx.view).collect();
             cx.replica.rounds.mark_lost(partitions, &mut cx.replica.commits, cx.out);
@@ -94,11 +86,6 @@ impl Shard {
             for partition in unknown {
                 request_round(partition, |_| false, cx);
             }
-        }
-        for key in unreadable_records.into_iter().flatten() {
-            let mut batch = Batch::new();
-            batch.delete(Keyspace::Meta, key);
-            cx.replica.commits.write(batch, cx.out);
         }
         let salvaged = cx.readable.new_losses();
         if !salvaged.is_empty() {
@@ -113,6 +100,15 @@ impl Shard {
         make_readable(cx);
         update_sole_partitions(cx);
         self.start_move(env);
+    }
+
+    /// Loads the quarantine and the trees saved by the previous run.
+    fn load_trees(&mut self, store: &dyn ReadStore) {
+        // A scan fails only on a damaged block, which stops the node for a salvage.
+        let _ = self.shared.replica.quarantine.load(store);
+        if self.config.store == StoreCondition::Intact {
+            self.shared.replica.load_trees(self.config.boot, store);
+        }
     }
 
     /// Applies a new view. The first view with a ring starts the ticks.

@@ -9,15 +9,13 @@ use crate::identity::{BootNumber, NodeId};
 use crate::merkle::TreeSum;
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::effect::{Effect, Effects, Input};
+use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{
     Completeness, ExchangeRequest, ExchangeResponse, RequestId, ShardMessage,
 };
-use crate::protocol::store::Keyspace;
 use crate::repair::exchange::completeness;
 use crate::repair::exchange::heal::Heal;
 use crate::repair::exchange::tests::world::{node, object, state_with_write};
-use crate::replica::{StoreKey, quarantine_row};
 use crate::ring::tests::single_partition_ring;
 use crate::ring::view::View;
 use crate::step::{Env, Event, StepContext, TaskStep};
@@ -223,22 +221,4 @@ fn owner_with_damage_on_an_earlier_page_does_not_count() {
         completeness = Completeness::Complete;
     };
     assert_eq!((healed, fixture.quarantined_count()), (0, 2));
-}
-
-#[test]
-fn unreadable_quarantine_record_starts_refill() {
-    let Fixture { now, mut driver, mut out } = Fixture::new();
-    for name in ["first", "second"] {
-        driver.shard.shared.replica.inject_damage(&object(name), &mut out);
-    }
-    driver.disk.apply(&mut out);
-    let record = quarantine_row(&StoreKey::for_object(&object("first")));
-    driver.disk.damaged.push(record.clone());
-
-    driver.restart((*driver.shard.shared.view).clone(), |_| {});
-    driver.step(now, Input::Started);
-    driver.disk.sync();
-    assert!(!driver.shard.shared.readable.contains(PARTITION));
-    assert_eq!(driver.shard.shared.replica.quarantine.count(PARTITION), 1);
-    assert!(!driver.disk.rows(Keyspace::Meta).contains_key(&record), "one refill is enough");
 }
