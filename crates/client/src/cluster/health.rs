@@ -251,8 +251,15 @@ impl Assessment<'_> {
             let advice = "They catch up automatically; until then, check with `stator cluster \
                         safe-to-stop` before you stop a node";
             actions.push(advice.to_owned());
-            if !self.is_moving && self.degraded.iter().any(|partition| partition.unreadable > 1) {
-                let advice = "If that has not begun after a minute, several nodes have lost their data \
+            // A refill also waits for another owner's damaged objects.
+            let has_damage = self
+                .members
+                .iter()
+                .any(|node| node.report.is_ok_and(|report| report.set_aside > 0));
+            let has_two_losses =
+                |partition: &DegradedPartition| partition.unreadable > usize::from(!has_damage);
+            if !self.is_moving && self.degraded.iter().any(has_two_losses) {
+                let advice = "If that has not begun after a minute, several nodes have lost data \
                             at once: see \"A lost store\" in the manual";
                 actions.push(advice.to_owned());
             }

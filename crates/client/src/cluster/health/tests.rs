@@ -249,3 +249,14 @@ fn commit_is_advised_only_with_majority() {
     let health = Health::summary(&two_down, [Ok(&node), refused, refused], &departing);
     assert!(health.to_do.starts_with("Start n2 and n3 again"), "{health}");
 }
+
+#[test]
+fn refill_beside_damaged_object_points_to_manual() {
+    let (cluster, mut intact) = (cluster(&["up", "up", "up"], 1, 0, 0), node());
+    intact.under_replicated = Some(vec![degraded(7, &["n2", "n3"])]);
+    for set_aside in [0, 1] {
+        let second = NodeDocument { set_aside, ..intact.clone() };
+        let health = Health::of(&cluster, [Ok(&intact), Ok(&second), Ok(&intact)]);
+        assert_eq!(health.to_do.contains("A lost store"), set_aside > 0, "{health}");
+    }
+}
