@@ -213,6 +213,7 @@ fn mint_reads_all_hints_and_enforces_max_siblings() {
 }
 
 /// A full store must refuse new hints instead of dropping old ones. Existing hints still accept merges.
+/// Covers the trap "a full store drops a hint".
 #[test]
 fn full_store_refuses_new_hints_and_drops_none() {
     let mut node = Fallback::new(HintLimits { bytes: 1 << 20, objects: 1 });

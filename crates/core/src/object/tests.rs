@@ -158,8 +158,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     /// Checks safety rules 4 and 5 for a single object: a write disappears only if some writer had actually
-    /// seen it, and never stays once it was read and overwritten. Guards against the pitfalls of plain vector
-    /// clocks, sibling explosion and forged contexts.
+    /// seen it, and never stays once it was read and overwritten. Covers the traps "plain vector clocks",
+    /// "sibling explosion" and "a context is forged".
     #[test]
     fn no_write_is_lost_or_resurrected(ops in prop::collection::vec(any_op(), 1..60)) {
         let mut world = World::new(ConflictRule::Siblings);
@@ -255,6 +255,7 @@ proptest! {
     }
 
     /// On damaged input, the decoder never panics and accepts only canonical encodings.
+    /// Covers the trap "damaged objects".
     #[test]
     fn damaged_encodings_are_refused_or_canonical(
         ops in prop::collection::vec(any_op(), 1..20), index in any::<prop::sample::Index>(), bits in 1_u8..,
@@ -287,6 +288,7 @@ proptest! {
 
 /// Two clients write through one coordinator with the same stale context. Both writes must survive, although
 /// plain vector clocks would lose one.
+/// Covers the trap "plain vector clocks".
 #[test]
 fn same_context_writes_via_one_coordinator_are_siblings() {
     let mut world = World::new(ConflictRule::Siblings);
@@ -325,6 +327,7 @@ fn put_context_supersedes_across_replicas() {
 }
 
 /// Shows why replicas must send whole states rather than deltas.
+/// Covers the trap "deltas are sent where whole states are assumed".
 #[test]
 fn merging_partial_state_loses_sibling() {
     let mut world = World::new(ConflictRule::Siblings);
@@ -341,6 +344,7 @@ fn merging_partial_state_loses_sibling() {
 
 /// Expiry must not make Merkle trees diverge. The expiry time is part of the version, whose bytes don't
 /// change when it expires.
+/// Covers the trap "expiry makes Merkle trees differ".
 #[test]
 fn expiry_hides_value_but_keeps_digest() {
     let mut world = World::new(ConflictRule::Siblings);

@@ -45,6 +45,7 @@ proptest! {
     }
 
     /// Guards against forgery: changing any bit invalidates a context.
+    /// Covers the trap "a context is forged".
     #[test]
     fn tampered_context_is_refused(
         context in context(), index in any::<prop::sample::Index>(), bits in 1_u8..,
