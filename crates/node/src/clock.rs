@@ -60,7 +60,7 @@ impl Clock {
 
     /// Converts a past instant to wall time, using the wall clock's current setting.
     #[cfg(feature = "otlp")]
-    pub(crate) fn to_system_time(&self, at: Instant) -> SystemTime {
+    pub(crate) fn to_system_time(self, at: Instant) -> SystemTime {
         SystemTime::now() - self.instant().since(at)
     }
 

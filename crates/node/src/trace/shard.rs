@@ -215,7 +215,7 @@ impl ShardTracer {
     pub(crate) fn on_write(&mut self, ticket: Ticket) {
         match self.step {
             StepScope::NewRequest(..) | StepScope::Coordinating(_) => {
-                self.unassigned_ticket = Some(ticket)
+                self.unassigned_ticket = Some(ticket);
             }
             StepScope::Serving(name) => self.start_sync_span(ticket, name),
             StepScope::Other => {}
