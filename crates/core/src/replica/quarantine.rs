@@ -130,6 +130,14 @@ impl Quarantine {
         })
     }
 
+    /// Delays the next attempt to heal an object, so that later objects get their turn.
+    pub(crate) fn postpone(&mut self, key: &ObjectKey, now: Instant) {
+        let entry = self.objects.get_mut(&StoreKey::for_object(key));
+        if let Some(healable_from) = entry.and_then(|entry| entry.healable_from.as_mut()) {
+            *healable_from = now.after(Deadline::MAX_TIMEOUT);
+        }
+    }
+
     /// Whether a quarantined object has since been replaced by a complete value.
     pub(crate) fn was_replaced(&self, key: &ObjectKey) -> bool {
         let entry = self.objects.get(&StoreKey::for_object(key));

@@ -12,7 +12,9 @@ use crate::object::ObjectKey;
 use crate::peers::{RequestKind, TieBreak};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Timer;
-use crate::protocol::message::{ExchangeRequest, ExchangeResponse, RequestId, ShardMessage};
+use crate::protocol::message::{
+    Completeness, ExchangeRequest, ExchangeResponse, RequestId, ShardMessage,
+};
 use crate::replica::Waiter;
 use crate::replica::readable::live_co_owners;
 use crate::step::{Event, StepContext, TaskStep};
@@ -32,6 +34,8 @@ pub struct Heal {
     owners: VecDeque<NodeId>,
     /// Tokens that the current owner has not returned yet.
     tokens: VecDeque<Token>,
+    /// The token limit of a request. Drops to one when an owner reports damage, to find the affected objects.
+    max_tokens: usize,
     in_flight: Option<(RequestId, NodeId)>,
     /// The owner to query as soon as the budget allows.
     deferred_owner: Option<NodeId>,
@@ -87,6 +91,7 @@ impl Heal {
             objects: objects.into_iter().map(|key| (key, None)).collect(),
             owners: owners.into_iter().collect(),
             tokens: VecDeque::new(),
+            max_tokens: usize::MAX,
             in_flight: None,
             deferred_owner: None,
             responses: 0,
@@ -157,7 +162,8 @@ impl Heal {
             (self.in_flight, self.deferred_owner) = (None, Some(owner));
             return TaskStep::Waiting;
         }
-        let body = ExchangeRequest::States(self.tokens.iter().copied().collect());
+        let body =
+            ExchangeRequest::States(self.tokens.iter().take(self.max_tokens).copied().collect());
         self.in_flight = Some((cx.send_exchange_request(owner, self.partition, body), owner));
         self.deadline = cx.now.instant.after(STEP_TIMEOUT);
         TaskStep::Waiting
@@ -182,13 +188,25 @@ impl Heal {
         cx.budget.spend(cx.now.instant, total_bytes(&states));
         let token_count = token_count as usize;
         if token_count == 0
-            || token_count > self.tokens.len()
+            || token_count > self.tokens.len().min(self.max_tokens)
             || !self.merge_states(states, round, cx)
         {
             return self.query_next_owner(cx);
         }
         // Check every page, since each only reports damage among the tokens requested for it.
-        if !completeness.is_complete() {
+        if completeness == Completeness::Damaged {
+            if self.tokens.len().min(self.max_tokens) > 1 {
+                self.max_tokens = 1;
+                return self.request_states(from, cx);
+            }
+            // An object that both nodes have lost must not hold up the others.
+            for (key, _) in self.objects.extract_if(.., |key, _| key.token() == self.tokens[0]) {
+                cx.replica.quarantine.postpone(&key, cx.now.instant);
+            }
+            if self.objects.is_empty() {
+                return TaskStep::Finished(0);
+            }
+        } else if !completeness.is_complete() {
             return self.query_next_owner(cx);
         }
         self.tokens.drain(..token_count);

@@ -147,8 +147,10 @@ fn incomplete_owner_prevents_healing() {
         let mut fixture = Fixture::new();
         let mut heal = start_heal(&mut fixture);
         let state = EncodedState::from_state(&state_with_write(1, "one".into()));
-        fixture.respond_with_state(&mut heal, &state, completeness);
-        let step = fixture.respond_with_state(&mut heal, &state, Completeness::Complete);
+        let mut step = fixture.respond_with_state(&mut heal, &state, completeness);
+        if matches!(step, TaskStep::Waiting) {
+            step = fixture.respond_with_state(&mut heal, &state, Completeness::Complete);
+        }
         assert!(matches!(step, TaskStep::Finished(0)));
         assert_eq!(fixture.quarantined_count(), 1);
     }
@@ -208,17 +210,21 @@ fn timeout_tries_next_owner() {
 }
 
 #[test]
-fn owner_with_damage_on_an_earlier_page_does_not_count() {
+fn object_damaged_on_two_owners_stays_quarantined_while_others_heal() {
     let mut fixture = Fixture::new();
     fixture.driver.shard.shared.replica.inject_damage(&object("second"), &mut fixture.out);
     let mut heal = start_heal(&mut fixture);
-    let mut completeness = Completeness::Damaged;
+    // The first owner has lost the first token, which is requested with the batch and then alone.
+    let mut damaged = [Completeness::Damaged; 2].into_iter();
     let healed = loop {
+        let completeness = damaged.next().unwrap_or(Completeness::Complete);
         let page = ExchangeResponse::States { token_count: 1, states: Vec::new() };
         if let TaskStep::Finished(healed) = fixture.respond(&mut heal, page, completeness) {
             break healed;
         }
-        completeness = Completeness::Complete;
     };
-    assert_eq!((healed, fixture.quarantined_count()), (0, 2));
+    assert_eq!((healed, fixture.quarantined_count()), (1, 1));
+    let first = object("damaged").token().min(object("second").token());
+    assert!(fixture.driver.shard.shared.replica.quarantine.contains_token(first));
+    assert_eq!(fixture.healable(), [], "it is postponed");
 }
