@@ -147,9 +147,11 @@ impl CopyTracker {
                 best.clone()
             };
             // A refilled replica is complete a few seconds before it becomes readable, and doesn't count
-            // until then.
+            // until then. Nor does a replica with quarantined objects.
             let mut in_sync: BTreeSet<String> = in_sync;
-            for (node, _) in replicas.iter().filter(|(_, replica)| !replica.counts) {
+            for (node, _) in
+                replicas.iter().filter(|(_, replica)| !replica.counts || replica.set_aside > 0)
+            {
                 in_sync.remove(*node);
             }
             self.in_sync.insert(partition, in_sync);

@@ -165,3 +165,11 @@ fn unreadable_copy_does_not_count() {
         ["1 partition would have 1 copy in sync of 2 that are needed; n3 has not caught up"]
     );
 }
+
+#[test]
+fn replica_with_quarantined_object_is_no_complete_copy() {
+    let damaged = PartitionDocument { set_aside: 1, ..replica(ALL) };
+    let surveys = [survey([Some(damaged), Some(replica(ALL)), Some(replica(ALL))])];
+    assert!(obstacle_messages(&surveys, "n3")[0].ends_with("n1 has not caught up"));
+    assert!(obstacle_messages(&surveys, "n1").is_empty());
+}

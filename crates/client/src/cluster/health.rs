@@ -199,6 +199,7 @@ impl Assessment<'_> {
         let is_healthy = self.down().next().is_none()
             && self.silent().next().is_none()
             && self.full().next().is_none()
+            && self.damaged().next().is_none()
             && self.degraded.is_empty();
         let state = if is_healthy { HealthState::Healthy } else { HealthState::Degraded };
         // Fallbacks can't vote on strong keys.
@@ -242,20 +243,24 @@ impl Assessment<'_> {
             ));
             actions.push(format!("Free disk space on {names}"));
         }
+        let damaged: Vec<String> = self.damaged().collect();
+        if !damaged.is_empty() {
+            problems.push(format!("there are damaged objects on {}", join_names(damaged)));
+            let advice =
+                "If the objects are not healed within a minute, see \"Damaged data\" in the manual";
+            actions.push(advice.to_owned());
+        }
         // Missing copies are expected while a node is down, so don't report them.
         if !self.degraded.is_empty() && down.is_empty() {
             let (degraded, total) = (self.degraded.len(), self.partitions());
             problems.push(format!(
                 "{degraded} of {total} partitions have fewer copies in sync than they should"
             ));
-            let advice = "They catch up automatically; until then, check with `stator cluster \
+            let advice = "Copies catch up automatically; until then, check with `stator cluster \
                         safe-to-stop` before you stop a node";
             actions.push(advice.to_owned());
             // A refill also waits for another owner's damaged objects.
-            let has_damage = self
-                .members
-                .iter()
-                .any(|node| node.report.is_ok_and(|report| report.set_aside > 0));
+            let has_damage = self.damaged().next().is_some();
             let has_two_losses =
                 |partition: &DegradedPartition| partition.unreadable > usize::from(!has_damage);
             if !self.is_moving && self.degraded.iter().any(has_two_losses) {
@@ -274,6 +279,13 @@ impl Assessment<'_> {
             problems.push("some partitions have no complete copy".to_owned());
         }
         (problems.join("; "), actions.join(". "))
+    }
+
+    /// The names of the nodes that have quarantined objects.
+    fn damaged(&self) -> impl Iterator<Item = String> {
+        let nodes =
+            self.members.iter().filter(|node| node.report.is_ok_and(|report| report.set_aside > 0));
+        nodes.map(|node| node.member.name.clone())
     }
 
     /// Describes which nodes are down, and for how long.

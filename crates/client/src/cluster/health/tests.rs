@@ -260,3 +260,14 @@ fn refill_beside_damaged_object_points_to_manual() {
         assert_eq!(health.to_do.contains("A lost store"), set_aside > 0, "{health}");
     }
 }
+
+#[test]
+fn quarantined_objects_degrade_cluster() {
+    let (cluster, damaged) =
+        (cluster(&["up", "up", "up"], 2, 1, 0), NodeDocument { set_aside: 1, ..node() });
+    let health = Health::of(&cluster, [Ok(&damaged), Ok(&damaged), Ok(&node())]);
+    assert_eq!(
+        (health.state, &*health.what),
+        (HealthState::Degraded, "there are damaged objects on n1 and n2")
+    );
+}
