@@ -40,8 +40,24 @@ impl Drop for StopGuard<'_> {
     }
 }
 
+/// Gives a command on one object the longest timeout, unless it sets its own. By default, the command gives up
+/// after five seconds, which two stalls in a row exceed.
+fn extend_timeout(command: &mut Command) {
+    let arguments: Vec<_> = command.get_args().map(|argument| argument.to_string_lossy()).collect();
+    let [name, _bucket, _key, ..] = &arguments[..] else { return };
+    let excludes_flag = |argument: &str| {
+        argument == "--" || argument.starts_with("--timeout") || argument.starts_with("--prefix")
+    };
+    if matches!(&**name, "put" | "get" | "delete")
+        && !arguments.iter().any(|argument| excludes_flag(argument))
+    {
+        command.arg(format!("--timeout={}s", REQUEST_TIMEOUT.as_secs()));
+    }
+}
+
 /// Runs a command to completion with the given bytes on stdin.
 pub(crate) fn run_with_stdin(mut command: Command, stdin: &[u8]) -> Output {
+    extend_timeout(&mut command);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary was built");
     let mut pipe = child.stdin.take().expect("stdin is piped");
