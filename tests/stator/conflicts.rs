@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use stator_client::{Client, Context, Fetched, NewObject, ObjectName, Siblings};
 
-use crate::harness::{Cluster, Node, Redis, Request, stderr, stdout};
+use crate::harness::{Cluster, Node, Redis, Request, assert_success, stderr};
 use crate::native::{self, long_timeout};
 
 fn siblings_of(node: &Node, path: &str) -> Vec<String> {
@@ -142,7 +142,7 @@ fn assert_single_value(cluster: &Cluster, key: &str, value: &str, deletions: u64
 
     let args = ["get", "single", key, "-r", "3"];
     for output in [n1.cli(&args), native::cli(n2, &args)] {
-        assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), value));
+        assert_eq!(assert_success(&output), value);
     }
     let listing = n2.send(&Request::get("/v1/kv/single?include=live&r=3"));
     let name = format!("\"key\":\"{key}\"");
