@@ -4,15 +4,13 @@ use bytes::Bytes;
 use stator_client::{
     Client, Context, Fetched, NewObject, Object, ObjectName, RequestOptions, Siblings, Written,
 };
-use stator_core::time::Deadline;
 
 use crate::failure::Failure;
 
 pub(super) const CART: ObjectName<'static> = ObjectName { bucket: b"carts", key: b"alice" };
 
 pub(super) fn options() -> RequestOptions {
-    // A node that stalls for longer than a write's timeout refuses it, which would end the tour.
-    RequestOptions { timeout: Some(Deadline::MAX_TIMEOUT), ..RequestOptions::default() }
+    RequestOptions::default()
 }
 
 pub(super) fn new(value: &'static str) -> NewObject {

@@ -30,8 +30,6 @@ pub(crate) use stalls::StallWatch;
 
 /// The timeout for anything that is expected to finish.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_mins(1);
-/// The timeout for a command. The longest is the demo, with two ring changes.
-const COMMAND_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Sets a stop flag on drop, so that scoped threads end even if the test panics.
 pub(crate) struct StopGuard<'a>(pub(crate) &'a AtomicBool);
@@ -71,10 +69,10 @@ pub(crate) fn run_with_stdin(mut command: Command, stdin: &[u8]) -> Output {
     let pid = Pid::from_child(&child);
     let (sender, receiver) = channel();
     std::thread::spawn(move || sender.send(child.wait_with_output()));
-    let output = receiver.recv_timeout(COMMAND_TIMEOUT).unwrap_or_else(|_| {
+    let output = receiver.recv_timeout(2 * TEST_TIMEOUT).unwrap_or_else(|_| {
         // Don't let a hung command outlive its test.
         let _ = kill_process(pid, Signal::KILL);
-        panic!("{command:?} did not end within {} s", COMMAND_TIMEOUT.as_secs())
+        panic!("{command:?} did not end within {} s", 2 * TEST_TIMEOUT.as_secs())
     });
     stdin_writer.join().expect("the stdin writer does not panic");
     output.expect("the command's output can be read")
