@@ -122,7 +122,7 @@ async fn recover(connection: Connection) -> CommandResult {
     } else {
         output::line(
             "the change in progress no longer waits for the members that can't be reached: run \
-             this command again once the change is settled",
+             this command again once the change is settled, or waits for no node",
         )?;
     }
     Ok(Exit::Success)

@@ -270,6 +270,12 @@ impl Client {
         self.fetch_json(Call::get("/v1/cluster".to_owned())).await
     }
 
+    /// Fetches the version of the previous ring, if the newest one has cancelled the change to it.
+    pub async fn cancelled_version(&self) -> Result<Option<u64>, ClientError> {
+        let cluster: Value = self.fetch_json(Call::get("/v1/cluster".to_owned())).await?;
+        Ok(cluster["cancelled_version"].as_u64())
+    }
+
     /// Fetches the members known to this node. Users without permission to view the cluster state get only
     /// each member's name, id, state and addresses.
     pub async fn members(&self) -> Result<Vec<MemberDocument>, ClientError> {

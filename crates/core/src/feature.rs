@@ -64,6 +64,8 @@ features! {
     Streaming = Level(5),
     /// An exchange can have several requests in flight.
     PipelinedExchanges = Level(5),
+/// A ring change can be halted and cancelled.
+Cancellation = Level(6),
 }
 
 /// The newest peer protocol of this build.

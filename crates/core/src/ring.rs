@@ -84,6 +84,14 @@ pub struct Member {
     pub weight: Weight,
 }
 
+/// Marks a ring that returns partitions to their old owners ([`transfer::cancel`]). Such a ring may be
+/// unbalanced, and its lists may be short or have dead owners.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cancellation {
+    /// The partitions whose old owners may be missing data. They recover as after a total loss (rule 19).
+    pub lost: BTreeSet<Partition>,
+}
+
 /// One version of the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
@@ -96,13 +104,17 @@ pub struct Ring {
     /// The number of partitions (Q in the paper).
     pub partitions: PartitionCount,
     pub members: BTreeMap<NodeId, Member>,
-    /// Former members. They may not return under the same id, so that gossip can't bring them back.
+    /// Former members. Only a cancellation can reinstate them, so gossip can't bring them back.
     pub removed: BTreeSet<NodeId>,
-    /// The former members that an operator declared dead. Moves don't wait for them, and their messages are
-    /// rejected.
+    /// The nodes that an operator declared dead. Moves don't wait for them, and their messages are rejected.
+    /// They are former members, except for dead owners after a cancellation.
     pub dead: BTreeSet<NodeId>,
     /// Versions that an operator forced because there was no majority left to choose them.
     pub forced: BTreeSet<RingVersion>,
+    /// Set if this ring cancels the change to the previous one.
+    pub cancellation: Option<Cancellation>,
+    /// How many removals have been undone by cancellations.
+    pub reinstated: u64,
     /// Whether Redis databases 0 to 15 are strong. Set by the founder and never changed.
     pub strong_databases: bool,
     /// For each partition, in token order, its owners in order of preference.
@@ -130,6 +142,8 @@ impl Ring {
             removed: BTreeSet::new(),
             dead: BTreeSet::new(),
             forced: BTreeSet::new(),
+            cancellation: None,
+            reinstated: 0,
             strong_databases: false,
             table: vec![vec![founder]; partitions.get() as usize],
             walks: Walks::default(),
@@ -176,9 +190,22 @@ impl Ring {
         Some(ReplicaHistory { lowest: history.lowest.min(replicas), ..history })
     }
 
-    /// The lowest replica count that the cluster has ever been configured with.
+    /// The lowest replica count that the cluster has ever been configured with, or that a cancellation has
+    /// left to a partition.
     pub fn lowest_replicas(&self) -> u8 {
-        self.replica_history.map_or(self.replicas, |history| history.lowest)
+        let lowest = self.replica_history.map_or(self.replicas, |history| history.lowest);
+        let lists = self.cancellation.iter().flat_map(|_| &self.table);
+        lists.map(|owners| owners.len() as u8).fold(lowest, u8::min)
+    }
+
+    /// The number of owners that each partition should have.
+    pub fn target_replicas(&self) -> usize {
+        self.members.len().min(self.replicas.into())
+    }
+
+    /// How often a member has been removed. Never decreases from one ring to the next.
+    pub fn removal_count(&self) -> u64 {
+        self.reinstated.saturating_add(self.removed.len() as u64)
     }
 
     /// How many members form a majority.

@@ -248,7 +248,10 @@ impl Me {
 /// Whether a node was removed from the ring and no longer participates. A node that has just left gracefully
 /// is not expelled: it hands over its data and coordinates requests until the next ring change.
 pub(crate) fn is_expelled(view: &View, node: NodeId) -> bool {
-    let was_removed = view.ring.as_ref().is_some_and(|ring| ring.removed.contains(&node));
+    let was_removed = view
+        .ring
+        .as_ref()
+        .is_some_and(|ring| ring.removed.contains(&node) || ring.dead.contains(&node));
     let transition = view.transition.as_ref();
     let has_just_left = transition.is_some_and(|change| change.from().members.contains_key(&node));
     was_removed && (!has_just_left || view.dead.contains(&node))

@@ -267,6 +267,12 @@ impl Counters {
                      still running, there are now two clusters: stop them"
                 );
             }
+            MembershipObservation::ChangeHalted(version) => {
+                tracing::warn!(
+                    version = version.0,
+                    "cancelling the ring change, since all new owners of a partition are dead"
+                );
+            }
             MembershipObservation::RingSettled(version) => {
                 tracing::info!(version = version.0, "all partitions of the ring are settled");
             }

@@ -197,6 +197,8 @@ fn build_ring(
         removed: BTreeSet::new(),
         dead: BTreeSet::new(),
         forced: BTreeSet::new(),
+        cancellation: None,
+        reinstated: 0,
         strong_databases: false,
     }
 }

@@ -200,7 +200,7 @@ impl Member {
     /// Describes each node's saved progress in the current ring change.
     pub fn progress(&self) -> String {
         let nodes = self.identity.facts.nodes.iter().map(|(node, fact)| {
-            let MoveReport { ring, confirmed, reads_new, handed_over, hints_in_place } =
+            let MoveReport { ring, confirmed, reads_new, handed_over, hints_in_place, .. } =
                 &fact.progress;
             let counts = [confirmed.len(), reads_new.len(), handed_over.len()];
             format!("{node} at {}: {counts:?}, hints in place: {hints_in_place}", ring.0)

@@ -120,6 +120,7 @@ fn ring_changes(stats: &RunStats) -> BTreeMap<&'static str, u64> {
         ("distant_frames", stats.cross_zone_frames),
         ("told_to_wait", stats.commits_blocked),
         ("overtaken", stats.commits_overtaken),
+        ("cancelled", stats.cancelled),
         ("declared_dead", stats.declared_dead),
         ("left", stats.nodes_left),
         ("users_changed", stats.users_changed),

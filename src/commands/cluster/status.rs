@@ -16,6 +16,7 @@ use stator_tool::survey::{Survey, SurveyEntry};
 
 use super::legacy::{self, LegacyBucket};
 use super::machines::{self, MachineFault};
+use super::wait::{CANCELLED_ADVICE, cancelled};
 use super::zones;
 use crate::cli::StatusArgs;
 use crate::connection::choose;
@@ -56,6 +57,9 @@ pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Co
             let layout =
                 if all || !is_large(survey.nodes.len()) { Layout::Nodes } else { Layout::Zones };
             print_members(survey, layout, &legacy)?;
+            if let Ok(Some(version)) = client.cancelled_version().await {
+                output::line(&format!("{}; {CANCELLED_ADVICE}", cancelled(version)))?;
+            }
         }
         if !watch {
             return Ok(Exit::Success);

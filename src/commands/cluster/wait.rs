@@ -14,6 +14,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to keep polling while no node is reachable.
 const MAX_OUTAGE: Duration = Duration::from_mins(1);
 const ADVICE: &str = "the commit stands; follow it with `stator cluster status --watch`";
+pub(super) const CANCELLED_ADVICE: &str =
+    "once the ring is settled, run `stator cluster rebalance` and commit the plan";
 
 /// Waits until a node reports ring `version` as settled. The initial node may be the one that is leaving, so
 /// this fails over to the other endpoints and members.
@@ -29,7 +31,14 @@ pub(super) async fn until_settled(
     let (mut last_response, mut last_report) = (start, start);
     loop {
         let state = match nodes[0].cluster().await {
-            Ok(cluster) if is_settled(&cluster, version) => return Ok(()),
+            Ok(cluster) if has_ended(&cluster, version) => {
+                if cluster.ring_version > version
+                    && nodes[0].cancelled_version().await? == Some(version)
+                {
+                    return Err(Failure::new(cancelled(version)).with_advice(CANCELLED_ADVICE));
+                }
+                return Ok(());
+            }
             Ok(cluster) => {
                 last_response = Instant::now();
                 let endpoint = nodes[0].endpoint().clone();
@@ -76,9 +85,14 @@ fn add_endpoints(nodes: &mut VecDeque<Client>, endpoints: impl Iterator<Item = E
     }
 }
 
-/// Whether ring `version` is settled. Ring changes never overlap, so a transition to a later version also
-/// counts.
-fn is_settled(cluster: &ClusterDocument, version: u64) -> bool {
+pub(super) fn cancelled(version: u64) -> String {
+    format!(
+        "the change to ring version {version} was cancelled, since all new owners of some partitions are dead"
+    )
+}
+
+/// Whether the change to ring `version` is over. Changes never overlap, so a later one also counts.
+fn has_ended(cluster: &ClusterDocument, version: u64) -> bool {
     match &cluster.transition {
         Some(transition) => transition.version > version,
         None => cluster.ring_version >= version,

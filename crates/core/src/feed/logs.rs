@@ -132,7 +132,7 @@ impl NodeLogs {
 
 impl Logs {
     pub(super) fn attach(ring: &Ring) -> Self {
-        Self { removed_nodes: ring.removed.len() as u64, attach_rounds: 2, ..Self::default() }
+        Self { removed_nodes: ring.removal_count(), attach_rounds: 2, ..Self::default() }
     }
 
     pub(super) fn resume(LogsPosition { nodes, removed_nodes, lost_logs }: LogsPosition) -> Self {
@@ -177,9 +177,14 @@ impl Logs {
                 self.activity.gaps += 1;
             }
             known_removed += u64::from(node.has_left);
+            if node.has_left && ring.members.contains_key(id) {
+                // A cancellation has reinstated the node.
+                node.has_left = false;
+                self.removed_nodes += 1;
+            }
         }
         // Nodes that joined and left while the client was disconnected.
-        let unseen_removed = (ring.removed.len() as u64).saturating_sub(known_removed);
+        let unseen_removed = ring.removal_count().saturating_sub(known_removed);
         let gaps = self.activity.gaps;
         let is_exhausted = |node: &NodeLogs| node.is_caught_up_since(gaps) || node.is_unreachable();
         let (mut removed, mut lost) = (unseen_removed, unseen_removed);

@@ -247,6 +247,11 @@ pub enum AdminError {
         nodes_run(names)
     )]
     ResizingUnsupported { names: Vec<String> },
+    #[error(
+        "{} a version that can't read a ring after a cancelled change: upgrade all nodes first",
+        nodes_run(names)
+    )]
+    CancellationUnsupported { names: Vec<String> },
     #[error("database {database} has keys, as {} found, so nothing was changed: move them away, or delete them with `stator bucket drop redis.{database}`", names.join(", "))]
     NotEmpty { database: u8, names: Vec<String> },
     /// These members are down, or can't confirm yet that the database is empty.

@@ -131,6 +131,8 @@ pub enum MembershipEffect {
 pub enum MembershipObservation {
     /// The node has adopted a newer ring.
     RingAdopted(RingVersion),
+    /// This node has halted the change to this ring, because all new owners of a partition are dead.
+    ChangeHalted(RingVersion),
     /// An operator has forced a ring on this node without a majority.
     RingForced(RingVersion),
     /// All partition moves of this ring are settled.

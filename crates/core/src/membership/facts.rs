@@ -8,7 +8,7 @@ use crate::bucket::BucketFact;
 use crate::identity::{BootNonce, BootNumber, NodeId};
 use crate::lifecycle::{ConversionFact, Databases, Generations, Lifecycles};
 use crate::object::{BucketName, Generation};
-use crate::ring::transfer::MoveReport;
+use crate::ring::transfer::{MoveReport, hash_nodes};
 use crate::ring::{Ring, RingVersion, ShardCounts};
 use crate::ring::{StageSlot, StagedChange};
 use crate::time::Stamp;
@@ -69,26 +69,31 @@ pub struct ChangeFacts {
     pub previous: Option<Arc<Ring>>,
     /// The newest ring whose moves are all known to be settled.
     pub settled: RingVersion,
+    /// The newest ring whose change was halted, until that ring or a later one is settled.
+    pub halted: RingVersion,
     /// Members that an operator has declared dead. No move waits for them.
     pub dead: BTreeSet<NodeId>,
 }
 
 impl ChangeFacts {
     pub fn digest(&self) -> ChangeDigest {
-        let mut hasher = blake3::Hasher::new();
-        for node in &self.dead {
-            hasher.update(&node.get().to_be_bytes());
-        }
         let previous = self.previous.as_ref().map(|ring| ring.version);
-        ChangeDigest { previous, settled: self.settled, dead: finalize_u64(&hasher) }
+        ChangeDigest {
+            previous,
+            settled: self.settled,
+            halted: self.halted,
+            dead: hash_nodes(&self.dead),
+        }
     }
 
     /// Merges another node's facts, except for `previous`. Returns whether anything changed.
     pub fn merge(&mut self, other: &Self) -> bool {
-        let before = (self.settled, self.dead.len());
+        let before = (self.settled, self.halted, self.dead.len());
         self.settled = self.settled.max(other.settled);
+        let halted = self.halted.max(other.halted);
+        self.halted = if halted > self.settled { halted } else { RingVersion::NONE };
         self.dead.extend(&other.dead);
-        before != (self.settled, self.dead.len())
+        before != (self.settled, self.halted, self.dead.len())
     }
 }
 
@@ -99,6 +104,8 @@ pub struct ChangeDigest {
     pub previous: Option<RingVersion>,
     /// The newest ring that is known to be settled.
     pub settled: RingVersion,
+    /// See [`ChangeFacts::halted`].
+    pub halted: RingVersion,
     /// A hash of the nodes that were declared dead.
     pub dead: u64,
 }
@@ -178,10 +185,9 @@ impl Facts {
         (!self.is_settled(ring.version)).then_some((ring, previous))
     }
 
-    /// Whether all moves of a ring are known to be settled: either that was reported, or some node knows a
-    /// later ring, which implies it.
+    /// Whether all moves of a ring are known to be settled. A later ring is no proof, since it may cancel them.
     pub fn is_settled(&self, version: RingVersion) -> bool {
-        self.change.settled >= version || self.nodes.values().any(|fact| fact.ring > version)
+        self.change.settled >= version
     }
 
     /// The nodes that were removed as dead or have been declared dead since. Moves don't wait for them.

@@ -230,6 +230,9 @@ impl FactBase {
         if uses_types {
             hasher.update(&[1]);
         }
+        if change.halted != RingVersion::NONE {
+            hasher.update(&change.halted.0.to_be_bytes());
+        }
         for (node, FactVersion { boot, sequence }) in nodes {
             for number in [node.get(), boot.0, sequence] {
                 hasher.update(&number.to_be_bytes());
@@ -252,7 +255,9 @@ impl FactBase {
         if delta.ring.is_some() {
             delta.change.previous.clone_from(&self.facts.change.previous);
         }
-        if (ours.settled, ours.dead) != (digest.change.settled, digest.change.dead) {
+        let theirs = digest.change;
+        if (ours.settled, ours.halted, ours.dead) != (theirs.settled, theirs.halted, theirs.dead) {
+            delta.change.halted = self.facts.change.halted;
             delta.change.settled = self.facts.change.settled;
             delta.change.dead.clone_from(&self.facts.change.dead);
         }
@@ -286,6 +291,7 @@ impl FactBase {
         digest.ring > ring
             || digest.ring == ring && ours.previous.is_none() && theirs.previous.is_some()
             || theirs.settled > ours.settled
+            || theirs.halted > ours.halted.max(ours.settled)
             || theirs.dead != ours.dead
             || digest.nodes.iter().any(is_newer)
             || digest.staged != self.staged_hash()

@@ -14,6 +14,7 @@
 //! | `view` | the view for shards and APIs |
 //! | `moving` | the change in progress: levels of partitions that move (rule 17) |
 //! | `vote`, `commit` | choosing the next ring by majority (rule 15) |
+//! | `cancel` | ending a change whose new owners are dead (rule 17) |
 //! | `lifecycle` | dropping buckets, and making Redis databases strong (rules 27 and 28) |
 //! | `recover` | continuing without a majority that is lost for good |
 //! | `admin`, `access`, `status` | operators' requests |
@@ -23,6 +24,7 @@
 
 mod access;
 mod admin;
+mod cancel;
 mod commit;
 mod disk;
 mod identity;
@@ -281,6 +283,7 @@ impl Membership {
         self.request_join();
         self.run_timers();
         self.end_decided_attempt();
+        self.continue_cancellation();
         while let Some(message) = self.loopback.pop_front() {
             self.deliver(self.config.me, message);
             self.end_decided_attempt();

@@ -6,7 +6,7 @@
 use crate::bucket::Moment;
 use crate::identity::NodeId;
 use crate::membership::facts::{Facts, StagedFact};
-use crate::ring::{Change, MAX_REPLICAS, Ring, StagedChange, WHOLE_RING};
+use crate::ring::{Change, MAX_REPLICAS, Ring, StageSlot, StagedChange, WHOLE_RING};
 
 /// The changes that a commit would include, sorted by node and slot.
 pub fn pending(facts: &Facts) -> Vec<Change> {
@@ -15,7 +15,17 @@ pub fn pending(facts: &Facts) -> Vec<Change> {
         let change = fact.change.clone()?;
         (!is_done(ring, node, &change)).then_some(Change { node, change })
     });
-    staged.collect()
+    // The dead owners that a cancellation has kept are always removed next, unless they are replaced.
+    let mut changes: Vec<Change> = staged.collect();
+    for &node in ring.dead.iter().filter(|node| ring.members.contains_key(node)) {
+        let key = (node, StageSlot::Membership);
+        if let Err(index) =
+            changes.binary_search_by_key(&key, |staged| (staged.node, staged.change.slot()))
+        {
+            changes.insert(index, Change { node, change: StagedChange::RemoveDead });
+        }
+    }
+    changes
 }
 
 /// The nodes waiting to join.

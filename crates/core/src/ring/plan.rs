@@ -137,6 +137,8 @@ pub fn plan_with_shards(
         removed: membership.removed,
         dead: membership.dead,
         forced: ring.forced.clone(),
+        cancellation: None,
+        reinstated: ring.reinstated,
         strong_databases: ring.strong_databases,
         table,
         walks: Walks::default(),

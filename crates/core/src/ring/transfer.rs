@@ -19,6 +19,7 @@
 //! `docs/internals/decisions/0006-moving-partitions.md` has the full argument. The tests in
 //! `shard/transfer/tests/` run random schedules, and show that each clause of the rule is needed.
 
+pub mod cancel;
 pub mod estimate;
 mod transition;
 
@@ -26,6 +27,7 @@ use std::collections::BTreeSet;
 
 pub use transition::{MoveReports, Placement, Transition};
 
+use crate::identity::NodeId;
 use crate::ring::RingVersion;
 use crate::token::Partition;
 
@@ -75,4 +77,17 @@ pub struct MoveReport {
     /// Whether the member is a fallback, in the new ring, for every partition that it holds hints for. This
     /// matters because collection rounds don't look for hints elsewhere (safety rule 13).
     pub hints_in_place: bool,
+    /// Set once the member has durably halted the change, to the [`hash_nodes`] of the dead that it knows.
+    pub halted_with: Option<u64>,
+}
+
+/// A hash by which two nodes compare their sets of dead nodes.
+pub fn hash_nodes(nodes: &BTreeSet<NodeId>) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    for node in nodes {
+        hasher.update(&node.get().to_be_bytes());
+    }
+    let mut bits = [0; 8];
+    hasher.finalize_xof().fill(&mut bits);
+    u64::from_be_bytes(bits)
 }

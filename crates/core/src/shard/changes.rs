@@ -58,7 +58,8 @@ impl Shard {
         // A departing owner may have been behind, so readers must scan once it no longer serves gets. Usually
         // its successor's log triggers that scan. Without a successor, the remaining owners log the partition
         // again.
-        let has_no_successors = ring.members.len() < usize::from(ring.replicas);
+        let has_no_successors =
+            ring.members.len() < usize::from(ring.replicas) || ring.cancellation.is_some();
         let owned = self.shared.slot.partitions(&self.shared.view).filter(|&partition| {
             ring.owns(self.config.me, partition)
                 && self.shared.readable.contains(partition)

@@ -195,7 +195,7 @@ impl Shard {
         if self.tasks.transfers.load_handovers(transition.to().version, env.store) {
             self.update_replica();
         }
-        self.tasks.start_transfers(&transition, &mut self.shared.context(env));
+        self.tasks.start_transfers(&transition, self.config.boot, &mut self.shared.context(env));
     }
 
     /// Starts shutting down: saves the trees for the next boot, and drops all tasks so that none merges more

@@ -197,6 +197,7 @@ impl Shard {
             return (ReadResponse::Behind(required), CollectRound::default());
         }
         if self.is_routed_by_stale_ring(epoch.ring, key.token())
+            || self.may_be_reinstated(epoch.ring, key)
             || self.shared.view.lifecycles.check(key).is_err()
         {
             return (ReadResponse::Unknown, CollectRound::default());
@@ -212,6 +213,17 @@ impl Shard {
             }
         };
         result.unwrap_or((ReadResponse::Unknown, CollectRound::default()))
+    }
+
+    /// Whether the sender's newer ring may have returned a partition that this node has stopped serving.
+    fn may_be_reinstated(&self, sender_ring: RingVersion, key: &ObjectKey) -> bool {
+        let view = &self.shared.view;
+        view.transition.as_ref().is_some_and(|change| {
+            change.halted_with().is_some()
+                && sender_ring > change.to().version
+                && change.is_leaving(view.me, partition_of(view, key))
+                && !view.is_replica(partition_of(view, key))
+        })
     }
 
     /// Whether the sender's ring is stale, and this node is not a replica of the token in the current one.

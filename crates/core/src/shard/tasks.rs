@@ -13,7 +13,7 @@ use super::after_sync::AfterSync;
 use super::collect::Collections;
 use super::transfer::{Transfers, are_old_co_owners};
 use crate::coordinator::read_repair::ReadRepair;
-use crate::identity::NodeId;
+use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
 use crate::peers::{MAX_SCALE, Peers};
 use crate::protocol::effect::{DiskLevel, Effect, Effects, Ticket};
@@ -230,8 +230,13 @@ impl Tasks {
         }
     }
 
-    pub(super) fn start_transfers(&mut self, transition: &Transition, cx: &mut StepContext<'_>) {
-        self.transfers.start(transition, &mut self.schedule, cx);
+    pub(super) fn start_transfers(
+        &mut self,
+        transition: &Transition,
+        boot: BootNumber,
+        cx: &mut StepContext<'_>,
+    ) {
+        self.transfers.start(transition, boot, &mut self.schedule, cx);
     }
 
     pub(super) fn start_exchanges(&mut self, cx: &mut StepContext<'_>) {

@@ -12,7 +12,7 @@ pub use outbound::{Outbound, receivers_needed};
 use std::time::Duration;
 
 use super::rounds::request_rounds;
-use crate::identity::NodeId;
+use crate::identity::{BootNumber, NodeId};
 use crate::protocol::effect::{Effect, Effects, Ticket, Timer};
 use crate::protocol::store::ReadStore;
 use crate::repair::exchange::{ExchangeOutcome, Pair, Schedule};
@@ -56,6 +56,7 @@ impl Transfers {
     pub(super) fn start(
         &mut self,
         transition: &Transition,
+        boot: BootNumber,
         schedule: &mut Schedule,
         cx: &mut StepContext<'_>,
     ) {
@@ -69,7 +70,8 @@ impl Transfers {
             cx.set_timer(now.after(POLL_INTERVAL), Timer::Move);
         }
         self.inbound.start(transition, cx);
-        for pair in self.inbound.pairs(cx) {
+        let reclaimed = self.inbound.reclaim_lost(transition, boot, cx);
+        for pair in self.inbound.pairs(cx).into_iter().chain(reclaimed) {
             schedule.schedule_for_move(now, pair);
         }
         request_rounds(|_| true, cx);

@@ -140,6 +140,8 @@ fn ring() -> Ring {
         removed: BTreeSet::new(),
         dead: BTreeSet::new(),
         forced: BTreeSet::new(),
+        cancellation: None,
+        reinstated: 0,
         strong_databases: false,
         table,
     }

@@ -192,7 +192,7 @@ fn under_replicated(shards: &ShardStatus, view: &View) -> Vec<UnderReplicatedDoc
     let Some(ring) = view.ring.as_deref() else { return Vec::new() };
     let documents = shards.partitions.keys().filter_map(|&partition| {
         let in_sync = in_sync(ring, view, shards, partition);
-        let wanted = ring.table[partition.index()].len();
+        let wanted = ring.target_replicas();
         (in_sync.len() < wanted).then(|| UnderReplicatedDocument {
             partition: partition.get(),
             in_sync,
@@ -242,7 +242,7 @@ fn partition(
     PartitionDocument {
         partition: partition.get(),
         in_sync: Some(ring.map_or_else(Vec::new, |ring| in_sync(ring, view, shards, partition))),
-        wanted: ring.map_or(0, |ring| ring.table[partition.index()].len() as u64),
+        wanted: ring.map_or(0, |ring| ring.target_replicas() as u64),
         compared_ms: Some(CheckAges::comparison_age(status, uptime).as_millis() as u64),
         root: status.root.map(|root| root.to_string()),
         counts: status.is_readable,

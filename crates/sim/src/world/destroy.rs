@@ -30,7 +30,8 @@ impl World {
             return self.victims.contains(&node);
         }
         // A cluster that has shrunk to one node has one copy of everything.
-        let has_one_copy = self.rings_in_use().any(|ring| ring.table[0].len() == 1);
+        let has_one_copy =
+            self.rings_in_use().any(|ring| ring.table.iter().any(|owners| owners.len() == 1));
         if has_one_copy && (self.strong.is_enabled() || self.has_typed_objects()) {
             return false;
         }

@@ -2,6 +2,7 @@
 //! faults, and the seed determines the ring, the shards and all delays. The per-step invariant checks run as
 //! usual.
 
+mod cancel;
 mod counters;
 mod expiry;
 mod large_store;
@@ -23,6 +24,7 @@ use super::tasks::{SimulatedNode, read_text};
 use super::{Life, RunConfig, World};
 use crate::clock::true_time;
 use crate::faults::Faults;
+use crate::inspect::durable_object;
 use crate::network::Direction;
 use crate::tracer::TraceMode;
 use crate::tuning::Tuning;
@@ -100,6 +102,10 @@ impl Drill {
         others.retain(|node| !nodes.contains(node));
         nodes.extend(others);
         nodes
+    }
+
+    fn stores(&self, node: usize, key: &ObjectKey) -> bool {
+        durable_object(&self.world.nodes[node].disk, key).is_some()
     }
 
     /// Cuts these nodes off from all others.

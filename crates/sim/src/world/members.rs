@@ -116,6 +116,7 @@ impl World {
         if ring.version > self.layout.ring.version {
             self.stats.replicas_raised += u64::from(ring.replicas > self.layout.ring.replicas);
             self.stats.replicas_lowered += u64::from(ring.replicas < self.layout.ring.replicas);
+            self.stats.cancelled += u64::from(ring.cancellation.is_some());
             self.stats.rebalanced += u64::from(self.admin_log.rebalances(ring.version));
             self.layout.ring = Arc::clone(ring);
         }

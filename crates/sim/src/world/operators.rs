@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use stator_core::membership::MembershipMessage;
 use stator_core::membership::admin::{
     AdminError, AdminId, AdminRequest, AdminResponse, AdminResult,
 };
 use stator_core::membership::effect::MembershipInput;
+use stator_core::membership::facts::{ChangeFacts, Facts};
 use stator_core::protocol::store::Keyspace;
 use stator_core::replica::StoreKey;
 use stator_core::ring::{RingVersion, StagedChange, WHOLE_RING, Weight};
@@ -14,6 +16,8 @@ use stator_core::time::Deadline;
 
 use super::World;
 use crate::event::{Event, OperatorAction};
+use crate::members::Member;
+use crate::release::Release;
 use crate::rng::Chance;
 
 /// The minimum ring size, which equals the initial number of replicas.
@@ -38,6 +42,8 @@ pub struct RunStats {
     pub replicas_lowered: u64,
     /// Rings for which a rebalance was staged.
     pub rebalanced: u64,
+    /// Rings that cancelled a change.
+    pub cancelled: u64,
     /// Frames between zones that are far apart.
     pub cross_zone_frames: u64,
     /// Commits that were refused because another change was in progress.
@@ -134,6 +140,10 @@ impl World {
     fn commit_soon(&mut self) {
         let delay = self.rng.duration(Duration::from_secs(1), Duration::from_secs(12));
         self.schedule(delay, Event::Operate(OperatorAction::Commit));
+        if self.rng.roll(Chance::percent(25)) {
+            let lag = Duration::from_millis(20 << self.rng.below(8));
+            self.schedule(delay + lag, Event::Operate(OperatorAction::Halt));
+        }
     }
 
     fn schedule_action(&mut self, action: OperatorAction) -> bool {
@@ -223,6 +233,7 @@ impl World {
             OperatorAction::Stage { .. }
             | OperatorAction::Commit
             | OperatorAction::Discard
+            | OperatorAction::Halt
             | OperatorAction::Recover => {}
         }
         let running: Vec<usize> =
@@ -237,6 +248,7 @@ impl World {
             }
             OperatorAction::Discard => self.send_admin_request(via, AdminRequest::Discard),
             OperatorAction::Recover => self.send_admin_request(via, AdminRequest::Recover),
+            OperatorAction::Halt => self.halt_change(via),
             OperatorAction::Commit => {
                 let ring = self.view_of(via).and_then(|view| view.ring.as_ref());
                 let next = ring.map_or(RingVersion::NONE, |ring| ring.version.next());
@@ -251,6 +263,25 @@ impl World {
             | OperatorAction::ChangeUsers
             | OperatorAction::ChangeBuckets => {}
         }
+    }
+
+    /// Gossips a halt to a node. Random runs kill too few nodes for a change to halt by itself.
+    fn halt_change(&mut self, node: usize) {
+        let Some((Some(ring), Some(_))) = self.nodes[node].member.as_ref().map(Member::rings)
+        else {
+            return;
+        };
+        if self.nodes.iter().any(|node| node.release < Release::Current) {
+            return;
+        }
+        let Some(&from) = ring.members.keys().find(|&&id| id != self.layout.nodes[node]) else {
+            return;
+        };
+        let change = ChangeFacts { halted: ring.version, ..ChangeFacts::default() };
+        self.admin_log.halted.insert(change.halted);
+        let facts = Box::new(Facts { change, ..Facts::default() });
+        let message = MembershipMessage::Delta { facts, wants: None };
+        self.step_membership(node, MembershipInput::Peer { from, message });
     }
 
     pub(super) fn send_admin_request(&mut self, node: usize, request: AdminRequest) {

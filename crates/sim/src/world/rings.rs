@@ -26,6 +26,8 @@ pub(super) struct AdminLog {
     replicas: BTreeSet<u8>,
     /// The ring versions for which a rebalance was requested.
     rebalanced: BTreeSet<RingVersion>,
+    /// The ring versions whose change the simulator has halted.
+    pub(super) halted: BTreeSet<RingVersion>,
     /// Whether a forced ring was requested after a majority was permanently lost. Forcing a ring gives up on
     /// every unresponsive member.
     is_forced: bool,
@@ -48,7 +50,8 @@ impl World {
             AdminRequest::Commit { version, .. } => {
                 self.admin_log.commits.insert(*version);
             }
-            AdminRequest::Stage { node, change: StagedChange::RemoveDead } => {
+            AdminRequest::Stage { node, change: StagedChange::RemoveDead }
+            | AdminRequest::GiveUp(node) => {
                 self.admin_log.dead.insert(*node);
             }
             AdminRequest::Stage {
@@ -99,7 +102,11 @@ impl World {
         if self.rings.contains_key(&ring.version) {
             return;
         }
-        let mut violations = placement::check(ring);
+        let mut violations = if ring.cancellation.is_some() {
+            self.check_cancellation(ring)
+        } else {
+            self.check_plan(ring)
+        };
         violations.extend(self.check_succession(ring));
         for violation in violations {
             self.report_violation(
@@ -109,10 +116,10 @@ impl World {
         }
     }
 
-    /// Checks that `ring` is a valid successor of the newest ring.
-    fn check_succession(&self, ring: &Ring) -> Vec<&'static str> {
+    /// Checks a planned ring against the operators' requests.
+    fn check_plan(&self, ring: &Ring) -> Vec<&'static str> {
         let (previous, admin_log) = (&self.layout.ring, &self.admin_log);
-        let mut violations = Vec::new();
+        let mut violations = placement::check(ring);
         let is_former = |node: &NodeId| {
             !previous.members.contains_key(node)
                 && self.rings.values().any(|earlier| earlier.members.contains_key(node))
@@ -120,23 +127,54 @@ impl World {
         if ring.members.keys().any(is_former) {
             violations.push("brings back a removed node");
         }
+        if ring.replicas != previous.replicas && !admin_log.replicas.contains(&ring.replicas) {
+            violations.push("has a number of replicas that no operator has asked for");
+        }
+        if !ring.forced.contains(&ring.version) && !admin_log.commits.contains(&ring.version) {
+            violations.push("no operator has committed");
+        }
+        violations
+    }
+
+    /// Checks that a cancellation has a reason, and only returns to the ring before the cancelled one.
+    fn check_cancellation(&self, ring: &Ring) -> Vec<&'static str> {
+        let cancelled = &self.layout.ring;
+        let original = &self.rings[&RingVersion(cancelled.version.0 - 1)];
+        let mut violations = Vec::new();
+        let is_dead =
+            |owners: &Vec<NodeId>| owners.iter().all(|&node| self.admin_log.is_given_up(node));
+        if !self.admin_log.halted.contains(&cancelled.version)
+            && !cancelled.table.iter().any(is_dead)
+        {
+            violations.push("cancels a change that could finish");
+        }
+        let mut lists = ring.table.iter().zip(original.table.iter().zip(&cancelled.table));
+        if lists.any(|(owners, (old, new))| owners != old && owners != new) {
+            violations.push("gives a partition neither its old owners nor its new ones");
+        }
+        if ring.members.keys().any(|node| {
+            !original.members.contains_key(node) && !cancelled.members.contains_key(node)
+        }) {
+            violations.push("brings back a node that an earlier change has removed");
+        }
+        violations
+    }
+
+    /// Checks that `ring` is a valid successor of the newest ring.
+    fn check_succession(&self, ring: &Ring) -> Vec<&'static str> {
+        let (previous, admin_log) = (&self.layout.ring, &self.admin_log);
+        let mut violations = Vec::new();
         let may_leave =
             |node: &NodeId| admin_log.departures.contains(node) || admin_log.is_given_up(*node);
         if previous.members.keys().any(|node| !ring.members.contains_key(node) && !may_leave(node))
         {
             violations.push("is missing a member that no operator has removed");
         }
-        if ring.replicas != previous.replicas && !admin_log.replicas.contains(&ring.replicas) {
-            violations.push("has a number of replicas that no operator has asked for");
-        }
         if ring.forced.contains(&ring.version) {
             if !admin_log.is_forced {
                 violations.push("was forced while a majority was alive");
             }
             return violations;
-        }
-        if !admin_log.commits.contains(&ring.version) {
-            violations.push("no operator has committed");
         }
         // Voting on the next ring can't start before this one is in use, so all its votes are still on disk.
         let voters = previous.members.keys().map(|&id| &self.nodes[self.layout.index_of(id)]);

@@ -44,6 +44,7 @@ impl From<&Facts> for FactsMessage {
             strong_databases: facts.strong_databases.0.into(),
             previous_ring: facts.change.previous.as_deref().map(RingMessage::from),
             settled: facts.change.settled.0,
+            halted: facts.change.halted.0,
             dead: facts.change.dead.iter().map(|node| node.get()).collect(),
             access: (facts.access != Access::default()).then(|| (&facts.access).into()),
             uses_types: facts.uses_types,
@@ -67,6 +68,7 @@ impl TryFrom<FactsMessage> for Facts {
             change: ChangeFacts {
                 previous: facts.previous_ring.map(Ring::try_from).transpose()?.map(Arc::new),
                 settled: RingVersion(facts.settled),
+                halted: RingVersion(facts.halted),
                 dead: facts.dead.into_iter().map(NodeId::new).collect(),
             },
             nodes: collect_unique("facts.nodes", facts.nodes.into_iter().map(TryInto::try_into))?,
@@ -203,6 +205,7 @@ impl From<&FactsDigest> for FactsDigestMessage {
             buckets: digest.buckets,
             previous_ring: digest.change.previous.map(|version| version.0),
             settled: digest.change.settled.0,
+            halted: digest.change.halted.0,
             dead: digest.change.dead,
             access: digest.access,
             uses_types: digest.uses_types,
@@ -223,6 +226,7 @@ impl TryFrom<FactsDigestMessage> for FactsDigest {
             change: ChangeDigest {
                 previous: digest.previous_ring.map(RingVersion),
                 settled: RingVersion(digest.settled),
+                halted: RingVersion(digest.halted),
                 dead: digest.dead,
             },
             nodes: collect_unique("facts_digest.nodes", digest.nodes.into_iter().map(entry))?,

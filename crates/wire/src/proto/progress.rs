@@ -19,6 +19,7 @@ impl From<&MoveReport> for ProgressMessage {
             reads_new: encode_bitmap(&progress.reads_new),
             handed_over: encode_bitmap(&progress.handed_over),
             hints_in_place: progress.hints_in_place,
+            halted_with: progress.halted_with,
         }
     }
 }
@@ -33,11 +34,12 @@ impl TryFrom<ProgressMessage> for MoveReport {
             reads_new: decode_bitmap("progress.reads_new", &message.reads_new)?,
             handed_over: decode_bitmap("progress.handed_over", &message.handed_over)?,
             hints_in_place: message.hints_in_place,
+            halted_with: message.halted_with,
         })
     }
 }
 
-fn encode_bitmap(partitions: &BTreeSet<Partition>) -> Bytes {
+pub(super) fn encode_bitmap(partitions: &BTreeSet<Partition>) -> Bytes {
     let len = partitions.last().map_or(0, |last| last.index() / 8 + 1);
     let mut bits = vec![0; len];
     for partition in partitions {
@@ -46,7 +48,7 @@ fn encode_bitmap(partitions: &BTreeSet<Partition>) -> Bytes {
     bits.into()
 }
 
-fn decode_bitmap(field: Field, bits: &Bytes) -> Result<BTreeSet<Partition>, WireError> {
+pub(super) fn decode_bitmap(field: Field, bits: &Bytes) -> Result<BTreeSet<Partition>, WireError> {
     let (value, max) = (bits.len() as u64 * 8, u64::from(PartitionCount::MAX));
     if value > max {
         return Err(WireError::OutOfRange { field, value, min: 0, max });

@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stator_core::identity::NodeId;
-use stator_core::ring::{Member, ReplicaHistory, Ring, RingVersion, Walks, Weight};
+use stator_core::ring::{Cancellation, Member, ReplicaHistory, Ring, RingVersion, Walks, Weight};
 use stator_core::token::PartitionCount;
 
 use super::field::{Field, cluster, encode_cluster, in_range, positive_byte};
 use super::generated::common::{MemberMessage, RingMessage};
+use super::progress::{decode_bitmap, encode_bitmap};
 use crate::error::WireError;
 
 /// Ends a partition's list of replicas in the table.
@@ -33,6 +34,11 @@ impl From<&Ring> for RingMessage {
             table: encode_table(ring),
             dead: ring.dead.iter().map(|node| node.get()).collect(),
             forced: ring.forced.iter().map(|version| version.0).collect(),
+            cancellation: ring
+                .cancellation
+                .as_ref()
+                .map(|cancellation| encode_bitmap(&cancellation.lost)),
+            reinstated: ring.reinstated,
             strong_databases: ring.strong_databases,
             founding_replicas: ring.replica_history.map_or(0, |history| history.initial.into()),
             lowest_replicas: ring.replica_history.map_or(0, |history| history.lowest.into()),
@@ -73,7 +79,15 @@ impl TryFrom<RingMessage> for Ring {
             return Err(WireError::Unsorted { field: "ring.removed" });
         }
         let dead: BTreeSet<_> = message.dead.into_iter().map(NodeId::new).collect();
-        if !dead.is_subset(&removed) {
+        let lost = message
+            .cancellation
+            .map(|lost| decode_bitmap("ring.cancellation", &lost))
+            .transpose()?;
+        let cancellation = lost.map(|lost| Cancellation { lost });
+        if !dead
+            .difference(&removed)
+            .all(|node| cancellation.is_some() && members.contains_key(node))
+        {
             return Err(WireError::Unsorted { field: "ring.dead" });
         }
         let replica_history = match (message.founding_replicas, message.lowest_replicas) {
@@ -94,6 +108,8 @@ impl TryFrom<RingMessage> for Ring {
             removed,
             dead,
             forced: message.forced.into_iter().map(RingVersion).collect(),
+            cancellation,
+            reinstated: message.reinstated,
             strong_databases: message.strong_databases,
             table,
             walks: Walks::default(),

@@ -11,7 +11,7 @@
 //! time, so the attempt continues until the register has decided, even if no operator is waiting (safety rule
 //! 15, majorities; see [`crate::membership::register`]). Second, a new ring is chosen only after all moves of
 //! the current one are settled, so writes never go to more than two rings. While a change is in progress, a
-//! commit can only unblock it by declaring nodes dead; it does not choose a new ring.
+//! commit can only unblock it by declaring nodes dead. The exception is the ring that cancels the change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +42,7 @@ pub(super) struct Requester {
 #[derive(Debug)]
 pub(super) struct CommitAttempt {
     base: Arc<Ring>,
+    proposed: Arc<Ring>,
     pub(super) requester: Option<Requester>,
     /// Proposes a ring, or adopts one that the register has already accepted.
     proposer: Proposer,
@@ -86,7 +87,7 @@ impl Membership {
         self.check_data_loss(&plan.give_up, &plan.warnings, accepted_losses)?;
         let requester = Requester { id, deadline, proposed_ring: Arc::new(plan.ring) };
         let Some(attempt) = &mut self.attempt else {
-            self.start_attempt(requester);
+            self.start_attempt(Arc::clone(&requester.proposed_ring), Some(requester));
             return Ok(());
         };
         if attempt.requester.is_some() {
@@ -167,17 +168,31 @@ impl Membership {
         AdminError::ChangeInProgress { version, partitions_left: self.partitions_left(), names }
     }
 
-    fn start_attempt(&mut self, requester: Requester) {
+    /// Proposes the ring that cancels the change in progress. Withdraws an earlier proposal that further deaths
+    /// have outdated, unless it may already be chosen.
+    pub(super) fn propose_cancellation(&mut self, ring: Option<Arc<Ring>>) {
+        self.attempt.take_if(|attempt| {
+            attempt.proposed.cancellation.is_some()
+                && !attempt.is_accepting
+                && Some(&attempt.proposed) != ring.as_ref()
+                && attempt.requester.is_none()
+        });
+        if let Some(ring) = ring.filter(|_| self.attempt.is_none()) {
+            self.start_attempt(ring, None);
+        }
+    }
+
+    fn start_attempt(&mut self, proposed: Arc<Ring>, requester: Option<Requester>) {
         let base = Arc::clone(self.facts.ring().expect("the plan was made from a ring"));
-        assert_eq!(requester.proposed_ring.version, base.version.next());
+        assert_eq!(proposed.version, base.version.next());
         let highest_round = self.acceptor.votes().promised.round;
-        let proposed = Arc::clone(&requester.proposed_ring);
         let mut proposer =
-            Proposer::new(self.config.me, Arc::clone(&base), proposed, highest_round);
+            Proposer::new(self.config.me, Arc::clone(&base), Arc::clone(&proposed), highest_round);
         let step = proposer.start();
         self.attempt = Some(CommitAttempt {
             base,
-            requester: Some(requester),
+            proposed,
+            requester,
             proposer,
             voters: BTreeSet::new(),
             is_accepting: false,

@@ -13,7 +13,7 @@ use super::Membership;
 use crate::identity::{ClusterId, NodeId};
 use crate::membership::effect::{Introduction, MembershipEffect, MembershipObservation};
 use crate::membership::facts::{Facts, StagedFact};
-use crate::ring::{Ring, StageSlot, StagedChange};
+use crate::ring::{Ring, RingVersion, StageSlot, StagedChange};
 use crate::time::{Instant, Stamp};
 
 /// The maximum delay between two rounds of contacting the seeds.
@@ -31,7 +31,8 @@ pub(super) enum JoinState {
     /// A member with the same name is up, so the node waits.
     NameTaken(NodeId),
     /// The node was removed from the ring.
-    Removed,
+    /// Has the newest ring that the node knew then.
+    Removed(RingVersion),
 }
 
 /// A node's search for its cluster, or for members whose addresses have changed.
@@ -158,16 +159,18 @@ impl Membership {
     /// boot unless it changes.
     pub(super) fn request_join(&mut self) {
         let me = self.config.me;
-        // A removed node can never rejoin under the same id.
-        if self.stopped || self.is_removed() {
+        let Some(ring) = self.facts.ring().filter(|_| !self.stopped).cloned() else { return };
+        // A removed node can't rejoin under the same id, but a cancellation may reinstate it.
+        if let Some(JoinState::Removed(version)) = self.join_state
+            && !(version < ring.version && ring.reinstated > 0 && ring.members.contains_key(&me))
+        {
             return;
         }
-        let Some(ring) = self.facts.ring().cloned() else { return };
         if ring.members.contains_key(&me) {
             return self.report_join_state(JoinState::Member);
         }
         if ring.removed.contains(&me) {
-            return self.report_join_state(JoinState::Removed);
+            return self.report_join_state(JoinState::Removed(ring.version));
         }
         let namesake = ring.members.iter().find(|(_, member)| member.name == self.config.name);
         let join_state = match namesake {
@@ -210,7 +213,7 @@ impl Membership {
                 member,
                 address: self.address_of(member),
             },
-            JoinState::Removed => MembershipObservation::Removed,
+            JoinState::Removed(_) => MembershipObservation::Removed,
             JoinState::Member => MembershipObservation::Member,
             JoinState::Joining | JoinState::Returning(_) => return,
         };
@@ -220,12 +223,13 @@ impl Membership {
     /// Handles a member's notice that this node was removed from the ring. A node that was down during its
     /// removal can't learn of it by gossip.
     pub(super) fn on_expelled(&mut self) {
-        self.report_join_state(JoinState::Removed);
+        let version = self.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
+        self.report_join_state(JoinState::Removed(version));
     }
 
     /// Whether this node was removed from the ring, as far as it knows.
     pub(super) fn is_removed(&self) -> bool {
-        self.join_state == Some(JoinState::Removed)
+        matches!(self.join_state, Some(JoinState::Removed(_)))
     }
 
     /// Whether the member with this node's name is up, or `None` if that is not known yet. A brief suspicion

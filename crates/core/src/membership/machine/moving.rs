@@ -20,6 +20,7 @@ use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::membership::facts::{ChangeFacts, FactVersion, Facts};
 use crate::ring::transfer::{MoveReport, MoveReports, Transition};
 use crate::ring::{Ring, RingVersion};
+use crate::time::Instant;
 
 /// This node's local state for the change, in addition to the facts.
 #[derive(Debug, Default)]
@@ -32,6 +33,8 @@ pub(super) struct MoveState {
     last_broadcast: Option<FactVersion>,
     /// The facts revision that `settle_change` last checked.
     checked_revision: Option<u64>,
+    /// The facts revision, durable ring and heartbeat round that `continue_cancellation` last checked.
+    pub(super) cancellation_inputs: Option<(u64, RingVersion, Instant)>,
     /// Caches whether all hints are where they belong, keyed by ring version and revision of the facts.
     hints_in_place: Option<(RingVersion, u64, bool)>,
 }
@@ -56,6 +59,7 @@ impl Membership {
         let mut progress = MoveReport { ring, ..MoveReport::default() };
         if let Some(transition) = &self.disk.facts.transition {
             progress.reads_new = transition.reads_new();
+            progress.halted_with = transition.halted_with();
         }
         let mut ready_shards = 0;
         for report in self.moves.shards.values().filter(|report| report.ring == ring) {
@@ -98,7 +102,17 @@ impl Membership {
         if let Some(own_fact) = saved.nodes.get_mut(&self.config.me) {
             own_fact.progress.ring = transition.to().version;
             own_fact.progress.reads_new = transition.reads_new();
+            own_fact.progress.halted_with = transition.halted_with();
         }
+    }
+
+    /// The transition of the change in progress, once its levels have been derived.
+    pub(super) fn active_transition(&self) -> Option<&Transition> {
+        let (ring, _) = self.facts.facts().active_change()?;
+        self.moves
+            .transition
+            .as_deref()
+            .filter(|transition| transition.to().version == ring.version)
     }
 
     /// Marks the change as settled once the nodes' reports show that it is complete.
@@ -217,7 +231,7 @@ fn reports_hints_in_place(facts: &Facts, ring: &Ring, node: NodeId) -> bool {
         .is_some_and(|fact| fact.progress.ring == ring.version && fact.progress.hints_in_place)
 }
 
-fn reports<'a>(facts: &'a Facts, dead: &'a BTreeSet<NodeId>) -> MoveReports<'a> {
+pub(super) fn reports<'a>(facts: &'a Facts, dead: &'a BTreeSet<NodeId>) -> MoveReports<'a> {
     let progress = facts.nodes.iter().map(|(&node, fact)| (node, &fact.progress)).collect();
     MoveReports { progress, dead }
 }
@@ -243,7 +257,9 @@ fn derive_transition(
     let changed = if facts.is_settled(ring.version) {
         transition.settle()
     } else {
-        transition.raise_levels(&reports(facts, &facts.dead()))
+        let dead = facts.dead();
+        let has_halted = facts.change.halted == ring.version && transition.halt(&dead);
+        transition.raise_levels(&reports(facts, &dead)) || has_halted
     };
     current.filter(|_| !changed).or_else(|| Some(Arc::new(transition)))
 }

@@ -10,9 +10,11 @@ mod absent;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Membership;
+use super::moving::reports;
 use crate::identity::NodeId;
 use crate::membership::admin::AdminError;
 use crate::membership::staging;
+use crate::ring::transfer::cancel;
 use crate::ring::view::Suspicion;
 use crate::ring::{Change, Plan, Ring, StageSlot, StagedChange, check_buckets, plan_with_shards};
 use crate::token::Partition;
@@ -206,9 +208,17 @@ impl Membership {
         let (mut holders, mut partitions) = (BTreeSet::new(), 0);
         let Some(ring) = self.facts.ring() else { return (holders, partitions) };
         let known_dead = self.facts.facts().dead();
+        let all_dead = dead | &known_dead;
+        let reports = reports(self.facts.facts(), &all_dead);
         for partition in ring.partitions.all() {
             let mut copies = self.holders_of(ring, partition);
             copies.retain(|node| !known_dead.contains(node));
+            if let Some(change) = self.active_transition()
+                && cancel::is_lost(change, partition, &reports)
+            {
+                // The old owners' copies may be stale.
+                copies.retain(|node| ring.owns(*node, partition));
+            }
             if !copies.is_empty() && copies.is_subset(dead) {
                 partitions += 1;
                 holders.extend(copies);
@@ -226,6 +236,10 @@ impl Membership {
         let Some(old_owners) = previous.table.get(partition.index()) else {
             return owners.collect();
         };
+        if ring.cancellation.is_some() {
+            // The previous owners have only partial copies.
+            return owners.collect();
+        }
         let progress_of = |node: &NodeId| {
             let progress = facts.nodes.get(node).map(|fact| &fact.progress);
             progress.filter(|progress| progress.ring == ring.version)

@@ -5,6 +5,7 @@
 //! in fact alive and also change their ring, the cluster splits in two. Recovery is therefore refused while a
 //! majority is reachable, and every later ring records which versions were forced.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Membership;
@@ -19,26 +20,34 @@ use crate::time::Deadline;
 
 impl Membership {
     /// Removes all unreachable members. If partitions are moving, only declares those members dead, so that
-    /// the change can finish without them.
+    /// the change can finish without them. If it must be cancelled instead, a later call forces that ring.
     pub(super) fn recover(&mut self, id: AdminId, deadline: Deadline) -> Result<(), AdminError> {
-        let ring = self.ring_as_member().cloned().ok_or(AdminError::NotMember)?;
+        // Leavers may be the only survivors, for example when a single node was being replaced.
+        let (facts, me) = (self.facts.facts(), self.config.me);
+        let dead = facts.dead();
+        let is_leaver = facts.is_leaving(me) && !dead.contains(&me);
+        let ring = if is_leaver { self.facts.ring() } else { self.ring_as_member() };
+        let ring = ring.cloned().ok_or(AdminError::NotMember)?;
         let (down, live): (Vec<NodeId>, Vec<NodeId>) =
             ring.members.keys().partition(|node| self.is_down(**node));
         if live.len() >= ring.majority() {
             return Err(self.majority_alive_error(live, ring.majority()));
         }
-        if self.is_change_in_progress() {
-            self.declare_dead(id, down.into_iter().collect(), deadline);
-            return Ok(());
-        }
-        let removals =
-            down.into_iter().map(|node| Change { node, change: StagedChange::RemoveDead });
-        let mut next = plan_with_shards(
-            &self.facts.facts().shard_counts(),
-            &ring,
-            &removals.collect::<Vec<_>>(),
-        )?
-        .ring;
+        let mut next = if self.is_change_in_progress() {
+            let leavers =
+                self.peers.all().filter(|&node| facts.is_leaving(node) && self.is_down(node));
+            // Without a live member, nobody else could declare a leaver dead.
+            let down: BTreeSet<NodeId> = leavers.filter(|_| live.is_empty()).chain(down).collect();
+            let Some(next) = self.cancelling_ring().filter(|_| down.is_subset(&dead)) else {
+                self.declare_dead(id, down, deadline);
+                return Ok(());
+            };
+            next
+        } else {
+            let removals =
+                down.into_iter().map(|node| Change { node, change: StagedChange::RemoveDead });
+            plan_with_shards(&facts.shard_counts(), &ring, &removals.collect::<Vec<_>>())?.ring
+        };
         next.forced.insert(next.version);
         let version = next.version;
         let next = Arc::new(next);

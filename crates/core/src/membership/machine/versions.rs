@@ -31,37 +31,32 @@ impl Membership {
         if unknown.is_empty() { Ok(()) } else { Err(AdminError::VersionUnknown { names: unknown }) }
     }
 
-    /// Fails if a joining node is too old for a feature in use: users, bucket drops, resizing or typed
-    /// objects.
+    /// Fails if a joining node is too old for a feature in use.
     pub(super) fn check_joiner_versions(&self, plan: &Plan) -> Result<(), AdminError> {
-        let joins =
-            plan.changes.iter().filter(|staged| matches!(staged.change, StagedChange::Join { .. }));
-        let joining = joins.map(|change| change.node);
-        let names = self.names_of(joining.clone().filter(|node| self.ignores_users(*node)));
-        if !names.is_empty() {
-            return Err(AdminError::UsersUnsupported { names });
-        }
-        let has_dropped = !self.facts.facts().generations.is_empty();
-        let names = self.names_of(
-            joining
-                .clone()
-                .filter(|node| has_dropped && !self.supports(*node, Feature::Lifecycles)),
-        );
-        if !names.is_empty() {
-            return Err(AdminError::LifecyclesUnsupported { names });
-        }
-        let has_resized =
-            self.facts.facts().staged.keys().any(|(_, slot)| slot.is_for_whole_ring());
-        let names = self.names_of(
-            joining.clone().filter(|node| has_resized && !self.supports(*node, Feature::Resizing)),
-        );
-        if !names.is_empty() {
-            return Err(AdminError::ResizingUnsupported { names });
-        }
-        let uses_types = self.facts.facts().uses_types;
-        let names = self
-            .names_of(joining.filter(|node| uses_types && !self.supports(*node, Feature::Types)));
-        if names.is_empty() { Ok(()) } else { Err(AdminError::TypesUnsupported { names }) }
+        let check = |feature, is_used: bool, make_error: fn(Vec<String>) -> AdminError| {
+            let joins = plan
+                .changes
+                .iter()
+                .filter(|staged| matches!(staged.change, StagedChange::Join { .. }));
+            let joining = joins.map(|change| change.node);
+            let names =
+                self.names_of(joining.filter(|&node| is_used && !self.supports(node, feature)));
+            if names.is_empty() { Ok(()) } else { Err(make_error(names)) }
+        };
+        let (facts, ring) = (self.facts.facts(), self.member_ring()?);
+        let has_resized = facts.staged.keys().any(|(_, slot)| slot.is_for_whole_ring());
+        let has_cancelled = ring.cancellation.is_some() || ring.reinstated > 0;
+        check(Feature::Users, facts.access.is_enforced(), |names| AdminError::UsersUnsupported {
+            names,
+        })?;
+        check(Feature::Lifecycles, !facts.generations.is_empty(), |names| {
+            AdminError::LifecyclesUnsupported { names }
+        })?;
+        check(Feature::Resizing, has_resized, |names| AdminError::ResizingUnsupported { names })?;
+        check(Feature::Types, facts.uses_types, |names| AdminError::TypesUnsupported { names })?;
+        check(Feature::Cancellation, has_cancelled, |names| AdminError::CancellationUnsupported {
+            names,
+        })
     }
 
     pub(super) fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {

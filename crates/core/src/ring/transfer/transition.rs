@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Epoch, MoveLevel, MoveReport};
+use super::{Epoch, MoveLevel, MoveReport, hash_nodes};
 use crate::identity::NodeId;
 use crate::ring::Ring;
 use crate::token::Partition;
@@ -16,6 +16,12 @@ pub struct MoveReports<'a> {
     pub progress: BTreeMap<NodeId, &'a MoveReport>,
     /// Members that an operator declared dead. The change doesn't wait for them.
     pub dead: &'a BTreeSet<NodeId>,
+}
+
+impl MoveReports<'_> {
+    pub(super) fn any_live(&self, nodes: &[NodeId]) -> bool {
+        live_nodes(nodes, self).next().is_some()
+    }
 }
 
 /// The rings that a request involves: the one that serves reads and mints writes, and optionally a second in
@@ -57,6 +63,8 @@ pub struct Transition {
     levels: Vec<Option<MoveLevel>>,
     /// Whether the whole change is known to be settled.
     settled: bool,
+    /// See [`MoveReport::halted_with`].
+    halted_with: Option<u64>,
 }
 
 impl Transition {
@@ -66,10 +74,17 @@ impl Transition {
         if from.table.len() != to.table.len() || from.version >= to.version {
             return None;
         }
-        let level =
-            |(old, new): (&Vec<NodeId>, &Vec<NodeId>)| (old != new).then_some(MoveLevel::Both);
+        // In a cancellation, the copies that are left behind may be partial, so they must never be read.
+        let first = if to.cancellation.is_some() { MoveLevel::ReadNew } else { MoveLevel::Both };
+        let level = |(old, new): (&Vec<NodeId>, &Vec<NodeId>)| (old != new).then_some(first);
         let levels: Vec<Option<MoveLevel>> = from.table.iter().zip(&to.table).map(level).collect();
-        levels.iter().any(Option::is_some).then_some(Self { from, to, levels, settled: false })
+        levels.iter().any(Option::is_some).then_some(Self {
+            from,
+            to,
+            levels,
+            settled: false,
+            halted_with: None,
+        })
     }
 
     /// Marks the change as settled. Returns false if it already was.
@@ -87,6 +102,50 @@ impl Transition {
     /// Whether the whole change is known to be settled.
     pub const fn is_marked_settled(&self) -> bool {
         self.settled
+    }
+
+    /// Halts the change ([`super::cancel`]). Returns false if it was already halted with the same `dead`.
+    pub fn halt(&mut self, dead: &BTreeSet<NodeId>) -> bool {
+        let hash = hash_nodes(dead);
+        self.halted_with.replace(hash) != Some(hash)
+    }
+
+    /// See [`MoveReport::halted_with`].
+    pub const fn halted_with(&self) -> Option<u64> {
+        self.halted_with
+    }
+
+    /// Whether the halt keeps a partition at its level. A partition continues if it has no live owner to
+    /// return to, or if it can finish and one of its owners has begun to.
+    pub(super) fn is_stopped(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
+        let is_finishing = || {
+            reports.any_live(self.new_owners(partition))
+                && self.any_owner_reads_new(partition, reports)
+        };
+        self.halted_with.is_some()
+            && reports.any_live(self.old_owners(partition))
+            && !is_finishing()
+    }
+
+    /// The live owners that have not halted with the same dead nodes. An owner that missed a death could
+    /// still follow that node's last report to the next level.
+    pub(super) fn unhalted_owners(
+        &self,
+        partition: Partition,
+        reports: &MoveReports<'_>,
+    ) -> impl Iterator<Item = NodeId> {
+        let expected = Some(hash_nodes(reports.dead));
+        self.live_owners(partition, reports).filter(move |&node| {
+            self.report_from(node, reports).and_then(|report| report.halted_with) != expected
+        })
+    }
+
+    /// Whether this change returns the partition to owners that may be missing data.
+    pub fn returns_lost(&self, partition: Partition) -> bool {
+        self.to
+            .cancellation
+            .as_ref()
+            .is_some_and(|cancellation| cancellation.lost.contains(&partition))
     }
 
     pub const fn from(&self) -> &Arc<Ring> {
@@ -162,7 +221,9 @@ impl Transition {
 
     /// The level that follows from the reports.
     fn level_from_reports(&self, partition: Partition, reports: &MoveReports<'_>) -> MoveLevel {
-        if self.all_read_new(partition, reports) {
+        if self.is_stopped(partition, reports) {
+            MoveLevel::Both
+        } else if self.all_read_new(partition, reports) {
             MoveLevel::New
         } else if self.all_confirmed(partition, reports) || self.any_reads_new(partition, reports) {
             MoveLevel::ReadNew
@@ -183,13 +244,47 @@ impl Transition {
         all_live(self.new_owners(partition), reports, confirmed)
     }
 
+    /// The live owners in both rings. May contain duplicates.
+    fn live_owners(
+        &self,
+        partition: Partition,
+        reports: &MoveReports<'_>,
+    ) -> impl Iterator<Item = NodeId> {
+        let owners = self.old_owners(partition).iter().chain(self.new_owners(partition));
+        owners.copied().filter(|node| !reports.dead.contains(node))
+    }
+
+    fn node_reads_new(
+        &self,
+        node: NodeId,
+        partition: Partition,
+        reports: &MoveReports<'_>,
+    ) -> bool {
+        self.report_from(node, reports).is_some_and(|report| report.reads_new.contains(&partition))
+    }
+
     fn all_read_new(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
-        let reads_new = |node: NodeId| {
-            self.report_from(node, reports)
-                .is_some_and(|report| report.reads_new.contains(&partition))
-        };
-        all_live(self.new_owners(partition), reports, reads_new)
-            && live_nodes(self.old_owners(partition), reports).all(reads_new)
+        all_live(self.new_owners(partition), reports, |node| {
+            self.node_reads_new(node, partition, reports)
+        }) && self.old_owners_read_new(partition, reports)
+    }
+
+    pub(super) fn old_owners_read_new(
+        &self,
+        partition: Partition,
+        reports: &MoveReports<'_>,
+    ) -> bool {
+        live_nodes(self.old_owners(partition), reports)
+            .all(|node| self.node_reads_new(node, partition, reports))
+    }
+
+    pub(super) fn any_owner_reads_new(
+        &self,
+        partition: Partition,
+        reports: &MoveReports<'_>,
+    ) -> bool {
+        self.live_owners(partition, reports)
+            .any(|node| self.node_reads_new(node, partition, reports))
     }
 
     /// Whether any node reads from the new owners, which proves that they all confirmed at some point. A past
@@ -231,7 +326,10 @@ impl Transition {
             .sum()
     }
 
-    fn is_done(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
+    pub(super) fn is_done(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
+        if self.live_owners(partition, reports).next().is_none() {
+            return true;
+        }
         let handed_over = |node: NodeId| {
             self.new_owners(partition).contains(&node)
                 || self
@@ -240,12 +338,17 @@ impl Transition {
         };
         self.all_read_new(partition, reports)
             && live_nodes(self.old_owners(partition), reports).all(handed_over)
+            && (!self.returns_lost(partition) || self.all_confirmed(partition, reports))
     }
 
     /// The live owners that some partition is still waiting for.
     pub fn blocking_nodes(&self, reports: &MoveReports<'_>) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
         for (partition, _) in self.moving() {
+            if self.is_stopped(partition, reports) {
+                nodes.extend(self.unhalted_owners(partition, reports));
+                continue;
+            }
             let new = self.new_owners(partition);
             let old = self.old_owners(partition).iter().filter(|node| !new.contains(node));
             let has_reported = |node: NodeId, field: fn(&MoveReport) -> &BTreeSet<Partition>| {

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::identity::NodeId;
+use crate::identity::{BootNumber, NodeId};
 use crate::protocol::effect::Ticket;
 use crate::protocol::store::{Batch, ReadStore};
 use crate::repair::exchange::{ExchangeOutcome, Pair};
+use crate::replica::readable::live_co_owners;
 use crate::ring::RingVersion;
 use crate::ring::transfer::{MoveLevel, Transition};
 use crate::shard::transfer::Milestone;
@@ -102,6 +103,39 @@ impl Inbound {
                 cx.replica.rounds.mark_lost([partition], &mut cx.replica.commits, cx.out);
             }
         }
+    }
+
+    /// Marks the partitions as lost that a cancellation returns to this node too late, and confirms that. All
+    /// their owners do so, and then merge their remaining data (rule 19). Returns the pairs to compare.
+    pub(super) fn reclaim_lost(
+        &mut self,
+        transition: &Transition,
+        boot: BootNumber,
+        cx: &mut StepContext<'_>,
+    ) -> Vec<Pair> {
+        let mut pairs = Vec::new();
+        for partition in
+            cx.slot.partitions(cx.view).filter(|&partition| transition.returns_lost(partition))
+        {
+            let owners = transition.new_owners(partition);
+            if transition.is_moving(partition)
+                && owners.contains(&cx.view.me)
+                && !self.confirmed.contains(partition)
+            {
+                cx.readable.on_store_lost(
+                    cx.now.instant,
+                    boot,
+                    [partition],
+                    &mut cx.replica.commits,
+                    cx.out,
+                );
+                let mut batch = Batch::new();
+                self.confirmed.record(&mut batch, partition);
+                self.confirmed.insert(partition, cx.replica.commits.write(batch, cx.out));
+                pairs.extend(live_co_owners(cx.view, owners).map(|&owner| (partition, owner)));
+            }
+        }
+        pairs
     }
 
     /// This shard's unconfirmed incoming partitions at level `Both` or below, where the old owners are still

@@ -45,6 +45,9 @@ pub(in crate::http) struct Document {
     ring_version: u64,
     /// Rings that an operator forced without a majority of the previous ring's members.
     forced_versions: Vec<u64>,
+    /// The previous ring, if the newest one has cancelled the change to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cancelled_version: Option<u64>,
     /// Members, nodes that want to join, and nodes that are leaving, sorted by name.
     members: Vec<Member>,
     /// The losses that the cluster can survive; null if the node knows no ring.
@@ -68,6 +71,7 @@ impl Document {
     /// Builds the response to `GET /v1/cluster`.
     pub(in crate::http) fn new(status: &ClusterStatus, local: &LocalStatus) -> Self {
         let cluster = document(status, local);
+        let cancelling_ring = status.ring.as_ref().filter(|ring| ring.cancellation.is_some());
         let with_resp = |(member, status): (_, &MemberStatus)| Member {
             member,
             resp: status.addresses.resp.clone(),
@@ -75,6 +79,7 @@ impl Document {
         Self {
             ring_version: cluster.ring_version,
             forced_versions: cluster.forced_versions,
+            cancelled_version: cancelling_ring.map(|ring| ring.version.0.saturating_sub(1)),
             members: cluster.members.into_iter().zip(&status.members).map(with_resp).collect(),
             endures: cluster.endures,
             transition: cluster.transition,

@@ -180,6 +180,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         | AdminError::TypesUnsupported { .. }
         | AdminError::LifecyclesUnsupported { .. }
         | AdminError::ResizingUnsupported { .. }
+        | AdminError::CancellationUnsupported { .. }
         | AdminError::VersionUnknown { .. } => kind::OLD_NODES,
         AdminError::Busy => kind::COMMIT_IN_PROGRESS,
         _ => kind::INTERNAL,

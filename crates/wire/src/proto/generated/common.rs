@@ -248,6 +248,10 @@ pub(crate) struct RingMessage {
     pub(crate) founding_replicas: u32,
     #[prost(uint32, tag = "12")]
     pub(crate) lowest_replicas: u32,
+    #[prost(bytes = "bytes", optional, tag = "13")]
+    pub(crate) cancellation: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "14")]
+    pub(crate) reinstated: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct MemberMessage {

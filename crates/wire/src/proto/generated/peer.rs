@@ -1087,6 +1087,8 @@ pub(crate) struct FactsMessage {
     pub(crate) generations: ::prost::alloc::vec::Vec<GenerationEntry>,
     #[prost(uint32, tag = "11")]
     pub(crate) strong_databases: u32,
+    #[prost(uint64, tag = "12")]
+    pub(crate) halted: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct GenerationEntry {
@@ -1169,6 +1171,8 @@ pub(crate) struct FactsDigestMessage {
     pub(crate) access: u64,
     #[prost(bool, tag = "9")]
     pub(crate) uses_types: bool,
+    #[prost(uint64, tag = "10")]
+    pub(crate) halted: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct NodeVersionEntry {
@@ -1189,6 +1193,8 @@ pub(crate) struct ProgressMessage {
     pub(crate) handed_over: ::prost::bytes::Bytes,
     #[prost(bool, tag = "5")]
     pub(crate) hints_in_place: bool,
+    #[prost(fixed64, optional, tag = "6")]
+    pub(crate) halted_with: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct StagedEntry {

@@ -19,7 +19,7 @@ use stator_core::membership::facts::{
 };
 use stator_core::membership::register::{Ballot, RegisterMessage, Votes};
 use stator_core::ring::transfer::MoveReport;
-use stator_core::ring::{Member, Ring, StageSlot, StagedChange, Walks, Weight};
+use stator_core::ring::{Member, Ring, RingVersion, StageSlot, StagedChange, Walks, Weight};
 use stator_core::time::{Instant, Now, WallTime};
 use stator_core::token::{Partition, PartitionCount};
 
@@ -70,6 +70,8 @@ pub(super) fn ring() -> BoxedStrategy<Ring> {
                 dead: removed.iter().copied().filter(|node| node.get() % 2 == 0).collect(),
                 removed,
                 forced: (version.0 % 2 == 0).then_some(version).into_iter().collect(),
+                cancellation: None,
+                reinstated: 0,
                 strong_databases: version.0 % 3 == 0,
                 table: starts.into_iter().map(owners).collect(),
                 members,
@@ -116,6 +118,7 @@ fn progress() -> impl Strategy<Value = MoveReport> {
             reads_new,
             handed_over,
             hints_in_place,
+            halted_with: None,
         },
     )
 }
@@ -159,8 +162,14 @@ pub(super) fn bucket_fact() -> impl Strategy<Value = BucketFact> {
 }
 
 fn change() -> impl Strategy<Value = ChangeFacts> {
-    (option::of(shared_ring()), ring_version(), btree_set(node(), 0..3))
-        .prop_map(|(previous, settled, dead)| ChangeFacts { previous, settled, dead })
+    (option::of(shared_ring()), ring_version(), btree_set(node(), 0..3)).prop_map(
+        |(previous, settled, dead)| ChangeFacts {
+            previous,
+            settled,
+            halted: RingVersion::NONE,
+            dead,
+        },
+    )
 }
 
 fn moment() -> impl Strategy<Value = Moment> {
@@ -243,8 +252,14 @@ pub(super) fn facts() -> BoxedStrategy<Facts> {
 
 fn facts_digest() -> impl Strategy<Value = FactsDigest> {
     let nodes = btree_map(node(), fact_version(), 0..4);
-    let change = (option::of(ring_version()), ring_version(), any::<u64>())
-        .prop_map(|(previous, settled, dead)| ChangeDigest { previous, settled, dead });
+    let change = (option::of(ring_version()), ring_version(), any::<u64>()).prop_map(
+        |(previous, settled, dead)| ChangeDigest {
+            previous,
+            settled,
+            halted: RingVersion::NONE,
+            dead,
+        },
+    );
     (option::of(ring_version()), change, nodes, any::<[u64; 3]>(), any::<bool>()).prop_map(
         |(ring, change, nodes, [staged, buckets, access], uses_types)| FactsDigest {
             ring,

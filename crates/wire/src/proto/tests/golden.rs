@@ -26,7 +26,7 @@ use stator_core::protocol::copy::{CopiedLeaves, CopyAnswer};
 use stator_core::protocol::message::{Completeness, ExchangeRequest, ExchangeResponse, RequestId};
 use stator_core::protocol::request::{RequestError, StrongRequest};
 use stator_core::ring::transfer::MoveLevel;
-use stator_core::ring::{ReplicaHistory, Ring, StagedChange, WHOLE_RING};
+use stator_core::ring::{Cancellation, ReplicaHistory, Ring, StagedChange, WHOLE_RING};
 use stator_core::strong::Work;
 use stator_core::time::Stamp;
 use stator_core::token::{Partition, Token};
@@ -327,4 +327,22 @@ fn encodings_match_golden_file() {
         assert_eq!(actual, expected, "the encoding or the samples have changed");
     }
     assert_eq!(golden.0.lines().count(), recorded.lines().count());
+}
+
+#[test]
+fn cancellation_round_trips() {
+    for lost in [vec![], vec![Partition::new(0)]] {
+        let cancellation = Some(Cancellation { lost: lost.into_iter().collect() });
+        let mut ring = Ring { cancellation, reinstated: 2, ..first_sample(clusters::ring()) };
+        ring.dead.insert(ring.table[0][0]);
+        let mut node = first_sample(clusters::node_fact());
+        node.progress.halted_with = Some(0);
+        let mut facts = Facts {
+            ring: Some(ring.into()),
+            nodes: [(NodeId::new(1), node)].into(),
+            ..Facts::default()
+        };
+        facts.change.halted = RingVersion(7);
+        Golden::default().add_sample("cancellation", facts, encode_facts, decode_facts);
+    }
 }

@@ -1,0 +1,52 @@
+//! Halts a change that can't finish, and proposes the ring that cancels it (rule 17). Every member does both,
+//! so a cancellation doesn't depend on one process. [`crate::ring::transfer::cancel`] has the conditions.
+
+use std::sync::Arc;
+
+use super::Membership;
+use super::moving::reports;
+use crate::feature::Feature;
+use crate::membership::effect::{MembershipEffect, MembershipObservation};
+use crate::membership::facts::{ChangeFacts, Facts};
+use crate::ring::Ring;
+use crate::ring::transfer::cancel;
+
+impl Membership {
+    /// Takes the next step of a cancellation, if one is needed.
+    pub(super) fn continue_cancellation(&mut self) {
+        // Each check takes a pass over all partitions. Heartbeats count because they carry feature levels.
+        let inputs = (self.disk.revision, self.disk.ring_version(), self.peers.next_heartbeat);
+        if self.stopped || self.moves.cancellation_inputs.replace(inputs) == Some(inputs) {
+            return;
+        }
+        self.halt_if_needed();
+        let ring = self.ring_as_member().and_then(|_| self.cancelling_ring());
+        self.propose_cancellation(ring.map(Arc::new));
+    }
+
+    fn halt_if_needed(&mut self) {
+        let Some(change) = self.active_transition() else { return };
+        let (facts, halted) = (self.facts.facts(), change.to().version);
+        let dead = facts.dead();
+        let nodes = change.from().members.keys().chain(change.to().members.keys());
+        let is_supported =
+            nodes.filter(|node| **node != self.config.me && !dead.contains(node)).all(|&node| {
+                self.peers.version(node).is_some() && self.supports(node, Feature::Cancellation)
+            });
+        if facts.change.halted < halted
+            && is_supported
+            && cancel::must_halt(change, &reports(facts, &dead))
+        {
+            let change = ChangeFacts { halted, ..ChangeFacts::default() };
+            self.merge_facts(&Facts { change, ..Facts::default() });
+            self.out.push(MembershipEffect::Observe(MembershipObservation::ChangeHalted(halted)));
+        }
+    }
+
+    /// The ring that cancels the change in progress, once it is safe to choose.
+    pub(super) fn cancelling_ring(&self) -> Option<Ring> {
+        let change = self.active_transition().filter(|change| change.halted_with().is_some())?;
+        let facts = self.facts.facts();
+        cancel::cancelling_ring(change, &reports(facts, &facts.dead()))
+    }
+}

@@ -1,0 +1,130 @@
+//! A change whose new owners are dead is cancelled, and the cluster carries on (rule 17).
+
+use std::time::Duration;
+
+use stator_core::membership::admin::AdminRequest;
+use stator_core::object::ObjectKey;
+use stator_core::ring::{RingVersion, StagedChange};
+use stator_db::Expiry;
+
+use super::{Drill, key, run_drill};
+
+/// Writes plain and strong keys, enough for every partition to have some.
+fn fill(drill: &mut Drill) -> Vec<ObjectKey> {
+    let keys = (0..40).map(|number| key(["strict", "strong.a"][number % 2], number.to_string()));
+    keys.inspect(|key| drill.set(0, key, "apple", Expiry::Never)).collect()
+}
+
+fn assert_settled_with(drill: &mut Drill, keys: &[ObjectKey]) {
+    assert_eq!(drill.world.unsettled_reasons(), [""; 0]);
+    for node in drill.world.live_members() {
+        for key in keys {
+            assert_eq!(drill.get(node, key).as_deref(), Ok("apple"), "{key}");
+        }
+    }
+}
+
+fn commit_rebalance(drill: &mut Drill, via: usize) {
+    let version = drill.world.layout.ring.version;
+    drill.commit(via, None, StagedChange::Rebalance(version));
+    drill.wait(60);
+    assert_eq!(drill.world.layout.ring.version, version.next());
+}
+
+/// Commits the replacement of a member by a new node, and returns that node.
+fn start_replacing(drill: &mut Drill, old: usize) -> usize {
+    let (new, version) = (drill.world.live_members().len(), drill.world.layout.ring.version);
+    drill.start(&[new]);
+    drill.wait(10);
+    drill.commit(old, Some(old), StagedChange::ReplaceBy(drill.world.layout.nodes[new]));
+    drill.wait_until(|world| world.layout.ring.version > version);
+    new
+}
+
+fn recover(drill: &mut Drill, via: usize) {
+    drill.wait(60);
+    drill.world.send_admin_request(via, AdminRequest::Recover);
+    drill.wait(20);
+}
+
+#[test]
+fn partitions_return_if_replacement_dies() {
+    run_drill(4, 8, |drill| {
+        let keys = fill(drill);
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait(20);
+        let old = drill.nodes_for(&keys[0])[0];
+        let new = start_replacing(drill, old);
+        drill.kill(&[new]);
+        drill.wait(10);
+        drill.commit((old + 1) % 4, Some(new), StagedChange::RemoveDead);
+        drill.wait(30);
+        assert_settled_with(drill, &keys);
+        commit_rebalance(drill, old);
+        assert_settled_with(drill, &keys);
+    });
+}
+
+#[test]
+fn leaver_recovers_if_its_only_successor_dies() {
+    run_drill(1, 8, |drill| {
+        let keys = fill(drill);
+        let new = start_replacing(drill, 0);
+        drill.kill(&[new]);
+        recover(drill, 0);
+        recover(drill, 0);
+        assert_eq!(drill.world.live_members(), [0]);
+        assert_settled_with(drill, &keys);
+    });
+}
+
+/// The death comes at each stage of the handover. Old owners may have dropped their copies by then.
+#[test]
+fn late_cancellation_keeps_every_surviving_copy() {
+    for delay_millis in [0, 60, 120, 180] {
+        run_drill(5, 8, |drill| {
+            let mut keys = fill(drill);
+            let victim = drill.nodes_for(&keys[0])[0];
+            drill.commit(0, None, StagedChange::Replicas(1));
+            drill.wait_until(|world| {
+                (0..5).any(|node| world.handover(world.nodes[node].process(), &keys[0]).is_some())
+            });
+            drill.advance(Duration::from_millis(delay_millis));
+            drill.kill(&[victim]);
+            drill.wait(10);
+            keys.retain(|key| {
+                drill.world.live_members().iter().any(|&node| drill.stores(node, key))
+            });
+            let via = (victim + 1) % 5;
+            drill.commit(via, Some(victim), StagedChange::RemoveDead);
+            drill.wait(60);
+            drill.commit(via, Some(victim), StagedChange::RemoveDead);
+            drill.wait(60);
+            assert_settled_with(drill, &keys);
+        });
+    }
+}
+
+#[test]
+fn change_settles_if_all_owners_of_partition_are_dead() {
+    run_drill(5, 1, |drill| {
+        let lock = key("strong.locks", "lock");
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait(20);
+        drill.set(0, &lock, "mine", Expiry::Never);
+        let old = drill.nodes_for(&lock)[0];
+        let (new, via) = (start_replacing(drill, old), (old + 1) % 5);
+        drill.kill(&[old]);
+        drill.wait(1);
+        drill.kill(&[new]);
+        drill.wait(10);
+        drill.world.send_admin_request(via, AdminRequest::GiveUp(drill.world.layout.nodes[old]));
+        for _ in 0..2 {
+            drill.commit(via, Some(new), StagedChange::RemoveDead);
+            drill.wait(30);
+        }
+        assert_eq!(drill.world.layout.ring.version, RingVersion(4));
+        drill.set(via, &lock, "apple", Expiry::Never);
+        assert_settled_with(drill, &[lock]);
+    });
+}
