@@ -65,7 +65,7 @@ pub use maintenance::PurgeStep;
 pub use merge::{Durability, MergeError};
 pub use quarantine::{drop_lost_objects, mark_quarantined, quarantine_row};
 pub use record::{decode_record, encode_record};
-pub(crate) use rounds::MAX_BALLOT_LEAD;
+pub(crate) use rounds::{MAX_BALLOT_LEAD, round_at};
 pub use rounds::{RoundRecord, Rounds, decode_entry, entry_key};
 pub use scrub::ScrubProgress;
 pub use streaming::MAX_STREAM_OBJECTS;

@@ -250,7 +250,8 @@ impl Rounds {
     }
 }
 
-fn round_at(time: WallTime) -> CollectRound {
+/// The time in microseconds, as a round. It grows faster than any key's version.
+pub(crate) fn round_at(time: WallTime) -> CollectRound {
     CollectRound(time.as_millis().saturating_mul(1_000))
 }
 

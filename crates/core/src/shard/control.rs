@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::background::TICK_INTERVAL;
-use super::rounds::request_round;
+use super::rounds::{request_round, skip_rounds_of_dead};
 use super::shared::Shared;
 use super::strong::StrongKeys;
 use super::tasks::{make_readable, update_sole_partitions};
@@ -100,6 +100,7 @@ impl Shard {
         make_readable(cx);
         update_sole_partitions(cx);
         self.start_move(env);
+        skip_rounds_of_dead(&mut self.shared.context(env));
     }
 
     /// Loads the quarantine and the trees saved by the previous run.
@@ -148,7 +149,11 @@ impl Shard {
         if !is_same_transition {
             self.start_move(env);
         }
-        if before != after || !is_same_transition || old_view.dead != self.shared.view.dead {
+        let owners_changed = before != after || old_view.dead != self.shared.view.dead;
+        if owners_changed && self.shared.phase == Phase::Running {
+            skip_rounds_of_dead(&mut self.shared.context(env));
+        }
+        if owners_changed || !is_same_transition {
             // Requests that wait for a newer ring may continue.
             self.notify_requests(&Event::ViewChanged, env);
             self.step_strong(env, StrongKeys::on_view_changed);

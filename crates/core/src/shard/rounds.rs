@@ -7,8 +7,9 @@ use crate::identity::NodeId;
 use crate::protocol::collect::{CollectRequest, CollectRound};
 use crate::protocol::effect::Effect;
 use crate::protocol::message::ShardMessage;
-use crate::replica::MAX_BALLOT_LEAD;
 use crate::replica::readable::{is_sole_owner, live_co_owners};
+use crate::replica::{MAX_BALLOT_LEAD, round_at};
+use crate::ring::transfer::cancel::is_mostly_dead;
 use crate::step::StepContext;
 use crate::token::Partition;
 
@@ -106,4 +107,16 @@ pub(super) fn on_round_reported(
     if let Some(next) = next {
         request_round(next, |_| true, cx);
     }
+}
+
+/// Continues the rounds from the current time in partitions that have lost a majority of their owners for
+/// good. Those owners may have issued fencing tokens that no survivor has seen.
+pub(super) fn skip_rounds_of_dead(cx: &mut StepContext<'_>) {
+    let view = cx.view;
+    let affected = cx.slot.partitions_with_data(view).filter(|&partition| {
+        let change = view.transition.as_ref().filter(|change| change.is_moving(partition));
+        let mut rings = view.ring.iter().chain(change.map(|change| change.from()));
+        rings.any(|ring| is_mostly_dead(&ring.table[partition.index()], &view.dead))
+    });
+    cx.replica.rounds.raise(affected, round_at(cx.now.wall), &mut cx.replica.commits, cx.out);
 }

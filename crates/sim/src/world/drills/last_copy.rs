@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
+use stator_core::protocol::request::StrongOutcome;
 use stator_core::ring::{StagedChange, Weight};
-use stator_db::Expiry;
+use stator_db::{Expiry, Mutation, MutationOutcome, Preconditions};
 
 use super::{Drill, key, run_drill};
-use crate::inspect::durable_object;
 use crate::world::World;
 
 fn wipe(drill: &mut Drill, nodes: &[usize]) {
@@ -88,6 +88,40 @@ fn versions_increase_after_losing_only_store() {
 }
 
 #[test]
+fn versions_increase_after_most_owners_are_given_up() {
+    let next_version = |drill: &mut Drill, node| {
+        drill.call(node, async |db| {
+            let (lock, increment) =
+                (key("strong.locks", "lock"), Mutation::Add(1.into(), Expiry::Never));
+            match &db.write(lock, increment, Preconditions::default()).await {
+                Ok(MutationOutcome::Strong(response))
+                    if let StrongOutcome::State(state) = &response.outcome =>
+                {
+                    state.version
+                }
+                other => panic!("{other:?}"),
+            }
+        })
+    };
+    for has_survivor in [false, true] {
+        run_drill(5, 1, |drill| {
+            let nodes = drill.nodes_for(&key("strong.locks", "lock"));
+            drill.kill(&nodes[2..3]);
+            let issued = (0..10).map(|_| next_version(drill, nodes[0])).max();
+            drill.kill(&nodes[..2]);
+            if has_survivor {
+                drill.kill(&nodes[3..4]);
+                drill.start(&nodes[2..3]);
+            }
+            drill.wait(60);
+            drill.world.send_admin_request(nodes[4], AdminRequest::Recover);
+            drill.wait(30);
+            assert!(Some(next_version(drill, nodes[4])) > issued);
+        });
+    }
+}
+
+#[test]
 fn total_loss_does_not_mask_later_double_loss() {
     run_drill(3, 1, |drill| {
         lose_all_stores(drill);
@@ -118,7 +152,8 @@ fn old_owner_keeps_copy_if_all_receivers_die() {
         drill.commit(nodes[2], Some(nodes[0]), StagedChange::RemoveDead);
         drill.wait(30);
         assert_eq!(drill.world.stats.declared_dead, 1);
-        assert!(durable_object(&drill.world.nodes[old_owner].disk, &cart).is_some());
+        assert!(drill.stores(old_owner, &cart));
+        assert_eq!(drill.get(nodes[2], &cart).as_deref(), Ok("apple"));
     });
 }
 
