@@ -44,7 +44,7 @@ impl Replica {
                 }
                 self.trees.clear_bucket(partition, bucket);
             }
-            self.scrub.on_bucket_dropped(bucket);
+            self.scrub.on_bucket_dropped(bucket, &self.trees);
             self.key_indexes.invalidate(bucket);
             self.member_indexes.retain(|head| head.bucket() != bucket);
         }

@@ -42,12 +42,15 @@ impl Replica {
             self.scrub.suspend(partition, cursor, tree);
             return Ok((ScrubProgress::InProgress, bytes));
         }
-        self.scrub.finish(partition, now.instant);
+        let is_unswept = self.scrub.finish(partition, now.instant);
         let progress = if self.trees.replace(partition, tree) {
             ScrubProgress::Drifted(partition)
         } else {
             ScrubProgress::Finished(partition)
         };
+        if is_unswept {
+            self.trees.mark_unswept(partition);
+        }
         Ok((progress, bytes))
     }
 

@@ -30,6 +30,8 @@ const ASSUMED_OBJECT_BYTES: u64 = 64 << 10;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scrub {
     active: Option<ActiveScrub>,
+    /// Whether the active scrub may have passed rows of a bucket that has since been dropped.
+    has_missed_drop: bool,
     /// The mean object size in the last non-empty page.
     mean_object_bytes: Option<u64>,
     finished_at: BTreeMap<Partition, Instant>,
@@ -62,9 +64,13 @@ impl Scrub {
         self.active.take_if(|scrub| !owned.contains(&scrub.partition));
     }
 
-    /// Restarts the current scrub, since it may have counted the dropped bucket.
-    pub(super) fn on_bucket_dropped(&mut self, bucket: &BucketName) {
-        self.active = None;
+    /// Removes a dropped bucket from the active scrub's counts. The scrub continues, since frequent restarts
+    /// would keep a large partition from ever getting its tree.
+    pub(super) fn on_bucket_dropped(&mut self, bucket: &BucketName, trees: &Trees) {
+        if let Some(scrub) = &mut self.active {
+            trees.clear_bucket_in(&mut scrub.tree, bucket);
+            self.has_missed_drop |= trees.partition_needs_recount(scrub.partition);
+        }
         self.announced.remove(bucket);
     }
 
@@ -119,7 +125,11 @@ impl Scrub {
         // Pick the least recently scrubbed partition, so that none starves if a full cycle takes longer than
         // the interval.
         let oldest = || owned().filter(is_due).min_by_key(|partition| last_scrubbed(partition));
-        let uncounted = || owned().find(|partition| trees.partition_needs_recount(**partition));
+        let uncounted = || {
+            owned()
+                .filter(|partition| trees.partition_needs_recount(**partition))
+                .min_by_key(|partition| last_scrubbed(partition))
+        };
         owned().find(has_no_tree).or_else(uncounted).or_else(oldest).copied()
     }
 
@@ -136,8 +146,10 @@ impl Scrub {
         self.active = Some(ActiveScrub { partition, cursor, tree });
     }
 
-    pub(super) fn finish(&mut self, partition: Partition, now: Instant) {
+    /// Ends the scrub. Returns whether the partition needs another one to delete the rows of dropped buckets.
+    pub(super) fn finish(&mut self, partition: Partition, now: Instant) -> bool {
         self.finished_at.insert(partition, now);
+        std::mem::take(&mut self.has_missed_drop)
     }
 
     /// Updates the mean object size, which determines the next page's row limit. Returns the total size of

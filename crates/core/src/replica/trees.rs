@@ -306,6 +306,11 @@ impl Trees {
         }
     }
 
+    /// Like [`Self::clear_bucket`], but for a tree that a scrub is still building.
+    pub(super) fn clear_bucket_in(&self, tree: &mut PartitionTree, bucket: &BucketName) {
+        self.buckets.clear(bucket, &mut tree.buckets);
+    }
+
     /// Requests a scrub of a partition that may have rows of a dropped bucket.
     pub(super) fn mark_unswept(&mut self, partition: Partition) {
         self.unswept.insert(partition);

@@ -1,4 +1,5 @@
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -7,8 +8,9 @@ use super::super::tests::{Disk, ONE_PARTITION, WAITER, object, write};
 use super::super::{Replica, ScrubProgress, Write};
 use super::*;
 use crate::identity::{ActorId, BootNumber};
-use crate::object::Content;
+use crate::lifecycle::Lifecycles;
 use crate::object::context::Context;
+use crate::object::{Content, Generation};
 use crate::protocol::effect::{Effect, Effects};
 use crate::random::Random;
 use crate::time::{Instant, Now, WallTime};
@@ -420,4 +422,31 @@ fn scrub_announces_each_bucket_once() {
         fixture.now = fixture.now.after(2 * HOUR);
     }
     assert_eq!(announced, ["carts"]);
+}
+
+#[test]
+fn scrub_finishes_despite_frequent_drops() {
+    let mut fixture = Fixture::new();
+    (0..20).for_each(|number| fixture.put(number));
+    fixture.sync();
+    let Fixture { replica, disk, out, .. } = &mut fixture;
+    let (carts, other) = (key(0).bucket().clone(), object("other", b"k").bucket().clone());
+    for step in 1..=25 {
+        if !replica.trees.is_any_missing() {
+            break;
+        }
+        replica.scrub(Now::default(), HOUR, 1, disk, out);
+        let generations =
+            [(other.clone(), Generation(step)), (carts.clone(), Generation((step > 18).into()))]
+                .into();
+        if replica.scrub.is_active() {
+            replica.set_lifecycles(&Arc::new(Lifecycles { generations, ..Lifecycles::default() }));
+        }
+    }
+    assert_eq!(replica.trees.bucket_usage(PARTITION, &carts), Some(StorageUsage::default()));
+    // The rows that the scrub had passed before their drop need another pass.
+    while let Some(progress) = replica.scrub(Now::default(), HOUR, 1, disk, out) {
+        assert_ne!(progress, ScrubProgress::Drifted(PARTITION));
+    }
+    assert_eq!(replica.trees.merkle(PARTITION).map(Tree::root), Some(TreeSum::default()));
 }
