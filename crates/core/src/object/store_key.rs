@@ -17,6 +17,7 @@ use crate::token::Token;
 const TOKEN_LEN: usize = 16;
 const HEADER_LEN: usize = TOKEN_LEN + 2;
 const HASHED_MARKER: [u8; 2] = [0xff; 2];
+const FINGERPRINT_HASH_LEN: usize = 16;
 
 /// The key of an object in a store.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,6 +62,25 @@ impl StoreKey {
 
     pub const fn as_bytes(&self) -> &Bytes {
         &self.0
+    }
+
+    /// A short identifier: the token and a hash of the key. It is the same for a key and its placeholder.
+    pub(crate) fn fingerprint(&self) -> Vec<u8> {
+        let token = &self.0[..self.0.len().min(TOKEN_LEN)];
+        if self.is_placeholder() {
+            return [token, &self.0[HEADER_LEN..]].concat();
+        }
+        [token, &blake3::hash(&self.0).as_bytes()[..FINGERPRINT_HASH_LEN]].concat()
+    }
+
+    /// Stands for a key of which only the fingerprint is known. No object is stored under it.
+    pub(crate) fn placeholder(fingerprint: &[u8]) -> Self {
+        let (token, hash) = fingerprint.split_at(fingerprint.len().min(TOKEN_LEN));
+        Self([token, &HASHED_MARKER, hash].concat().into())
+    }
+
+    fn is_placeholder(&self) -> bool {
+        self.is_hashed() && self.0.len() == HEADER_LEN + FINGERPRINT_HASH_LEN
     }
 
     /// Returns a copy for long-term storage. The original may keep a whole message in memory.

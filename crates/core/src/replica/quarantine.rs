@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use super::commits::CommitQueue;
 use super::rows::Damaged;
@@ -62,7 +62,9 @@ impl Quarantine {
     }
 
     pub(super) fn contains(&self, store_key: &StoreKey) -> bool {
-        !self.objects.is_empty() && self.objects.contains_key(store_key)
+        !self.objects.is_empty()
+            && (self.objects.contains_key(store_key)
+                || self.objects.contains_key(&StoreKey::placeholder(&store_key.fingerprint())))
     }
 
     pub(super) fn contains_any_in(&self, range: &KeyRange) -> bool {
@@ -188,6 +190,9 @@ impl Quarantine {
         if !self.contains(store_key) {
             return;
         }
+        if let Some(entry) = self.objects.remove(&StoreKey::placeholder(&store_key.fingerprint())) {
+            self.objects.insert(store_key.detached(), entry);
+        }
         let entry = self.objects.get_mut(store_key).expect("the object is quarantined");
         if entry.name.is_some() {
             return;
@@ -276,11 +281,7 @@ impl Quarantine {
 
 /// The key of an object's quarantine record in [`Keyspace::Meta`].
 pub fn quarantine_row(store_key: &StoreKey) -> Bytes {
-    let mut row = BytesMut::with_capacity(PREFIX.len() + 32);
-    row.put_slice(PREFIX);
-    row.put_slice(&store_key.as_bytes()[..store_key.as_bytes().len().min(16)]);
-    row.put_slice(&blake3::hash(store_key.as_bytes()).as_bytes()[..16]);
-    row.freeze()
+    [PREFIX, &store_key.fingerprint()].concat().into()
 }
 
 fn row_value(store_key: &StoreKey, name: Option<&ObjectKey>) -> Bytes {
@@ -293,16 +294,20 @@ fn row_value(store_key: &StoreKey, name: Option<&ObjectKey>) -> Bytes {
 }
 
 /// The object that a quarantine record refers to. If the record's value is damaged, its key still has the
-/// object's token and a hash of its store key.
+/// object's fingerprint. If a salvage has dropped the object's row too, returns a placeholder.
 fn recorded_object(row: &ScanItem, store: &dyn ReadStore) -> Option<(StoreKey, Option<ObjectKey>)> {
     row.value.as_ref().ok().and_then(decode_row).or_else(|| {
-        let token = row.key.slice_ref(row.key.strip_prefix(PREFIX)?.get(..16)?);
+        let fingerprint = row.key.strip_prefix(PREFIX)?;
+        let token = row.key.slice_ref(fingerprint.get(..16)?);
         let range = KeyRange { from: token.clone(), to: token };
         let objects = store.scan(Keyspace::Objects, &range, usize::MAX).ok()?;
-        let (store_key, record) = objects
+        let object = objects
             .into_iter()
             .map(|object| (StoreKey::from_bytes(object.key), object.value))
-            .find(|(store_key, _)| quarantine_row(store_key) == row.key)?;
+            .find(|(store_key, _)| quarantine_row(store_key) == row.key);
+        let Some((store_key, record)) = object else {
+            return Some((StoreKey::placeholder(fingerprint), None));
+        };
         let decoded = record.ok().and_then(|record| decode_record(&store_key, &record).ok());
         let name = decoded.map(|(name, _)| name).or_else(|| store_key.object_key().ok()?);
         Some((store_key, name))

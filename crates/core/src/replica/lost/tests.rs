@@ -30,6 +30,21 @@ fn lost_object_is_readable_once_replaced() {
 }
 
 #[test]
+fn object_stays_lost_without_its_row_and_record() {
+    let key = object("carts", b"alice");
+    let (_, mut disk) = replica_with_lost(&key);
+    disk.damaged.push(crate::replica::quarantine_row(key.store_key()));
+    let mut restarted = replica(2);
+    restarted.quarantine.set_sole_owned([PARTITION].into());
+    restarted.quarantine.load(&disk).expect("the scan works");
+    assert!(restarted.is_lost(&key) && !restarted.is_lost(&object("carts", b"bob")));
+    assert!(restarted.quarantine.has_damaged_key(PARTITION, key.bucket()));
+    let minted = mint(&mut restarted, &mut disk, &key, "pear");
+    assert_eq!(restarted.read(&key, &disk, &mut Effects::new()), Ok(Some(minted.encoded)));
+    assert!(restarted.quarantine.is_empty());
+}
+
+#[test]
 fn typed_change_to_lost_value_fails() {
     let key = object("carts", b"visits");
     let (mut replica, disk) = replica_with_lost(&key);
