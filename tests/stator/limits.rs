@@ -121,3 +121,30 @@ fn rate_limited_prefix_delete_reports_progress() {
     let reports = |count| progress.contains(&format!(r#""deleted":{count}"#));
     assert!((1..6).any(reports) && reports(6), "{progress}");
 }
+
+#[test]
+fn slow_prefix_delete_spares_later_write() {
+    let (_dir, node) = Node::standalone(&[]);
+    let mut redis = Redis::connect(&node.resp);
+    assert_eq!(redis.command(&format!("MSET {} kz old", pairs(500, "v"))), "+OK");
+    let set_limit = |limit| assert_success(&node.cli(&["bucket", "set", "redis.0", limit]));
+    set_limit("requests_per_second=2");
+    let send = |request: Request| {
+        wait_until("the request is admitted", || {
+            Some(node.send(&request)).filter(|response| response.status != 429)
+        })
+    };
+    let get = |key| Request::get(format!("/v1/kv/redis.0/{key}"));
+    wait_until("the limit applies", || (node.send(&get("k0")).status == 429).then_some(()));
+    // Longer than the allowed clock skew, and than the life of a listed page.
+    let pause = || std::thread::sleep(std::time::Duration::from_millis(1_200));
+    std::thread::scope(|scope| {
+        scope.spawn(|| send(Request::new("DELETE", "/v1/kv/redis.0?prefix=k")));
+        wait_until("the deletion has begun", || (send(get("k0")).status == 404).then_some(()));
+        pause();
+        assert_eq!(send(Request::put("/v1/kv/redis.0/kz", "new")).status, 204);
+        pause();
+        set_limit("requests_per_second=100000");
+    });
+    assert_eq!(redis.command("KEYS *"), "[kz]");
+}

@@ -49,6 +49,11 @@ impl KeyScan {
         self.is_done
     }
 
+    /// Makes the next page start just past `after`.
+    pub fn rewind(&mut self, after: Option<Key>) {
+        (self.after, self.is_done) = (after, false);
+    }
+
     /// Returns about `limit` further keys, including deleted ones. A page may be empty even if the scan is
     /// not done.
     pub async fn next_page(&mut self, db: &Db<'_>, limit: u32) -> Result<Vec<ListEntry>, Error> {

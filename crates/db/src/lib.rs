@@ -17,11 +17,13 @@
 //! rescue       which of a removed node's data may return
 //! scan         a bucket's keys in token order, page by page
 //! keys         a bucket's keys in key order, with a prefix
+//! bulk_delete  the keys that a flush or a deletion by prefix spares
 //! context      contexts as text
 //! json         the JSON form of typed values, which strong keys also store
 //! ```
 
 mod budget;
+mod bulk_delete;
 mod collections;
 pub mod context;
 mod db;
@@ -40,6 +42,7 @@ mod values;
 pub use budget::{
     MEMBER_BYTES, Meter, RequestBudget, Resources, STEPS_PER_YIELD, UNRESERVED_BYTES,
 };
+pub use bulk_delete::BulkDelete;
 pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
 pub use db::{Db, Expiry, response_bytes};
 pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};

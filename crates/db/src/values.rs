@@ -89,7 +89,7 @@ impl Db<'_> {
     }
 
     /// Whether a listed key has a mergeable typed value. Like listing, this needs no read permission.
-    pub async fn has_typed_value(&self, key: &ObjectKey) -> Result<bool, Error> {
+    pub(crate) async fn has_typed_value(&self, key: &ObjectKey) -> Result<bool, Error> {
         let (unrestricted, scope) = (self.node.unrestricted(), self.budget.scope());
         let mut db = self.with_budget(&scope);
         if let Some(node) = &unrestricted {

@@ -533,3 +533,35 @@ fn slow_flush_keeps_only_newer_strings() {
         assert_eq!(node.command(0, "EXISTS k"), Reply::Integer(remaining), "{line}");
     }
 }
+
+#[test]
+fn flush_spares_every_write_after_its_timeout() {
+    for database in [0, 16] {
+        for line in [
+            "SET k v",
+            "INCR k",
+            "HSET k f v",
+            "HINCRBY k f 1",
+            "SADD k m",
+            "ZADD k 1 m",
+            "PFADD k m",
+        ] {
+            for earlier in ["PING".to_owned(), line.replace(" m", " old")] {
+                let node = SingleNode::new();
+                node.command(database, &earlier);
+                node.command(database, "SET untouched v");
+                let operations = node.state().operations;
+                node.state().interruption = Some((operations, database, line));
+                node.state().interruption_millis = 4_000;
+                assert_eq!(node.command(database, "FLUSHDB"), Reply::OK);
+                let exists =
+                    ["k", "untouched"].map(|key| node.command(database, &format!("EXISTS {key}")));
+                assert_eq!(
+                    exists,
+                    [1, 0].map(Reply::Integer),
+                    "{earlier}; {line} in database {database}"
+                );
+            }
+        }
+    }
+}

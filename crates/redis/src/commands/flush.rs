@@ -6,8 +6,7 @@ use std::ops::Range;
 use futures_util::{FutureExt, StreamExt, stream};
 use stator_core::access::Permission;
 use stator_core::protocol::request::ListEntry;
-use stator_core::time::{MAX_CLOCK_SKEW, WallTime};
-use stator_db::Scan;
+use stator_db::{BulkDelete, Scan};
 
 use super::multi_key::count_changed;
 use super::scan::is_live;
@@ -44,8 +43,8 @@ async fn flush(call: Call<'_>, databases: Range<u8>) -> CommandResult {
     {
         return Err(Failure::Syntax);
     }
-    let started_at = call.now();
-    let flush_one = |database| flush_database(call, database, started_at);
+    let deletion = BulkDelete::start(call.db);
+    let flush_one = |database| flush_database(call, database, deletion);
     let mut results = stream::iter(databases).map(flush_one).buffered(CONCURRENT_DATABASES);
     let (mut deleted, mut first_failure) = (0, None);
     while let Some((count, outcome)) = results.next().await {
@@ -65,7 +64,7 @@ async fn flush(call: Call<'_>, databases: Range<u8>) -> CommandResult {
 async fn flush_database(
     call: Call<'_>,
     database: u8,
-    started_at: WallTime,
+    deletion: BulkDelete,
 ) -> (usize, Result<(), Failure>) {
     let mut deleted = 0;
     let outcome = async {
@@ -76,7 +75,7 @@ async fn flush_database(
             let (page, now) = (scan.next_page(call.db, PAGE_SIZE).await?, call.now());
             let live_entries: Vec<_> =
                 page.entries.into_iter().filter(|entry| is_live(entry, now)).collect();
-            let delete = |entry| delete_unless_newer(call, entry, started_at);
+            let delete = |entry| delete_unless_newer(call, entry, deletion);
             let outcomes: Vec<_> =
                 stream::iter(live_entries).map(delete).buffered(CONCURRENT_KEYS).collect().await;
             deleted += outcomes.iter().filter(|outcome| matches!(outcome, Ok(true))).count();
@@ -89,20 +88,12 @@ async fn flush_database(
 }
 
 /// Deletes a listed key, and returns whether it was deleted.
-///
-/// Strings set after the flush started are kept, because the flush may still be running after its client has
-/// disconnected, which the node can't always detect. Other types are always deleted, since they may contain
-/// older data, such as a counter's total.
 async fn delete_unless_newer(
     call: Call<'_>,
     entry: ListEntry,
-    started_at: WallTime,
+    deletion: BulkDelete,
 ) -> Result<bool, Failure> {
-    let flush_window = started_at.after(MAX_CLOCK_SKEW)..call.now().after(MAX_CLOCK_SKEW);
-    if flush_window.contains(&entry.outline.newest_stamp().wall())
-        && !entry.key.bucket().is_strong()
-        && !call.db.has_typed_value(&entry.key).await?
-    {
+    if deletion.spares(call.db, &entry).await? {
         return Ok(false);
     }
     call.db.delete(entry.key, None).await?;

@@ -1,14 +1,14 @@
 //! `DELETE /v1/kv/{bucket}?prefix=…`: lists the keys under a prefix and issues an ordinary delete for each.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::Serialize;
 use stator_core::access::{Denied, Permission};
-use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::request::Outcome;
-use stator_db::{Error, KeyScan, Mutation, Preconditions, Throttle};
+use stator_core::object::{BucketName, Key};
+use stator_core::protocol::request::{ListEntry, Outcome};
+use stator_db::{BulkDelete, Error, KeyScan, Mutation, Preconditions, Throttle};
 
 use crate::clock;
 use crate::http::api_state::SharedApi;
@@ -26,6 +26,9 @@ const BATCH_SIZE: usize = 32;
 /// The delay before retrying a rate-limited delete.
 const RATE_LIMIT_BACKOFF: Duration = Duration::from_millis(50);
 
+/// Keys are listed again after this long, to notice newer writes while the deletion is slow.
+const MAX_PAGE_AGE: Duration = Duration::from_secs(1);
+
 /// How far a deletion by prefix has come.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DeletionProgress))]
@@ -41,7 +44,11 @@ pub(in crate::http) struct PrefixDelete {
     options: DbOptions,
     scan: KeyScan,
     /// Listed keys that are yet to be deleted.
-    keys: Vec<ObjectKey>,
+    keys: Vec<ListEntry>,
+    listed_at: Instant,
+    /// The last key that was deleted or spared.
+    last_key: Option<Key>,
+    deletion: BulkDelete,
     pub(in crate::http) progress: Progress,
 }
 
@@ -72,19 +79,38 @@ impl PrefixDelete {
         allowed.map_err(|denied| Problem::from(&denied))?;
         api.check_not_replaced(&bucket)?;
         let scan = KeyScan::new(bucket, prefix, None);
-        Ok(Self { api, options, scan, keys: Vec::new(), progress: Progress::default() })
+        let deletion = BulkDelete::start(&api.db(options));
+        Ok(Self {
+            api,
+            options,
+            scan,
+            keys: Vec::new(),
+            listed_at: Instant::now(),
+            last_key: None,
+            deletion,
+            progress: Progress::default(),
+        })
     }
 
     async fn delete_batch(&mut self) -> Result<(), Error> {
+        if !self.keys.is_empty() && self.listed_at.elapsed() > MAX_PAGE_AGE {
+            self.keys.clear();
+            self.scan.rewind(self.last_key.clone());
+        }
         if self.keys.is_empty() {
             let mut entries =
                 self.scan.next_page(&self.api.db(self.options), Throttle::PAGE_SIZE).await?;
             entries.retain(|entry| entry.outline.outlined_versions(clock::now()).values > 0);
-            self.keys = entries.into_iter().rev().map(|entry| entry.key).collect();
+            self.keys = entries.into_iter().rev().collect();
+            self.listed_at = Instant::now();
         }
         let batch = self.next_batch().await;
-        let results = join_all(batch.into_iter().map(|key| self.delete(key))).await;
-        self.progress.deleted += results.iter().flatten().count() as u64;
+        if let Some(last) = batch.last() {
+            self.last_key = Some(last.key.key().clone());
+        }
+        let results = join_all(batch.into_iter().map(|entry| self.delete(entry))).await;
+        self.progress.deleted +=
+            results.iter().filter(|result| matches!(result, Ok(true))).count() as u64;
         // Report an indeterminate error in preference to a refusal.
         if let Some(error) = results
             .into_iter()
@@ -100,9 +126,11 @@ impl PrefixDelete {
     /// Takes the next batch, charging each key to the rate limit. When rate-limited, returns a smaller batch
     /// rather than waiting to fill it. This keeps progress lines flowing, and writing them is the only way to
     /// detect a disconnect if the client sent extra bytes after its request.
-    async fn next_batch(&mut self) -> Vec<ObjectKey> {
+    async fn next_batch(&mut self) -> Vec<ListEntry> {
         let mut batch = Vec::new();
-        while let Some(key) = self.keys.last().filter(|_| batch.len() < BATCH_SIZE) {
+        while let Some(ListEntry { key, .. }) =
+            self.keys.last().filter(|_| batch.len() < BATCH_SIZE)
+        {
             match self.api.client.charge_requests(|| [(key.bucket().clone(), 1)].into()) {
                 Err(Denied::RateLimited { .. }) if batch.is_empty() => {
                     tokio::time::sleep(RATE_LIMIT_BACKOFF).await;
@@ -114,10 +142,14 @@ impl PrefixDelete {
         batch
     }
 
-    async fn delete(&self, key: ObjectKey) -> Result<(), Error> {
+    /// Returns whether the key was deleted.
+    async fn delete(&self, entry: ListEntry) -> Result<bool, Error> {
         let scope = self.api.budget().scope();
         let db = self.api.db(self.options).with_budget(&scope);
-        db.write(key, Mutation::Delete, Preconditions::default()).await.map(drop)
+        if self.deletion.spares(&db, &entry).await? {
+            return Ok(false);
+        }
+        db.write(entry.key, Mutation::Delete, Preconditions::default()).await.map(|_| true)
     }
 }
 
