@@ -47,6 +47,7 @@ pub enum Expiry {
     Default,
     Never,
     At(WallTime),
+    After(Duration),
 }
 
 impl From<Option<WallTime>> for Expiry {
@@ -118,13 +119,20 @@ impl<'a> Db<'a> {
         result.map_err(|denied| RequestError::from(Box::new(denied)).into())
     }
 
+    /// The time from which a new time to live counts. While this node's clock is unconfirmed, that is the
+    /// fastest peer's time, so that the value doesn't expire early if the peer turns out to be right (rule 25).
+    pub fn ttl_start(&self) -> WallTime {
+        self.now().after(self.node.view().clock_lag)
+    }
+
     pub(crate) fn expires_at(&self, bucket: &BucketName, expiry: Expiry) -> Option<WallTime> {
         match expiry {
             Expiry::Default => {
-                self.node.view().bucket(bucket).mutable.ttl.map(|ttl| self.now().after(ttl))
+                self.node.view().bucket(bucket).mutable.ttl.map(|ttl| self.ttl_start().after(ttl))
             }
             Expiry::Never => None,
             Expiry::At(at) => Some(at),
+            Expiry::After(ttl) => Some(self.ttl_start().after(ttl)),
         }
     }
 

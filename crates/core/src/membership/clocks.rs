@@ -144,6 +144,16 @@ impl Clocks {
         peers.filter_map(|peer| self.published.get(&peer).copied()).min()
     }
 
+    /// See [`View::clock_lag`](crate::ring::view::View).
+    pub fn lag(&self, peers: impl Iterator<Item = NodeId>) -> Duration {
+        let Some(own) = self.origin.filter(|_| !self.has_had_majority) else {
+            return Duration::ZERO;
+        };
+        let fastest =
+            peers.filter_map(|peer| self.published.get(&peer).copied()).fold(own, Ord::max);
+        Some(own.distance(fastest)).filter(|lag| *lag > MAX_CLOCK_SKEW).unwrap_or_default()
+    }
+
     /// See [`ClusterClock::origin`](crate::time::ClusterClock).
     pub const fn origin(&self) -> Option<ClockOrigin> {
         self.origin

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::access::Access;
 use crate::bucket::{BucketFact, BucketProperties};
@@ -54,6 +55,8 @@ pub struct View {
     pub system_clocks: Option<Arc<BTreeMap<NodeId, ClockOrigin>>>,
     /// The slowest clock of any live member. Set only while no majority of the clocks agrees.
     pub dissenting_clock: Option<ClockOrigin>,
+    /// How far this node's clock is behind its fastest peer's. Zero once a majority has agreed on the time.
+    pub clock_lag: Duration,
 }
 
 impl View {
@@ -78,6 +81,7 @@ impl View {
             clock: ClusterClock::SYSTEM,
             system_clocks: None,
             dissenting_clock: None,
+            clock_lag: Duration::ZERO,
         }
     }
 

@@ -9,7 +9,7 @@ use crate::Arity::{AtLeast, Exactly};
 use crate::call::Call;
 use crate::command::REQUIRES_STRONG;
 use crate::time::{self, TimeFormat};
-use crate::{Command, CommandResult, Failure, Reply};
+use crate::{Command, CommandResult, Failure, Reply, parse_integer};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("EXPIRE", AtLeast(3), "Sets when a key expires, in seconds from now", |call| {
@@ -108,7 +108,9 @@ impl Conditions {
 /// `EXPIRE key time [NX | XX | GT | LT]` and its variants.
 async fn expire(call: Call<'_>, format: TimeFormat) -> CommandResult {
     let conditions = Conditions::parse(call.args_from(3))?;
-    let expires_at = time::parse(format, call.arg(2), call.command.name, call.now())?;
+    // A time to live of zero or less deletes the key, whatever the peers' clocks say.
+    let start = if parse_integer(call.arg(2)) > Some(0) { call.db.ttl_start() } else { call.now() };
+    let expires_at = time::parse(format, call.arg(2), call.command.name, start)?;
     let current = call.find(call.arg(1)).await?;
     // Allow conditions on mergeable values, since rate limiters use `NX` on counters. If two such calls race,
     // either time is acceptable.

@@ -101,7 +101,7 @@ fn siblings(state: &ObjectState, now: WallTime) -> Vec<Reply> {
 async fn put(call: Call<'_>) -> CommandResult {
     let options = Options::parse(call.args_from(5), PUT_OPTIONS)?;
     let value = Value { bytes: call.arg(4).clone(), metadata: Metadata::default() };
-    let expiry = options.ttl.map_or(Expiry::Default, |ttl| Expiry::At(call.now().after(ttl)));
+    let expiry = options.ttl.map_or(Expiry::Default, Expiry::After);
     let put = Put::new(key(call)?, parse_context(call.arg(3))?, value, expiry);
     Ok(context_reply(&db(call, &options).put(put).await?.context))
 }

@@ -176,7 +176,8 @@ impl SetOptions {
             } else {
                 let (format, text) =
                     TimeFormat::from_option(arg).zip(args.next()).ok_or(Failure::Syntax)?;
-                options.expiry = Expiry::At(time::parse_positive(format, text, "set", call.now())?);
+                options.expiry =
+                    Expiry::At(time::parse_positive(format, text, "set", call.db.ttl_start())?);
             }
         }
         match options.must_exist.filter(|_| !call.is_strong()) {
@@ -233,7 +234,8 @@ async fn getset(call: Call<'_>) -> CommandResult {
 
 /// `SETEX key seconds value` and `PSETEX key milliseconds value`.
 async fn setex(call: Call<'_>, format: TimeFormat) -> CommandResult {
-    let expires_at = time::parse_positive(format, call.arg(2), call.command.name, call.now())?;
+    let expires_at =
+        time::parse_positive(format, call.arg(2), call.command.name, call.db.ttl_start())?;
     call.db.set(call.key()?, call.arg(3).clone(), Expiry::At(expires_at)).await?;
     Ok(Reply::OK)
 }
@@ -270,7 +272,7 @@ async fn getex(call: Call<'_>) -> CommandResult {
         [arg] if is_option(arg, "PERSIST") => Some(None),
         [arg, text] => {
             let format = TimeFormat::from_option(arg).ok_or(Failure::Syntax)?;
-            Some(Some(time::parse_positive(format, text, "getex", call.now())?))
+            Some(Some(time::parse_positive(format, text, "getex", call.db.ttl_start())?))
         }
         _ => return Err(Failure::Syntax),
     };

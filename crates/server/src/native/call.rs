@@ -199,7 +199,7 @@ impl CallContext {
             );
             return Err(CallError::TooLarge { part: OversizedPart::Metadata, text });
         }
-        let expiry = ttl.map_or(Expiry::Default, |ttl| Expiry::At(db.now().after(ttl)));
+        let expiry = ttl.map_or(Expiry::Default, Expiry::After);
         db.put(Put { key, context, value, expiry, precedence }).await.map_err(call_error)
     }
 

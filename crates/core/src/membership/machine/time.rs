@@ -41,22 +41,24 @@ impl Membership {
     }
 
     pub(super) fn clock_dissent(&self) -> Option<ClockOrigin> {
-        let is_live_peer =
-            |node: &NodeId| *node != self.config.me && !self.disk.facts.dead.contains(node);
-        let peers = || self.members().filter(is_live_peer);
         // Older releases send no clock.
         let is_old_and_up = |peer| {
             !self.supports(peer, Feature::Clocks) && !self.peers.suspected.contains_key(&peer)
         };
         let is_unknown = |peer: &NodeId| !self.clocks.has_sample(*peer) && !is_old_and_up(*peer);
         if !self.clocks.has_had_majority()
-            && 2 * peers().filter(is_unknown).count() > peers().count()
+            && 2 * self.live_peers().filter(is_unknown).count() > self.live_peers().count()
         {
             // This node has reached only a minority since startup. All of those clocks may be ahead, so
             // dispute every expiry.
             return Some(ClockOrigin(0));
         }
-        self.clocks.dissent(peers())
+        self.clocks.dissent(self.live_peers())
+    }
+
+    pub(super) fn live_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.members()
+            .filter(|node| *node != self.config.me && !self.disk.facts.dead.contains(node))
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> {

@@ -40,6 +40,7 @@ impl Membership {
             clock: self.cluster_clock(),
             system_clocks: Some(Arc::clone(self.clocks.measurements())),
             dissenting_clock: self.clock_dissent(),
+            clock_lag: self.clocks.lag(self.live_peers()),
         };
         let same_view = match &self.published.view {
             Some(last_view) => views_equal(last_view, &view),
@@ -115,7 +116,7 @@ fn views_equal(a: &View, b: &View) -> bool {
     let version = |view: &View| view.ring.as_ref().map(|ring| ring.version);
     version(a) == version(b)
         && a.suspected == b.suspected
-        && (a.clock, a.dissenting_clock) == (b.clock, b.dissenting_clock)
+        && (a.clock, a.dissenting_clock, a.clock_lag) == (b.clock, b.dissenting_clock, b.clock_lag)
         && a.system_clocks == b.system_clocks
         && Arc::ptr_eq(&a.feature_levels, &b.feature_levels)
         && Arc::ptr_eq(&a.buckets, &b.buckets)

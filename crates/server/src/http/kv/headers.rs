@@ -121,7 +121,7 @@ pub(in crate::http) fn expiry(headers: &HeaderMap, now: WallTime) -> Result<Expi
     let ttl = ttl(headers)?;
     let mut values = headers.get_all(EXPIRES).iter();
     let Some(value) = values.next() else {
-        return Ok(ttl.map_or(Expiry::Default, |ttl| Expiry::At(now.after(ttl))));
+        return Ok(ttl.map_or(Expiry::Default, Expiry::After));
     };
     if ttl.is_some() || values.next().is_some() {
         let detail = "send either Stator-Expires or Stator-TTL, and only once";

@@ -36,7 +36,9 @@ pub(super) async fn post(api: &ApiState, key: ObjectKey, request: Request) -> Ha
     let expiry = || headers::expiry(&parts.headers, clock::now());
     let mutation = match (add, renew, &buffered.bytes[..]) {
         (Some(text), None, []) => Mutation::Add(parse_amount(text)?, expiry()?),
-        (None, Some(text), []) => Mutation::Renew(parse_renewal(text)?),
+        (None, Some(text), []) => {
+            Mutation::Renew(parse_renewal(text, api.db(options).ttl_start())?)
+        }
         (None, None, body @ [_, ..]) => {
             Mutation::Update(parse_update(api, &parts.headers, body).await?, expiry()?)
         }
@@ -60,10 +62,9 @@ fn parse_amount(text: &str) -> Result<Amount, Problem> {
     amount.ok_or_else(|| invalid("add takes a number of at most 64 bits, such as 1, -1 or 0.5"))
 }
 
-fn parse_renewal(text: &str) -> Result<Option<WallTime>, Problem> {
+fn parse_renewal(text: &str, ttl_start: WallTime) -> Result<Option<WallTime>, Problem> {
     let duration = human::duration(text, Duration::from_secs).filter(|time| !time.is_zero());
-    let at =
-        duration.map(|duration| clock::now().after(duration)).or_else(|| timestamp::parse(text));
+    let at = duration.map(|duration| ttl_start.after(duration)).or_else(|| timestamp::parse(text));
     if at.is_none() && text != "never" {
         return Err(invalid(
             "renew takes a time above 0, such as 30 or 5m, a date in UTC such as 2030-01-31T12:00:00Z, or never",

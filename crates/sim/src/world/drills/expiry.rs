@@ -147,6 +147,20 @@ fn requests_delete_nothing_while_clocks_disagree() {
 }
 
 #[test]
+fn slow_clock_does_not_shorten_time_to_live() {
+    run_drill(3, 1, |drill| {
+        let keys = power_cut(drill);
+        drill.world.nodes[0].clock_skew_ms = -TWO_HOURS_MS;
+        drill.start(&[0, 1]);
+        drill.wait(10);
+        for (key, text) in &keys[1..] {
+            drill.set(0, key, text, Expiry::After(Duration::from_hours(1)));
+        }
+        assert_intact_after_clock_fix(drill, &keys);
+    });
+}
+
+#[test]
 fn minority_with_wrong_clocks_expires_nothing() {
     run_drill(5, 1, |drill| {
         let keys = power_cut(drill);
