@@ -11,6 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use crate::config::generate;
+use crate::demo::cart::TIMEOUT_VARIABLE;
 use crate::demo::narrator::Narrator;
 use crate::demo::ports::NodePorts;
 use crate::failure::{CommandResult, Failure};
@@ -173,7 +174,7 @@ impl Cluster {
         command.args(cluster_args);
         // Don't inherit `STATOR_*` variables, which may be meant for another node.
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("STATOR_") {
+            if name.to_string_lossy().starts_with("STATOR_") && name != TIMEOUT_VARIABLE {
                 command.env_remove(name);
             }
         }
