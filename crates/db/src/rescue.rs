@@ -11,6 +11,7 @@
 use stator_core::object::{Cell, ConflictRule, ObjectKey, ObjectState, Sibling, Writer};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::GetResponse;
+use stator_core::replica::may_have_collected;
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{Change, Head, Seen, member_value};
 use stator_core::version::VersionVector;
@@ -70,7 +71,7 @@ pub fn classify_version(
         && replicas.iter().any(|replica| replica.last_written_at >= Some(version.stamp.wall()));
     if is_seen || is_overwritten {
         VersionVerdict::Known
-    } else if replicas.iter().any(|replica| replica.round > round) {
+    } else if replicas.iter().any(|replica| may_have_collected(round, replica.round)) {
         VersionVerdict::Doubtful
     } else {
         VersionVerdict::Restore
@@ -116,7 +117,7 @@ impl Db<'_> {
             }
             head_stamps = Some((head.floor, Stamp::default()));
         }
-        if round.0 > row.round {
+        if may_have_collected(CollectRound(row.round), round) {
             if has_folded_runs(&current) {
                 return Ok(RescueOutcome::MayBeCounted);
             }

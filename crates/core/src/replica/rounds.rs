@@ -5,6 +5,8 @@
 //! value = known (1 byte) round (8 bytes) agreed to (8 bytes)
 //! ```
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::commits::CommitQueue;
@@ -27,6 +29,8 @@ pub(crate) const MAX_BALLOT_LEAD: u64 = 1 << 40;
 #[derive(Clone, Debug, Default)]
 pub struct Rounds {
     partitions: Table<Partition, RoundRecord>,
+    /// The times of the calls to [`Self::skip_dead`] that wait for their round to be known.
+    pending_skips: BTreeMap<Partition, WallTime>,
 }
 
 /// A partition's persisted round state. Partitions without a record on disk use the default.
@@ -185,6 +189,28 @@ impl Rounds {
         if updated != entry {
             self.set(partition, updated, commits, out);
         }
+        if let Some(time) = self.pending_skips.remove(&partition) {
+            self.skip_dead(partition, time, commits, out);
+        }
+    }
+
+    /// Raises a round above the versions that dead owners may have issued, and to at least the current time.
+    /// It adds a multiple of [`MAX_BALLOT_LEAD`], so that [`may_have_collected`] can tell it from a collection.
+    pub(crate) fn skip_dead(
+        &mut self,
+        partition: Partition,
+        now: WallTime,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        if !self.is_known(partition) {
+            self.pending_skips.insert(partition, now);
+            return;
+        }
+        let CollectRound(round) = self.get(partition);
+        let leads = round_at(now).0.saturating_sub(round) / MAX_BALLOT_LEAD + 1;
+        let round = CollectRound(round.saturating_add(leads.saturating_mul(MAX_BALLOT_LEAD)));
+        self.advance(partition, round, commits, out);
     }
 
     /// Resets a round that no live owner knows. If this node lost the partition (`has_lost`), strong key
@@ -250,8 +276,14 @@ impl Rounds {
     }
 }
 
+/// Whether a partition that is at round `current` may have had a collection since round `earlier`. A loss only
+/// adds multiples of `MAX_BALLOT_LEAD`: to the earlier round, or to zero if no owner survived.
+pub fn may_have_collected(earlier: CollectRound, current: CollectRound) -> bool {
+    current > earlier && ![earlier.0 % MAX_BALLOT_LEAD, 0].contains(&(current.0 % MAX_BALLOT_LEAD))
+}
+
 /// The time in microseconds, as a round. It grows faster than any key's version.
-pub(crate) fn round_at(time: WallTime) -> CollectRound {
+fn round_at(time: WallTime) -> CollectRound {
     CollectRound(time.as_millis().saturating_mul(1_000))
 }
 

@@ -7,8 +7,8 @@ use crate::identity::NodeId;
 use crate::protocol::collect::{CollectRequest, CollectRound};
 use crate::protocol::effect::Effect;
 use crate::protocol::message::ShardMessage;
+use crate::replica::MAX_BALLOT_LEAD;
 use crate::replica::readable::{is_sole_owner, live_co_owners};
-use crate::replica::{MAX_BALLOT_LEAD, round_at};
 use crate::ring::transfer::cancel::is_mostly_dead;
 use crate::step::StepContext;
 use crate::token::Partition;
@@ -109,14 +109,31 @@ pub(super) fn on_round_reported(
     }
 }
 
-/// Continues the rounds from the current time in partitions that have lost a majority of their owners for
-/// good. Those owners may have issued fencing tokens that no survivor has seen.
+/// Raises the rounds of the partitions that have lost a majority of their owners for good. Those owners may
+/// have issued fencing tokens that no survivor has seen.
 pub(super) fn skip_rounds_of_dead(cx: &mut StepContext<'_>) {
     let view = cx.view;
-    let affected = cx.slot.partitions_with_data(view).filter(|&partition| {
-        let change = view.transition.as_ref().filter(|change| change.is_moving(partition));
+    for partition in cx.slot.partitions_with_data(view) {
+        // A change can settle before a new owner has saved its round.
+        let is_low = cx.replica.rounds.get(partition).0 < MAX_BALLOT_LEAD;
+        let change =
+            view.transition.as_ref().filter(|change| is_low || change.is_moving(partition));
         let mut rings = view.ring.iter().chain(change.map(|change| change.from()));
-        rings.any(|ring| is_mostly_dead(&ring.table[partition.index()], &view.dead))
-    });
-    cx.replica.rounds.raise(affected, round_at(cx.now.wall), &mut cx.replica.commits, cx.out);
+        if rings.any(|ring| is_mostly_dead(&ring.table[partition.index()], &view.dead)) {
+            cx.replica.rounds.skip_dead(partition, cx.now.wall, &mut cx.replica.commits, cx.out);
+        }
+    }
+}
+
+/// Whether this node may propose writes of strong keys. If most owners are dead, its round must have been
+/// raised, because the survivors may not know of the deaths yet.
+pub(super) fn may_propose(partition: Partition, cx: &StepContext<'_>) -> bool {
+    let Some(ring) = cx.view.ring.as_ref().filter(|_| !cx.view.dead.is_empty()) else {
+        return true;
+    };
+    let placement = cx.view.placement(ring, partition, None);
+    cx.view.is_replica(partition) && cx.replica.rounds.is_known(partition)
+        || !placement
+            .rings()
+            .any(|ring| is_mostly_dead(&ring.table[partition.index()], &cx.view.dead))
 }

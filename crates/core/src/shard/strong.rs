@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use super::partition_of;
+use super::rounds::may_propose;
 use crate::collections::{NodeSet, Table};
 use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
@@ -311,8 +312,12 @@ impl StrongKeys {
             return;
         }
         let (key, epoch, me) = (entry.key.clone(), entry.epoch, cx.view.me);
-        let round = cx.replica.rounds.get(partition_of(cx.view, &key));
+        let partition = partition_of(cx.view, &key);
+        let round = cx.replica.rounds.get(partition);
         let Outgoing { id, to, request: mut body } = outgoing;
+        if matches!(body, strong::PaxosRequest::Prepare(_)) && !may_propose(partition, &cx) {
+            return;
+        }
         if let strong::PaxosRequest::Accept { state, .. } = &mut body {
             *state = std::mem::take(state).with_manifest(&key);
         }

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
+use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::StrongOutcome;
+use stator_core::replica::may_have_collected;
 use stator_core::ring::{StagedChange, Weight};
 use stator_db::{Expiry, Mutation, MutationOutcome, Preconditions};
 
@@ -117,6 +119,10 @@ fn versions_increase_after_most_owners_are_given_up() {
             drill.world.send_admin_request(nodes[4], AdminRequest::Recover);
             drill.wait(30);
             assert!(Some(next_version(drill, nodes[4])) > issued);
+            let floor =
+                drill.world.nodes[nodes[4]].shards[0].version_floor(&key("strong.locks", "lock"));
+            let round = CollectRound(floor.expect("it votes"));
+            assert!(!may_have_collected(CollectRound(0), round), "a rescue would skip everything");
         });
     }
 }
