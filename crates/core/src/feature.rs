@@ -66,6 +66,8 @@ features! {
     PipelinedExchanges = Level(5),
 /// A ring change can be halted and cancelled.
 Cancellation = Level(6),
+/// An old owner that has dropped a partition says so in exchanges.
+ReleasedReplicas = Level(6),
 }
 
 /// The newest peer protocol of this build.

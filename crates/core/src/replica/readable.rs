@@ -15,12 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
 
+use crate::feature::Feature;
 use crate::identity::{BootNumber, NodeId};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::observe::Observation;
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
 use crate::replica::{self, CommitQueue, Rounds};
 use crate::ring::Ring;
+use crate::ring::transfer::MoveLevel;
 use crate::ring::view::View;
 use crate::time::{Deadline, Instant};
 use crate::token::Partition;
@@ -63,6 +65,8 @@ struct Recovery {
     lost: BTreeMap<NodeId, PeerLoss>,
     /// Whether a readable owner has reported that all owners had lost their data.
     is_total_loss: bool,
+    /// The nodes whose remaining data this node has pulled.
+    pulled_from: BTreeSet<NodeId>,
 }
 
 /// Another owner that also lost its data. This node has pulled whatever that owner had left.
@@ -76,6 +80,24 @@ struct PeerLoss {
 }
 
 impl Recovery {
+    /// The departing owners that must still be read. If no new owner has kept its data, they may have the
+    /// last copy of a strong key, which a handover doesn't send.
+    fn awaited_leavers(&self, view: &View, partition: Partition) -> impl Iterator<Item = NodeId> {
+        let change = view.transition.as_deref().filter(|change| {
+            !change.new_owners(partition).iter().any(|owner| self.synced_with.contains(owner))
+                && change.is_moving(partition)
+                && change.level(partition) >= Some(MoveLevel::ReadNew)
+        });
+        let leavers = change.into_iter().flat_map(move |change| {
+            live_co_owners(view, change.old_owners(partition))
+                .copied()
+                .filter(move |&node| change.is_leaving(node, partition))
+        });
+        leavers.filter(|node| {
+            !self.pulled_from.contains(node) && view.supports(*node, Feature::ReleasedReplicas)
+        })
+    }
+
     /// Whether this node has all of the partition's surviving data. This holds if it is in sync with all
     /// other owners, or if they all lost their data too and it has pulled from each of them since detecting
     /// the last loss.
@@ -268,6 +290,27 @@ impl ReadablePartitions {
         }
     }
 
+    /// Records that all of a peer's remaining data is on disk here.
+    pub fn record_pulled(&mut self, partition: Partition, peer: NodeId) {
+        if let Some(recovery) = self.unreadable.get_mut(&partition) {
+            recovery.pulled_from.insert(peer);
+        }
+    }
+
+    /// The (partition, departing owner) pairs that are the last step of a recovery.
+    pub fn awaited_leavers(&self, view: &View) -> Vec<(Partition, NodeId)> {
+        let Some(ring) = &view.ring else { return Vec::new() };
+        let refilled = self
+            .unreadable
+            .iter()
+            .filter(|(partition, recovery)| is_refilled(view, ring, **partition, recovery));
+        refilled
+            .flat_map(|(&partition, recovery)| {
+                recovery.awaited_leavers(view, partition).map(move |leaver| (partition, leaver))
+            })
+            .collect()
+    }
+
     /// Marks partitions as readable once they are in sync with enough owners. A crash before this is on disk
     /// only causes another exchange.
     pub fn make_readable(
@@ -283,6 +326,9 @@ impl ReadablePartitions {
             .iter()
             .filter(|(partition, recovery)| recovery.is_incoming || rounds.is_known(**partition))
             .filter(|(partition, recovery)| is_refilled(view, ring, **partition, recovery))
+            .filter(|(partition, recovery)| {
+                recovery.awaited_leavers(view, **partition).next().is_none()
+            })
             .map(|(partition, _)| *partition)
             .collect();
         let mut batch = Batch::new();

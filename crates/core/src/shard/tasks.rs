@@ -13,6 +13,7 @@ use super::after_sync::AfterSync;
 use super::collect::Collections;
 use super::transfer::{Transfers, are_old_co_owners};
 use crate::coordinator::read_repair::ReadRepair;
+use crate::feature::Feature;
 use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
 use crate::peers::{MAX_SCALE, Peers};
@@ -213,6 +214,11 @@ impl Tasks {
     pub(super) fn start_due(&mut self, cx: &mut StepContext<'_>) {
         self.mark_silent_peers(cx);
         make_readable(cx);
+        if cx.now.instant >= cx.readable.recovery_starts_at {
+            for pair in cx.readable.awaited_leavers(cx.view) {
+                self.schedule.schedule_for_move(cx.now.instant, pair);
+            }
+        }
         // Once readable again, the local replica counts as a source for confirming its partition.
         self.transfers.confirm_pulled(cx);
         self.start_exchanges(cx);
@@ -328,6 +334,9 @@ impl Tasks {
                         cx.now.instant,
                     );
                 }
+                if outcome.pulled_all && outcome.started_at >= cx.readable.recovery_starts_at {
+                    cx.readable.record_pulled(outcome.partition, outcome.peer);
+                }
                 self.transfers.on_exchange_finished(&outcome, cx);
                 if outcome.transferred.is_some() {
                     self.schedule
@@ -394,7 +403,16 @@ impl Tasks {
                 && cx.slot.owns(partition)
                 && cx.view.has_data(ring, partition)
         };
+        let is_released = self.transfers.is_released(partition, cx.view);
         let response = match cx.view.ring.as_ref().filter(can_serve) {
+            // A new owner that has lost its store waits to hear that nothing is left here.
+            Some(ring)
+                if is_released
+                    && ring.owns(from, partition)
+                    && cx.view.supports(from, Feature::ReleasedReplicas) =>
+            {
+                ExchangeResponse::Same
+            }
             Some(ring) if !self.is_busy_with(partition, from, body, cx) => {
                 exchange::respond(ring, partition, body, max_bytes, cx.replica, cx.store)
             }
@@ -411,7 +429,9 @@ impl Tasks {
         } else {
             cx.budget.spend(now, bytes);
         }
-        let completeness = if cx.readable.contains(partition) {
+        let completeness = if is_released {
+            Completeness::Damaged
+        } else if cx.readable.contains(partition) {
             match exchange::completeness(cx.replica, partition, body) {
                 Completeness::Complete => cx
                     .readable

@@ -164,6 +164,24 @@ fn old_owner_keeps_copy_if_all_receivers_die() {
 }
 
 #[test]
+fn sole_new_owner_refills_from_departing_owners() {
+    run_drill(3, 1, |drill| {
+        let lock = key("strong.locks", "lock");
+        drill.set(0, &lock, "mine", Expiry::Never);
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait_until(|world| {
+            (0..3).any(|node| world.handover(world.nodes[node].process(), &lock).is_some())
+        });
+        let owner = drill.nodes_for(&lock)[0];
+        wipe(drill, &[owner]);
+        drill.start(&[owner]);
+        drill.wait(60);
+        assert_eq!(drill.get(owner, &lock).as_deref(), Ok("mine"));
+        assert_eq!(drill.world.unsettled_reasons(), [""; 0]);
+    });
+}
+
+#[test]
 fn two_quick_ring_changes_allow_no_stale_strict_read() {
     run_drill(5, 1, |drill| {
         let cart = key("strict", "cart");
