@@ -111,14 +111,19 @@ async fn recover(connection: Connection) -> CommandResult {
         return Err(Failure::usage("recover keeps only the members that one node can reach, and several endpoints are named")
             .with_advice("name the node that is to continue with --endpoint"));
     }
-    let response = connection.admin_client().await?.recover().await?;
+    let client = connection.admin_client().await?;
+    let response = client.recover().await?;
     if connection.json {
         output::json(&response)?;
     } else if let Some(version) = response.document.get("ring_version").and_then(Value::as_u64) {
-        output::line(&format!(
-            "ring version {version} is in use, without the members that could not be reached: \
-             never start them again with their present data"
-        ))?;
+        let detail = if matches!(client.cancelled_version().await, Ok(Some(_))) {
+            "and cancels the previous change: nodes that were leaving are members again, so start \
+             any that `stator cluster status` shows as down"
+        } else {
+            "without the members that could not be reached: never start them again with their \
+             present data"
+        };
+        output::line(&format!("ring version {version} is in use, {detail}"))?;
     } else {
         output::line(
             "the change in progress no longer waits for the members that can't be reached: run \
@@ -138,7 +143,7 @@ fn commit_message(version: u64, response: &Committed) -> String {
     let names: Vec<&str> = dead_nodes.iter().filter_map(Value::as_str).collect();
     format!(
         "the change in progress no longer waits for {}. Nothing else was committed: commit the \
-         same version again once the change is settled",
+         same version again once the change is settled, or plan again if it is cancelled",
         name_list(names)
     )
 }

@@ -208,9 +208,9 @@ impl Ring {
         self.reinstated.saturating_add(self.removed.len() as u64)
     }
 
-    /// How many members form a majority.
+    /// How many members form a majority. The dead owners that a cancellation has kept don't vote.
     pub fn majority(&self) -> usize {
-        self.members.len() / 2 + 1
+        self.members.keys().filter(|node| !self.dead.contains(node)).count() / 2 + 1
     }
 
     /// The fraction of all replicas that `node` owns, from 0 to 1.

@@ -132,6 +132,8 @@ pub struct Membership {
     conversions: lifecycle::Conversions,
     /// The last reported join state.
     join_state: Option<join::JoinState>,
+    /// Whether a member has refused this node as removed.
+    is_expelled: bool,
     /// When the member that shares this node's name first appeared to be down.
     namesake_down_since: Option<Instant>,
     /// The last join request that this node has staged since it started.
@@ -176,6 +178,7 @@ impl Membership {
             attempt: None,
             conversions: lifecycle::Conversions::default(),
             join_state: None,
+            is_expelled: false,
             namesake_down_since: None,
             requested_join: None,
             published: view::PublishedView::default(),

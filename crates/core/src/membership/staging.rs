@@ -48,6 +48,13 @@ fn is_done(ring: &Ring, node: NodeId, change: &StagedChange) -> bool {
     let member = ring.members.get(&node);
     match change {
         StagedChange::Join { .. } => member.is_some(),
+        // The replacement was committed, and then cancelled.
+        StagedChange::ReplaceBy(new)
+            if ring.reinstated > 0
+                && (ring.members.contains_key(new) || ring.removed.contains(new)) =>
+        {
+            true
+        }
         StagedChange::Leave | StagedChange::RemoveDead | StagedChange::ReplaceBy(_) => {
             member.is_none()
         }

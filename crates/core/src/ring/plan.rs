@@ -115,7 +115,7 @@ pub fn plan_with_shards(
     );
     let mut warnings = warnings(&membership.members, membership.replicas, &input);
     warnings.extend(fewer_replicas_warning(ring.replicas, membership.replicas));
-    if is_rebalance && changes.len() == 1 && table == ring.table {
+    if is_rebalance && changes.len() == 1 && table == ring.table && ring.cancellation.is_none() {
         warnings.push(
             "the ring is balanced already, so this changes nothing: drop it with `stator cluster discard`"
                 .to_owned(),

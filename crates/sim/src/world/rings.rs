@@ -177,12 +177,14 @@ impl World {
             return violations;
         }
         // Voting on the next ring can't start before this one is in use, so all its votes are still on disk.
-        let voters = previous.members.keys().map(|&id| &self.nodes[self.layout.index_of(id)]);
+        let voters = previous.members.keys().filter(|id| !previous.dead.contains(id));
+        let voter_count = voters.clone().count();
+        let voters = voters.map(|&id| &self.nodes[self.layout.index_of(id)]);
         let votes = voters.filter_map(|voter| voter.member.as_ref()).map(Member::votes);
         let accepted = votes.filter(|votes| {
             votes.accepted.iter().any(|(_, accepted_ring)| **accepted_ring == *ring)
         });
-        if 2 * accepted.count() <= previous.members.len() {
+        if 2 * accepted.count() <= voter_count {
             violations.push("no majority has accepted on disk");
         }
         violations

@@ -1,11 +1,13 @@
 //! Halts a change that can't finish, and proposes the ring that cancels it (rule 17). Every member does both,
 //! so a cancellation doesn't depend on one process. [`crate::ring::transfer::cancel`] has the conditions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Membership;
 use super::moving::reports;
 use crate::feature::Feature;
+use crate::identity::NodeId;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::membership::facts::{ChangeFacts, Facts};
 use crate::ring::Ring;
@@ -24,18 +26,23 @@ impl Membership {
         self.propose_cancellation(ring.map(Arc::new));
     }
 
-    fn halt_if_needed(&mut self) {
-        let Some(change) = self.active_transition() else { return };
-        let (facts, halted) = (self.facts.facts(), change.to().version);
+    /// If the change must be halted, returns the live nodes that are not known to support that.
+    pub(super) fn halt_blockers(&self) -> Option<BTreeSet<NodeId>> {
+        let facts = self.facts.facts();
+        let change =
+            self.active_transition().filter(|change| facts.change.halted < change.to().version)?;
         let dead = facts.dead();
-        let nodes = change.from().members.keys().chain(change.to().members.keys());
-        let is_supported =
-            nodes.filter(|node| **node != self.config.me && !dead.contains(node)).all(|&node| {
-                self.peers.version(node).is_some() && self.supports(node, Feature::Cancellation)
+        let nodes = change.from().members.keys().chain(change.to().members.keys()).copied();
+        let blockers =
+            nodes.filter(|node| *node != self.config.me && !dead.contains(node)).filter(|&node| {
+                self.peers.version(node).is_none() || !self.supports(node, Feature::Cancellation)
             });
-        if facts.change.halted < halted
-            && is_supported
-            && cancel::must_halt(change, &reports(facts, &dead))
+        cancel::must_halt(change, &reports(facts, &dead)).then(|| blockers.collect())
+    }
+
+    fn halt_if_needed(&mut self) {
+        if self.halt_blockers().is_some_and(|blockers| blockers.is_empty())
+            && let Some(halted) = self.facts.ring().map(|ring| ring.version)
         {
             let change = ChangeFacts { halted, ..ChangeFacts::default() };
             self.merge_facts(&Facts { change, ..Facts::default() });

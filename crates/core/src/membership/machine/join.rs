@@ -167,6 +167,10 @@ impl Membership {
             return;
         }
         if ring.members.contains_key(&me) {
+            if self.is_removed() {
+                // A member that missed the cancelled ring would spread this node's staged departure again.
+                self.stage_own(me, None);
+            }
             return self.report_join_state(JoinState::Member);
         }
         if ring.removed.contains(&me) {
@@ -186,16 +190,16 @@ impl Membership {
             return;
         }
         self.requested_join = Some(join_state);
-        self.stage_own(me, self.config.member().into());
+        self.stage_own(me, Some(self.config.member().into()));
         if let JoinState::Returning(old) = join_state {
-            self.stage_own(old, StagedChange::ReplaceBy(me));
+            self.stage_own(old, Some(StagedChange::ReplaceBy(me)));
         }
         self.out.push(MembershipEffect::Observe(MembershipObservation::JoinStaged(me)));
         self.announce();
     }
 
-    fn stage_own(&mut self, node: NodeId, change: StagedChange) {
-        let fact = StagedFact { at: self.mint(), change: Some(change) };
+    fn stage_own(&mut self, node: NodeId, change: Option<StagedChange>) {
+        let fact = StagedFact { at: self.mint(), change };
         if self.facts.merge_staged(node, StageSlot::Membership, &fact) {
             self.disk.mark_facts_changed();
         }
@@ -223,6 +227,7 @@ impl Membership {
     /// Handles a member's notice that this node was removed from the ring. A node that was down during its
     /// removal can't learn of it by gossip.
     pub(super) fn on_expelled(&mut self) {
+        self.is_expelled = true;
         let version = self.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
         self.report_join_state(JoinState::Removed(version));
     }

@@ -212,13 +212,19 @@ impl Membership {
 
     /// The live nodes that the change in progress is still waiting for.
     pub(super) fn blocking_nodes(&self) -> BTreeSet<NodeId> {
+        if let Some(blockers) = self.halt_blockers() {
+            return blockers;
+        }
         let facts = self.facts.facts();
         let dead = facts.dead();
         let transition = self.moves.transition.as_ref().filter(|_| self.is_change_in_progress());
         let blockers =
             transition.map(|transition| transition.blocking_nodes(&reports(facts, &dead)));
         let mut blockers = blockers.unwrap_or_default();
-        blockers.extend(self.leavers_with_hints());
+        // A cancellation reinstates the leavers, so it needn't wait for their hints.
+        if transition.and_then(|transition| transition.halted_with()).is_none() {
+            blockers.extend(self.leavers_with_hints());
+        }
         blockers
     }
 }

@@ -25,11 +25,11 @@ impl Membership {
         // Leavers may be the only survivors, for example when a single node was being replaced.
         let (facts, me) = (self.facts.facts(), self.config.me);
         let dead = facts.dead();
-        let is_leaver = facts.is_leaving(me) && !dead.contains(&me);
+        let is_leaver = facts.is_leaving(me) && !dead.contains(&me) && !self.is_expelled;
         let ring = if is_leaver { self.facts.ring() } else { self.ring_as_member() };
         let ring = ring.cloned().ok_or(AdminError::NotMember)?;
         let (down, live): (Vec<NodeId>, Vec<NodeId>) =
-            ring.members.keys().partition(|node| self.is_down(**node));
+            ring.members.keys().partition(|node| self.is_down(**node) || ring.dead.contains(node));
         if live.len() >= ring.majority() {
             return Err(self.majority_alive_error(live, ring.majority()));
         }

@@ -28,7 +28,10 @@ impl Membership {
         if base < ring.version {
             return self.send_ring(from);
         }
-        if !ring.members.contains_key(&from) || !is_valid(&ring, &message) {
+        if !ring.members.contains_key(&from)
+            || ring.dead.contains(&from)
+            || !is_valid(&ring, &message)
+        {
             return;
         }
         match message {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use stator_core::membership::admin::AdminRequest;
+use stator_core::membership::effect::MembershipInput;
 use stator_core::object::ObjectKey;
-use stator_core::ring::{RingVersion, StagedChange};
+use stator_core::ring::{Change, RingVersion, StagedChange, plan};
 use stator_db::Expiry;
 
 use super::{Drill, key, run_drill};
@@ -126,5 +127,47 @@ fn change_settles_if_all_owners_of_partition_are_dead() {
         assert_eq!(drill.world.layout.ring.version, RingVersion(4));
         drill.set(via, &lock, "apple", Expiry::Never);
         assert_settled_with(drill, &[lock]);
+    });
+}
+
+#[test]
+fn absent_member_does_not_revive_cancelled_leave() {
+    run_drill(7, 1, |drill| {
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait(20);
+        let cart = key("strict", "cart");
+        let leaver = drill.nodes_for(&cart)[0];
+        let leave = Change { node: drill.world.layout.nodes[leaver], change: StagedChange::Leave };
+        let next =
+            plan(&drill.world.layout.ring, std::slice::from_ref(&leave)).expect("valid").ring;
+        let successor = drill.world.layout.index_of(next.table[0][0]);
+        let others: Vec<usize> =
+            (0..7).filter(|node| ![leaver, successor].contains(node)).collect();
+        drill.world.send_admin_request(
+            leaver,
+            AdminRequest::Stage { node: leave.node, change: leave.change },
+        );
+        drill.wait(2);
+        drill.kill(&[successor, others[0]]);
+        drill.commit(others[1], Some(leaver), StagedChange::Leave);
+        drill.wait(10);
+        drill.commit(others[1], Some(successor), StagedChange::RemoveDead);
+        drill.wait_until(|world| world.layout.ring.cancellation.is_some());
+        drill.wait(10);
+        drill.start(&others[..1]);
+        drill.wait(20);
+        commit_rebalance(drill, others[1]);
+        assert!(drill.world.live_members().contains(&leaver));
+    });
+}
+
+#[test]
+fn expelled_leaver_cannot_force_ring() {
+    run_drill(1, 8, |drill| {
+        let new = start_replacing(drill, 0);
+        drill.split(&[new], 600);
+        drill.world.step_membership(0, MembershipInput::Expelled);
+        recover(drill, 0);
+        assert_eq!(drill.world.stats.declared_dead, 0);
     });
 }
