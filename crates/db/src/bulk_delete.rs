@@ -4,19 +4,20 @@
 //! a network failure. The client may be writing through another node by then.
 
 use stator_core::protocol::request::ListEntry;
-use stator_core::time::{MAX_CLOCK_SKEW, WallTime};
+use stator_core::time::{Instant, MAX_CLOCK_SKEW};
 
 use crate::{Db, Error};
 
 /// A deletion of all the keys in a listing.
 #[derive(Clone, Copy, Debug)]
 pub struct BulkDelete {
-    started_at: WallTime,
+    /// Monotonic, since the wall clock may be corrected meanwhile.
+    started_at: Instant,
 }
 
 impl BulkDelete {
     pub fn start(db: &Db<'_>) -> Self {
-        Self { started_at: db.now() }
+        Self { started_at: db.node.instant() }
     }
 
     /// Whether a listed key must stay, because it was written after the deletion began.
@@ -24,10 +25,11 @@ impl BulkDelete {
     /// A typed or strong value may build on older data, such as a counter's total. So it stays only if it was
     /// written after the request timeout, until which any delete may still take effect.
     pub async fn spares(self, db: &Db<'_>, entry: &ListEntry) -> Result<bool, Error> {
-        let (written_at, cutoff) =
-            (entry.outline.newest_stamp().wall(), self.started_at.after(MAX_CLOCK_SKEW));
+        let (written_at, now) = (entry.outline.newest_stamp().wall(), db.ttl_start());
+        let started_at = now.before(db.node.instant().since(self.started_at));
+        let cutoff = started_at.max(db.node.view().set_back_from).after(MAX_CLOCK_SKEW);
         // A stamp from the future is from a wrong clock, and doesn't show when the key was written.
-        if !(cutoff..db.now().after(MAX_CLOCK_SKEW)).contains(&written_at) {
+        if !(cutoff..now.after(MAX_CLOCK_SKEW)).contains(&written_at) {
             return Ok(false);
         }
         Ok(written_at >= cutoff.after(db.timeout)

@@ -55,7 +55,7 @@ use crate::membership::gossip::FactBase;
 use crate::membership::register::{Acceptor, Votes};
 use crate::random::Random;
 use crate::ring::{Member, Ring, Weight};
-use crate::time::{Instant, Now};
+use crate::time::{Instant, Now, WallTime};
 use crate::token::PartitionCount;
 
 /// Above this count, buckets are sent in a separate message, so that users and rings still arrive if the
@@ -146,6 +146,8 @@ pub struct Membership {
     clocks: Clocks,
     /// Whether the system clock was last reported as skewed.
     is_clock_wrong: bool,
+    /// See [`View::set_back_from`](crate::ring::view::View).
+    set_back_from: WallTime,
     /// The cluster time of the current step.
     now: Now,
     /// The uncorrected system time of the current step.
@@ -187,6 +189,7 @@ impl Membership {
             stopped: false,
             clocks: Clocks::default(),
             is_clock_wrong: false,
+            set_back_from: WallTime::default(),
             now: Now::default(),
             system_now: Now::default(),
             out: Vec::new(),

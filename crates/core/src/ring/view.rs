@@ -57,6 +57,8 @@ pub struct View {
     pub dissenting_clock: Option<ClockOrigin>,
     /// How far this node's clock is behind its fastest peer's. Zero once a majority has agreed on the time.
     pub clock_lag: Duration,
+    /// The latest time from which this node's clock was set back. Older writes may have stamps up to it.
+    pub set_back_from: WallTime,
 }
 
 impl View {
@@ -82,6 +84,7 @@ impl View {
             system_clocks: None,
             dissenting_clock: None,
             clock_lag: Duration::ZERO,
+            set_back_from: WallTime::default(),
         }
     }
 

@@ -4,13 +4,17 @@ use super::Membership;
 use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
-use crate::time::{ClockOrigin, ClusterClock, Now};
+use crate::time::{ClockOrigin, ClusterClock, MAX_CLOCK_SKEW, Now};
 
 impl Membership {
     /// Sets the time of the current step from the system clocks.
     pub(super) fn set_time(&mut self, system: Now) {
+        let expected = self.now.wall.after(system.instant.since(self.now.instant));
         self.system_now = system;
         self.now = ClusterClock { origin: self.clocks.origin(), is_checked: true }.correct(system);
+        if self.now.wall.after(MAX_CLOCK_SKEW) < expected {
+            self.set_back_from = self.set_back_from.max(expected);
+        }
     }
 
     pub(super) fn compare_clocks(&mut self) {

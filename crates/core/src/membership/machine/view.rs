@@ -40,6 +40,7 @@ impl Membership {
             clock: self.cluster_clock(),
             system_clocks: Some(Arc::clone(self.clocks.measurements())),
             dissenting_clock: self.clock_dissent(),
+            set_back_from: self.set_back_from,
             clock_lag: self.clocks.lag(self.live_peers()),
         };
         let same_view = match &self.published.view {
@@ -117,6 +118,7 @@ fn views_equal(a: &View, b: &View) -> bool {
     version(a) == version(b)
         && a.suspected == b.suspected
         && (a.clock, a.dissenting_clock, a.clock_lag) == (b.clock, b.dissenting_clock, b.clock_lag)
+        && a.set_back_from == b.set_back_from
         && a.system_clocks == b.system_clocks
         && Arc::ptr_eq(&a.feature_levels, &b.feature_levels)
         && Arc::ptr_eq(&a.buckets, &b.buckets)

@@ -35,6 +35,9 @@ const MAX_PAGE_AGE: Duration = Duration::from_secs(1);
 pub(in crate::http) struct Progress {
     /// The number of keys that were deleted so far.
     pub(in crate::http) deleted: u64,
+    /// The number of keys that were kept because they were written after the deletion began, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    spared: Option<u64>,
     /// True in the last line.
     done: bool,
 }
@@ -111,6 +114,9 @@ impl PrefixDelete {
         let results = join_all(batch.into_iter().map(|entry| self.delete(entry))).await;
         self.progress.deleted +=
             results.iter().filter(|result| matches!(result, Ok(true))).count() as u64;
+        for _ in results.iter().filter(|result| matches!(result, Ok(false))) {
+            *self.progress.spared.get_or_insert(0) += 1;
+        }
         // Report an indeterminate error in preference to a refusal.
         if let Some(error) = results
             .into_iter()

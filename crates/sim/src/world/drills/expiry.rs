@@ -6,7 +6,10 @@ use stator_core::object::{Container, ObjectKey};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::token::Partition;
 use stator_core::types::{Document, Seen, Update};
-use stator_db::{DoubtfulPolicy, Draft, Error, Expiry, Mutation, Preconditions, RescueOutcome};
+use stator_db::{
+    BulkDelete, DoubtfulPolicy, Draft, Error, Expiry, KeyScan, Mutation, Preconditions,
+    RescueOutcome,
+};
 
 use super::{Drill, add, in_field, key, run_drill};
 use crate::inspect::durable_object;
@@ -271,5 +274,23 @@ fn expired_values_and_collections_are_freed_in_time() {
         assert!(!values.iter().any(|key| is_stored(drill, key)));
         drill.wait(65);
         assert!(!is_stored(drill, &field));
+    });
+}
+
+#[test]
+fn bulk_delete_spares_no_old_key_after_clock_is_set_back() {
+    run_drill(1, 1, |drill| {
+        let cart = key("default", "cart");
+        drill.set(0, &cart, "apple", Expiry::Never);
+        drill.world.nodes[0].clock_skew_ms -= 8_000;
+        let deletion = drill.call(0, async |db| BulkDelete::start(&db));
+        drill.wait(20);
+        drill.set(0, &key("default", "later"), "pear", Expiry::Never);
+        let spared = drill.call(0, async move |db| {
+            let mut scan = KeyScan::new(cart.bucket().clone(), "".into(), None);
+            let page = scan.next_page(&db, 10).await.expect("listed");
+            [deletion.spares(&db, &page[0]).await, deletion.spares(&db, &page[1]).await]
+        });
+        assert_eq!(spared, [Ok(false), Ok(true)]);
     });
 }
