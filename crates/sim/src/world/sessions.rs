@@ -154,17 +154,23 @@ impl World {
     }
 
     pub(super) fn check_sessions(&mut self) {
-        for session in self.sessions.take().into_iter().flat_map(|sessions| sessions.finished) {
-            if !self.is_guaranteed(&session) {
-                continue;
-            }
-            self.stats.sessions_checked += 1;
-            let key = session.key.clone();
-            if session.follow_up == FollowUp::Abandoned && self.is_value_stored(&key) {
+        let finished = self.sessions.take().into_iter().flat_map(|sessions| sessions.finished);
+        let sessions: Vec<Session> =
+            finished.filter(|session| self.is_guaranteed(session)).collect();
+        for Session { key, follow_up, .. } in &sessions {
+            if *follow_up == FollowUp::Abandoned && self.is_value_stored(key) {
                 self.history
                     .expiry
-                    .push(format!("{} has expired but is still stored", DisplayKey(&key)));
+                    .push(format!("{} has expired but is still stored", DisplayKey(key)));
             }
+        }
+        if !sessions.is_empty() {
+            // The last listing's surplus requests may still fill a small request table (life `all`, seed 113).
+            self.run_until(self.now.after(Duration::from_secs(1)));
+        }
+        for session in sessions {
+            self.stats.sessions_checked += 1;
+            let key = session.key.clone();
             let r = (!key.bucket().is_strong()).then_some(Level::All);
             let quorum = QuorumOptions { r, ..QuorumOptions::default() };
             self.spawn(
