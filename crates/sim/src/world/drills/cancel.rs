@@ -5,7 +5,7 @@ use std::time::Duration;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::membership::effect::MembershipInput;
 use stator_core::object::ObjectKey;
-use stator_core::ring::{Change, RingVersion, StagedChange, plan};
+use stator_core::ring::{Change, RingVersion, StagedChange, plan_with_shards};
 use stator_db::Expiry;
 
 use super::{Drill, key, run_drill};
@@ -138,8 +138,11 @@ fn absent_member_does_not_revive_cancelled_leave() {
         let cart = key("strict", "cart");
         let leaver = drill.nodes_for(&cart)[0];
         let leave = Change { node: drill.world.layout.nodes[leaver], change: StagedChange::Leave };
-        let next =
-            plan(&drill.world.layout.ring, std::slice::from_ref(&leave)).expect("valid").ring;
+        let layout = &drill.world.layout;
+        let shards = layout.nodes.iter().copied().zip(layout.shards.iter().copied()).collect();
+        let next = plan_with_shards(&shards, &layout.ring, std::slice::from_ref(&leave))
+            .expect("valid")
+            .ring;
         let successor = drill.world.layout.index_of(next.table[0][0]);
         let others: Vec<usize> =
             (0..7).filter(|node| ![leaver, successor].contains(node)).collect();
@@ -151,6 +154,7 @@ fn absent_member_does_not_revive_cancelled_leave() {
         drill.kill(&[successor, others[0]]);
         drill.commit(others[1], Some(leaver), StagedChange::Leave);
         drill.wait(10);
+        assert_eq!(drill.world.layout.ring.table, next.table);
         drill.commit(others[1], Some(successor), StagedChange::RemoveDead);
         drill.wait_until(|world| world.layout.ring.cancellation.is_some());
         drill.wait(10);
