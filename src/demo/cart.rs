@@ -9,13 +9,8 @@ use crate::failure::Failure;
 
 pub(super) const CART: ObjectName<'static> = ObjectName { bucket: b"carts", key: b"alice" };
 
-/// The only setting that the demo takes from its environment, for machines that stall.
-pub(super) const TIMEOUT_VARIABLE: &str = "STATOR_REQUEST_TIMEOUT";
-
 pub(super) fn options() -> RequestOptions {
-    let timeout =
-        std::env::var(TIMEOUT_VARIABLE).ok().and_then(|text| humantime::parse_duration(&text).ok());
-    RequestOptions { timeout, ..RequestOptions::default() }
+    RequestOptions::default()
 }
 
 pub(super) fn new(value: &'static str) -> NewObject {

@@ -11,7 +11,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use crate::config::generate;
-use crate::demo::cart::TIMEOUT_VARIABLE;
 use crate::demo::narrator::Narrator;
 use crate::demo::ports::NodePorts;
 use crate::failure::{CommandResult, Failure};
@@ -174,7 +173,7 @@ impl Cluster {
         command.args(cluster_args);
         // Don't inherit `STATOR_*` variables, which may be meant for another node.
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("STATOR_") && name != TIMEOUT_VARIABLE {
+            if name.to_string_lossy().starts_with("STATOR_") {
                 command.env_remove(name);
             }
         }

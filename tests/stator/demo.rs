@@ -3,17 +3,13 @@
 use std::net::TcpListener;
 use std::process::Stdio;
 
-use crate::harness::{
-    REQUEST_TIMEOUT, Request, assert_success, free_ports, run, stator, stderr, wait_until,
-};
+use crate::harness::{Request, assert_success, free_ports, run, stator, stderr, wait_until};
 
 #[test]
 fn tour_passes_and_cleans_up() {
     let base = free_ports(70);
     let tour = ["demo", "--exit", "--json", "--base-port", &base.to_string()];
-    let mut command = stator(&tour);
-    command.env("STATOR_REQUEST_TIMEOUT", format!("{}s", REQUEST_TIMEOUT.as_secs()));
-    let text = assert_success(&run(command));
+    let text = assert_success(&run(stator(&tour)));
     let steps: Vec<serde_json::Value> =
         text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect();
     let numbers: Vec<u64> = steps.iter().filter_map(|step| step["step"].as_u64()).collect();

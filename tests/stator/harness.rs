@@ -1,9 +1,8 @@
 //! The integration test harness: runs nodes and commands as processes, sends raw HTTP, and polls with a
 //! deadline. `benches/always_on` uses it too.
 //!
-//! The harness repeats only a read-only command that has timed out during a stall of the machine. Any other retry
-//! could hide a wrong answer, or apply a write twice. Instead, timeouts are long enough to outlast a stall, and
-//! tests poll with [`wait_until`] for anything asynchronous.
+//! The harness retries nothing: a retry could hide a wrong answer, or apply a write twice. Instead, timeouts are
+//! long enough to outlast a stalled machine, and tests poll with [`wait_until`] for anything asynchronous.
 
 mod cluster;
 mod http;
@@ -59,33 +58,6 @@ fn extend_timeout(command: &mut Command) {
 /// Runs a command to completion with the given bytes on stdin.
 pub(crate) fn run_with_stdin(mut command: Command, stdin: &[u8]) -> Output {
     extend_timeout(&mut command);
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    loop {
-        let watch = StallWatch::start();
-        let output = run_once(&mut command, stdin);
-        if !is_timed_out_read(&command, &output)
-            || !watch.has_stalled()
-            || Instant::now() > deadline
-        {
-            return output;
-        }
-    }
-}
-
-/// Whether a read-only command reports one of the client's fixed timeouts, which no flag can extend.
-fn is_timed_out_read(command: &Command, output: &Output) -> bool {
-    let arguments: Vec<_> = command.get_args().filter_map(|argument| argument.to_str()).collect();
-    let is_read = matches!(
-        arguments[..],
-        ["get" | "du" | "locate", ..] | ["cluster", "status" | "plan" | "safe-to-stop", ..]
-    );
-    is_read
-        && [stdout(output), stderr(output)]
-            .iter()
-            .any(|text| text.contains("did not answer within") || text.contains("no answer within"))
-}
-
-fn run_once(command: &mut Command, stdin: &[u8]) -> Output {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary was built");
     let mut pipe = child.stdin.take().expect("stdin is piped");
