@@ -161,6 +161,10 @@ fn departures(ring: &Ring, changes: &[Change]) -> Result<BTreeMap<NodeId, Depart
             return Err(PlanError::InvalidChange(message));
         }
     }
+    // A dead owner leaves even if its staged replacement was left out of the plan.
+    for &node in ring.dead.iter().filter(|node| ring.members.contains_key(node)) {
+        departures.entry(node).or_insert(Departure::Removed);
+    }
     Ok(departures)
 }
 

@@ -148,3 +148,17 @@ fn share_is_fraction_of_replicas_and_zero_after_removal() {
     assert!((1..=4).map(share).all(|share| (share - 0.25).abs() < f64::EPSILON));
     assert!(three_nodes().share(NodeId::new(9)) < f64::EPSILON);
 }
+
+/// Only a cancelling ring may have dead members: nodes refuse to decode any other.
+#[test]
+fn plan_removes_dead_owner_without_staged_removal() {
+    let member =
+        |name: &str| Member { name: name.into(), zone: String::new(), weight: Weight::DEFAULT };
+    let (dead, live) = (NodeId::new(1), NodeId::new(2));
+    let partitions = PartitionCount::new(4).expect("a power of two");
+    let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, dead, member("n1"));
+    ring.members.insert(live, member("n2"));
+    ring.dead.insert(dead);
+    let next = plan(&ring, &[]).expect("valid").ring;
+    assert_eq!((next.removed, next.table), ([dead].into(), vec![vec![live]; 4]));
+}
