@@ -79,7 +79,7 @@ impl StoreKey {
         Self([token, &HASHED_MARKER, hash].concat().into())
     }
 
-    fn is_placeholder(&self) -> bool {
+    pub(crate) fn is_placeholder(&self) -> bool {
         self.is_hashed() && self.0.len() == HEADER_LEN + FINGERPRINT_HASH_LEN
     }
 

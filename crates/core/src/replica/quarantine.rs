@@ -34,6 +34,8 @@ pub(crate) struct Quarantine {
     /// The partitions that have no other owner to heal from.
     sole_owned: BTreeSet<Partition>,
     objects: BTreeMap<StoreKey, QuarantineEntry>,
+    /// Whether a placeholder was loaded. Looking for one takes a hash, which most requests can skip.
+    has_placeholders: bool,
     damaged_count: u64,
     healed_count: u64,
 }
@@ -64,7 +66,8 @@ impl Quarantine {
     pub(super) fn contains(&self, store_key: &StoreKey) -> bool {
         !self.objects.is_empty()
             && (self.objects.contains_key(store_key)
-                || self.objects.contains_key(&StoreKey::placeholder(&store_key.fingerprint())))
+                || self.has_placeholders
+                    && self.objects.contains_key(&StoreKey::placeholder(&store_key.fingerprint())))
     }
 
     pub(super) fn contains_any_in(&self, range: &KeyRange) -> bool {
@@ -102,6 +105,7 @@ impl Quarantine {
             let Some((store_key, name)) = recorded_object(&row, store) else { continue };
             let Some(token) = store_key.token() else { continue };
             let partition = partitions.partition_of(token);
+            self.has_placeholders |= store_key.is_placeholder();
             let mut entry = QuarantineEntry::new(partition, name);
             if let Some(encoded) = rewritten_state(&store_key, store) {
                 entry.is_written = true;
