@@ -430,6 +430,7 @@ impl Tasks {
             cx.budget.spend(now, bytes);
         }
         let completeness = if is_released {
+            // Never complete, so that the empty response proves nothing about the data.
             Completeness::Damaged
         } else if cx.readable.contains(partition) {
             match exchange::completeness(cx.replica, partition, body) {

@@ -120,7 +120,8 @@ prop_compose! {
             ring: version.map(ring),
             change: ChangeFacts {
                 previous: version.filter(|version| *version > 1).map(|version| ring(version - 1)),
-                settled: RingVersion(settled),halted: RingVersion(version.filter(|version| *version > settled).unwrap_or(0)),
+                settled: RingVersion(settled),
+                halted: RingVersion(version.filter(|version| *version > settled).unwrap_or(0)),
                 dead: dead.into_iter().map(node).collect(),
             },
             nodes: nodes.into_iter().map(|(id, (b, s))| (node(id), node_fact(b, s))).collect(),

@@ -30,8 +30,7 @@ pub(super) enum JoinState {
     Returning(NodeId),
     /// A member with the same name is up, so the node waits.
     NameTaken(NodeId),
-    /// The node was removed from the ring.
-    /// Has the newest ring that the node knew then.
+    /// The node was removed from the ring, and knew this version at the time.
     Removed(RingVersion),
 }
 
