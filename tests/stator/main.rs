@@ -18,7 +18,6 @@ mod conflicts;
 mod connections;
 mod console;
 mod credential_files;
-mod demo;
 mod durability;
 mod endpoints;
 mod environment;

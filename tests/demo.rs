@@ -1,9 +1,18 @@
 //! Runs the demo's whole tour: every step passes, and no process is left running.
+//!
+//! This is a separate test binary, so that it runs alone: the tour has fixed time limits, and its six nodes
+//! can't share a small machine with the other tests' clusters.
+
+#[allow(dead_code, unused_imports, reason = "the other tests use all of it")]
+mod stator {
+    pub(crate) mod harness;
+}
 
 use std::net::TcpListener;
 use std::process::Stdio;
 
 use crate::harness::{Request, assert_success, free_ports, run, stator, stderr, wait_until};
+use crate::stator::harness;
 
 #[test]
 fn tour_passes_and_cleans_up() {
