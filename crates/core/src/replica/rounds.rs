@@ -308,3 +308,22 @@ pub fn decode_entry(key: &Bytes, mut value: Bytes) -> Option<(Partition, RoundRe
         (CollectRound(value.try_get_u64().ok()?), CollectRound(value.try_get_u64().ok()?));
     Some((partition, RoundRecord { is_known, round, agreed }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::tests::replica;
+
+    #[test]
+    fn skip_passes_both_clock_and_issued_versions() {
+        let (partition, now) = (Partition::new(0), WallTime::from_millis(1_800_000_000_000));
+        for before in [7, round_at(now).0 - 1, 2 * round_at(now).0].map(CollectRound) {
+            let (mut replica, mut out) = (replica(1), Effects::new());
+            replica.advance_round(partition, before, &mut out);
+            replica.rounds.skip_dead(partition, now, &mut replica.commits, &mut out);
+            let after = replica.rounds.get(partition);
+            assert!(after >= round_at(now) && after.0 >= before.0 + MAX_BALLOT_LEAD, "{before:?}");
+            assert!(!may_have_collected(before, after));
+        }
+    }
+}

@@ -7,9 +7,10 @@ use crate::identity::NodeId;
 use crate::protocol::collect::{CollectRequest, CollectRound};
 use crate::protocol::effect::Effect;
 use crate::protocol::message::ShardMessage;
-use crate::replica::MAX_BALLOT_LEAD;
 use crate::replica::readable::{is_sole_owner, live_co_owners};
+use crate::replica::{MAX_BALLOT_LEAD, Rounds};
 use crate::ring::transfer::cancel::is_mostly_dead;
+use crate::ring::view::View;
 use crate::step::StepContext;
 use crate::token::Partition;
 
@@ -127,13 +128,37 @@ pub(super) fn skip_rounds_of_dead(cx: &mut StepContext<'_>) {
 
 /// Whether this node may propose writes of strong keys. If most owners are dead, its round must have been
 /// raised, because the survivors may not know of the deaths yet.
-pub(super) fn may_propose(partition: Partition, cx: &StepContext<'_>) -> bool {
-    let Some(ring) = cx.view.ring.as_ref().filter(|_| !cx.view.dead.is_empty()) else {
+pub(super) fn may_propose(partition: Partition, view: &View, rounds: &Rounds) -> bool {
+    let Some(ring) = view.ring.as_ref().filter(|_| !view.dead.is_empty()) else {
         return true;
     };
-    let placement = cx.view.placement(ring, partition, None);
-    cx.view.is_replica(partition) && cx.replica.rounds.is_known(partition)
-        || !placement
-            .rings()
-            .any(|ring| is_mostly_dead(&ring.table[partition.index()], &cx.view.dead))
+    let placement = view.placement(ring, partition, None);
+    view.is_replica(partition) && rounds.is_known(partition)
+        || !placement.rings().any(|ring| is_mostly_dead(&ring.table[partition.index()], &view.dead))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::identity::ClusterId;
+    use crate::ring::{Member, Ring, Weight};
+    use crate::token::PartitionCount;
+
+    #[test]
+    fn only_owners_propose_once_most_owners_are_dead() {
+        let [a, b, survivor, other] = [1, 2, 3, 4].map(NodeId::new);
+        let member = Member { name: "a".into(), zone: String::new(), weight: Weight::DEFAULT };
+        let partitions = PartitionCount::new(1).expect("a power of two");
+        let ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, a, member);
+        let ring = Some(Arc::new(Ring { table: vec![vec![a, b, survivor]], ..ring }));
+        let proposes = |me, dead: BTreeSet<NodeId>| {
+            let view = View { ring: ring.clone(), dead: dead.into(), ..View::alone(me) };
+            may_propose(Partition::new(0), &view, &Rounds::default())
+        };
+        assert!(proposes(other, [a].into()));
+        assert!(proposes(survivor, [a, b].into()));
+        assert!(!proposes(other, [a, b].into()));
+    }
 }

@@ -315,7 +315,9 @@ impl StrongKeys {
         let partition = partition_of(cx.view, &key);
         let round = cx.replica.rounds.get(partition);
         let Outgoing { id, to, request: mut body } = outgoing;
-        if matches!(body, strong::PaxosRequest::Prepare(_)) && !may_propose(partition, &cx) {
+        if matches!(body, strong::PaxosRequest::Prepare(_))
+            && !may_propose(partition, cx.view, &cx.replica.rounds)
+        {
             return;
         }
         if let strong::PaxosRequest::Accept { state, .. } = &mut body {

@@ -159,6 +159,7 @@ fn plan_removes_dead_owner_without_staged_removal() {
     let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, dead, member("n1"));
     ring.members.insert(live, member("n2"));
     ring.dead.insert(dead);
+    assert_eq!(ring.majority(), 1, "the survivor must be able to commit this plan");
     let next = plan(&ring, &[]).expect("valid").ring;
     assert_eq!((next.removed, next.table), ([dead].into(), vec![vec![live]; 4]));
 }
