@@ -14,8 +14,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to keep polling while no node is reachable.
 const MAX_OUTAGE: Duration = Duration::from_mins(1);
 const ADVICE: &str = "the commit stands; follow it with `stator cluster status --watch`";
-pub(super) const CANCELLED_ADVICE: &str =
-    "once the ring is settled, run `stator cluster rebalance` and commit the plan";
+pub(super) const CANCELLED_ADVICE: &str = "once the ring is settled, run `stator cluster rebalance` and commit the plan: \
+     partitions with too few owners get no further copies until then";
 
 /// Waits until a node reports ring `version` as settled. The initial node may be the one that is leaving, so
 /// this fails over to the other endpoints and members.

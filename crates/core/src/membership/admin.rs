@@ -136,7 +136,10 @@ pub enum AdminResponse {
 #[non_exhaustive]
 pub enum AdminError {
     /// The node has no ring yet, or is not a member of it.
-    #[error("this node is not a member of a cluster yet: plan and commit its join on a member")]
+    #[error(
+        "this node is not a member of a cluster yet: plan and commit its join on a member. If it is \
+         leaving, use a member too, or `stator cluster recover --force` if all are lost for good"
+    )]
     NotMember,
     /// The commit refers to an old plan.
     #[error("{}: check the plan again", stale_message(*requested, current))]

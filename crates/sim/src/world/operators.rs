@@ -266,7 +266,7 @@ impl World {
     }
 
     /// Gossips a halt to a node. Random runs kill too few nodes for a change to halt by itself.
-    fn halt_change(&mut self, node: usize) {
+    pub(super) fn halt_change(&mut self, node: usize) {
         let Some((Some(ring), Some(_))) = self.nodes[node].member.as_ref().map(Member::rings)
         else {
             return;
@@ -294,7 +294,7 @@ impl World {
 
     pub(super) fn on_admin_response(&mut self, id: AdminId, reply: AdminResult) {
         self.record_drop(id, &reply);
-        match reply {
+        match &reply {
             Ok(AdminResponse::Committed(_)) => self.stats.committed += 1,
             Ok(AdminResponse::DeclaredDead { names }) => {
                 self.stats.declared_dead += names.len() as u64;
@@ -304,6 +304,7 @@ impl World {
             Ok(AdminResponse::UserChanged(_)) => self.stats.users_changed += 1,
             Ok(_) | Err(_) => {}
         }
+        self.admin_log.last_response = reply.ok();
     }
 
     /// Stops a node that has left gracefully, and checks that its disk holds no data.

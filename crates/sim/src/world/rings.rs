@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use stator_core::identity::NodeId;
 use stator_core::membership::MembershipMessage;
-use stator_core::membership::admin::AdminRequest;
+use stator_core::membership::admin::{AdminRequest, AdminResponse};
 use stator_core::membership::effect::MembershipEffect;
 use stator_core::membership::register::{RegisterMessage, Votes};
 use stator_core::ring::view::View;
@@ -28,6 +28,8 @@ pub(super) struct AdminLog {
     rebalanced: BTreeSet<RingVersion>,
     /// The ring versions whose change the simulator has halted.
     pub(super) halted: BTreeSet<RingVersion>,
+    /// For the drills to inspect.
+    pub(super) last_response: Option<AdminResponse>,
     /// Whether a forced ring was requested after a majority was permanently lost. Forcing a ring gives up on
     /// every unresponsive member.
     is_forced: bool,

@@ -49,6 +49,17 @@ impl Membership {
         plan.warnings
             .splice(0..0, dangers.into_iter().chain(self.down_member_warnings(ring, &plan.ring)));
         plan.warnings.extend(warnings);
+        let all_dead = &dead | &known_dead;
+        if self
+            .active_transition()
+            .is_some_and(|change| cancel::has_orphans(change, &reports(facts, &all_dead)))
+        {
+            plan.warnings.push(
+                "these moves won't happen: without the dead nodes, the change in progress can't \
+                 finish and is cancelled. Plan again afterwards"
+                    .to_owned(),
+            );
+        }
         Ok(plan)
     }
 

@@ -17,6 +17,11 @@ fn is_orphaned(change: &Transition, partition: Partition, reports: &MoveReports<
         && reports.any_live(change.old_owners(partition))
 }
 
+/// Whether some partition can't finish its move.
+pub fn has_orphans(change: &Transition, reports: &MoveReports<'_>) -> bool {
+    change.moving().any(|(partition, _)| is_orphaned(change, partition, reports))
+}
+
 /// Whether a change must be halted now.
 ///
 /// The halt waits for partitions that have lost most of their old owners. Only their new owners may have the
@@ -27,8 +32,7 @@ pub fn must_halt(change: &Transition, reports: &MoveReports<'_>) -> bool {
             && reports.any_live(change.new_owners(partition))
             && !change.any_owner_reads_new(partition, reports)
     };
-    change.moving().any(|(partition, _)| is_orphaned(change, partition, reports))
-        && !change.moving().any(|(partition, _)| should_finish(partition))
+    has_orphans(change, reports) && !change.moving().any(|(partition, _)| should_finish(partition))
 }
 
 /// Whether the dead among `owners` form a majority, and so may have decided writes that no survivor knows.
@@ -62,7 +66,11 @@ pub fn cancelling_ring(change: &Transition, reports: &MoveReports<'_>) -> Option
     }
     let replicas = ring.table.iter().map(|owners| owners.len() as u8).fold(ring.replicas, u8::max);
     (ring.replica_history, ring.replicas) = (ring.history_with(replicas), replicas);
-    let lost = unfinished.into_iter().filter(|&partition| is_lost(change, partition, reports));
+    // If most old owners are dead, only a new owner may have a strong key's last write. A recovery pulls it.
+    let lost = unfinished.into_iter().filter(|&partition| {
+        is_lost(change, partition, reports)
+            || is_mostly_dead(change.old_owners(partition), reports.dead)
+    });
     ring.cancellation = Some(Cancellation { lost: lost.collect() });
     update_members(&mut ring, change.from(), reports.dead);
     Some(ring)

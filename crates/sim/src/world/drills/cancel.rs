@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stator_core::membership::admin::AdminRequest;
+use stator_core::membership::admin::{AdminRequest, AdminResponse};
 use stator_core::membership::effect::MembershipInput;
 use stator_core::object::ObjectKey;
 use stator_core::ring::{Change, RingVersion, StagedChange, plan_with_shards};
@@ -42,6 +42,12 @@ fn start_replacing(drill: &mut Drill, old: usize) -> usize {
     new
 }
 
+fn query(drill: &mut Drill, via: usize, request: AdminRequest) -> AdminResponse {
+    drill.world.send_admin_request(via, request);
+    drill.wait(1);
+    drill.world.admin_log.last_response.take().expect("a response")
+}
+
 fn recover(drill: &mut Drill, via: usize) {
     drill.wait(60);
     drill.world.send_admin_request(via, AdminRequest::Recover);
@@ -58,7 +64,17 @@ fn partitions_return_if_replacement_dies() {
         let new = start_replacing(drill, old);
         drill.kill(&[new]);
         drill.wait(10);
-        drill.commit((old + 1) % 4, Some(new), StagedChange::RemoveDead);
+        let (via, node) = ((old + 1) % 4, drill.world.layout.nodes[new]);
+        drill.world.send_admin_request(
+            via,
+            AdminRequest::Stage { node, change: StagedChange::RemoveDead },
+        );
+        drill.wait(5);
+        let AdminResponse::Plan(plan) = query(drill, via, AdminRequest::Plan) else {
+            panic!("not a plan")
+        };
+        assert!(plan.warnings.concat().contains("is cancelled"), "{:?}", plan.warnings);
+        drill.commit(via, Some(new), StagedChange::RemoveDead);
         drill.wait(30);
         assert_settled_with(drill, &keys);
         commit_rebalance(drill, old);
@@ -104,6 +120,49 @@ fn late_cancellation_keeps_every_surviving_copy() {
             assert_settled_with(drill, &keys);
         });
     }
+}
+
+/// The only surviving old owner misses a write, which a new owner acknowledges during the halt.
+#[test]
+fn strong_write_survives_if_most_old_owners_die_during_halt() {
+    run_drill(7, 1, |drill| {
+        let lock = key("strong.locks", "lock");
+        drill.set(0, &lock, "old", Expiry::Never);
+        let [a, b, survivor, via, bystander, ..] = drill.nodes_for(&lock)[..] else {
+            panic!("seven nodes")
+        };
+        let new = start_replacing(drill, survivor);
+        drill.kill(&[new]);
+        drill.wait(5);
+        drill.world.halt_change(via);
+        drill.wait(10);
+        // The survivor misses a death, so the cancellation waits for it.
+        drill.kill(&[survivor, bystander]);
+        drill.commit(via, Some(bystander), StagedChange::RemoveDead);
+        drill.wait(10);
+        drill.start(&[new]);
+        drill.wait(20);
+        let AdminResponse::Status(status) = query(drill, via, AdminRequest::Status) else {
+            panic!("not a status")
+        };
+        assert_eq!(
+            status.change.expect("it is halted").waits_for,
+            [drill.world.layout.nodes[survivor]]
+        );
+        drill.set(a, &lock, "apple", Expiry::Never);
+        drill.wait(1);
+        drill.kill(&[a, b]);
+        drill.wait(10);
+        for dead in [a, b] {
+            drill.commit(via, Some(dead), StagedChange::RemoveDead);
+            drill.wait(5);
+        }
+        drill.start(&[survivor]);
+        drill.wait(60);
+        assert!(drill.world.layout.ring.cancellation.is_some());
+        commit_rebalance(drill, via);
+        assert_settled_with(drill, &[lock]);
+    });
 }
 
 #[test]

@@ -159,6 +159,8 @@ fn old_owner_keeps_copy_if_all_receivers_die() {
         drill.wait(30);
         assert_eq!(drill.world.stats.declared_dead, 1);
         assert!(drill.stores(old_owner, &cart));
+        let cancellation = drill.world.layout.ring.cancellation.as_ref().expect("it is cancelled");
+        assert_eq!(cancellation.lost.len(), 1, "writes may have bypassed the old owner");
         assert_eq!(drill.get(nodes[2], &cart).as_deref(), Ok("apple"));
     });
 }
