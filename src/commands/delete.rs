@@ -2,7 +2,7 @@
 
 use stator_client::Outcome;
 use stator_client::human::counted;
-use stator_client::{Change, ObjectName};
+use stator_client::{Change, ObjectName, PrefixDeletion};
 
 use crate::cli::{Connection, DeleteArgs};
 use crate::commands::{files, put};
@@ -54,10 +54,10 @@ async fn delete_by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection)
     let result = connection
         .client()
         .await?
-        .delete_prefix(bucket, prefix, |deleted| bar.set_position(deleted))
+        .delete_prefix_detailed(bucket, prefix, |deleted| bar.set_position(deleted))
         .await;
     bar.finish_and_clear();
-    let deleted = result.map_err(|error| {
+    let PrefixDeletion { deleted, spared, .. } = result.map_err(|error| {
         let is_partial = error.outcome() == Outcome::Indeterminate;
         let failure = Failure::from(error);
         if is_partial {
@@ -66,8 +66,16 @@ async fn delete_by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection)
             failure
         }
     })?;
+    let mut document = serde_json::json!({ "deleted": deleted });
+    if spared > 0 {
+        document["spared"] = spared.into();
+        put::note(&format!(
+            "kept {} written after the deletion began; to delete everything, run the command again",
+            counted(spared, "key")
+        ));
+    }
     if connection.json {
-        output::json(&serde_json::json!({ "deleted": deleted }))?;
+        output::json(&document)?;
     } else {
         output::line(&format!(
             "deleted {} of {}/{}…",

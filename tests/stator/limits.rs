@@ -139,12 +139,14 @@ fn slow_prefix_delete_spares_later_write() {
     // Longer than the allowed clock skew, and than the life of a listed page.
     let pause = || std::thread::sleep(std::time::Duration::from_millis(1_200));
     std::thread::scope(|scope| {
-        scope.spawn(|| send(Request::new("DELETE", "/v1/kv/redis.0?prefix=k")));
+        let deletion = scope.spawn(|| send(Request::new("DELETE", "/v1/kv/redis.0?prefix=k")));
         wait_until("the deletion has begun", || (send(get("k0")).status == 404).then_some(()));
         pause();
         assert_eq!(send(Request::put("/v1/kv/redis.0/kz", "new")).status, 204);
         pause();
         set_limit("requests_per_second=100000");
+        let progress = String::from_utf8(deletion.join().expect("it ends").body).expect("JSON");
+        assert!(progress.contains(r#""deleted":500,"spared":1,"done":true"#), "{progress}");
     });
     assert_eq!(redis.command("KEYS *"), "[kz]");
 }

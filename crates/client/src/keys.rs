@@ -57,12 +57,24 @@ enum Line {
     },
     Progress {
         deleted: u64,
+        #[serde(default)]
+        spared: u64,
         done: bool,
     },
     Problem {
         status: Option<u16>,
         detail: String,
     },
+}
+
+/// The result of a deletion by prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PrefixDeletion {
+    /// The number of deleted keys.
+    pub deleted: u64,
+    /// The number of keys that were kept, because they were written after the deletion began.
+    pub spared: u64,
 }
 
 /// A stream of keys.
@@ -119,8 +131,18 @@ impl Client {
         &self,
         bucket: &[u8],
         prefix: &[u8],
-        mut progress: impl FnMut(u64),
+        progress: impl FnMut(u64),
     ) -> Result<u64, ClientError> {
+        Ok(self.delete_prefix_detailed(bucket, prefix, progress).await?.deleted)
+    }
+
+    /// Like [`Self::delete_prefix`], but also reports the spared keys.
+    pub async fn delete_prefix_detailed(
+        &self,
+        bucket: &[u8],
+        prefix: &[u8],
+        mut progress: impl FnMut(u64),
+    ) -> Result<PrefixDeletion, ClientError> {
         let path =
             Query::default().with_bytes("prefix", Some(prefix)).append_to(&listing_path(bucket));
         let mut lines = Lines::open(
@@ -132,7 +154,9 @@ impl Client {
         while lines.receive().await? {
             while let Some(line) = lines.take() {
                 match self.line(&line, Effect::Write)? {
-                    Line::Progress { deleted, done: true } => return Ok(deleted),
+                    Line::Progress { deleted, spared, done: true } => {
+                        return Ok(PrefixDeletion { deleted, spared });
+                    }
                     Line::Progress { deleted, .. } => progress(deleted),
                     _ => {}
                 }

@@ -74,7 +74,7 @@ pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use environment::{EnvironmentError, password_of_environment};
 pub use error::ClientError;
 pub use history::{HistoryDocument, StepDocument};
-pub use keys::{KeyEntry, KeyStream, KeysQuery, ObjectStream};
+pub use keys::{KeyEntry, KeyStream, KeysQuery, ObjectStream, PrefixDeletion};
 pub use locate::{LocateDocument, LocatedNode};
 pub use native::order::Coordinators;
 pub use node::{

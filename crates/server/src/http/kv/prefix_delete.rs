@@ -37,7 +37,7 @@ pub(in crate::http) struct Progress {
     pub(in crate::http) deleted: u64,
     /// The number of keys that were kept because they were written after the deletion began, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    spared: Option<u64>,
+    pub(in crate::http) spared: Option<u64>,
     /// True in the last line.
     done: bool,
 }

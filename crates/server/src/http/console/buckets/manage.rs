@@ -123,7 +123,11 @@ async fn execute(api: &SharedApi, params: &BucketsParams) -> Result<String, Prob
                 deletion.step().await?;
             }
             let (outcome, deleted) = (
-                if deletion.is_done() { "deleted" } else { "paused" },
+                if deletion.is_done() && deletion.progress.spared.is_none() {
+                    "deleted"
+                } else {
+                    "paused"
+                },
                 deletion.progress.deleted.to_string(),
             );
             Ok(prefix_url(
