@@ -54,6 +54,7 @@ mod staleness;
 mod stored;
 mod stored_object;
 mod strong;
+pub mod timer;
 mod tls;
 mod transport;
 mod typed;

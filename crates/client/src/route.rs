@@ -10,7 +10,8 @@ use crate::endpoint::Endpoint;
 use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
-use crate::transport::{Call, Client, SERVER_TIMEOUT, problem, upload_time};
+use crate::timer;
+use crate::transport::{Call, Client, problem, upload_time};
 
 /// How long a node may take to list the cluster's members.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,11 +67,11 @@ impl Route {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let (endpoint, has_others) = self.current();
             let attempt =
-                send_once(&endpoint, call.clone().with_timeout(remaining.min(SERVER_TIMEOUT)));
+                send_once(&endpoint, call.clone().with_timeout(remaining.min(call.server_timeout)));
             // A stalled node keeps its connections open, so leave time to try the others.
             let attempt_timeout = if has_others { timeout / 4 } else { Duration::MAX };
             let attempt_timeout = attempt_timeout.saturating_add(upload_time(call.body.len()));
-            let result = tokio::time::timeout(attempt_timeout, attempt).await;
+            let result = timer::timeout(attempt_timeout, attempt).await;
             let error = match result
                 .unwrap_or_else(|_| Err(endpoint.timeout_error(attempt_timeout, call.effect)))
             {
@@ -98,7 +99,7 @@ impl Route {
     /// Fetches the cluster's members, and adds them to the configured nodes as candidates.
     pub(crate) async fn refresh(&self) {
         let (node, _) = self.current();
-        let Ok(Ok(members)) = tokio::time::timeout(MEMBERS_TIMEOUT, node.members()).await else {
+        let Ok(Ok(members)) = timer::timeout(MEMBERS_TIMEOUT, node.members()).await else {
             return;
         };
         let members = members.iter().filter(|member| !member.is_joining() && !member.is_removed());

@@ -29,6 +29,7 @@ use crate::error::ClientError;
 use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
 use crate::problem::Problem;
+use crate::timer::{self, Timer};
 use crate::tls::{self, Tls};
 
 /// How long a request may take beyond the server's own time limit.
@@ -197,7 +198,7 @@ impl Client {
         Box::pin(async move {
             let mut call = call;
             let fallback_token = self.add_credentials(&mut call.headers)?;
-            let response = self.send_once(call.clone()).await?;
+            let response = self.send_once(&call).await?;
             let Some(token) =
                 fallback_token.filter(|_| response.status() == StatusCode::UNAUTHORIZED)
             else {
@@ -206,7 +207,7 @@ impl Client {
             // The request had no effect, so it is safe to resend.
             self.needs_auth.store(true, Ordering::Relaxed);
             call.headers.insert(AUTHORIZATION, token);
-            self.send_once(call).await
+            self.send_once(&call).await
         })
     }
 
@@ -231,12 +232,17 @@ impl Client {
         Ok(Some(token))
     }
 
-    async fn send_once(&self, call: Call) -> Result<Response<Incoming>, ClientError> {
+    async fn send_once(&self, call: &Call) -> Result<Response<Incoming>, ClientError> {
         let (effect, timeout) = (call.effect, call.head_timeout());
-        let request = self.request(call)?;
-        let response = tokio::time::timeout(timeout, self.http.request(request)).await;
-        let response = response.map_err(|_| self.timeout_error(timeout, effect))?;
-        response.map_err(|error| self.classify_error(&error, effect))
+        let mut timer = Timer::new(timeout);
+        loop {
+            let response = timer.run(self.http.request(self.request(call.clone())?)).await;
+            match response.map_err(|_| self.timeout_error(timeout, effect))? {
+                // The connector's own timeout has counted the pause. Nothing was sent yet.
+                Err(error) if error.is_connect() && timer.was_paused => {}
+                response => return response.map_err(|error| self.classify_error(&error, effect)),
+            }
+        }
     }
 
     /// Sends a request and buffers the response, whatever its status.
@@ -256,7 +262,7 @@ impl Client {
         let mut body = std::pin::pin!(body);
         let mut chunks = Vec::new();
         loop {
-            let frame = tokio::time::timeout(timeout, body.frame()).await;
+            let frame = timer::timeout(timeout, body.frame()).await;
             let Some(frame) = frame.map_err(|_| self.timeout_error(timeout, effect))? else {
                 break;
             };

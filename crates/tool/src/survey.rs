@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use stator_client::timer::timeout;
 use stator_client::{
     Client, ClientError, ClusterDocument, Detail, MemberDocument, NodeDocument, NodeReport,
 };
-use tokio::time::timeout;
 
 /// The timeout for each node's response.
 const TIMEOUT: Duration = Duration::from_secs(3);

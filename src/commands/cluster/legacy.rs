@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::Value;
 use stator_client::human::counted;
+use stator_client::timer::timeout;
 use stator_client::{BucketDocument, Client, StoredBucketDocument};
-use tokio::time::timeout;
 
 /// The timeout for listing buckets and for fetching their usage. It is short because both requests wait for
 /// unresponsive members, and the status is needed most during an outage.

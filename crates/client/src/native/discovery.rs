@@ -19,6 +19,7 @@ use super::pool::Pool;
 use super::topology::Topology;
 use crate::error::ClientError;
 use crate::outcome::Outcome;
+use crate::timer;
 use crate::transport::Client;
 
 /// How long one node may take to send its ring.
@@ -204,18 +205,16 @@ impl Discovery {
 /// Fetches the members' native addresses from an HTTP endpoint.
 async fn member_addresses(endpoint: &Client) -> Result<Vec<String>, ClientError> {
     let outcome = Outcome::Refused;
-    let members =
-        tokio::time::timeout(FETCH_TIMEOUT, endpoint.members()).await.unwrap_or_else(|_| {
-            let endpoint = endpoint.endpoint().to_string();
-            Err(ClientError::TimedOut { endpoint, waited: FETCH_TIMEOUT, outcome })
-        })?;
+    let members = timer::timeout(FETCH_TIMEOUT, endpoint.members()).await.unwrap_or_else(|_| {
+        let endpoint = endpoint.endpoint().to_string();
+        Err(ClientError::TimedOut { endpoint, waited: FETCH_TIMEOUT, outcome })
+    })?;
     let addresses = members.into_iter().map(|member| member.address);
     Ok(addresses.filter(|address| !address.is_empty()).collect())
 }
 
 async fn fetch_topology(link: &Link) -> Option<Topology> {
-    let response =
-        link.call(CallRequest::Ring, Instant::now() + FETCH_TIMEOUT, Duration::ZERO).await.ok()?;
+    let response = link.control_call(CallRequest::Ring, FETCH_TIMEOUT).await?;
     match response.outcome {
         Ok(CallResponse::Ring(ring)) => Some(Topology::from(*ring)),
         _ => None,

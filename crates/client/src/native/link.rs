@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use stator_core::identity::NodeId;
 use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::PutRequest;
+use stator_core::time::Deadline;
 use stator_wire::cipher::Cipher;
 use stator_wire::client::{
     CLIENT_PROTOCOLS, CallError, CallRequest, ClientHello, MAX_CALLS, NodeResponse, Welcome,
@@ -27,6 +28,7 @@ use tokio::time::timeout;
 
 use self::driver::Outgoing;
 use crate::credentials::Credentials;
+use crate::timer;
 use crate::transport::upload_time;
 
 /// The sign-in timeout. Allows for the delay that nodes add when rejecting a wrong password.
@@ -85,9 +87,10 @@ pub(crate) async fn dial(
     identity: &Identity,
     max_wait: Duration,
 ) -> Result<(Link, Welcome), DialError> {
-    let result = timeout(max_wait, handshake(address, &identity.key)).await.unwrap_or_else(|_| {
-        Err(DialError::Unreachable(format!("no answer within {} ms", max_wait.as_millis())))
-    });
+    let result =
+        timer::timeout(max_wait, handshake(address, &identity.key)).await.unwrap_or_else(|_| {
+            Err(DialError::Unreachable(format!("no answer within {} ms", max_wait.as_millis())))
+        });
     let (stream, session, raw) = result?;
     let ClientEstablished { transport, welcome } = session;
     if let Some(expected) = expected.filter(|expected| *expected != welcome.node) {
@@ -162,15 +165,11 @@ impl Link {
             Credentials::Token(token) => (String::new(), token.clone()),
         };
         let request = CallRequest::SignIn { name, secret: secret.into() };
-        match self
-            .call(request, Instant::now() + SIGN_IN_TIMEOUT, Duration::ZERO)
-            .await
-            .map(|response| response.outcome)
-        {
+        match self.control_call(request, SIGN_IN_TIMEOUT).await.map(|response| response.outcome) {
             // Nodes that predate this call have no users.
-            Ok(Ok(_) | Err(CallError::Unsupported { .. })) => Ok(()),
-            Ok(Err(error)) => Err(DialError::Refused(error.to_string())),
-            Err(_) => Err(DialError::Unreachable("no answer while signing in".to_owned())),
+            Some(Ok(_) | Err(CallError::Unsupported { .. })) => Ok(()),
+            Some(Err(error)) => Err(DialError::Refused(error.to_string())),
+            None => Err(DialError::Unreachable("no answer while signing in".to_owned())),
         }
     }
 
@@ -188,6 +187,16 @@ impl Link {
     /// Whether the link still accepts calls.
     pub(crate) fn is_open(&self) -> bool {
         !self.calls.is_closed()
+    }
+
+    /// Sends a call that touches no data, and so is harmless if it is late. Returns `None` without a response.
+    pub(crate) async fn control_call(
+        &self,
+        request: CallRequest,
+        max_wait: Duration,
+    ) -> Option<NodeResponse> {
+        let call = self.call(request, Instant::now() + Deadline::MAX_TIMEOUT, Duration::ZERO);
+        timer::timeout(max_wait, call).await.ok()?.ok()
     }
 
     /// Sends a call and waits for its response until `deadline` plus `grace`. A large value gets extra time

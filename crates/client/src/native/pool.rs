@@ -71,7 +71,7 @@ impl Pool {
             return Ok(link);
         }
         let timeout = timeout.min(CONNECT_TIMEOUT);
-        let guard = tokio::time::timeout(timeout, slot.dial_lock.lock()).await;
+        let guard = crate::timer::timeout(timeout, slot.dial_lock.lock()).await;
         let _guard = guard.map_err(|_| DialError::Unreachable("still connecting".to_owned()))?;
         if let Some(link) = slot.open_link() {
             return Ok(link);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use stator_client::timer::timeout;
 use stator_client::{Client, ClientError};
 use stator_core::membership::admin::{
     AdminRequest, AdminResponse, ClusterStatus, MemberState, MemberStatus,
 };
-use tokio::time::timeout;
 
 use crate::access::{Claims, PeerScope};
 use crate::http::api_state::ApiState;
