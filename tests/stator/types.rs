@@ -245,7 +245,10 @@ fn typed_objects_survive_backup_and_export() {
         let (set, map) = (client.set("things", "set"), client.map("things", "map"));
         set.insert(["deleted"]).await.expect("a set");
         set.0.delete().await.expect("a delete");
-        set.insert(members.clone()).await.expect("a set");
+        // One insert of all members would have to finish 47 syncs within the client's timeout.
+        for batch in Vec::from_iter(members.clone()).chunks(64) {
+            set.insert(batch.to_vec()).await.expect("a set");
+        }
         map.set("city", "Oslo").await.expect("a map");
         assert_eq!(
             map.update("best", Update::Max(4)).await.expect("a map"),

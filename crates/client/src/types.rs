@@ -40,7 +40,7 @@ use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
 use crate::route::{RetryPolicy, Route};
-use crate::transport::{Call, Client, problem};
+use crate::transport::{Call, Client, SERVER_TIMEOUT, problem};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -101,7 +101,8 @@ impl RingClient {
 }
 
 impl TypedObject {
-    /// Sets how long a request is retried on other nodes. The default is ten seconds.
+    /// Sets how long a request is retried on other nodes. The default is ten seconds. Each attempt gets
+    /// about a quarter of it, so raise it to read or update many thousands of members at once.
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
@@ -145,7 +146,7 @@ impl TypedObject {
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let retry =
             if has_increment(update) { RetryPolicy::IfRefused } else { RetryPolicy::Always };
-        let response = self.route.send(call, retry, self.timeout).await?;
+        let response = self.send(call, retry).await?;
         if !response.status().is_success() {
             return Err(problem(&response, Effect::Write));
         }
@@ -159,7 +160,7 @@ impl TypedObject {
         let at = at.map_or("never".to_owned(), human::rfc3339);
         let path = Query::default().with("renew", Some(at)).append_to(&self.path);
         let call = Call::write(Method::POST, path, Bytes::new());
-        let error = match self.route.send(call, RetryPolicy::Always, self.timeout).await {
+        let error = match self.send(call, RetryPolicy::Always).await {
             Ok(response) if response.status().is_success() => return Ok(true),
             Ok(response) => problem(&response, Effect::Write),
             Err(error) => error,
@@ -173,14 +174,20 @@ impl TypedObject {
     /// Deletes the object.
     pub async fn delete(&self) -> Result<(), ClientError> {
         let call = Call::write(Method::DELETE, self.path.clone(), Bytes::new());
-        let response = self.route.send(call, RetryPolicy::IfRefused, self.timeout).await?;
+        let response = self.send(call, RetryPolicy::IfRefused).await?;
         if response.status().is_success() { Ok(()) } else { Err(problem(&response, Effect::Write)) }
+    }
+
+    async fn send(&self, call: Call, retry: RetryPolicy) -> Result<Response<Bytes>, ClientError> {
+        // A node applies its timeout to each batch of members, so a large collection can take much longer.
+        let call = call.with_timeout(SERVER_TIMEOUT.max(self.timeout / 5));
+        self.route.send(call, retry, self.timeout).await
     }
 
     /// Sends a get. Returns `None` if the object doesn't exist.
     async fn send_get(&self, query: Query) -> Result<Option<Response<Bytes>>, ClientError> {
         let call = Call::get(query.append_to(&self.path));
-        let response = self.route.send(call, RetryPolicy::Always, self.timeout).await?;
+        let response = self.send(call, RetryPolicy::Always).await?;
         match response.status() {
             StatusCode::NOT_FOUND => Ok(None),
             status if status.is_client_error() || status.is_server_error() => {
@@ -362,5 +369,33 @@ impl Map {
     /// Removes a field.
     pub async fn remove(&self, field: impl Into<Bytes>) -> Result<(), ClientError> {
         self.0.update(&Update::Fields([(field.into(), None)].into())).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn longer_timeout_outlasts_slow_update() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("it is bound").to_string();
+        let route = Route::new(&[Client::new(address.parse().expect("an endpoint"))]);
+        let object =
+            TypedObject { path: "/".into(), route: route.into(), timeout: Duration::from_mins(10) };
+        let node = async {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            // An attempt with the default timeout ends after five seconds.
+            tokio::time::sleep(Duration::from_millis(5_500)).await;
+            let response = b"HTTP/1.1 200 OK\r\nStator-Ring: 1\r\nContent-Length: 4\r\n\r\nnull";
+            stream.write_all(response).await.expect("the client waits");
+            stream
+        };
+        let increment = Update::add(1.into());
+        let (result, _stream) = tokio::join!(object.update(&increment), node);
+        assert_eq!(result.expect("a response"), None);
     }
 }
