@@ -3,6 +3,7 @@
 use stator_client::Outcome;
 use stator_client::human::counted;
 use stator_client::{Change, ObjectName, PrefixDeletion};
+use stator_core::quote::shell_word;
 
 use crate::cli::{Connection, DeleteArgs};
 use crate::commands::{files, put};
@@ -47,7 +48,7 @@ pub(super) async fn run(args: DeleteArgs) -> CommandResult {
 async fn delete_by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> CommandResult {
     if prefix.is_empty() {
         return Err(Failure::usage("the prefix is empty, so nothing was deleted").with_advice(
-            format!("to delete all keys, run `stator bucket drop {}`", format_key(bucket)),
+            format!("to delete all keys, run `stator bucket drop {}`", shell_word(bucket)),
         ));
     }
     let bar = files::progress_bar(None);

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use comfy_table::{Cell, CellAlignment, Table};
 use stator_client::human::name_list;
 use stator_client::{Client, StoredBucketsDocument, StoredDocument, StoredLevelDocument};
+use stator_core::quote::shell_word;
 
 use crate::cli::DuArgs;
 use crate::commands::bucket::note_empty;
@@ -33,8 +34,12 @@ pub(super) async fn run(args: DuArgs) -> CommandResult {
         if prefix.is_empty() {
             note_empty(bucket);
             if let Some((bucket, prefix)) = bucket.to_string_lossy().split_once('/') {
-                let command = format!("stator du {bucket} {prefix}");
-                anstream::eprintln!("note: write `{}`", command.trim_end());
+                let prefix = if prefix.is_empty() {
+                    String::new()
+                } else {
+                    format!(" {}", shell_word(prefix))
+                };
+                anstream::eprintln!("note: write `stator du {}{prefix}`", shell_word(bucket));
             }
         } else {
             anstream::eprintln!(

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use stator_client::{Context, Fetched, Object, ObjectName, Sibling, Siblings};
+use stator_core::quote::shell_path;
 
 use crate::cli::GetArgs;
 use crate::failure::{CommandResult, Exit, Failure};
@@ -42,7 +43,7 @@ pub(super) async fn run(args: GetArgs) -> CommandResult {
             Err(failure
                 .with_advice(format!(
                     "list the keys with `stator keys {}`",
-                    args.object.bucket.display()
+                    shell_path(&args.object.bucket)
                 ))
                 .with_exit(Exit::NotFound))
         }

@@ -12,6 +12,7 @@ use std::path::Path;
 use bytes::Bytes;
 use stator_backup::import::{self, Address, Input, Layout, RdbOptions, Redis, Stream, Syntax};
 use stator_backup::{MARKER_FILE, is_rdb};
+use stator_core::quote::shell_path;
 
 use crate::cli::{Format, ImportArgs};
 use crate::commands::files::{self, Bar};
@@ -160,7 +161,8 @@ fn reject_mistaken_source(path: &Path) -> Result<(), Failure> {
     let name = path.display().to_string();
     if path.join(MARKER_FILE).exists() {
         return Err(Failure::usage(format!("{name} holds backups")).with_advice(format!(
-            "use `stator restore {name}`, or add --format files to store its files as objects"
+            "use `stator restore {}`, or add --format files to store its files as objects",
+            shell_path(path)
         )));
     }
     import::refuse_aof(path)?;

@@ -15,6 +15,7 @@ use stator_client::{
     ChangeEvent, ChangeStream, ChangesQuery, ClientError, MemberEvent, MemberStream, ObjectName,
     Since, StoredObject,
 };
+use stator_core::quote::shell_word;
 
 use crate::cli::WatchArgs;
 use crate::failure::{CommandResult, Exit, Failure};
@@ -72,7 +73,8 @@ pub(super) async fn run(args: WatchArgs) -> CommandResult {
     let query =
         ChangesQuery { prefix: Bytes::copy_from_slice(prefix.as_bytes()), since, once: args.once };
     let bucket = args.bucket.as_bytes();
-    if let Some((name, rest)) = format_key(bucket).split_once('/') {
+    if let Some((name, rest)) = args.bucket.to_string_lossy().split_once('/') {
+        let [name, rest] = [name, rest].map(shell_word);
         anstream::eprintln!(
             "note: the slash counts as a part of the bucket's name; for a prefix, run `stator watch {name} {rest}`"
         );

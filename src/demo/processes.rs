@@ -8,6 +8,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use stator_core::quote::shell_path;
 use tokio::process::{Child, Command};
 
 use crate::config::generate;
@@ -194,8 +195,8 @@ impl NodeProcess {
         format!(
             "STATOR_SECRET_FILE={} stator serve --name {name} --data {} --peer {peer} --http \
              {http} --resp {resp}",
-            secret.display(),
-            data.display()
+            shell_path(secret),
+            shell_path(data)
         )
     }
 

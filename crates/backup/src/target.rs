@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
+use stator_core::quote::shell_word;
 use stator_tool::failure::Failure;
 
 use self::intent::REVOKED_DIR;
@@ -296,9 +297,13 @@ impl Target {
                 "there is no backup of {time} or earlier in {}: the first is of {first}",
                 self.location
             ))
-            .with_advice(format!("see all with `stator backup list {}`", self.location)),
+            .with_advice(self.list_advice()),
             _ => self.no_backup_error(time),
         })
+    }
+
+    fn list_advice(&self) -> String {
+        format!("see all with `stator backup list {}`", shell_word(&self.location))
     }
 
     /// The error to report when there is no backup at `time`, or none at all.
@@ -306,7 +311,7 @@ impl Target {
         let location = &self.location;
         match time {
             Some(time) => Failure::usage(format!("there is no backup of {time} in {location}"))
-                .with_advice(format!("see all with `stator backup list {location}`")),
+                .with_advice(self.list_advice()),
             None => Failure::usage(format!("there is no complete backup in {location}"))
                 .with_advice(
                     "make one with `stator backup`, which continues one that was interrupted",

@@ -16,6 +16,9 @@ pub mod time;
 pub mod token;
 pub mod version;
 
+// Quoting for the commands that errors suggest.
+pub mod quote;
+
 // The features that peers on older releases may be missing.
 pub mod feature;
 

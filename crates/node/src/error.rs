@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use stator_core::identity::{BootNumber, ClusterId, NodeId};
 use stator_core::protocol::store::StoreError;
+use stator_core::quote::shell_path;
 use stator_store::{OpenError, file_system};
 
 /// Why a node failed to start. Nothing was changed, except possibly its boot number.
@@ -60,7 +61,7 @@ pub enum StartError {
     #[error("the store {} is damaged, and its readable part could not be copied to a new store beside it ({source}): free as much disk space as the store uses, or move the store away to start with an empty one, which the other replicas refill", store.display())]
     Salvage { store: PathBuf, source: StoreError },
     /// The store has lost data that no other replica has, and the keys are not known.
-    #[error("the store in {path} is damaged: {reason}. No other replica has the lost data, and any object may be missing or outdated. Put the missing files back if you have them; otherwise run `stator accept-loss --data {path}` to continue with the readable data", path = path.display())]
+    #[error("the store in {path} is damaged: {reason}. No other replica has the lost data, and any object may be missing or outdated. Put the missing files back if you have them; otherwise run `stator accept-loss --data {argument}` to continue with the readable data", path = path.display(), argument = shell_path(path))]
     DataLost { path: PathBuf, reason: String },
     /// The data directory is empty, and the operator specified no cluster.
     #[error("{} is empty and no cluster is given: create a new one with --init, or name members of an existing one with --join", path.display())]

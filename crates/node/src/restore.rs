@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use stator_core::protocol::mark::RunHistory;
 use stator_core::protocol::store::{Store, StoreError};
+use stator_core::quote::shell_path;
 use stator_core::replica::Rounds;
 use stator_core::ring::Ring;
 use stator_store::{DiskEngine, DiskSettings, open_on_disk};
@@ -50,7 +51,8 @@ pub fn declare_restore(path: &Path, scope: RestoreScope) -> Result<RestoreOutcom
         if ownership(&identity).is_some_and(|ownership| ownership.has_sole_partition()) {
             return Err(StartError::Config(format!(
                 "no other replica can refill the node of {dir}. To go on with its older data, run \
-                 `stator declare-restore --data {dir} --whole-cluster`"
+                 `stator declare-restore --data {} --whole-cluster`",
+                shell_path(path)
             )));
         }
         return data_dir.quarantine_store(identity.store_boot).map(RestoreOutcome::Quarantined);

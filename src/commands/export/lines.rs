@@ -10,6 +10,7 @@ use stator_backup::export::lines::{Export, Target, Totals};
 use stator_backup::properties;
 use stator_client::BucketDocument;
 use stator_client::human::counted;
+use stator_core::quote::shell_word;
 
 use crate::cli::{ExportArgs, Format};
 use crate::commands::bucket::{incomplete_error, note_empty};
@@ -91,10 +92,10 @@ fn note_properties(bucket: &Bytes, properties: &BucketDocument, defaults: &Bucke
     // `defaults` is empty if the user lacks permission to read it, in which case the overrides can't be
     // determined.
     if !overrides.is_empty() && !defaults.is_empty() {
-        let bucket = format_key(bucket);
+        let (bucket, argument) = (format_key(bucket), shell_word(bucket));
         anstream::eprintln!(
             "note: JSON Lines don't have the properties of the bucket {bucket}; before an import \
-             into a new cluster, run `stator bucket set {bucket} {overrides}`"
+             into a new cluster, run `stator bucket set {argument} {overrides}`"
         );
     }
 }

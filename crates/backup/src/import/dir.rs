@@ -21,6 +21,7 @@ use serde::Serialize;
 use stator_client::{
     Client, ClientError, Context, Fetched, NewObject, ObjectName, Outcome, RequestOptions,
 };
+use stator_core::quote::shell_path;
 use stator_tool::failure::Failure;
 use stator_tool::keys::format_key;
 use stator_tool::text;
@@ -207,9 +208,9 @@ fn check_export(dir: &Path) -> Result<(), Failure> {
     let Some(first) = subdirs.first().filter(|_| subdirs.iter().all(is_export)) else {
         return Ok(());
     };
-    let bucket = first.file_name().unwrap_or_default().to_string_lossy();
+    let bucket = shell_path(first.file_name().unwrap_or_default());
     let advice =
-        format!("import one after the other: `stator import {bucket} {}`", first.display());
+        format!("import one after the other: `stator import {bucket} {}`", shell_path(first));
     Err(Failure::usage(format!("{dir_name} has the exports of several buckets"))
         .with_advice(advice))
 }
@@ -237,11 +238,11 @@ fn compile_excludes(dir: &Path, patterns: &[String]) -> Result<Gitignore, Failur
 
 fn walk(dir: &Path, excludes: &Gitignore) -> Result<Scan, Failure> {
     if dir.is_file() {
-        let path = dir.display();
+        let (path, argument) = (dir.display(), shell_path(dir));
         let description =
             "neither a folder nor an RDB file, and its name does not end in .jsonl, .json or .csv";
         return Err(Failure::usage(format!("{path} is {description}")).with_advice(format!(
-            "store one file with `stator put BUCKET KEY @{path}`; for JSON Lines, add --format jsonl; \
+            "store one file with `stator put BUCKET KEY @{argument}`; for JSON Lines, add --format jsonl; \
              for CSV or JSON records, add --key-field NAME"
         )));
     }

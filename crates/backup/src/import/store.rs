@@ -10,8 +10,8 @@ use stator_client::{
     Client, ClientError, Context, Expiry, ObjectName, Outcome, RingClient, RingOptions,
     StoredValue, human,
 };
+use stator_core::quote::shell_word;
 use stator_tool::failure::Failure;
-use stator_tool::keys::format_key;
 use tokio::sync::Mutex;
 
 use crate::collection::{PART_BYTES, into_members, is_typed, split_into_parts};
@@ -255,7 +255,7 @@ fn is_full(error: &ClientError) -> bool {
 }
 
 fn bucket_full_advice(bucket: &[u8]) -> String {
-    let bucket = format_key(bucket);
+    let bucket = shell_word(bucket);
     format!("delete objects or raise the limit with `stator bucket set {bucket} max_bytes=SIZE`")
 }
 

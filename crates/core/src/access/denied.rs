@@ -2,6 +2,7 @@
 
 use super::{Grant, Permission, Scope, UserName};
 use crate::object::BucketName;
+use crate::quote::shell_word;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
@@ -57,14 +58,15 @@ fn too_many_feeds(max: usize, exists: bool) -> String {
 
 /// The command that grants the permission.
 fn grant_command(name: &UserName, grant: &Grant) -> String {
-    // Quote `*` so that the shell doesn't expand it.
-    let quote = if grant.to_string().contains('*') { "'" } else { "" };
-    let command = format!("`stator user set {name} --grant {quote}{grant}{quote}`");
+    let command = format!("`stator user set {name} --grant {}`", shell_word(grant.to_string()));
     match &grant.scope {
         Scope::Keys { prefix, .. }
             if prefix.is_empty() && grant.permission != Permission::Admin =>
         {
-            format!("{command}, or on some keys only with {grant}/PREFIX")
+            format!(
+                "{command}, or on some keys only with {}",
+                shell_word(format!("{grant}/PREFIX"))
+            )
         }
         _ => command,
     }

@@ -17,6 +17,7 @@ use stator_core::membership::{BootstrapConfig, MembershipConfig, RestoredState};
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::store::Store;
+use stator_core::quote::shell_word;
 use stator_core::random::Random;
 use stator_core::ring::BucketLimit;
 use stator_core::ring::view::View;
@@ -181,7 +182,7 @@ fn reconcile_with_ring(config: &mut NodeConfig, identity: &Identity) {
         config.name.clone_from(name);
     }
     if config.zone != *zone {
-        let new = &config.zone;
+        let new = shell_word(&config.zone);
         tracing::info!("{name} stays in zone {zone}: `stator cluster zone {name} {new}` moves it");
     }
     if config.weight != *weight {
