@@ -124,6 +124,11 @@ impl<'a> Records<'a> {
                         self.report_warnings(&location)?;
                     }
                     _ => {
+                        if row.has_literal_quote {
+                            let finding =
+                                "a cell begins with a quote that doesn't enclose it".to_owned();
+                            self.warn(finding, "the quote is stored as text");
+                        }
                         let parsed = cells.and_then(|cells| self.document(header, &cells));
                         self.submit(location, parsed)?;
                     }

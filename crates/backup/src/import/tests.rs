@@ -233,10 +233,30 @@ fn short_inputs_never_panic() {
     }
     for file in files {
         let text = format!("{file}\n{file}");
-        let mut rows = csv::Rows::new(text.as_bytes(), b',');
-        while rows.next().expect("it is in memory").is_some() {}
+        for (text, separator) in [(text.clone(), b','), (text.replace(',', "\t"), b'\t')] {
+            let mut rows = csv::Rows::new(text.as_bytes(), separator);
+            while rows.next().expect("it is in memory").is_some() {}
+        }
         let text = format!("[{{{text}");
         let mut records = json::Splitter::new(text.as_bytes());
         while records.next().is_ok_and(|record| record.is_some()) {}
+    }
+}
+
+#[test]
+fn tsv_loses_no_row_to_a_quote() {
+    let cells = [
+        ("\"Untitled", "\"Untitled"),
+        ("Remix 12\"", "Remix 12\""),
+        ("\"Heroes\" live", "\"Heroes\" live"),
+        ("\"Excel \"\"quotes\"\"\n\tthis\"", "Excel \"quotes\"\n\tthis"),
+        ("\"", "\""),
+    ];
+    let rows = cells.iter().enumerate().map(|(id, (cell, _))| format!("{id}\t{cell}\t1983"));
+    let result = records(format!("id\ttitle\tyear\n{}", rows.collect::<Vec<_>>().join("\r\n")));
+    assert_outcome(&result, true, &["0", "1", "2", "3", "4"], "stored as text");
+    for (record, (_, title)) in result.objects.values().zip(cells) {
+        let record: serde_json::Value = serde_json::from_str(record).expect("JSON");
+        assert_eq!(record["title"], title);
     }
 }
