@@ -4,12 +4,16 @@
 //! others. In the other layouts, unbalanced braces abort the import, because the start of the next record
 //! can't be found.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Write};
+use std::os::unix::fs::FileExt;
 
 use super::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
 
 /// The maximum record size. It is large because an exported object has all its siblings on one line.
 const MAX_RECORD_BYTES: usize = 1 << 30;
+/// The rest of a longer record waits in a temporary file until its size is known.
+const MAX_BUFFERED_BYTES: usize = if cfg!(test) { 1 << 16 } else { 64 << 20 };
 
 /// Whether text that starts with these bytes looks like JSON.
 pub(super) fn is_json(start: &[u8]) -> bool {
@@ -46,11 +50,7 @@ impl<R: Read> Splitter<R> {
         } else {
             format!("line {line}")
         };
-        let bytes = if self.record.is_too_large {
-            Err("it is longer than 1 GiB: put each record on a line of its own".to_owned())
-        } else {
-            Ok(self.record.trimmed())
-        };
+        let bytes = self.record.load().map(|()| self.record.trimmed());
         Ok(Some(JsonRecord { location, bytes }))
     }
 
@@ -82,7 +82,7 @@ impl<R: Read> Splitter<R> {
         self.scanner.rest_of_line(|chunk| self.record.extend(chunk))?;
         match self.record.trimmed() {
             // Skip comments and Markdown code fences.
-            [] | [b'/', b'/', ..] | [b'`', b'`', b'`', ..] if !self.record.is_too_large => {
+            [] | [b'/', b'/', ..] | [b'`', b'`', b'`', ..] if self.record.overflow.is_none() => {
                 return Ok(false);
             }
             b"{" => {
@@ -121,23 +121,47 @@ fn syntax_error(line: u64, reason: &str) -> io::Error {
 #[derive(Default)]
 struct Buffer {
     bytes: Vec<u8>,
-    is_too_large: bool,
+    length: usize,
+    overflow: Option<io::Result<BufWriter<File>>>,
 }
 
 impl Buffer {
     fn clear(&mut self) {
         self.bytes.clear();
-        self.is_too_large = false;
+        (self.length, self.overflow) = (0, None);
     }
 
     fn extend(&mut self, chunk: &[u8]) {
-        let length = self.bytes.len() + chunk.len();
-        self.is_too_large |= length > MAX_RECORD_BYTES;
-        if !self.is_too_large {
-            // The limit is a power of two, so rounding up never exceeds it.
-            self.bytes.reserve_exact(length.next_power_of_two() - self.bytes.len());
+        self.length += chunk.len();
+        if self.length <= MAX_BUFFERED_BYTES {
             self.bytes.extend_from_slice(chunk);
+        } else if self.length <= MAX_RECORD_BYTES
+            && let Ok(file) =
+                self.overflow.get_or_insert_with(|| tempfile::tempfile().map(BufWriter::new))
+            && let Err(error) = file.write_all(chunk)
+        {
+            self.overflow = Some(Err(error));
         }
+    }
+
+    /// Brings the whole record into memory.
+    fn load(&mut self) -> Result<(), String> {
+        let Some(overflow) = self.overflow.take() else { return Ok(()) };
+        if self.length > MAX_RECORD_BYTES {
+            return Err("it is longer than 1 GiB: put each record on a line of its own".to_owned());
+        }
+        let buffered = self.bytes.len();
+        let result = overflow.and_then(|file| {
+            self.bytes.try_reserve_exact(self.length - buffered)?;
+            self.bytes.resize(self.length, 0);
+            file.into_inner()?.read_exact_at(&mut self.bytes[buffered..], 0)
+        });
+        result.map_err(|error| {
+            format!(
+                "its {} bytes can't be buffered: {error}; check the memory and TMPDIR",
+                self.length
+            )
+        })
     }
 
     /// Returns the record without any trailing comma or leading byte-order mark (left by concatenating

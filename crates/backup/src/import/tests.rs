@@ -260,3 +260,11 @@ fn tsv_loses_no_row_to_a_quote() {
         assert_eq!(record["title"], title);
     }
 }
+
+#[test]
+fn record_beyond_memory_buffer_arrives_whole() {
+    let long = format!(r#"{{"id":"1","text":"{:?}"}}"#, (0..40_000).collect::<Vec<_>>());
+    for file in [format!("{long}\n{NOAH}"), format!("[{long},{NOAH}]")] {
+        assert!(records(file).objects.values().eq([&long, NOAH]));
+    }
+}
