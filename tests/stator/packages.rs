@@ -294,7 +294,29 @@ fn debian_package_assets_exist() {
     let sources: Vec<&str> =
         sources.filter(|file| !Path::new(file).starts_with("target")).collect();
     assert!(sources.contains(&"packaging/systemd/stator-backup.timer"), "{sources:?}");
-    for source in sources {
-        assert!(path(source).exists(), "{source} is missing");
+    for source in &sources {
+        let prefix = source.split('*').next().expect("a path");
+        assert!(path(prefix).exists(), "{source} is missing");
+    }
+    for page in walkdir::WalkDir::new(path("docs")).into_iter().flatten() {
+        let pattern = page.path().with_file_name("*.md");
+        let is_page = page.path().extension() == pattern.extension();
+        assert!(!is_page || sources.iter().any(|source| path(source) == pattern), "{page:?}");
+    }
+}
+
+#[test]
+fn every_command_has_a_manual_page() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut generate = std::process::Command::new(path("packaging/generate"));
+    assert!(
+        generate.arg(crate::harness::BINARY).arg(dir.path()).status().expect("it runs").success()
+    );
+    let reference = read("docs/reference/commands.md");
+    let commands = reference.lines().filter_map(|line| line.strip_prefix("## stator "));
+    let commands: Vec<&str> = commands.filter(|command| !command.contains(' ')).collect();
+    assert!(commands.contains(&"backup"));
+    for command in commands {
+        assert!(dir.path().join(format!("man/stator-{command}.1.gz")).exists(), "{command}");
     }
 }
