@@ -223,3 +223,16 @@ fn requests_fail_without_majority() {
     });
     assert!(value == b"v" || value == b"w", "{value:?}");
 }
+
+#[test]
+fn requests_that_version_0_1_accepted_still_work() {
+    let node = &Cluster::shared().nodes[0];
+    for query in ["w=2", "r=1&dw=all"] {
+        assert_eq!(node.send(&Request::put("/v1/kv/strong.released/key", "v")).status, 204);
+        let delete = Request::new("DELETE", format!("/v1/kv/strong.released/key?{query}"));
+        assert_eq!(node.send(&delete).status, 204);
+        assert_eq!(node.send(&Request::get("/v1/kv/strong.released/key")).status, 404);
+    }
+    let reply = Redis::connect(&node.resp).command(&format!("SCRIPT EXISTS{}", " a".repeat(2_000)));
+    assert_eq!(reply.matches(":0").count(), 2_000);
+}

@@ -69,7 +69,10 @@ impl Environment {
             .into_iter()
             .chain([credentials.get(prefixed), credentials.get(plain)]);
         let sections: Vec<&Section> = sections.flatten().collect();
-        if sections.is_empty() && profile_name != "default" {
+        let has_keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
+            .iter()
+            .all(|name| variables.contains_key(*name));
+        if sections.is_empty() && profile_name != "default" && !has_keys {
             return Err(Failure::usage(format!("there is no AWS profile {profile_name}")).with_advice(
                 "check AWS_PROFILE, and ~/.aws/config and ~/.aws/credentials (or AWS_CONFIG_FILE and \
                  AWS_SHARED_CREDENTIALS_FILE)",

@@ -2,12 +2,13 @@
 
 use mlua::{Error, Lua, LuaString, Table, Value};
 
-use super::settings::{Settings, Switch};
+use super::settings::{MAX_PRECISION, Settings, Switch};
 use super::{MAX_DEPTH, type_name};
 use crate::budget::{Reservation, ScriptBudget};
 
 /// The largest array index. A table with a larger key is encoded as an object.
 const MAX_INDEX: i64 = i32::MAX as i64;
+const MAX_WHOLE_NUMBER: f64 = i64::MAX as f64;
 /// The number of string bytes escaped between two deadline checks.
 const CHUNK_BYTES: usize = 4096;
 const MIN_CAPACITY: usize = 256;
@@ -144,6 +145,13 @@ impl Encoder<'_> {
     }
 
     fn number(&mut self, number: f64) -> Result<(), Error> {
+        // Redis rounds to 14 digits, which would change stored ids.
+        if self.settings.precision == MAX_PRECISION
+            && number.fract() == 0.0
+            && number.abs() < MAX_WHOLE_NUMBER
+        {
+            return self.write(format!("{number:.0}"));
+        }
         if number.is_finite() {
             return self.write(format_number(number, self.settings.precision));
         }

@@ -19,7 +19,7 @@ pub(super) const NAMES: &[&str] = &[
 ];
 
 const MAX_INTEGER: usize = i32::MAX as usize;
-const MAX_PRECISION: usize = 14;
+pub(super) const MAX_PRECISION: usize = 14;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Switch {

@@ -46,8 +46,14 @@ pub(super) async fn execute(
     arguments: &[Bytes],
 ) -> CommandResult {
     let database = api.database(client.database);
-    let takes_channels = matches!(session, SessionCommand::Subscribe | SessionCommand::Unsubscribe);
-    if arguments.len() > MAX_ARGUMENTS && !takes_channels && session != SessionCommand::Watch {
+    let is_unlimited = matches!(
+        session,
+        SessionCommand::Subscribe
+            | SessionCommand::Unsubscribe
+            | SessionCommand::Watch
+            | SessionCommand::Script
+    );
+    if arguments.len() > MAX_ARGUMENTS && !is_unlimited {
         return Err(Failure::err(format!("this command takes at most {MAX_ARGUMENTS} arguments")));
     }
     match session {

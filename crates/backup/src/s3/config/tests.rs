@@ -167,3 +167,8 @@ fn proxy_variables_are_read_in_either_case() {
         assert_eq!(excluded.as_deref(), Some("localhost"), "{name}");
     }
 }
+
+#[test]
+fn unknown_profile_is_ignored_beside_keys() {
+    assert_eq!(source(&format!("{KEYS},AWS_PROFILE=gone")), keys("id", "secret"));
+}

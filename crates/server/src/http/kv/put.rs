@@ -4,6 +4,7 @@ use axum::extract::Request;
 use bytes::Bytes;
 use http::HeaderMap;
 use stator_core::object::{ObjectKey, Value};
+use stator_core::quorum::QuorumOptions;
 use stator_db::{Expiry, Mutation};
 
 use super::strong::Conditions;
@@ -53,6 +54,11 @@ pub(super) async fn delete(
         params,
         &Mutation::Delete,
     );
-    let db = api.db(params.db_options()?);
+    let mut options = params.db_options()?;
+    if key.bucket().is_strong() {
+        // Released versions accept quorums here, and use a majority anyway.
+        options.quorum = QuorumOptions::default();
+    }
+    let db = api.db(options);
     respond(db.write(key, Mutation::Delete, guard).await.map_err(Problem::from_write)?, false)
 }
