@@ -428,3 +428,12 @@ fn rejects_s3_url_with_single_slash() {
     assert!(stderr(&output).contains("a slash is missing"), "{}", stderr(&output));
     assert!(!dir.path().join("s3:").exists());
 }
+
+#[test]
+fn reading_a_partition_raises_no_version() {
+    let (_dir, node) = Node::standalone(&["--partitions", "1"]);
+    put(&node, "/v1/kv/strong.jobs/first", "1");
+    assert_eq!(node.send(&Request::get("/v1/backup/0?round=1000000000")).status, 200);
+    put(&node, "/v1/kv/strong.jobs/lock", "1");
+    assert!(version(&node, "lock") < 1_000_000_000);
+}

@@ -39,6 +39,9 @@ const INITIAL_BATCH_LEAVES: usize = 8;
 /// The maximum number of leaves in a batch. The rest of a request is reserved for the empty leaves between
 /// them.
 const MAX_BATCH_LEAVES: usize = MAX_LEAVES_COPIED / 2;
+/// How many responses in a row a source may send from an earlier collection round. It can't catch up while it
+/// is cut off from the other owners.
+const MAX_STALE_RESPONSES: u32 = 50;
 
 /// Copies the changed leaves of one partition. The caller sends the requests.
 #[derive(Debug)]
@@ -55,6 +58,7 @@ pub struct PartitionCopy {
     queried: BTreeSet<NodeId>,
     leaves: BTreeMap<NodeId, (Epoch, CopiedLeaves)>,
     round: CollectRound,
+    stale_responses: u32,
     /// The owners to read from. `None` until their leaves have been compared.
     sources: Option<Vec<NodeId>>,
     /// Selects the source for leaves that are equal on all owners. Starts at the partition number to spread
@@ -130,6 +134,7 @@ impl PartitionCopy {
             queried: BTreeSet::new(),
             leaves: BTreeMap::new(),
             round: CollectRound::default(),
+            stale_responses: 0,
             sources: None,
             source_index: partition.index(),
             missing: BTreeSet::new(),
@@ -180,7 +185,17 @@ impl PartitionCopy {
         }
         match response {
             Some(Copied { answer: CopyAnswer::Busy, .. }) => self.switch_source(),
+            Some(Copied { round, answer: CopyAnswer::Objects { .. }, .. })
+                if round < self.round
+                    && self.batch.as_ref().is_some_and(|batch| batch.is_merged) =>
+            {
+                self.stale_responses += 1;
+                if self.stale_responses >= MAX_STALE_RESPONSES {
+                    self.drop_source(from);
+                }
+            }
             Some(Copied { round, answer: CopyAnswer::Objects { objects, next }, .. }) => {
+                self.stale_responses = 0;
                 if self.on_objects(round, objects, next).is_err() {
                     self.drop_source(from);
                 }
@@ -307,8 +322,8 @@ impl PartitionCopy {
         next: Option<Bytes>,
     ) -> Result<(), DecodeError> {
         let Some(mut batch) = self.batch.take() else { return Ok(()) };
-        if batch.is_merged && round != self.round {
-            self.round = self.round.max(round);
+        if batch.is_merged && round > self.round {
+            self.round = round;
             self.batch = Some(self.new_batch(batch.leaves, true));
             return Ok(());
         }
@@ -360,6 +375,7 @@ impl PartitionCopy {
     /// Drops a failed source and restarts the current batch without it.
     fn drop_source(&mut self, node: NodeId) {
         self.missing.insert(node);
+        self.stale_responses = 0;
         self.sources.iter_mut().for_each(|sources| sources.retain(|source| *source != node));
         if let Some(Batch { leaves, is_merged, .. }) = self.batch.take() {
             self.batch = Some(self.new_batch(leaves, is_merged));

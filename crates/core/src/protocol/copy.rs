@@ -21,7 +21,7 @@ pub const MAX_LEAVES_COPIED: usize = 512;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyRequest {
     pub partition: Partition,
-    /// A collection round reported by another owner. This node advances to it first (rule 13, collection).
+    /// A collection round reported by another owner. If this node is behind, it asks the owners (rule 13).
     pub round: CollectRound,
     pub ask: CopyAsk,
     /// Page size limit in bytes. Client requests wait while the shard reads a page.

@@ -1,5 +1,6 @@
 //! Serves this node's replicas to backups.
 
+use super::rounds::request_round;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyRequest};
 use crate::ring::Ring;
@@ -21,11 +22,14 @@ impl Shard {
             let (epoch, round) = (Epoch::settled(version), CollectRound::default());
             return Copied { epoch, round, answer: CopyAnswer::Unready };
         };
-        self.shared.replica.advance_round(partition, request.round, env.out);
         let is_complete = self.witness.is_open()
             && self.shared.readable.contains(partition)
             && self.shared.replica.rounds.is_known(partition)
             && self.shared.replica.quarantine.count(partition) == 0;
+        // A client's number can't be trusted: rounds never fall, and strong keys' versions follow them.
+        if is_complete && request.round > self.shared.replica.rounds.get(partition) {
+            request_round(partition, |_| true, &mut self.shared.context(env));
+        }
         let response = match &request.ask {
             _ if !is_complete => CopyAnswer::Unready,
             CopyAsk::Leaves => self.leaves_to_copy(&ring, partition),
