@@ -60,6 +60,16 @@ impl Connection {
         self.resolved.get_or_try_init(resolve).await.cloned()
     }
 
+    /// Makes all later clients use these credentials.
+    pub(crate) async fn sign_in(&mut self, credentials: &Credentials) -> Result<(), Failure> {
+        let endpoints = self.endpoints().await?.into_iter();
+        self.resolved = endpoints
+            .map(|endpoint| endpoint.signed_in(credentials.clone()))
+            .collect::<Vec<_>>()
+            .into();
+        Ok(())
+    }
+
     /// Builds the endpoints from the flags, with TLS and credentials. If no user is given and a node requires
     /// authentication, they fall back to the cluster secret or client key in the environment.
     fn configured_endpoints(&self) -> Result<Vec<Endpoint>, Failure> {

@@ -1,18 +1,21 @@
 //! `stator restore`: restores a backup into an empty or live cluster.
 
+mod users;
+
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use stator_backup::restore::{
-    Action, BackupKeys, Restore, Selector, Totals, check_buckets, delete_newer, describe_buckets,
-    prepare, restore_objects, strong_replacements,
+    Action, BackupKeys, Restore, Selector, Totals, check_buckets, check_listable, delete_newer,
+    describe_buckets, prepare, restore_objects, strong_replacements,
 };
 use stator_backup::{Backup, Target};
 use stator_client::human::counted;
-use stator_client::{BackupSettings, ObjectName};
+use stator_client::{Client, ObjectName};
 
+use self::users::Users;
 use crate::cli::RestoreArgs;
 use crate::commands::backup::target_options;
 use crate::commands::files::{self, Bar};
@@ -23,7 +26,7 @@ use crate::signals::StopSignals;
 
 const RETRY_ADVICE: &str = "run it again: what was restored is kept";
 
-pub(super) async fn run(args: RestoreArgs) -> CommandResult {
+pub(super) async fn run(mut args: RestoreArgs) -> CommandResult {
     let started = Instant::now();
     let target = Target::open(&args.target, target_options(&args.key, &args.connection)).await?;
     let backup = target.find_backup(args.at).await?;
@@ -32,15 +35,14 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
     check_buckets(&backup, &parts)?;
     let into = args.into.as_ref().map(|name| Bytes::copy_from_slice(name.as_bytes()));
     check_options(&backup, &parts, into.as_ref(), args.delete)?;
-    let client = args.connection.admin_client().await?;
-    client.ready().await?;
-    let client = args.connection.with_failover(client).await?;
+    let (client, users) = connect(&mut args, &backup).await?;
     let mut bucket_renames = strong_replacements(&client, &backup, &parts).await?;
     bucket_renames.extend(parts.first().map(|part| part.bucket().clone()).zip(into));
     let restore = Arc::new(Restore {
         client: client.clone(),
         ring: args.connection.ring_client().await?,
         overwrite: args.replace || args.delete,
+        deletes: args.delete,
         jobs: args.jobs.get(),
         bucket_renames,
         dry_run: args.dry_run.then_some(if args.connection.json {
@@ -49,7 +51,11 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
             print_action
         }),
     });
-    prepare(&restore, &backup, &parts).await?;
+    if args.delete {
+        check_listable(&backup, &parts, &restore).await?;
+    }
+    let differences = prepare(&restore, &backup, &parts).await?;
+    warn(differences.warnings.iter().chain(&backup.gaps));
     let stop = StopSignals::listen()?.first();
     let mut totals =
         Totals { contained: args.delete.then(BackupKeys::default), ..Totals::default() };
@@ -74,19 +80,20 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
             return Err(Failure::new(format!("{signal}: the restore is not complete")).with_advice(RETRY_ADVICE));
         }
     }
-    // Restore users last, because this client may lose its permissions.
-    let restores_users = !args.dry_run && parts.is_empty() && !backup.users.is_empty();
-    if restores_users {
-        let settings = BackupSettings { users: Some(backup.users.clone()), versions_above: None };
-        client.set_backup_settings(&settings).await?;
+    if let Some(users) = &users {
+        users.finish(&client).await?;
     }
     totals.seconds = started.elapsed().as_secs_f64();
     let result = report(&totals, &failures, &time.to_string(), &args);
-    if restores_users {
+    if users.is_some() {
         anstream::eprintln!(
             "note: the backup's users, permissions and limits apply from now on, unless they were changed \
              or removed since"
         );
+    }
+    if !differences.errors.is_empty() {
+        warn(result.err());
+        return Err(Failure::new(differences.errors.join("; ")));
     }
     let is_absent = |part: &&Selector| !part.has_matched();
     let absent: Vec<String> = parts.iter().filter(is_absent).map(Selector::to_string).collect();
@@ -98,6 +105,33 @@ pub(super) async fn run(args: RestoreArgs) -> CommandResult {
             .with_advice(format!("{hint}it has {}", describe_buckets(&backup))));
     }
     result
+}
+
+/// Connects to the cluster, and protects it if it has no users. Also returns the users to restore, if any.
+async fn connect(
+    args: &mut RestoreArgs,
+    backup: &Backup,
+) -> Result<(Client, Option<Users>), Failure> {
+    let mut client = args.connection.admin_client().await?;
+    client.ready().await?;
+    let mut users = None;
+    if !args.only.is_empty() {
+        warn(users::partial_restore_warning(&client, backup).await);
+    } else if !args.dry_run && !backup.users.is_empty() {
+        let users = users.insert(Users::read(&client, backup).await?);
+        warn(users.warning());
+        if let Some(credentials) = users.protect(&client).await? {
+            args.connection.sign_in(&credentials).await?;
+            client = args.connection.admin_client().await?;
+        }
+    }
+    Ok((args.connection.with_failover(client).await?, users))
+}
+
+fn warn(warnings: impl IntoIterator<Item = impl std::fmt::Display>) {
+    for warning in warnings {
+        anstream::eprintln!("warning: {warning}");
+    }
 }
 
 fn check_options(

@@ -18,6 +18,7 @@ mod conflicts;
 mod connections;
 mod console;
 mod credential_files;
+mod disaster;
 mod durability;
 mod endpoints;
 mod environment;

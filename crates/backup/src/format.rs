@@ -157,6 +157,12 @@ pub struct Backup {
     /// bucket are ignored.
     #[prost(message, repeated, tag = "10")]
     pub(crate) drops: Vec<Drops>,
+    /// The numbers of the strong Redis databases below 16. `None` if an older version didn't record them.
+    #[prost(bytes = "vec", optional, tag = "11")]
+    pub(crate) strong_databases: Option<Vec<u8>>,
+    /// The buckets that were dropped while the backup ran. Each also has an entry in `gaps`.
+    #[prost(bytes = "bytes", repeated, tag = "12")]
+    pub(crate) missing_buckets: Vec<Bytes>,
 }
 
 /// The number of times that a bucket has been dropped.

@@ -17,6 +17,7 @@ use crate::manifest::PROPERTIES_FILE;
 const UNUSED_BUCKET: &[u8] = b".stator-export";
 /// These properties depend on each other, so they are saved together or not at all.
 pub(crate) const QUORUM_FIELDS: [&str; 7] = ["n", "r", "w", "dw", "pr", "pw", "node_confirms"];
+pub(crate) const LIMIT_FIELDS: [&str; 3] = ["requests_per_second", "max_object_bytes", "max_bytes"];
 /// The fields of a bucket document that aren't settable properties.
 const READ_ONLY_FIELDS: [&str; 4] = [NAME_FIELD, "made", "drops", "replaced_by"];
 const NAME_FIELD: &str = "bucket";
@@ -34,7 +35,7 @@ pub async fn defaults(client: &Client) -> Result<BucketDocument, ClientError> {
 
 /// Encodes a bucket's name and overrides for the file. Empty if the bucket was never created.
 pub(crate) fn encode(bucket: &BucketDocument, defaults: &BucketDocument) -> String {
-    if bucket.get("made") == Some(&Value::Bool(false)) {
+    if !exists(bucket) {
         return String::new();
     }
     let mut overrides = overrides(bucket, defaults);
@@ -44,7 +45,7 @@ pub(crate) fn encode(bucket: &BucketDocument, defaults: &BucketDocument) -> Stri
 
 /// Formats the overrides as arguments for `stator bucket set`. Empty if the bucket was never created.
 pub fn settings(bucket: &BucketDocument, defaults: &BucketDocument) -> String {
-    if bucket.get("made") == Some(&Value::Bool(false)) {
+    if !exists(bucket) {
         return String::new();
     }
     let mut overrides = overrides(bucket, defaults);
@@ -53,7 +54,12 @@ pub fn settings(bucket: &BucketDocument, defaults: &BucketDocument) -> String {
         // Strong and Redis buckets get their conflict rule from their name.
         overrides.remove("conflicts");
     }
-    let settings = overrides.into_iter().map(|(name, value)| match value {
+    arguments(&overrides)
+}
+
+/// Formats properties as arguments for `stator bucket set`.
+pub(crate) fn arguments(settings: &BucketSettings) -> String {
+    let settings = settings.iter().map(|(name, value)| match value {
         Value::Null => format!("{name}=none"),
         Value::String(text) => format!("{name}={text}"),
         value => format!("{name}={value}"),
@@ -70,6 +76,22 @@ pub(crate) fn overrides(bucket: &BucketDocument, defaults: &BucketDocument) -> B
     let properties = bucket.iter().filter(|(name, _)| !READ_ONLY_FIELDS.contains(&name.as_str()));
     let overrides = properties.filter(|(name, _)| is_override(name));
     overrides.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+pub(crate) fn exists(bucket: &BucketDocument) -> bool {
+    bucket.get("made") != Some(&Value::Bool(false))
+}
+
+/// Changes `n`, and the quorums in proportion. A majority stays one, and `r + w > n` stays true.
+pub(crate) fn scale_quorums(settings: &mut BucketSettings, new_n: u64) {
+    let Some(old_n) = settings.get("n").and_then(Value::as_u64).filter(|n| *n > 0) else { return };
+    for name in QUORUM_FIELDS {
+        let Some(count) = settings.get(name).and_then(Value::as_u64) else { continue };
+        let is_majority = name != "n" && count == old_n / 2 + 1;
+        let count =
+            if is_majority { new_n / 2 + 1 } else { count.saturating_mul(new_n).div_ceil(old_n) };
+        settings.insert(name.to_owned(), count.into());
+    }
 }
 
 /// If `bucket` is strong, removes the properties that can't be set on it. A strong bucket with legacy objects
@@ -104,8 +126,7 @@ pub async fn restore(
     drop_inapplicable(bucket, &mut overrides);
     let client = client()?;
     let current = files::retry(|| client.bucket(bucket)).await?;
-    let is_new = current.get("made") == Some(&Value::Bool(false));
-    if !is_new || overrides.iter().all(|(name, value)| current.get(name) == Some(value)) {
+    if exists(&current) || overrides.iter().all(|(name, value)| current.get(name) == Some(value)) {
         return Ok(());
     }
     let client = admin_client()?;

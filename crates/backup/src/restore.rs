@@ -4,6 +4,7 @@
 //! count as newer. Strong keys get versions above the backup's highest, with a margin for versions issued
 //! after the backup.
 
+mod buckets;
 mod newer;
 mod object;
 mod store;
@@ -17,13 +18,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use serde::Serialize;
-use serde_json::Value;
 use stator_client::human::counted;
-use stator_client::{BackupSettings, BucketSettings, Client, ClientError, Detail};
+use stator_client::{BucketSettings, ClientError};
 use stator_core::object::ObjectKey;
 use stator_tool::failure::Failure;
 use stator_tool::keys::{format_key, from_percent};
-use stator_tool::survey::query_status;
 use tokio::task::JoinSet;
 
 use self::store::{RestoreError, RestoreOutcome};
@@ -31,14 +30,10 @@ use crate::format::{Backup, PackedObject};
 use crate::progress::Progress;
 use crate::target::{ReadError, Target};
 use crate::verify::PackIndex;
-use crate::{files, properties};
 
-pub use self::newer::{BackupKeys, delete_newer};
+pub use self::buckets::{Differences, prepare, strong_replacements};
+pub use self::newer::{BackupKeys, check_listable, delete_newer};
 pub use self::store::{Action, Restore};
-
-/// An upper bound on how far a strong key's version can have advanced since the backup. A node that has lost
-/// its store skips ahead by the same amount (safety rule 21).
-const VERSION_MARGIN: u64 = 1 << 40;
 
 /// Counts of a backup's objects, by outcome.
 #[derive(Default, Serialize)]
@@ -111,6 +106,15 @@ fn select(selectors: &[Selector], name: &ObjectKey) -> bool {
     is_selected
 }
 
+/// The prefixes to restore in a bucket. An empty prefix stands for the whole bucket.
+fn selected_prefixes(selectors: &[Selector], bucket: &[u8]) -> Vec<Bytes> {
+    let matching = selectors.iter().filter(|selector| selector.bucket == bucket);
+    matching
+        .map(|selector| selector.prefix.clone())
+        .chain(selectors.is_empty().then(Bytes::new))
+        .collect()
+}
+
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format_key(&self.bucket))?;
@@ -129,7 +133,7 @@ fn bucket_names(backup: &Backup) -> Vec<Bytes> {
 /// Fails if any selector but the first names a bucket that isn't in the backup. For example, `carts eu/`
 /// probably means `carts/eu/`, and would otherwise restore all of `carts`.
 pub fn check_buckets(backup: &Backup, selectors: &[Selector]) -> Result<(), Failure> {
-    let buckets = bucket_names(backup);
+    let buckets = [bucket_names(backup), backup.missing_buckets.clone()].concat();
     let Some(selector) =
         selectors.iter().skip(1).find(|selector| !buckets.contains(&selector.bucket))
     else {
@@ -154,87 +158,6 @@ pub fn describe_buckets(backup: &Backup) -> String {
         1 => format!("the bucket {}", names[0]),
         _ => format!("the buckets {}", names.join(", ")),
     }
-}
-
-/// Finds the Redis databases that were made strong since the backup, and maps their old bucket names to the
-/// current ones.
-pub async fn strong_replacements(
-    client: &Client,
-    backup: &Backup,
-    selectors: &[Selector],
-) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
-    let mut renamed = BTreeMap::new();
-    let is_restored = |name: &Bytes| {
-        selectors.is_empty() || selectors.iter().any(|selector| selector.bucket == name)
-    };
-    for name in bucket_names(backup)
-        .into_iter()
-        .filter(|name| name.starts_with(b"redis.") && is_restored(name))
-    {
-        let current = files::retry(|| client.bucket(&name)).await?;
-        renamed.extend(
-            current
-                .get("replaced_by")
-                .and_then(Value::as_str)
-                .map(|strong| (name, strong.to_owned().into())),
-        );
-    }
-    Ok(renamed)
-}
-
-/// Creates buckets with their properties, and raises the versions of strong keys.
-pub async fn prepare(
-    restore: &Restore,
-    backup: &Backup,
-    selectors: &[Selector],
-) -> Result<(), Failure> {
-    let client = &restore.client;
-    let mut has_strong = false;
-    for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
-        let mut overrides: BucketSettings = serde_json::from_str(text)
-            .map_err(|error| Failure::new(format!("the backup has a damaged bucket: {error}")))?;
-        let name = overrides.remove("bucket");
-        let name = name.as_ref().and_then(Value::as_str).unwrap_or_default();
-        let name: Bytes = from_percent(name.as_ref())?;
-        if !selectors.is_empty() && !selectors.iter().any(|selector| selector.bucket == name) {
-            continue;
-        }
-        for selector in selectors
-            .iter()
-            .filter(|selector| selector.bucket == name && selector.prefix.is_empty())
-        {
-            selector.has_matched.store(true, Ordering::Relaxed);
-        }
-        if restore.dry_run.is_some() {
-            continue;
-        }
-        let name = restore.target_bucket(&name).clone();
-        has_strong |= name.starts_with(b"strong.");
-        properties::drop_inapplicable(&name, &mut overrides);
-        let current = files::retry(|| client.bucket(&name)).await?;
-        if current.get("made") == Some(&Value::Bool(false)) && !overrides.is_empty() {
-            files::retry(|| client.set_bucket(&name, &overrides)).await?;
-        }
-    }
-    if has_strong {
-        let survey = query_status(client, Detail::Sums).await?;
-        let max_version = backup.contents().unwrap_or_default().max_version();
-        let version_floor = Some(max_version.saturating_add(VERSION_MARGIN));
-        let settings = BackupSettings { users: None, versions_above: version_floor };
-        for node in &survey.nodes {
-            let name = &node.member.name;
-            let prepare_error = |reason: String| {
-                Failure::new(format!("{name} can't be prepared for strong keys: {reason}")).with_advice(
-                    "start all nodes and restore again, or name only buckets that are not strong",
-                )
-            };
-            let endpoint = client.endpoint().of_member(&node.member.http);
-            let endpoint = endpoint.map_err(|error| prepare_error(error.to_string()))?;
-            let result = Client::new(endpoint).set_backup_settings(&settings).await;
-            result.map_err(|error| prepare_error(error.to_string()))?;
-        }
-    }
-    Ok(())
 }
 
 /// Restores all objects that match `selectors`. `progress` is called with the backup's total object count.

@@ -13,6 +13,7 @@ use stator_core::object::{ObjectState, StrongState};
 use stator_core::protocol::copy::CopyAnswer;
 use stator_core::token::{Partition, PartitionCount};
 use stator_tool::failure::Failure;
+use stator_tool::keys::format_key;
 use stator_tool::text::ranges;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -100,7 +101,8 @@ pub async fn save(
     loop {
         let (backup, contents) = copy_cluster(job, previous_attempt, &progress).await?;
         let Err(conflict) = publish(&job.target, &backup).await? else {
-            if backup.gaps.is_empty() {
+            // Dropping temporary buckets is routine, and shouldn't raise an alert.
+            if backup.gaps.len() == backup.missing_buckets.len() {
                 job.record_completion().await;
             }
             return Ok((backup, contents));
@@ -137,6 +139,7 @@ async fn copy_cluster(
             .with_advice("see `stator cluster status`"));
     };
     let members = snapshot.names.keys().map(|node| node.get()).collect();
+    let drops_at_start = snapshot.seed.bucket_drops().await?;
     let source = Source { now: Time::now(), partitions, members };
     let (draft, warnings) = start_draft(&job.target, source, previous_attempt).await?;
     {
@@ -184,6 +187,15 @@ async fn copy_cluster(
             settings.weak_buckets.join(", ")
         ));
     }
+    let dropped = settings
+        .drops
+        .iter()
+        .filter(|drops| drops_at_start.get(&drops.bucket) != Some(&drops.count));
+    backup.missing_buckets = dropped.map(|drops| drops.bucket.clone()).collect();
+    backup.gaps.extend(backup.missing_buckets.iter().map(|bucket| {
+        format!("{} was dropped during the backup, so its objects are missing", format_key(bucket))
+    }));
+    backup.strong_databases = settings.strong_databases;
     (backup.buckets, backup.users, backup.drops) =
         (settings.buckets, settings.users, settings.drops);
     backup.added_bytes = *copied_bytes;

@@ -17,6 +17,7 @@ pub(crate) struct Settings {
     pub(crate) weak_buckets: Vec<String>,
     pub(crate) users: String,
     pub(crate) drops: Vec<Drops>,
+    pub(crate) strong_databases: Option<Vec<u8>>,
     /// Descriptions of any metadata that could not be read.
     pub(crate) gaps: Vec<String>,
 }
@@ -31,7 +32,8 @@ pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
         .into_iter()
         .map(|(bucket, count)| Drops { bucket, count })
         .collect();
-    let mut settings = Settings { users, drops, ..Settings::default() };
+    let strong_databases = client.strong_databases().await?;
+    let mut settings = Settings { users, drops, strong_databases, ..Settings::default() };
     for bucket in &list.buckets {
         let is_one =
             |name: &str| bucket.get(name).is_some_and(|value| *value == 1 || *value == "one");

@@ -45,6 +45,16 @@ impl Client {
         Ok(drops.into_iter().map(|(bucket, drops)| (key_bytes(&bucket), drops)).collect())
     }
 
+    /// Fetches those of the Redis databases 0 to 15 that are strong, or `None` if the node is too old to say.
+    pub async fn strong_databases(&self) -> Result<Option<Vec<u8>>, ClientError> {
+        #[derive(Deserialize)]
+        struct Document {
+            strong_databases: Option<Vec<u8>>,
+        }
+        let document: Document = self.fetch_json(Call::get("/v1/backup".to_owned())).await?;
+        Ok(document.strong_databases)
+    }
+
     /// Applies a backup's settings in preparation for a restore.
     pub async fn set_backup_settings(&self, settings: &BackupSettings) -> Result<(), ClientError> {
         let call = self.admin_call(Method::PUT, "/v1/backup".to_owned(), &json!(settings))?;

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use stator_core::time::Deadline;
 
 use crate::error::ClientError;
 use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, trailing_problem};
@@ -123,6 +124,24 @@ impl Client {
             ready: VecDeque::new(),
             pending_error: None,
         }
+    }
+
+    /// Whether the user may list only some of the keys with `prefix`. Older nodes always report `false`.
+    pub async fn is_listing_filtered(
+        &self,
+        bucket: &[u8],
+        prefix: &[u8],
+    ) -> Result<bool, ClientError> {
+        let is_filtered = async |prefix| {
+            let query =
+                Query::default().with("limit", Some("1".to_owned())).with_bytes("prefix", prefix);
+            let call = Call::get(query.append_to(&listing_path(bucket)))
+                .with_timeout(Deadline::MAX_TIMEOUT);
+            let response = self.fetch_ok(call).await?;
+            Ok::<_, ClientError>(response.headers().contains_key("stator-filtered"))
+        };
+        // Try the whole bucket first, since a listing by prefix builds an index.
+        Ok(is_filtered(None).await? && (prefix.is_empty() || is_filtered(Some(prefix)).await?))
     }
 
     /// Deletes all keys that start with `prefix`, which must not be empty, and returns how many were deleted.

@@ -36,16 +36,15 @@ impl BucketCopy {
     /// Creates the target with the source's properties plus `changes`. An existing target only gets
     /// `changes`.
     pub async fn prepare(&self, changes: BucketSettings) -> Result<(), Failure> {
-        let exists = |bucket: &BucketSettings| bucket.get("made") != Some(&Value::Bool(false));
         // Listing makes the node discover buckets that were just created on other nodes.
         self.client.buckets().await?;
         let source = self.client.bucket(&self.source).await?;
-        if !exists(&source) {
+        if !properties::exists(&source) {
             return Err(Failure::usage(format!("there is no bucket {}", format_key(&self.source)))
                 .with_advice("see all with `stator bucket list`"));
         }
         let mut settings = BucketSettings::new();
-        if !exists(&self.client.bucket(&self.target).await?) {
+        if !properties::exists(&self.client.bucket(&self.target).await?) {
             settings = properties::overrides(&source, &properties::defaults(&self.client).await?);
             properties::drop_inapplicable(&self.target, &mut settings);
             // Don't copy the source's quorums, which may be impossible with the new replica count.

@@ -66,3 +66,15 @@ fn strong_bucket_drops_quorum_and_sibling_settings() {
     drop_inapplicable(b"strong.carts", &mut overrides);
     assert_eq!(Value::Object(overrides), json!({ "ttl": 60 }));
 }
+
+#[test]
+fn scaled_quorums_still_overlap() {
+    for (n, new_n) in (1..=9).flat_map(|n| (1..=9).map(move |new_n| (n, new_n))) {
+        for r in 1..=n {
+            let mut settings = bucket(json!({ "n": n, "r": r, "w": n + 1 - r }));
+            scale_quorums(&mut settings, new_n);
+            let [n, r, w] = ["n", "r", "w"].map(|name| settings[name].as_u64().expect("a count"));
+            assert!(n == new_n && r + w > n && r.max(w) <= n, "{settings:?}");
+        }
+    }
+}

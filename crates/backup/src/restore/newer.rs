@@ -6,8 +6,9 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stator_client::{KeysQuery, ObjectName, RequestOptions};
 use stator_tool::failure::Failure;
+use stator_tool::keys::format_key;
 
-use super::{Action, Restore, Selector, Totals, bucket_names, stopped_error};
+use super::{Action, Restore, Selector, Totals, bucket_names, selected_prefixes, stopped_error};
 use crate::files;
 use crate::format::Backup;
 
@@ -32,6 +33,27 @@ fn hash(bucket: &[u8], key: &[u8]) -> [u8; 16] {
     hash
 }
 
+/// Fails unless the user may list every key that [`delete_newer`] may have to delete.
+pub async fn check_listable(
+    backup: &Backup,
+    selectors: &[Selector],
+    restore: &Restore,
+) -> Result<(), Failure> {
+    for source in bucket_names(backup) {
+        let bucket = restore.target_bucket(&source);
+        for prefix in selected_prefixes(selectors, &source) {
+            if files::retry(|| restore.client.is_listing_filtered(bucket, &prefix)).await? {
+                let message = format!(
+                    "this user may list only some keys of {}, so nothing was restored",
+                    format_key(bucket)
+                );
+                return Err(Failure::new(message).with_advice("--delete needs the list permission on all restored keys: grant it, or name a prefix"));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Deletes the keys that match `selectors` but aren't in the backup. Without selectors, this covers all of
 /// the backup's buckets.
 pub async fn delete_newer(
@@ -42,17 +64,13 @@ pub async fn delete_newer(
 ) -> Result<(), Failure> {
     let Some(BackupKeys(backup_keys)) = totals.contained.take() else { return Ok(()) };
     for source in bucket_names(backup) {
-        let prefixes: Vec<&Bytes> = selectors
-            .iter()
-            .filter(|selector| selector.bucket == source)
-            .map(|selector| &selector.prefix)
-            .collect();
-        if prefixes.is_empty() && !selectors.is_empty() {
+        let prefixes = selected_prefixes(selectors, &source);
+        if prefixes.is_empty() {
             continue;
         }
         let bucket = restore.target_bucket(&source);
         let is_newer = |key: &Bytes| {
-            (selectors.is_empty() || prefixes.iter().any(|prefix| key.starts_with(prefix)))
+            prefixes.iter().any(|prefix| key.starts_with(prefix))
                 && !backup_keys.contains(&hash(bucket, key))
         };
         let listing = stream::try_unfold(

@@ -81,6 +81,8 @@ pub struct Restore {
     pub ring: RingClient,
     /// Whether to overwrite data written since the backup.
     pub overwrite: bool,
+    /// Whether to undo everything since the backup, including new keys and changed properties.
+    pub deletes: bool,
     /// The number of objects to write or delete concurrently.
     pub jobs: usize,
     /// Maps bucket names in the backup to different destination buckets.

@@ -198,13 +198,19 @@ impl GuardedBackend {
         bucket: &BucketName,
         prefix: &Bytes,
     ) -> Result<(), Denied> {
-        match Key::new(prefix.clone()) {
-            // A permission on a key covers all keys with that prefix.
-            Ok(prefix) => {
-                self.authorize(permissions, Resource::Key(&ObjectKey::new(bucket.clone(), prefix)))
-            }
-            Err(_) => self.authorize(permissions, Resource::AllKeys(bucket)),
-        }
+        let key = prefix_key(bucket, prefix);
+        self.authorize(permissions, key.as_ref().map_or(Resource::AllKeys(bucket), Resource::Key))
+    }
+
+    /// Like [`Self::authorize_prefix`], but doesn't log a denial.
+    pub(crate) fn allows_prefix(
+        &self,
+        permissions: &[Permission],
+        bucket: &BucketName,
+        prefix: &Bytes,
+    ) -> bool {
+        let key = prefix_key(bucket, prefix);
+        self.allows(permissions, key.as_ref().map_or(Resource::AllKeys(bucket), Resource::Key))
     }
 
     pub(super) fn authorize_operation(&self, operation: &Operation) -> Result<(), Denied> {
@@ -329,6 +335,11 @@ const fn query_permission(query: &Query) -> Option<(Permission, Resource<'_>)> {
         Query::Copy(_) => Some((Permission::Backup, Resource::Cluster)),
         Query::RaiseRounds(_) => Some((Permission::Cluster, Resource::Cluster)),
     }
+}
+
+/// A permission on this key covers all keys with the prefix. `None` for an empty prefix.
+fn prefix_key(bucket: &BucketName, prefix: &Bytes) -> Option<ObjectKey> {
+    Some(ObjectKey::new(bucket.clone(), Key::new(prefix.clone()).ok()?))
 }
 
 impl Backend for GuardedBackend {

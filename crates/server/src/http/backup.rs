@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Method, StatusCode};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use stator_core::lifecycle::Databases;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::merkle::LeafIndex;
 use stator_core::protocol::collect::CollectRound;
@@ -29,6 +29,8 @@ use crate::http::{body, json};
 
 /// Query parameters of `GET /v1/backup/{partition}`.
 pub(super) const PARAMS: &[&str] = &["round", "leaves", "from"];
+/// Enough for as many users as nodes can gossip in one frame, in base64.
+const MAX_SETTINGS_BYTES: usize = stator_wire::frame::MAX_FRAME / 2 * 3;
 const ADMIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// What a cluster has beside objects and buckets.
@@ -45,6 +47,9 @@ pub(super) struct Document {
     /// Only in a response: how often each bucket was dropped, by its percent-encoded name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     drops: BTreeMap<String, u64>,
+    /// Only in a response: those of the Redis databases 0 to 15 that are strong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    strong_databases: Option<Vec<u8>>,
 }
 
 /// `/v1/backup`.
@@ -60,8 +65,13 @@ pub(super) async fn settings(api: SharedApi, request: Request) -> HandlerResult 
             let drops = drops
                 .map(|(bucket, generation)| (path::encode_bucket(bucket.as_bytes()), generation.0))
                 .collect();
-            let document =
-                Document { users: Some(STANDARD.encode(users)), versions_above: None, drops };
+            let strong = (0..Databases::COUNT).filter(|&number| view.is_strong_database(number));
+            let document = Document {
+                users: Some(STANDARD.encode(users)),
+                versions_above: None,
+                drops,
+                strong_databases: Some(strong.collect()),
+            };
             Ok(json::response(StatusCode::OK, &document))
         }
         Method::PUT => restore(api, request).await,
@@ -85,10 +95,9 @@ pub(super) async fn complete(api: SharedApi, request: Request) -> HandlerResult 
 
 async fn restore(api: SharedApi, request: Request) -> HandlerResult {
     let (parts, mut content) = request.into_parts();
-    let document = body::read_json(&api, &parts.headers, &mut content).await?;
+    let document: Document =
+        body::read_json_up_to(&api, &parts.headers, &mut content, MAX_SETTINGS_BYTES).await?;
     let malformed = |error: String| Problem::new(kind::BODY_MALFORMED, error);
-    let document: Document = serde_json::from_value(Value::Object(document))
-        .map_err(|error| malformed(error.to_string()))?;
     let users = document.users.map(|users| {
         let bytes = STANDARD.decode(users).map_err(|error| malformed(error.to_string()))?;
         proto::decode_access(bytes.into()).map_err(|error| malformed(error.to_string()))

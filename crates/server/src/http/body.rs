@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
 use http_body_util::BodyExt;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use stator_db::SizeLimit;
 use tokio::time::{Instant, timeout_at};
@@ -90,11 +91,20 @@ pub(super) async fn read_json(
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<Map<String, Value>, Problem> {
-    let limit =
-        BodyLimit { max_size: SizeLimit::new(MAX_DOCUMENT_BYTES), kind: kind::BODY_TOO_LARGE };
+    read_json_up_to(api, headers, body, MAX_DOCUMENT_BYTES).await
+}
+
+/// Like [`read_json`], for larger documents. Parsing them into a `Map` could take twenty times their size.
+pub(super) async fn read_json_up_to<T: DeserializeOwned + Default>(
+    api: &ApiState,
+    headers: &HeaderMap,
+    body: &mut Body,
+    max_bytes: usize,
+) -> Result<T, Problem> {
+    let limit = BodyLimit { max_size: SizeLimit::new(max_bytes), kind: kind::BODY_TOO_LARGE };
     let buffered = read(api, headers, body, limit).await?;
     if buffered.bytes.is_empty() {
-        return Ok(Map::new());
+        return Ok(T::default());
     }
     let text = buffered.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&buffered.bytes);
     serde_json::from_slice(text).map_err(|error| {

@@ -35,7 +35,8 @@ impl Membership {
             AdminRequest::LimitBucket { bucket, limits } => {
                 Access { limits: [(bucket, (limits, at))].into(), ..Access::default() }
             }
-            AdminRequest::MergeAccess(access) => *access,
+            // Another cluster's reset would remove this cluster's users, and so open it to everybody.
+            AdminRequest::MergeAccess(access) => Access { reset_at: None, ..*access },
             _ => Access { reset_at: Some(at), ..Access::default() },
         };
         Ok((Facts { access, ..Facts::default() }, response))

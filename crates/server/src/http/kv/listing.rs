@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use stator_core::access::Permission;
 use stator_core::object::BucketName;
 use stator_core::protocol::request::ListEntry;
 use stator_db::{Error, KeyScan, Scan, Throttle, has_members};
@@ -38,6 +39,8 @@ const MAX_BYTES_IN_FLIGHT: u64 = 1 << 20;
 
 /// Marks the response as a full scan, whose cost grows with the bucket.
 const SCAN: HeaderName = HeaderName::from_static("stator-scan");
+/// Marks a listing that omits the keys that the user may not list.
+const FILTERED: HeaderName = HeaderName::from_static("stator-filtered");
 
 /// Handles `GET` and `HEAD` for `/v1/kv/{bucket}`. The HTTP server strips the body from `HEAD` responses.
 pub(super) async fn handle(
@@ -53,6 +56,11 @@ pub(super) async fn handle(
         let allowed = api.client.authorize_watch(&bucket, &prefix.clone().unwrap_or_default());
         allowed.map_err(|denied| Problem::from(&denied))?;
     }
+    let is_filtered = !api.client.allows_prefix(
+        &[Permission::List],
+        &bucket,
+        &prefix.clone().unwrap_or_default(),
+    );
     let listing = Listing {
         order: Order::parse(&api, bucket, prefix, &params)?,
         options: params.db_options()?,
@@ -68,6 +76,9 @@ pub(super) async fn handle(
     let is_scan = matches!(listing.order, Order::Token(_));
     let mut response = ndjson::respond(listing).await?;
     response.headers_mut().extend(is_scan.then_some((SCAN, HeaderValue::from_static("true"))));
+    response
+        .headers_mut()
+        .extend(is_filtered.then_some((FILTERED, HeaderValue::from_static("true"))));
     Ok(response)
 }
 

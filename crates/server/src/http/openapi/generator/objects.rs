@@ -278,6 +278,10 @@ fn list() -> OperationBuilder {
              fails ends with a problem document as its last line, and the connection is closed.",
         )
         .content("application/x-ndjson", typed("ListedKey", example))
+        .header(
+            "Stator-Filtered",
+            header("The user may list only some of these keys.", text(), json!("true")),
+        )
         .header("Stator-Scan", header("The whole bucket is scanned.", text(), json!("true")));
     let list = operation(
         "objects",

@@ -1,0 +1,111 @@
+//! Restores a backup's users, so that its objects are never open to everybody.
+//!
+//! A cluster without users gets them before the objects. One that has users gets them last, because the user
+//! who runs the restore may lose permissions.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use stator_backup::Backup;
+use stator_client::human::name_list;
+use stator_client::{BackupSettings, Client, ClientError, Credentials, UserChanges};
+use stator_core::access::{Access, UserName};
+use stator_wire::proto::decode_access;
+
+use crate::failure::Failure;
+
+/// Writes the objects into a cluster that had no users, since the command may have no other credentials.
+const TEMPORARY_USER: &str = "stator-restore";
+
+pub(super) struct Users {
+    settings: BackupSettings,
+    saved: Access,
+    current: Access,
+    /// The users after the restore.
+    merged: Access,
+}
+
+impl Users {
+    pub(super) async fn read(client: &Client, backup: &Backup) -> Result<Self, Failure> {
+        let saved = Access { reset_at: None, ..decode(&backup.users)? };
+        let current = decode(&client.backup_settings().await?.users.unwrap_or_default())?;
+        let mut merged = current.clone();
+        merged.merge(&saved);
+        let settings = BackupSettings { users: Some(backup.users.clone()), versions_above: None };
+        Ok(Self { settings, saved, current, merged })
+    }
+
+    /// Restores the users now if the cluster has none. Returns the credentials to continue with.
+    pub(super) async fn protect(&self, client: &Client) -> Result<Option<Credentials>, Failure> {
+        if self.current.is_enforced() || !self.merged.is_enforced() {
+            return Ok(None);
+        }
+        let grant = vec!["all:*".to_owned(), "cluster".to_owned()];
+        let user = UserChanges { grant, token: true, ..UserChanges::default() };
+        let token = client.add_user(TEMPORARY_USER, &user).await?.token.unwrap_or_default();
+        let credentials = Credentials::Token(token);
+        let client = Client::new(client.endpoint().clone().signed_in(credentials.clone()));
+        client.set_backup_settings(&self.settings).await?;
+        anstream::eprintln!(
+            "note: the cluster requires a sign-in from now on; to repeat this restore, use --user operator, or an administrator from the backup"
+        );
+        Ok(Some(credentials))
+    }
+
+    /// Restores the users, and removes the temporary user of this restore or an interrupted one.
+    pub(super) async fn finish(&self, client: &Client) -> Result<(), Failure> {
+        let has_temporary =
+            client.users().await?.users.iter().any(|user| user.name == TEMPORARY_USER);
+        client.set_backup_settings(&self.settings).await?;
+        if has_temporary {
+            match client.remove_user(TEMPORARY_USER).await {
+                Err(ClientError::Problem(problem)) if problem.slug == "locked-out" => {
+                    anstream::eprintln!(
+                        "warning: no restored user has the cluster permission: start the nodes with a \
+                     cluster secret, and run `stator user remove {TEMPORARY_USER}`"
+                    )
+                }
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the backup's users that won't be as they were.
+    pub(super) fn warning(&self) -> Option<String> {
+        let permissions = |access: &Access, name: &UserName| {
+            access.user(name).map(|user| (user.secrets.clone(), user.grants.clone(), user.limits))
+        };
+        let names = self.saved.users().map(|(name, _)| name);
+        let changed: Vec<&str> = names
+            .filter(|name| permissions(&self.saved, name) != permissions(&self.merged, name))
+            .map(UserName::as_str)
+            .collect();
+        let danger = if self.merged.is_enforced() {
+            ""
+        } else {
+            ". Without users, everybody can read the objects"
+        };
+        (!changed.is_empty()).then(|| {
+            format!(
+                "these users were changed or removed since the backup, and stay so: {}{danger}",
+                name_list(changed)
+            )
+        })
+    }
+}
+
+/// Warns if a partial restore, which has no users, puts protected objects into a cluster without users.
+pub(super) async fn partial_restore_warning(client: &Client, backup: &Backup) -> Option<String> {
+    let was_protected = decode(&backup.users).ok()?.is_enforced();
+    (was_protected && !client.users().await.ok()?.enforced).then(|| {
+        "the backup has users, but this cluster has none, so everybody can read the objects: create users, or restore everything".to_owned()
+    })
+}
+
+fn decode(text: &str) -> Result<Access, Failure> {
+    let access = STANDARD.decode(text).ok().and_then(|bytes| decode_access(bytes.into()).ok());
+    access.ok_or_else(|| {
+        Failure::new("the users can't be decoded")
+            .with_advice("name the buckets to restore only objects")
+    })
+}
