@@ -85,6 +85,17 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// End the ring change in progress: partitions that have not moved yet return to their old owners
+    Cancel {
+        /// Return only when the next change can be committed
+        #[arg(long)]
+        wait: bool,
+        /// Fail if --wait takes longer than this; the cancellation continues [default: no limit]
+        #[arg(long, value_name = "TIME", requires = "wait", value_parser = crate::cli::parse_duration)]
+        timeout: Option<Duration>,
+        #[command(flatten)]
+        connection: Connection,
+    },
     /// Discard all staged changes
     Discard(Connection),
     /// Stage the removal of a running node, which first hands over its partitions

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use stator_client::human::name_list;
 use stator_client::{Committed, StageRequest, StalenessQuery};
 
+use self::wait::ChangeOutcome;
 use crate::cli::{ClusterCommand, Connection, Endpoints};
 use crate::connection::{as_administrator, choose};
 use crate::failure::{CommandResult, Exit, Failure};
@@ -38,6 +39,9 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
         ClusterCommand::Commit { version, digest, give_up, wait, timeout, connection } => {
             let wait = wait.then_some(timeout.unwrap_or(Duration::MAX));
             commit(version, digest, &give_up, wait, connection).await
+        }
+        ClusterCommand::Cancel { wait, timeout, connection } => {
+            cancel(wait.then_some(timeout.unwrap_or(Duration::MAX)), connection).await
         }
         ClusterCommand::Discard(connection) => discard(connection).await,
         ClusterCommand::Leave { node, connection } => {
@@ -98,10 +102,57 @@ async fn commit(
         // progress.
         let is_committed = !response.document.contains_key("declared_dead");
         let version = if is_committed { version } else { version.saturating_sub(1) };
-        wait::until_settled(client, &endpoints, version, timeout).await?;
+        if wait::until_ended(client, &endpoints, version, timeout).await?
+            == ChangeOutcome::Cancelled
+        {
+            return Err(Failure::new(wait::cancelled(version)).with_advice(wait::CANCELLED_ADVICE));
+        }
         if !connection.json {
             output::line(&format!("ring version {version} is settled"))?;
         }
+    }
+    Ok(Exit::Success)
+}
+
+async fn cancel(wait: Option<Duration>, connection: Connection) -> CommandResult {
+    let (client, started_at) = (connection.admin_client().await?, std::time::Instant::now());
+    let response = client.cancel().await?;
+    let version = response.version;
+    if connection.json {
+        output::json(&response)?;
+    } else {
+        output::line(&format!(
+            "cancelling the change to ring version {version}: about {} partitions finish, and {} return",
+            response.finishing, response.returning
+        ))?;
+    }
+    if !response.waits_for.is_empty() {
+        anstream::eprintln!(
+            "note: this waits for {}: start these nodes, or declare them dead",
+            name_list(&response.waits_for)
+        );
+    }
+    let Some(timeout) = wait else { return Ok(Exit::Success) };
+    let endpoints = connection.endpoints().await?;
+    if wait::until_ended(client.clone(), &endpoints, version, timeout).await?
+        == ChangeOutcome::Settled
+    {
+        let message =
+            format!("all partitions had already moved, so ring version {version} is settled");
+        return Err(Failure::new(message).with_advice("to undo it, stage the reverse change"));
+    }
+    wait::until_ended(
+        client,
+        &endpoints,
+        version + 1,
+        timeout.saturating_sub(started_at.elapsed()),
+    )
+    .await?;
+    if !connection.json {
+        output::line(&format!(
+            "ring version {} is settled; stage the next change, or `stator cluster rebalance`",
+            version + 1
+        ))?;
     }
     Ok(Exit::Success)
 }

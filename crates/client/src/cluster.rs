@@ -264,6 +264,21 @@ pub struct Committed {
     pub document: serde_json::Map<String, Value>,
 }
 
+/// The expected result of a cancellation. More partitions may finish before all nodes have halted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Cancellation))]
+#[non_exhaustive]
+pub struct CancellationDocument {
+    /// The ring whose change is being cancelled.
+    pub version: u64,
+    /// The number of partitions that stay with their new owners.
+    pub finishing: u64,
+    /// The number of partitions that return to their old owners.
+    pub returning: u64,
+    /// The nodes that are down, and must return or be declared dead.
+    pub waits_for: Vec<String>,
+}
+
 impl Client {
     /// Fetches this node's view of the cluster.
     pub async fn cluster(&self) -> Result<ClusterDocument, ClientError> {
@@ -349,6 +364,12 @@ impl Client {
     /// Removes all unreachable members from the ring, even if they are a majority.
     pub async fn recover(&self) -> Result<Committed, ClientError> {
         self.post_action("recover", &json!({ "force": true }), COMMIT_TIMEOUT).await
+    }
+
+    /// Starts cancelling the ring change in progress.
+    pub async fn cancel(&self) -> Result<CancellationDocument, ClientError> {
+        let call = self.admin_call(Method::POST, "/v1/cluster/cancel".to_owned(), &json!({}))?;
+        self.fetch_json(call.with_timeout(COMMIT_TIMEOUT)).await
     }
 
     /// Discards all staged changes.

@@ -66,8 +66,8 @@ pub use backup::BackupSettings;
 pub use bucket::{BucketDocument, BucketList, BucketSettings};
 pub use changes::{ChangeEvent, ChangeStream, ChangesQuery, MemberEvent, MemberStream, Since};
 pub use cluster::{
-    ClusterDocument, Committed, EnduresDocument, Health, HealthState, LossesDocument,
-    MemberDocument, PlanChange, PlanDocument, PlanMember, PlanMove, StageRequest,
+    CancellationDocument, ClusterDocument, Committed, EnduresDocument, Health, HealthState,
+    LossesDocument, MemberDocument, PlanChange, PlanDocument, PlanMember, PlanMove, StageRequest,
     TransitionDocument, needing_attention,
 };
 pub use credentials::Credentials;

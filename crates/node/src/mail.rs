@@ -166,6 +166,7 @@ impl ClientLimits {
             | AdminRequest::Commit { .. }
             | AdminRequest::CommitReviewed { .. }
             | AdminRequest::GiveUp(_)
+            | AdminRequest::Cancel(_)
             | AdminRequest::Discard
             | AdminRequest::Recover
             | AdminRequest::ChangeUser(_)

@@ -41,8 +41,7 @@ pub enum OperatorAction {
     Discard,
     /// Forces recovery after a majority is permanently lost.
     Recover,
-    /// Halts the change in progress, as the death of all new owners of some partition would.
-    Halt,
+    Cancel,
     /// Stops a node that has left.
     StopDeparted(usize),
     /// Ensures that the cluster isn't waiting for a node that will never return.

@@ -17,14 +17,20 @@ const ADVICE: &str = "the commit stands; follow it with `stator cluster status -
 pub(super) const CANCELLED_ADVICE: &str = "once the ring is settled, run `stator cluster rebalance` and commit the plan: \
      partitions with too few owners get no further copies until then";
 
-/// Waits until a node reports ring `version` as settled. The initial node may be the one that is leaving, so
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChangeOutcome {
+    Settled,
+    Cancelled,
+}
+
+/// Waits until the change to ring `version` has ended. The initial node may be the one that is leaving, so
 /// this fails over to the other endpoints and members.
-pub(super) async fn until_settled(
+pub(super) async fn until_ended(
     client: Client,
     endpoints: &[Endpoint],
     version: u64,
     timeout: Duration,
-) -> Result<(), Failure> {
+) -> Result<ChangeOutcome, Failure> {
     let mut nodes = VecDeque::from([client]);
     add_endpoints(&mut nodes, endpoints.iter().cloned());
     let start = Instant::now();
@@ -35,9 +41,9 @@ pub(super) async fn until_settled(
                 if cluster.ring_version > version
                     && nodes[0].cancelled_version().await? == Some(version)
                 {
-                    return Err(Failure::new(cancelled(version)).with_advice(CANCELLED_ADVICE));
+                    return Ok(ChangeOutcome::Cancelled);
                 }
-                return Ok(());
+                return Ok(ChangeOutcome::Settled);
             }
             Ok(cluster) => {
                 last_response = Instant::now();
@@ -86,9 +92,7 @@ fn add_endpoints(nodes: &mut VecDeque<Client>, endpoints: impl Iterator<Item = E
 }
 
 pub(super) fn cancelled(version: u64) -> String {
-    format!(
-        "the change to ring version {version} was cancelled, since all new owners of some partitions are dead"
-    )
+    format!("the change to ring version {version} was cancelled")
 }
 
 /// Whether the change to ring `version` is over. Changes never overlap, so a later one also counts.

@@ -115,7 +115,7 @@ pub(super) fn http_cases() -> Vec<Case> {
     ] {
         cases.push(route("GET", path, empty));
     }
-    for path in ["stage", "commit", "discard", "recover", "rescue", "make-strong"] {
+    for path in ["stage", "commit", "cancel", "discard", "recover", "rescue", "make-strong"] {
         let target = format!("/v1/cluster/{path}");
         cases.push(case(&format!("POST {target}"), move |fixture, token, _| {
             send_http(fixture, token, Request::new("POST", format!("{target}?no=1")).body("{}"))

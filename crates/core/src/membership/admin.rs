@@ -49,6 +49,8 @@ pub enum AdminRequest {
     /// Removes a dead node from the ring, accepting the loss of its data. If the node is already leaving, the
     /// change stops waiting for it.
     GiveUp(NodeId),
+    /// Cancels the change to this ring, if it is still in progress.
+    Cancel(RingVersion),
     /// Discards everything staged.
     Discard,
     /// Recovers from the loss of a majority by removing all unreachable members, so that the rest can
@@ -123,12 +125,24 @@ pub enum AdminResponse {
     BucketSet(BucketProperties),
     /// The drop is durable on a majority and, unless the deadline expired first, on every reachable member.
     BucketDropped,
+    Cancelling(CancelStatus),
     MadeStrong,
     /// The user after the change.
     UserChanged(Box<User>),
     /// The change to users or bucket limits was applied.
     AccessChanged,
     TypesEnabled,
+}
+
+/// The expected result of a cancellation. More partitions may finish before all nodes have halted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CancelStatus {
+    /// The number of partitions that stay with their new owners.
+    pub finishing: usize,
+    /// The number of partitions that return to their old owners.
+    pub returning: usize,
+    /// The owners of moving partitions that are down, by name.
+    pub waits_for: Vec<String>,
 }
 
 /// Why a request failed.
@@ -167,8 +181,15 @@ pub enum AdminError {
         /// The members whose data would be lost.
         names: Vec<String>,
     },
+    #[error(
+        "there is no change to cancel: the last one is settled or already cancelled. To drop staged changes, run `stator cluster discard`"
+    )]
+    NothingToCancel,
+    /// These nodes are not known to support cancellation.
+    #[error("{} may not support cancelling, so the change continues: start or upgrade these nodes, or declare them dead", names.join(", "))]
+    HaltUnsupported { names: Vec<String> },
     /// Partitions are still moving to their owners in the newest ring.
-    #[error("the change to ring version {} is still in progress: {partitions_left} partitions are left to move{}; commit the next change once it is settled (see the status), or declare nodes dead that will not come back", version.0, waiting_suffix(names))]
+    #[error("the change to ring version {} is still in progress: {partitions_left} partitions are left to move{}; commit the next change once it is settled (see the status), or declare nodes dead that will not come back. `stator cluster cancel` ends it early; leaves must then be staged again", version.0, waiting_suffix(names))]
     ChangeInProgress {
         /// The version of the newest ring.
         version: RingVersion,

@@ -250,6 +250,7 @@ pub(super) fn describe_change(request: &AdminRequest) -> Option<String> {
             format!("commit ring {}", version.0)
         }
         AdminRequest::GiveUp(node) => format!("give up node {node}"),
+        AdminRequest::Cancel(version) => format!("cancel the change to ring {}", version.0),
         AdminRequest::Discard => "discard staged changes".to_owned(),
         AdminRequest::Recover => "continue without a majority".to_owned(),
         AdminRequest::SetBucket { bucket, .. } => format!("set properties of bucket {bucket}"),

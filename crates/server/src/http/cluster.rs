@@ -14,6 +14,7 @@ use axum::response::Response;
 use http::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use stator_client::CancellationDocument;
 use stator_core::membership::admin::{
     AdminError, AdminRequest, AdminResponse, ClusterStatus, PlanDigest,
 };
@@ -151,6 +152,23 @@ pub(super) async fn recover(api: SharedApi, request: Request) -> HandlerResult {
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     }
     let document = commit_response(api.administer(AdminRequest::Recover, timeout).await?)?;
+    Ok(json::response(StatusCode::ACCEPTED, &document))
+}
+
+/// `POST /v1/cluster/cancel`.
+pub(super) async fn cancel(api: SharedApi, request: Request) -> HandlerResult {
+    require_method(&request, &[Method::POST], "POST")?;
+    let (timeout, version) = (parse_timeout(&request)?, api.backend.view().ring_version());
+    let AdminResponse::Cancelling(status) =
+        api.administer(AdminRequest::Cancel(version), timeout).await?
+    else {
+        return Err(Problem::unexpected_response(Intent::Write));
+    };
+    let mut document = CancellationDocument::default();
+    document.version = version.0;
+    document.finishing = status.finishing as u64;
+    document.returning = status.returning as u64;
+    document.waits_for = status.waits_for;
     Ok(json::response(StatusCode::ACCEPTED, &document))
 }
 

@@ -60,6 +60,7 @@ fn routes() -> Vec<(&'static [&'static str], AccessRule, Handler)> {
         (&["/v1/cluster/stage"], CLUSTER, offloaded(cluster::stage)),
         (&["/v1/cluster/plan"], MONITOR, offloaded(cluster::plan)),
         (&["/v1/cluster/commit"], CLUSTER, offloaded(cluster::commit)),
+        (&["/v1/cluster/cancel"], CLUSTER, offloaded(cluster::cancel)),
         (&["/v1/cluster/discard"], CLUSTER, offloaded(cluster::discard)),
         (&["/v1/cluster/recover"], CLUSTER, offloaded(cluster::recover)),
         (&["/v1/cluster/make-strong"], CLUSTER, offloaded(bucket::make_strong)),
@@ -210,7 +211,7 @@ async fn no_such_path(_api: SharedApi, request: Request) -> HandlerResult {
     let detail = format!(
         "there is nothing at {truncated}: objects are at /v1/kv/BUCKET/KEY, and there are \
          /v1/kv/BUCKET, /v1/changes/BUCKET, /v1/buckets, /v1/buckets/BUCKET, /v1/stored, /v1/stored/BUCKET, /v1/members, /v1/users, /v1/locate/BUCKET/KEY, /v1/cluster \
-         (stage, plan, commit, discard), /v1/batch, /v1/node, /metrics, /livez and /readyz; GET \
+         (stage, plan, commit, cancel, discard), /v1/batch, /v1/node, /metrics, /livez and /readyz; GET \
          /openapi.json describes them. The console for browsers is at /console"
     );
     Err(Problem::new(kind::NO_SUCH_PATH, detail))

@@ -230,6 +230,7 @@ async fn real_node_responses_match_spec() {
         case("GET /v1/cluster/plan", "/v1/cluster/plan", "", 200),
         case("POST /v1/cluster/commit", "/v1/cluster/commit", r#"{"version":9}"#, 409),
         case("POST /v1/cluster/commit", "/v1/cluster/commit", r#"{"version":2}"#, 202),
+        case("POST /v1/cluster/cancel", "/v1/cluster/cancel", "", 409),
         case("POST /v1/cluster/discard", "/v1/cluster/discard", "", 204),
         case("POST /v1/cluster/recover", "/v1/cluster/recover", "{}", 400),
         case("POST /v1/cluster/rescue", "/v1/cluster/rescue", "{}", 400),

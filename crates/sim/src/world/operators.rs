@@ -3,12 +3,10 @@
 
 use std::time::Duration;
 
-use stator_core::membership::MembershipMessage;
 use stator_core::membership::admin::{
     AdminError, AdminId, AdminRequest, AdminResponse, AdminResult,
 };
 use stator_core::membership::effect::MembershipInput;
-use stator_core::membership::facts::{ChangeFacts, Facts};
 use stator_core::protocol::store::Keyspace;
 use stator_core::replica::StoreKey;
 use stator_core::ring::{RingVersion, StagedChange, WHOLE_RING, Weight};
@@ -16,8 +14,6 @@ use stator_core::time::Deadline;
 
 use super::World;
 use crate::event::{Event, OperatorAction};
-use crate::members::Member;
-use crate::release::Release;
 use crate::rng::Chance;
 
 /// The minimum ring size, which equals the initial number of replicas.
@@ -142,7 +138,7 @@ impl World {
         self.schedule(delay, Event::Operate(OperatorAction::Commit));
         if self.rng.roll(Chance::percent(25)) {
             let lag = Duration::from_millis(20 << self.rng.below(8));
-            self.schedule(delay + lag, Event::Operate(OperatorAction::Halt));
+            self.schedule(delay + lag, Event::Operate(OperatorAction::Cancel));
         }
     }
 
@@ -233,7 +229,7 @@ impl World {
             OperatorAction::Stage { .. }
             | OperatorAction::Commit
             | OperatorAction::Discard
-            | OperatorAction::Halt
+            | OperatorAction::Cancel
             | OperatorAction::Recover => {}
         }
         let running: Vec<usize> =
@@ -248,7 +244,7 @@ impl World {
             }
             OperatorAction::Discard => self.send_admin_request(via, AdminRequest::Discard),
             OperatorAction::Recover => self.send_admin_request(via, AdminRequest::Recover),
-            OperatorAction::Halt => self.halt_change(via),
+            OperatorAction::Cancel => self.cancel_change(via),
             OperatorAction::Commit => {
                 let ring = self.view_of(via).and_then(|view| view.ring.as_ref());
                 let next = ring.map_or(RingVersion::NONE, |ring| ring.version.next());
@@ -265,23 +261,10 @@ impl World {
         }
     }
 
-    /// Gossips a halt to a node. Random runs kill too few nodes for a change to halt by itself.
-    pub(super) fn halt_change(&mut self, node: usize) {
-        let Some((Some(ring), Some(_))) = self.nodes[node].member.as_ref().map(Member::rings)
-        else {
-            return;
-        };
-        if self.nodes.iter().any(|node| node.release < Release::Current) {
-            return;
+    pub(super) fn cancel_change(&mut self, via: usize) {
+        if let Some(view) = self.view_of(via) {
+            self.send_admin_request(via, AdminRequest::Cancel(view.ring_version()));
         }
-        let Some(&from) = ring.members.keys().find(|&&id| id != self.layout.nodes[node]) else {
-            return;
-        };
-        let change = ChangeFacts { halted: ring.version, ..ChangeFacts::default() };
-        self.admin_log.halted.insert(change.halted);
-        let facts = Box::new(Facts { change, ..Facts::default() });
-        let message = MembershipMessage::Delta { facts, wants: None };
-        self.step_membership(node, MembershipInput::Peer { from, message });
     }
 
     pub(super) fn send_admin_request(&mut self, node: usize, request: AdminRequest) {

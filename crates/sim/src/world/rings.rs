@@ -26,8 +26,8 @@ pub(super) struct AdminLog {
     replicas: BTreeSet<u8>,
     /// The ring versions for which a rebalance was requested.
     rebalanced: BTreeSet<RingVersion>,
-    /// The ring versions whose change the simulator has halted.
-    pub(super) halted: BTreeSet<RingVersion>,
+    /// The ring versions whose change an operator has cancelled.
+    halted: BTreeSet<RingVersion>,
     /// For the drills to inspect.
     pub(super) last_response: Option<AdminResponse>,
     /// Whether a forced ring was requested after a majority was permanently lost. Forcing a ring gives up on
@@ -67,6 +67,9 @@ impl World {
             }
             AdminRequest::Stage { change: StagedChange::Rebalance(version), .. } => {
                 self.admin_log.rebalanced.insert(version.next());
+            }
+            AdminRequest::Cancel(version) => {
+                self.admin_log.halted.insert(*version);
             }
             AdminRequest::Recover => {
                 self.admin_log.is_forced |= self.live_members().len() < self.layout.ring.majority();

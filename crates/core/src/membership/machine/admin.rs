@@ -111,6 +111,7 @@ impl Membership {
             }
             AdminRequest::GiveUp(node) => self.stage(node, StagedChange::RemoveDead)?,
             AdminRequest::Stage { node, change } => self.stage(node, change)?,
+            AdminRequest::Cancel(version) => self.cancel(version)?,
             AdminRequest::Discard => self.discard()?,
             AdminRequest::SetBucket { bucket, n, conflicts, mutable, groups } => {
                 quorum = PushQuorum::Majority;

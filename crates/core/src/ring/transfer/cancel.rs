@@ -1,4 +1,4 @@
-//! Cancels a change that can't finish, because all new owners of some partition are dead (rule 17).
+//! Cancels a change at an operator's request, or because all new owners of a partition are dead (rule 17).
 //!
 //! The change is *halted* first. A partition that an owner already reads from the new owners still finishes.
 //! The others are *held*, and the next ring returns them to their old owners. Restoring the old ring outright
@@ -44,6 +44,13 @@ pub fn is_mostly_dead(owners: &[NodeId], dead: &BTreeSet<NodeId>) -> bool {
 /// owners may also have dropped their copies.
 pub fn is_lost(change: &Transition, partition: Partition, reports: &MoveReports<'_>) -> bool {
     is_orphaned(change, partition, reports) && change.old_owners_read_new(partition, reports)
+}
+
+/// The number of partitions that a halt would return to their old owners.
+pub fn returning_count(change: &Transition, reports: &MoveReports<'_>) -> usize {
+    let mut halted = change.clone();
+    halted.halt(reports.dead);
+    change.moving().filter(|(partition, _)| halted.is_stopped(*partition, reports)).count()
 }
 
 /// The ring that ends a halted change. Returns `None` until each partition is either done or held, and if

@@ -52,6 +52,7 @@ pub(in crate::http) fn path_items() -> PathItems {
         cluster::plan(),
         cluster::members(),
         cluster::commit(),
+        cluster::cancel(),
         cluster::discard(),
         cluster::recover(),
         cluster::top(),
@@ -122,6 +123,7 @@ fn components() -> ComponentsBuilder {
     schemas.add::<bucket::list::Document>();
     schemas.add::<bucket::properties::Document>();
     schemas.add_flattened::<changes::Line>(&[]);
+    schemas.add::<stator_client::CancellationDocument>();
     schemas.add::<cluster::Committed>();
     schemas.add::<cluster::Staged>();
     schemas.add::<cluster::members::Document>();

@@ -84,6 +84,8 @@ pub(crate) const DATABASE_STRONG: Kind =
 pub(crate) const NOTHING_STAGED: Kind = kind(409, "nothing-staged", "Nothing is staged");
 pub(crate) const PLAN_IMPOSSIBLE: Kind =
     kind(409, "plan-impossible", "The staged changes can't be planned");
+pub(crate) const NOTHING_TO_CANCEL: Kind =
+    kind(409, "nothing-to-cancel", "No change is in progress");
 pub(crate) const DATA_LOSS: Kind = kind(409, "data-loss", "Data would be lost");
 pub(crate) const NOT_A_NUMBER: Kind = kind(409, "not-a-number", "The value can't be added to");
 pub(crate) const WRONG_TYPE: Kind = kind(409, "wrong-type", "The object has another type");

@@ -159,6 +159,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::StaleVersion { .. } | AdminError::Superseded { .. } => kind::STALE_VERSION,
         AdminError::Danger { .. } => kind::DATA_LOSS,
         AdminError::NothingStaged => kind::NOTHING_STAGED,
+        AdminError::NothingToCancel => kind::NOTHING_TO_CANCEL,
         AdminError::Plan(_) => kind::PLAN_IMPOSSIBLE,
         AdminError::ChangeInProgress { .. } => kind::CHANGE_IN_PROGRESS,
         AdminError::MajorityAlive { .. } | AdminError::SecretMismatch { .. } => {
@@ -181,6 +182,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         | AdminError::LifecyclesUnsupported { .. }
         | AdminError::ResizingUnsupported { .. }
         | AdminError::CancellationUnsupported { .. }
+        | AdminError::HaltUnsupported { .. }
         | AdminError::VersionUnknown { .. } => kind::OLD_NODES,
         AdminError::Busy => kind::COMMIT_IN_PROGRESS,
         _ => kind::INTERNAL,

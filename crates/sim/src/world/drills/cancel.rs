@@ -134,7 +134,7 @@ fn strong_write_survives_if_most_old_owners_die_during_halt() {
         let new = start_replacing(drill, survivor);
         drill.kill(&[new]);
         drill.wait(5);
-        drill.world.halt_change(via);
+        drill.world.cancel_change(via);
         drill.wait(10);
         // The survivor misses a death, so the cancellation waits for it.
         drill.kill(&[survivor, bystander]);

@@ -126,6 +126,22 @@ pub(super) fn commit() -> PathItems {
     post("/v1/cluster/commit", "commitPlan", commit, &[extra_errors, BODY])
 }
 
+/// `POST /v1/cluster/cancel`.
+pub(super) fn cancel() -> PathItems {
+    let example = json!({ "version": 3, "finishing": 200, "returning": 568, "waits_for": [] });
+    let cancel = cluster(
+        "Cancels the ring change in progress.",
+        "Partitions that have moved stay, and the next ring returns the others.",
+    )
+    .response("202", document("The change is halted.", "Cancellation", example));
+    post(
+        "/v1/cluster/cancel",
+        "cancelChange",
+        cancel,
+        &[&[kind::NOTHING_TO_CANCEL, kind::OLD_NODES]],
+    )
+}
+
 /// `POST /v1/cluster/discard`.
 pub(super) fn discard() -> PathItems {
     let response = ResponseBuilder::new().description("Nothing is staged now.");
