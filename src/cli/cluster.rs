@@ -76,6 +76,9 @@ pub(crate) enum ClusterCommand {
         /// Nodes whose data may be lost; required if the plan says DANGER
         #[arg(long, value_name = "NODE,…", value_delimiter = ',')]
         give_up: Vec<String>,
+        /// Commit although the plan doesn't fit on the disks; the move pauses before they are full
+        #[arg(long)]
+        ignore_space: bool,
         /// Return only when all partitions have moved, and the next change can be committed
         #[arg(long)]
         wait: bool,

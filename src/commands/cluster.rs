@@ -36,9 +36,17 @@ pub(super) async fn run(command: ClusterCommand) -> CommandResult {
             staleness::run(StalenessQuery { n, r, w, dw, after_ms: after }, connection).await
         }
         ClusterCommand::Plan(connection) => plan::run(connection).await,
-        ClusterCommand::Commit { version, digest, give_up, wait, timeout, connection } => {
+        ClusterCommand::Commit {
+            version,
+            digest,
+            give_up,
+            ignore_space,
+            wait,
+            timeout,
+            connection,
+        } => {
             let wait = wait.then_some(timeout.unwrap_or(Duration::MAX));
-            commit(version, digest, &give_up, wait, connection).await
+            commit(version, digest, &give_up, ignore_space, wait, connection).await
         }
         ClusterCommand::Cancel { wait, timeout, connection } => {
             cancel(wait.then_some(timeout.unwrap_or(Duration::MAX)), connection).await
@@ -82,12 +90,16 @@ async fn commit(
     version: u64,
     digest: Option<String>,
     give_up: &[String],
+    ignore_space: bool,
     wait: Option<Duration>,
     connection: Connection,
 ) -> CommandResult {
     let endpoints = connection.endpoints().await?;
     let client = as_administrator(choose(&endpoints).await?)?;
     let response = match (digest, give_up) {
+        (digest, nodes) if ignore_space => {
+            client.commit_ignoring_space(version, digest.as_deref(), nodes).await?
+        }
         (Some(digest), nodes) => client.commit_reviewed(version, &digest, nodes).await?,
         (None, []) => client.commit(version).await?,
         (None, nodes) => client.commit_giving_up(version, nodes).await?,

@@ -278,3 +278,22 @@ fn members_reconnect_after_all_addresses_change() {
     cluster.wait_ready();
     assert_all_readable(&cluster.nodes[2], "before");
 }
+
+#[test]
+fn join_that_does_not_fit_needs_flag_and_can_be_cancelled() {
+    let (dir, first) = Node::standalone(&["--partitions", "4"]);
+    assert_success(&first.cli(&["put", "carts", "mia", "apple"]));
+    let mut full = Node::new(dir.path(), "n2");
+    full.start(&["--join", &first.peer, "--disk-reserve", "1000000GiB"]);
+    let cluster = |arguments: &[&str]| first.cli(&[&["cluster"], arguments].concat());
+    let wait_for = |command, text: &str| {
+        wait_until(text, || assert_success(&cluster(&[command])).contains(text).then_some(()));
+    };
+    wait_for("plan", "n2 gains about 1 MiB, but has disk space for only 0 MiB");
+    assert!(stderr(&cluster(&["commit", "--version", "2"])).contains("--ignore-space"));
+    assert!(stderr(&cluster(&["cancel"])).contains("no change to cancel"));
+    assert_success(&cluster(&["commit", "--version", "2", "--ignore-space"]));
+    wait_for("status", "The move to n2 is paused");
+    assert!(assert_success(&cluster(&["cancel", "--wait"])).contains("version 3 is settled"));
+    assert_eq!(assert_success(&first.cli(&["get", "carts", "mia"])), "apple");
+}

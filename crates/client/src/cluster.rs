@@ -354,6 +354,20 @@ impl Client {
         self.post_action("commit", &body, COMMIT_TIMEOUT).await
     }
 
+    /// Like [`Self::commit_reviewed`], but also if the plan doesn't fit on the disks.
+    pub async fn commit_ignoring_space(
+        &self,
+        version: u64,
+        digest: Option<&str>,
+        give_up: &[String],
+    ) -> Result<Committed, ClientError> {
+        let mut body = json!({ "version": version, "give_up": give_up, "ignore_space": true });
+        if let Some(digest) = digest {
+            body["digest"] = digest.into();
+        }
+        self.post_action("commit", &body, COMMIT_TIMEOUT).await
+    }
+
     /// Stages the removal of a dead node. If the node is already leaving, the cluster stops waiting for it,
     /// even if that loses data.
     pub async fn give_up(&self, node: &str) -> Result<(), ClientError> {

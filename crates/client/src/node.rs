@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use stator_core::protocol::effect::DiskLevel;
 
 use crate::error::ClientError;
 use crate::transport::{Call, Client};
@@ -120,6 +121,9 @@ pub struct NodeReport {
     /// a member's partitions while it is listed here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging_clocks: Vec<String>,
+    /// The node's disk space, or `None` if its store is in memory or its version doesn't report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskDocument>,
 }
 
 /// A node's status and disk space.
@@ -145,6 +149,13 @@ pub struct DiskDocument {
     pub size_bytes: u64,
     /// With less free space than this, new values are refused.
     pub reserve_bytes: u64,
+}
+
+impl DiskDocument {
+    /// The space that a ring change may fill before it pauses.
+    pub const fn bytes_for_moves(&self) -> u64 {
+        self.free_bytes.saturating_sub(DiskLevel::low_threshold(self.reserve_bytes))
+    }
 }
 
 /// A partition that has fewer copies in sync than it should, as one of its owners sees it.

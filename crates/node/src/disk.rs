@@ -76,7 +76,7 @@ impl DiskGauge {
                 None
             }
         };
-        if self.level != DiskLevel::Enough {
+        if self.level >= DiskLevel::Low {
             store.reclaim();
         }
         new_level
@@ -91,10 +91,9 @@ impl DiskGauge {
             Some(DiskSpace { free_bytes: free, total_bytes: total, reserve_bytes: reserve });
         let level = match self.level {
             _ if free < compaction_bytes => DiskLevel::Critical,
-            DiskLevel::Enough if free < reserve => DiskLevel::Reserve,
-            DiskLevel::Reserve | DiskLevel::Critical if free >= reserve + reserve / 2 => {
-                DiskLevel::Enough
-            }
+            _ if free >= DiskLevel::low_threshold(reserve) => DiskLevel::Enough,
+            DiskLevel::Enough | DiskLevel::Low if free < reserve => DiskLevel::Reserve,
+            DiskLevel::Enough => DiskLevel::Low,
             DiskLevel::Critical if free >= compaction_bytes + compaction_bytes / 8 => {
                 DiskLevel::Reserve
             }
@@ -104,6 +103,11 @@ impl DiskGauge {
             return None;
         }
         match level {
+            DiskLevel::Low => tracing::warn!(
+                free,
+                reserve,
+                "the disk is filling: partitions no longer move to this node"
+            ),
             DiskLevel::Reserve => tracing::error!(
                 path = %self.path.display(), free, reserve,
                 "the disk is nearly full: new values are refused until there is more space; reads, \
@@ -134,7 +138,7 @@ mod tests {
         assert_eq!(huge_reserve.update(99 * GIB, 100 * GIB, 0), Some(DiskLevel::Reserve));
         assert_eq!(huge_reserve.update(99 * GIB, 100 * GIB, 0), None);
         let mut gauge = DiskGauge::new(PathBuf::new(), DiskReserve::Bytes(10 * GIB));
-        assert_eq!(gauge.update(10 * GIB, 100 * GIB, 0), None);
+        assert_eq!(gauge.update(10 * GIB, 100 * GIB, 0), Some(DiskLevel::Low));
         assert_eq!(gauge.update(10 * GIB - 1, 100 * GIB, 0), Some(DiskLevel::Reserve));
         assert_eq!(gauge.update(14 * GIB, 100 * GIB, 0), None, "it would be full again at once");
         assert_eq!(gauge.update(15 * GIB, 100 * GIB, 0), Some(DiskLevel::Enough));
@@ -147,14 +151,14 @@ mod tests {
         assert_eq!(gauge.update(GIB, 10 * GIB, 0), None);
         assert_eq!(gauge.update(GIB / 2 - 1, 10 * GIB, 0), Some(DiskLevel::Reserve));
         let mut large_disk = DiskGauge::new(PathBuf::new(), DiskReserve::Default);
-        assert_eq!(large_disk.update(2 * GIB, 4000 * GIB, 0), None);
+        assert_eq!(large_disk.update(2 * GIB, 4000 * GIB, 0), Some(DiskLevel::Low));
         assert_eq!(large_disk.update(2 * GIB - 1, 4000 * GIB, 0), Some(DiskLevel::Reserve));
     }
 
     #[test]
     fn reserve_covers_compaction_space() {
         let mut gauge = DiskGauge::new(PathBuf::new(), DiskReserve::Bytes(GIB));
-        assert_eq!(gauge.update(5 * GIB, 100 * GIB, 4 * GIB), None);
+        assert_eq!(gauge.update(5 * GIB, 100 * GIB, 4 * GIB), Some(DiskLevel::Low));
         assert_eq!(gauge.update(5 * GIB - 1, 100 * GIB, 4 * GIB), Some(DiskLevel::Reserve));
         assert_eq!(gauge.update(4 * GIB - 1, 100 * GIB, 4 * GIB), Some(DiskLevel::Critical));
         assert_eq!(

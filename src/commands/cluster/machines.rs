@@ -1,4 +1,4 @@
-//! Finds machine faults that need an operator's attention: a wrong or unmeasured clock, or a stalled disk.
+//! Finds machine faults that need an operator's attention: a wrong or unmeasured clock, or a stalled or low disk.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,6 +14,7 @@ pub(super) enum MachineFault {
     WrongClock { node: String, offset_ms: i64 },
     DiskStalled { node: String },
     LaggingClock { node: String },
+    MovePaused { node: String },
 }
 
 impl MachineFault {
@@ -37,6 +38,9 @@ impl MachineFault {
             Self::LaggingClock { node } => format!(
                 "Expired data is freed late, since the clock of {node} is slow or not yet measured: start or upgrade {node}, or check NTP"
             ),
+            Self::MovePaused { node } => format!(
+                "The move to {node} is paused, since its disk is nearly full: free some space, or run `stator cluster cancel`"
+            ),
             Self::DiskStalled { node } => {
                 format!(
                     "The disk of {node} does not answer, so {node} is not ready: check the disk"
@@ -56,7 +60,18 @@ fn faults_in(reports: &[&NodeReport]) -> Vec<MachineFault> {
 /// Collects status reports and machine faults from all nodes.
 pub(super) async fn survey(client: &Client) -> Result<(Survey, Vec<MachineFault>), ClientError> {
     let reports = query_reports(client, Detail::Sums).await?;
-    let faults = faults_in(&reports.responses().collect::<Vec<_>>());
+    let mut faults = faults_in(&reports.responses().collect::<Vec<_>>());
+    if let Some(change) = &reports.cluster.transition {
+        let low = reports
+            .responses()
+            .filter(|report| report.disk.is_some_and(|disk| disk.bytes_for_moves() == 0));
+        let paused = low.filter(|report| {
+            report.node.not_counting > 0 && change.waits_for.contains(&report.node.name)
+        });
+        faults.extend(
+            paused.map(|report| MachineFault::MovePaused { node: report.node.name.clone() }),
+        );
+    }
     Ok((reports.into(), faults))
 }
 

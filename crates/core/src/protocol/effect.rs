@@ -116,14 +116,23 @@ pub enum Scan {
 }
 
 /// How much free space a disk has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskLevel {
     #[default]
     Enough,
+    /// The reserve is near. Moves to this node pause, so that the remaining space is left to clients.
+    Low,
     /// Only the reserve is left. New values are refused; reads, deletes and repairs continue.
     Reserve,
     /// Only the space needed for compaction is left. Repairs that add values are refused too.
     Critical,
+}
+
+impl DiskLevel {
+    /// The free space below which a disk with this reserve is [`Self::Low`].
+    pub const fn low_threshold(reserve_bytes: u64) -> u64 {
+        reserve_bytes.saturating_add(reserve_bytes / 2)
+    }
 }
 
 /// An action that the shell must perform for a shard.

@@ -42,7 +42,7 @@ use crate::identity::NodeId;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::effect::{Effect, Timer};
+use crate::protocol::effect::{DiskLevel, Effect, Timer};
 use crate::protocol::message::{
     Completeness, ExchangeRequest, ExchangeResponse, LeafItem, MAX_LEAVES_PER_REQUEST, RequestId,
     ShardMessage, TokenRange,
@@ -50,6 +50,7 @@ use crate::protocol::message::{
 use crate::protocol::observe::Observation;
 use crate::replica::MAX_STREAM_OBJECTS;
 use crate::ring::Ring;
+use crate::ring::transfer::MoveLevel;
 use crate::step::{Event, StepContext, TaskStep};
 use crate::time::Instant;
 use crate::token::{Partition, Token};
@@ -155,6 +156,15 @@ enum Progress {
     Aborted,
     /// The peer is being refilled, and will pull the data with its own exchanges.
     LeftToPeer,
+}
+
+/// Whether a new owner must stop pulling a partition, because its disk is low or the change is halted.
+fn is_pull_paused(partition: Partition, cx: &StepContext<'_>) -> bool {
+    cx.view.transition.as_ref().is_some_and(|change| {
+        (cx.disk >= DiskLevel::Low || change.halted_with().is_some())
+            && change.level(partition) == Some(MoveLevel::Both)
+            && !change.old_owners(partition).contains(&cx.view.me)
+    })
 }
 
 impl Exchange {
@@ -273,6 +283,7 @@ impl Exchange {
         self.completeness = completeness;
         match (body, response) {
             (ExchangeRequest::Root(_), ExchangeResponse::Same) => Progress::Done,
+            _ if is_pull_paused(self.partition, cx) => Progress::Aborted,
             (ExchangeRequest::Root(_), ExchangeResponse::Branches(_))
                 if matches!(completeness, Completeness::Lost(_))
                     && cx.readable.contains(self.partition) =>

@@ -174,7 +174,7 @@ impl Shard {
     /// Deletes are always accepted. Repairs are accepted as long as the engine has room to compact.
     fn is_disk_full_for(&self, purpose: Purpose, state: &EncodedState) -> bool {
         match self.shared.disk {
-            DiskLevel::Enough => return false,
+            DiskLevel::Enough | DiskLevel::Low => return false,
             DiskLevel::Reserve if purpose == Purpose::Repair => return false,
             DiskLevel::Reserve | DiskLevel::Critical => {}
         }

@@ -138,7 +138,7 @@ impl Shard {
                 .map(|partition| self.shared.replica.trees.garbage_count(partition))
                 .sum(),
             budget: self.shared.budget.allowance().get(),
-            disk_reserved: self.shared.disk != DiskLevel::Enough,
+            disk_reserved: self.shared.disk >= DiskLevel::Reserve,
             writes: self.shared.sampler.delays().clone(),
             cache: self.shared.replica.cache_counts(),
             stored: self.limited_bucket_usage(),

@@ -152,7 +152,7 @@ impl StrongKeys {
                 write.id = self.random_write_id();
             }
             let needs_space = !matches!(write.change, Change::Delete | Change::Expire(_));
-            if needs_space && host.cx().disk != DiskLevel::Enough {
+            if needs_space && host.cx().disk >= DiskLevel::Reserve {
                 return call.reply(Err(RequestError::DiskReserve), host);
             }
         }

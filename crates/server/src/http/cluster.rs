@@ -4,6 +4,7 @@
 pub(super) mod change;
 pub(super) mod members;
 pub(super) mod plan;
+pub(super) mod space;
 pub(super) mod status;
 
 use std::time::Duration;
@@ -40,11 +41,12 @@ pub(super) async fn status(api: SharedApi, request: Request) -> HandlerResult {
 pub(super) async fn plan(api: SharedApi, request: Request) -> HandlerResult {
     require_method(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
     let timeout = parse_timeout(&request)?;
-    let AdminResponse::Plan(plan) = api.administer(AdminRequest::Plan, timeout).await? else {
+    let AdminResponse::Plan(mut plan) = api.administer(AdminRequest::Plan, timeout).await? else {
         return Err(Problem::unexpected_response(Intent::Read));
     };
     let (view, shards) = (api.backend.view(), api.backend.inspect().await.total);
     let local = status::LocalStatus::new(&view, &shards);
+    plan.warnings.extend(space::shortfalls(&api, &plan, local.replica_bytes).await?);
     let document = plan::document(&plan, &view, local.replica_bytes, shards.budget);
     Ok(json::response(StatusCode::OK, &document))
 }
@@ -74,13 +76,13 @@ pub(super) async fn commit(api: SharedApi, request: Request) -> HandlerResult {
     require_method(&request, &[Method::POST], "POST")?;
     let timeout = parse_timeout(&request)?;
     let document = read_body(&api, request).await?;
-    let known_fields = ["version", "digest", "give_up"];
+    let known_fields = ["version", "digest", "give_up", "ignore_space"];
     let unknown_field = document.keys().find(|name| !known_fields.contains(&name.as_str()));
     let version = document.get("version").and_then(Value::as_u64);
     let (None, Some(version)) = (unknown_field, version) else {
         let detail = "a commit requires the version of the plan, such as {\"version\": 2}: `GET \
                       /v1/cluster/plan` shows it. The only other members are digest, from the same \
-                      plan, and give_up, a list of nodes";
+                      plan; give_up, a list of nodes; and ignore_space, true or false";
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     };
     let give_up = change::parse_give_up(&document)?;
@@ -89,6 +91,9 @@ pub(super) async fn commit(api: SharedApi, request: Request) -> HandlerResult {
         Some(digest) => AdminRequest::CommitReviewed { version, digest, give_up },
         None => AdminRequest::Commit { version, give_up },
     };
+    if document.get("ignore_space") != Some(&Value::Bool(true)) {
+        space::check(&api).await?;
+    }
     let document = commit_response(api.administer(request, timeout).await?)?;
     Ok(json::response(StatusCode::ACCEPTED, &document))
 }

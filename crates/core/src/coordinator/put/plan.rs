@@ -90,7 +90,7 @@ pub(super) fn plan_write<'r>(
             smaller.quorum = properties.write_quorum(primary_count, &options)?;
         }
     }
-    if cx.disk != DiskLevel::Enough && request.value.needs_space() {
+    if cx.disk >= DiskLevel::Reserve && request.value.needs_space() {
         return Err(RequestError::DiskReserve);
     }
     let me = view.me;

@@ -86,6 +86,8 @@ pub(crate) const PLAN_IMPOSSIBLE: Kind =
     kind(409, "plan-impossible", "The staged changes can't be planned");
 pub(crate) const NOTHING_TO_CANCEL: Kind =
     kind(409, "nothing-to-cancel", "No change is in progress");
+pub(crate) const PLAN_TOO_LARGE: Kind =
+    kind(409, "plan-too-large", "The plan doesn't fit on the disks");
 pub(crate) const DATA_LOSS: Kind = kind(409, "data-loss", "Data would be lost");
 pub(crate) const NOT_A_NUMBER: Kind = kind(409, "not-a-number", "The value can't be added to");
 pub(crate) const WRONG_TYPE: Kind = kind(409, "wrong-type", "The object has another type");

@@ -5,6 +5,7 @@ use std::time::Duration;
 use stator_core::membership::admin::{AdminRequest, AdminResponse};
 use stator_core::membership::effect::MembershipInput;
 use stator_core::object::ObjectKey;
+use stator_core::protocol::effect::{DiskLevel, Input};
 use stator_core::ring::{Change, RingVersion, StagedChange, plan_with_shards};
 use stator_db::Expiry;
 
@@ -233,4 +234,26 @@ fn expelled_leaver_cannot_force_ring() {
         recover(drill, 0);
         assert_eq!(drill.world.stats.declared_dead, 0);
     });
+}
+
+#[test]
+fn move_to_low_disk_pauses_until_it_is_freed_or_cancelled() {
+    for cancels in [false, true] {
+        run_drill(3, 8, |drill| {
+            let keys = fill(drill);
+            let new = start_replacing(drill, 0);
+            drill.world.broadcast_to_shards(new, &Input::Disk(DiskLevel::Low));
+            drill.wait(60);
+            assert!(!keys.iter().any(|key| drill.stores(new, key)));
+            drill.set(new, &key("strict", "later"), "apple", Expiry::Never);
+            if cancels {
+                drill.world.cancel_change(1);
+            } else {
+                drill.world.broadcast_to_shards(new, &Input::Disk(DiskLevel::Enough));
+            }
+            drill.wait(60);
+            assert_eq!(drill.world.layout.ring.cancellation.is_some(), cancels);
+            assert_settled_with(drill, &[keys, vec![key("strict", "later")]].concat());
+        });
+    }
 }

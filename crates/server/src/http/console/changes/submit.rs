@@ -99,6 +99,7 @@ async fn commit(api: &ApiState, form: &Form) -> Result<&'static str, Problem> {
         Some(digest) => AdminRequest::CommitReviewed { version, digest, give_up },
         None => AdminRequest::Commit { version, give_up },
     };
+    crate::http::cluster::space::check(api).await?;
     match api.administer(request, ADMIN_TIMEOUT).await? {
         AdminResponse::Committed(_) => Ok("committed"),
         AdminResponse::DeclaredDead { .. } => Ok("dead"),

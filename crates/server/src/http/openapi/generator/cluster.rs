@@ -110,7 +110,7 @@ pub(super) fn commit() -> PathItems {
         .request_body(Some(body(
             "The version of the plan to commit. With the plan's `digest`, the commit is refused if \
              other changes are staged by now. If the plan loses data, `give_up` must list the names \
-             of the nodes with which it is lost.",
+             of the nodes with which it is lost. A plan that doesn't fit on the disks needs `ignore_space`.",
             "CommitRequest",
             json!({ "version": 2, "digest": "5f0c2e91" }),
         )))
@@ -118,6 +118,7 @@ pub(super) fn commit() -> PathItems {
     let extra_errors: &[Kind] = &[
         kind::STALE_VERSION,
         kind::NOTHING_STAGED,
+        kind::PLAN_TOO_LARGE,
         kind::PLAN_IMPOSSIBLE,
         kind::COMMIT_IN_PROGRESS,
         kind::CHANGE_IN_PROGRESS,

@@ -121,7 +121,8 @@ fn stage() -> Value {
 fn commit() -> Value {
     let properties = json!({
         "version": property("integer", "The plan's version."),
-        "digest": property("string", "The plan's digest."),
+        "ignore_space": { "type": "boolean" },
+            "digest": property("string", "The plan's digest."),
         "give_up": strings("The nodes whose data may be lost."),
     });
     object(&["version"], properties)
