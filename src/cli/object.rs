@@ -212,8 +212,11 @@ pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
     /// Delete all keys that begin with KEY
-    #[arg(long, conflicts_with_all = ["context", "if_version", "fence", "w", "pw", "dw", "quorum", "timeout"])]
+    #[arg(long, conflicts_with_all = SINGLE_DELETE_FLAGS)]
     pub(crate) prefix: bool,
+    /// List the keys that --prefix would delete, and delete nothing
+    #[arg(long, requires = "prefix", conflicts_with_all = SINGLE_DELETE_FLAGS)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) conditional: ConditionArgs,
     #[command(flatten)]
@@ -221,6 +224,10 @@ pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) connection: Connection,
 }
+
+/// `--dry-run` repeats these conflicts, because clap doesn't require a flag that conflicts with a given one.
+const SINGLE_DELETE_FLAGS: [&str; 8] =
+    ["context", "if_version", "fence", "w", "pw", "dw", "quorum", "timeout"];
 
 /// `stator locate`.
 #[derive(Args, Debug)]

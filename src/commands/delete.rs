@@ -2,7 +2,7 @@
 
 use stator_client::Outcome;
 use stator_client::human::counted;
-use stator_client::{Change, ObjectName, PrefixDeletion};
+use stator_client::{Change, KeysQuery, ObjectName, PrefixDeletion};
 use stator_core::quote::shell_word;
 
 use crate::cli::{Connection, DeleteArgs};
@@ -16,7 +16,7 @@ use crate::output;
 pub(super) async fn run(args: DeleteArgs) -> CommandResult {
     let (bucket, key) = args.object.name()?;
     if args.prefix {
-        return delete_by_prefix(&bucket, &key, &args.connection).await;
+        return delete_by_prefix(&bucket, &key, &args).await;
     }
     if let Some(conditions) = args.conditional.conditions(false, &args.write, &bucket) {
         let strong =
@@ -45,11 +45,15 @@ pub(super) async fn run(args: DeleteArgs) -> CommandResult {
     Ok(Exit::Success)
 }
 
-async fn delete_by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> CommandResult {
+async fn delete_by_prefix(bucket: &[u8], prefix: &[u8], args: &DeleteArgs) -> CommandResult {
+    let connection = &args.connection;
     if prefix.is_empty() {
         return Err(Failure::usage("the prefix is empty, so nothing was deleted").with_advice(
             format!("to delete all keys, run `stator bucket drop {}`", shell_word(bucket)),
         ));
+    }
+    if args.dry_run {
+        return preview(bucket, prefix, connection).await;
     }
     let bar = files::progress_bar(None);
     let result = connection
@@ -85,5 +89,21 @@ async fn delete_by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection)
             format_key(prefix)
         ))?;
     }
+    Ok(Exit::Success)
+}
+
+async fn preview(bucket: &[u8], prefix: &[u8], connection: &Connection) -> CommandResult {
+    let mut keys =
+        connection.client().await?.keys(bucket, KeysQuery::default()).with_prefix(prefix.to_vec());
+    let mut count = 0;
+    while let Some(entry) = keys.next().await? {
+        count += 1;
+        if connection.json {
+            output::json(&serde_json::json!({ "key": format_key(&entry.key) }))?;
+        } else {
+            output::line(&format_key(&entry.key))?;
+        }
+    }
+    put::note(&format!("{} would be deleted; nothing was changed", counted(count, "key")));
     Ok(Exit::Success)
 }

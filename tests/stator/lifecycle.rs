@@ -307,3 +307,20 @@ fn console_lists_in_key_order_and_confirms_deletes() {
     );
     assert_eq!((post("action=drop&confirm=carts"), keys(&node, "carts")), (303, String::new()));
 }
+
+#[test]
+fn prefix_delete_has_dry_run_and_audit_line() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let audit = dir.path().join("audit");
+    let (_dir, node) = Node::standalone(&["--audit-log", audit.to_str().expect("plain")]);
+    for name in ["carts/eu/a", "carts/eu/b", "carts/eu/b", "carts/us/c"] {
+        put(&node, name, "v");
+    }
+    let preview = node.cli(&["delete", "carts", "eu/", "--prefix", "--dry-run"]);
+    assert_eq!(assert_success(&preview), "eu/a\neu/b\n");
+    assert_eq!(node.cli(&["delete", "carts", "eu/a", "--dry-run"]).status.code(), Some(2));
+    assert_eq!(json(&node.cli(&["delete", "carts", "eu/", "--prefix", "--json"]))["deleted"], 2);
+    wait_until("it is logged", || {
+        std::fs::read_to_string(&audit).ok().filter(|log| log.contains("delete prefix carts/eu/"))
+    });
+}

@@ -273,6 +273,13 @@ impl GuardedBackend {
         }
     }
 
+    pub(crate) fn audit_prefix_delete(&self, bucket: &BucketName, prefix: &[u8]) {
+        if let Some(audit) = self.control.audit() {
+            let action = format!("delete prefix {bucket}/{}", prefix.escape_ascii());
+            audit.log_change(&self.caller.load(), self.client_ip, &action, None);
+        }
+    }
+
     /// The number of failed sign-ins by all clients since startup.
     pub(crate) fn failed_sign_ins(&self) -> u64 {
         self.control.failed_sign_ins()

@@ -81,6 +81,7 @@ impl PrefixDelete {
             api.client.authorize_prefix(&[Permission::List, Permission::Delete], &bucket, &prefix);
         allowed.map_err(|denied| Problem::from(&denied))?;
         api.check_not_replaced(&bucket)?;
+        api.client.audit_prefix_delete(&bucket, &prefix);
         let scan = KeyScan::new(bucket, prefix, None);
         let deletion = BulkDelete::start(&api.db(options));
         Ok(Self {
