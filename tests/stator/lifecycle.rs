@@ -324,3 +324,14 @@ fn prefix_delete_has_dry_run_and_audit_line() {
         std::fs::read_to_string(&audit).ok().filter(|log| log.contains("delete prefix carts/eu/"))
     });
 }
+
+#[test]
+fn subscriber_is_told_when_its_database_becomes_strong() {
+    let (_dir, node) = Node::standalone(&[]);
+    let mut subscriber = Redis::connect(&node.resp);
+    subscriber.command("SUBSCRIBE __keyevent@0__:set");
+    wait_until("it is strong", || {
+        node.cli(&["bucket", "make-strong", "0"]).status.success().then_some(())
+    });
+    assert!(subscriber.reply().ends_with("subscribe again"));
+}

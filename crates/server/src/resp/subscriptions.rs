@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::channels::{self, Channels, Delivery, Lagged, Subscriber, SubscriptionKind};
 use super::notifications::{EVENTS, Follower, Notification, Notifier};
 use crate::access::{GuardedBackend, Resource, WATCH_PERMISSIONS};
+use crate::backend::Backend;
 
 /// The memory limit for one connection's subscriptions.
 const MAX_BYTES: usize = 1 << 20;
@@ -154,6 +155,11 @@ impl Subscriptions {
         // database.
         for follower in self.followers.values() {
             node.authorize(WATCH_PERMISSIONS, Resource::AnyKey(&follower.bucket))?;
+            if let Some(bucket) = node.view().lifecycles.replacement(&follower.bucket) {
+                return Err(Failure::err(format!(
+                    "the database was made strong, and uses {bucket} now: subscribe again"
+                )));
+            }
         }
         let batch = BATCH_SIZE / self.patterns.len().max(1);
         // Not biased, so that neither kind starves the other.
