@@ -16,8 +16,13 @@ const STEP: Duration = Duration::from_millis(250);
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// Like [`tokio::time::timeout`], but counts only the time during which this process runs.
-pub async fn timeout<F: Future>(duration: Duration, future: F) -> Result<F::Output, Elapsed> {
-    Timer::new(duration).run(future).await
+pub fn timeout<F: Future>(
+    duration: Duration,
+    future: F,
+) -> impl Future<Output = Result<F::Output, Elapsed>> {
+    // Otherwise, each nested async function would hold its own copy.
+    let future = Box::pin(future);
+    async move { Timer::new(duration).run(future).await }
 }
 
 /// A timeout that several attempts share.
