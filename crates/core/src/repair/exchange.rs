@@ -284,9 +284,11 @@ impl Exchange {
         match (body, response) {
             (ExchangeRequest::Root(_), ExchangeResponse::Same) => Progress::Done,
             _ if is_pull_paused(self.partition, cx) => Progress::Aborted,
+            // A handover waits even if this copy is partial: it sends no strong keys, so the peer must pull them.
             (ExchangeRequest::Root(_), ExchangeResponse::Branches(_))
                 if matches!(completeness, Completeness::Lost(_))
-                    && cx.readable.contains(self.partition) =>
+                    && (cx.readable.contains(self.partition)
+                        || self.mode == ExchangeMode::HandOver) =>
             {
                 Progress::LeftToPeer
             }
