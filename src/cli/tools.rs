@@ -42,6 +42,9 @@ pub(crate) struct ImportArgs {
     #[arg(long, value_name = "CHAR", requires = "key_field", conflicts_with = "format")]
     #[arg(value_parser = parse_separator)]
     pub(crate) separator: Option<u8>,
+    /// CSV: quotes are ordinary text, as `mysql --batch` writes them
+    #[arg(long, requires = "key_field", conflicts_with = "format")]
+    pub(crate) no_quotes: bool,
     /// CSV or JSON: the file's encoding, such as windows-1251 or gbk [default: detected]
     #[arg(long, value_name = "NAME")]
     pub(crate) encoding: Option<Encoding>,

@@ -85,8 +85,9 @@ fn syntax(args: &ImportArgs) -> Option<Syntax> {
     if args.format == Some(Format::Jsonl) || is_json && args.separator.is_none() {
         return Some(Syntax::Json);
     }
-    let is_csv = args.separator.is_some() || extension == "csv" || extension == "tsv";
-    is_csv.then_some(Syntax::Csv { separator: args.separator })
+    let is_csv =
+        args.no_quotes || args.separator.is_some() || extension == "csv" || extension == "tsv";
+    is_csv.then_some(Syntax::Csv { separator: args.separator, has_quoting: !args.no_quotes })
 }
 
 impl Source {

@@ -71,7 +71,7 @@ pub enum Syntax {
     /// An array of objects, or concatenated objects.
     Json,
     /// CSV. The separator is detected if not given.
-    Csv { separator: Option<u8> },
+    Csv { separator: Option<u8>, has_quoting: bool },
 }
 
 /// Stores a stream's objects, `jobs` at a time. Returns the totals, and an error if the import stopped early.
@@ -113,12 +113,14 @@ fn read_text(mut text: Text, layout: Layout, intake: &BlockingIntake) -> Result<
             let syntax = match syntax {
                 Some(syntax) => syntax,
                 None if json::is_json(&text.peek(4096)?) => Syntax::Json,
-                None => Syntax::Csv { separator: None },
+                None => Syntax::Csv { separator: None, has_quoting: true },
             };
             let records = Records::new(bucket, key_field, intake);
             match syntax {
                 Syntax::Json => records.read_json(text)?,
-                Syntax::Csv { separator } => records.read_csv(text, separator)?,
+                Syntax::Csv { separator, has_quoting } => {
+                    records.read_csv(text, separator, has_quoting)?
+                }
             }
         }
     }

@@ -95,7 +95,12 @@ impl<'a> Records<'a> {
             .ok_or_else(|| format!("its key, {field:?}, must be a string or a number"))
     }
 
-    pub(super) fn read_csv(mut self, mut text: Text, separator: Option<u8>) -> Result<(), Failure> {
+    pub(super) fn read_csv(
+        mut self,
+        mut text: Text,
+        separator: Option<u8>,
+        has_quoting: bool,
+    ) -> Result<(), Failure> {
         let sample = text.peek(csv::SAMPLE_BYTES)?;
         let Text { name, bytes, mut decoder } = text;
         let invalid = |reason| {
@@ -106,6 +111,9 @@ impl<'a> Records<'a> {
         };
         let table = Table::find(&sample, separator, &self.key_field).map_err(invalid)?;
         let mut rows = Rows::new(bytes, table.separator);
+        if !has_quoting {
+            rows.disable_quoting();
+        }
         let (mut header, mut titles) = (None::<Header>, Vec::new());
         while let Some(row) = rows.next().map_err(|error| read_error(&name, &error))? {
             let location = format!("line {}", row.line);
@@ -124,10 +132,12 @@ impl<'a> Records<'a> {
                         self.report_warnings(&location)?;
                     }
                     _ => {
-                        if row.has_literal_quote {
-                            let finding =
-                                "a cell begins with a quote that doesn't enclose it".to_owned();
-                            self.warn(finding, "the quote is stored as text");
+                        if table.separator == b'\t' && row.may_hide_rows() {
+                            let finding = "a quoted cell seems to contain whole rows".to_owned();
+                            self.warn(
+                                finding,
+                                "if quotes are text here, import again with --no-quotes",
+                            );
                         }
                         let parsed = cells.and_then(|cells| self.document(header, &cells));
                         self.submit(location, parsed)?;

@@ -235,6 +235,9 @@ fn short_inputs_never_panic() {
         let text = format!("{file}\n{file}");
         for (text, separator) in [(text.clone(), b','), (text.replace(',', "\t"), b'\t')] {
             let mut rows = csv::Rows::new(text.as_bytes(), separator);
+            if separator == b'\t' {
+                rows.disable_quoting();
+            }
             while rows.next().expect("it is in memory").is_some() {}
         }
         let text = format!("[{{{text}");
@@ -244,18 +247,16 @@ fn short_inputs_never_panic() {
 }
 
 #[test]
-fn tsv_loses_no_row_to_a_quote() {
-    let cells = [
-        ("\"Untitled", "\"Untitled"),
-        ("Remix 12\"", "Remix 12\""),
-        ("\"Heroes\" live", "\"Heroes\" live"),
-        ("\"Excel \"\"quotes\"\"\n\tthis\"", "Excel \"quotes\"\n\tthis"),
-        ("\"", "\""),
-    ];
-    let rows = cells.iter().enumerate().map(|(id, (cell, _))| format!("{id}\t{cell}\t1983"));
-    let result = records(format!("id\ttitle\tyear\n{}", rows.collect::<Vec<_>>().join("\r\n")));
-    assert_outcome(&result, true, &["0", "1", "2", "3", "4"], "stored as text");
-    for (record, (_, title)) in result.objects.values().zip(cells) {
+fn tsv_warns_of_merged_rows_and_reads_them_without_quoting() {
+    let titles = ["\"Untitled", "Song", "Remix 12\"", "\"Heroes\""];
+    let rows = titles.iter().enumerate().map(|(id, title)| format!("{id}\t{title}\t1983"));
+    let file = format!("id\ttitle\tyear\n{}", rows.collect::<Vec<_>>().join("\r\n"));
+    assert_outcome(&records(file.clone()), true, &["0", "3"], "--no-quotes");
+    let syntax = Some(Syntax::Csv { separator: None, has_quoting: false });
+    let layout = Layout::Records { bucket: "b".into(), key_field: "id".to_owned(), syntax };
+    let result = read(Cursor::new(file), None, layout);
+    assert_outcome(&result, true, &["0", "1", "2", "3"], "");
+    for (record, title) in result.objects.values().zip(titles) {
         let record: serde_json::Value = serde_json::from_str(record).expect("JSON");
         assert_eq!(record["title"], title);
     }

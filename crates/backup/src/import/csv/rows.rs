@@ -3,9 +3,6 @@
 //! The `csv` crate is too lenient: a stray quote swallows the following rows, a single row may exhaust
 //! memory, and a quote after a space counts as text. Its input therefore goes through a filter that limits
 //! row sizes, records syntax errors, and trims the spaces around cells.
-//!
-//! Tab-separated files have two dialects. Excel quotes cells as in CSV, while `mysql --batch` treats a quote as
-//! text. The filter looks ahead to decide for each cell.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -15,7 +12,6 @@ use csv::{ByteRecord, ReaderBuilder, Terminator};
 use crate::import::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
 
 const MAX_ROW_BYTES: usize = 64 << 20;
-const MAX_LOOKAHEAD_BYTES: usize = 8 << 20;
 const MAX_COLUMNS: usize = 100_000;
 
 /// A row with at least one non-empty cell.
@@ -25,8 +21,6 @@ pub(in crate::import) struct Row {
     pub(in crate::import) cells: ByteRecord,
     /// A syntax error that makes the cells unreliable.
     pub(in crate::import) fault: Option<String>,
-    /// Whether a cell begins with a quote that was taken as text.
-    pub(in crate::import) has_literal_quote: bool,
 }
 
 impl Row {
@@ -35,6 +29,14 @@ impl Row {
         (0..self.cells.len())
             .rfind(|column| !self.cells[*column].is_empty())
             .map_or(0, |last| last + 1)
+    }
+
+    /// Whether a cell has a line end and enough tabs to be several rows that a quote has merged.
+    pub(in crate::import) fn may_hide_rows(&self) -> bool {
+        self.cells.iter().any(|cell| {
+            cell.iter().copied().any(is_line_end)
+                && cell.split(|byte| *byte == b'\t').count() >= self.cells.len().max(2)
+        })
     }
 
     /// The number of cells that are not empty.
@@ -49,10 +51,8 @@ impl<R: Read> Rows<R> {
     pub(in crate::import) fn new(input: R, separator: u8) -> Self {
         let filter = Filter {
             scanner: Scanner::new(input),
-            lookahead: VecDeque::new(),
-            line: 1,
             separator,
-            last_columns: 0,
+            has_quoting: true,
             unread: VecDeque::new(),
             rows: VecDeque::new(),
             has_trimmed: false,
@@ -62,12 +62,17 @@ impl<R: Read> Rows<R> {
         Self(builder.terminator(Terminator::Any(b'\n')).from_reader(filter))
     }
 
+    /// Reads quotes as text, as in the registered TSV format.
+    pub(in crate::import) fn disable_quoting(&mut self) {
+        self.0.get_mut().has_quoting = false;
+    }
+
     pub(in crate::import) fn next(&mut self) -> csv::Result<Option<Row>> {
         let mut cells = ByteRecord::new();
         while self.0.read_byte_record(&mut cells)? {
-            let row = self.0.get_mut().rows.pop_front().expect("one for each row");
-            if !cells.as_slice().is_empty() || row.fault.is_some() {
-                return Ok(Some(Row { cells, ..row }));
+            let (line, fault) = self.0.get_mut().rows.pop_front().expect("one for each row");
+            if !cells.as_slice().is_empty() || fault.is_some() {
+                return Ok(Some(Row { line, cells, fault }));
             }
         }
         Ok(None)
@@ -81,15 +86,11 @@ impl<R: Read> Rows<R> {
 
 struct Filter<R> {
     scanner: Scanner<R>,
-    /// Bytes that the scanner has already passed, each with the line number after it.
-    lookahead: VecDeque<(u8, u64)>,
-    line: u64,
     separator: u8,
-    /// The number of columns in the last row that had several.
-    last_columns: usize,
+    has_quoting: bool,
     unread: VecDeque<u8>,
-    /// The rows passed to the `csv` reader, without their cells.
-    rows: VecDeque<Row>,
+    /// The line number and error of each row passed to the `csv` reader.
+    rows: VecDeque<(u64, Option<String>)>,
     has_trimmed: bool,
 }
 
@@ -107,50 +108,14 @@ enum State {
 }
 
 impl<R: Read> Filter<R> {
-    fn peek(&mut self, offset: usize) -> io::Result<Option<u8>> {
-        while self.lookahead.len() <= offset {
-            let Some(byte) = self.scanner.next()? else { return Ok(None) };
-            self.lookahead.push_back((byte, self.scanner.line));
-        }
-        Ok(Some(self.lookahead[offset].0))
-    }
-
-    fn next_byte(&mut self) -> io::Result<Option<u8>> {
-        self.peek(0)?;
-        let Some((byte, line)) = self.lookahead.pop_front() else { return Ok(None) };
-        self.line = line;
-        Ok(Some(byte))
-    }
-
-    /// Whether the quote that was just read is text: it isn't closed at the end of a cell, or only after a whole row.
-    fn is_literal_quote(&mut self) -> io::Result<bool> {
-        if self.separator != b'\t' {
-            return Ok(false);
-        }
-        let (mut tabs, mut has_line_end, mut is_closed) = (0, false, false);
-        for offset in 0..MAX_LOOKAHEAD_BYTES {
-            match self.peek(offset)? {
-                None => return Ok(!is_closed),
-                Some(b'"') => is_closed = !is_closed,
-                Some(b' ') => {}
-                Some(byte) if is_closed => return Ok(byte != b'\t' && !is_line_end(byte)),
-                Some(b'\t') => tabs += 1,
-                Some(byte) => has_line_end |= is_line_end(byte),
-            }
-            if has_line_end && tabs + 1 >= self.last_columns.max(2) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Reads the next row, which may be empty.
     fn read_row(&mut self) -> io::Result<()> {
-        let line = self.line;
+        let line = self.scanner.line;
         let (mut row, mut state, mut columns) = (Vec::new(), State::BeforeCell, 1);
-        let (mut fault, mut has_trimmed, mut has_literal_quote) = (None, false, false);
+        let (mut fault, mut has_trimmed) = (None, false);
         loop {
-            let Some(byte) = self.next_byte()?.or((state != State::Quoted).then_some(b'\n')) else {
+            let Some(byte) = self.scanner.next()?.or((state != State::Quoted).then_some(b'\n'))
+            else {
                 fault =
                     Some("a quote is never closed, so the rest of the file is not read".to_owned());
                 row.push(b'"');
@@ -158,8 +123,7 @@ impl<R: Read> Filter<R> {
             };
             state = match (state, byte) {
                 // The `csv` crate gets such a cell in quotes, with its own quotes doubled.
-                (State::BeforeCell, b'"') if self.is_literal_quote()? => {
-                    has_literal_quote = true;
+                (State::BeforeCell, b'"') if !self.has_quoting => {
                     row.extend(b"\"\"");
                     State::Literal
                 }
@@ -187,7 +151,7 @@ impl<R: Read> Filter<R> {
                 }
                 (State::BeforeCell | State::Unquoted | State::Literal, _) => State::Unquoted,
                 (State::AfterQuote | State::AfterCell, _) => {
-                    fault.get_or_insert_with(|| stray_quote(self.line));
+                    fault.get_or_insert_with(|| stray_quote(self.scanner.line));
                     // Prevents the `csv` crate from parsing two quotes as an escaped one.
                     row.push(b'x');
                     State::Unquoted
@@ -209,10 +173,7 @@ impl<R: Read> Filter<R> {
             row.push(b'\n');
             self.unread = row.into();
             self.has_trimmed |= has_trimmed && fault.is_none();
-            self.rows.push_back(Row { line, cells: ByteRecord::new(), fault, has_literal_quote });
-            if columns > 1 {
-                self.last_columns = columns;
-            }
+            self.rows.push_back((line, fault));
         }
         Ok(())
     }
@@ -220,13 +181,13 @@ impl<R: Read> Filter<R> {
 
 fn stray_quote(line: u64) -> String {
     format!(
-        "text follows a closing quote on line {line}: close each quote, and write one within a cell as \"\""
+        "text follows a closing quote on line {line}: close each quote, and write one within a cell as \"\"; if quotes are text, add --no-quotes"
     )
 }
 
 impl<R: Read> Read for Filter<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.unread.is_empty() && self.peek(0)?.is_some() {
+        while self.unread.is_empty() && self.scanner.peek()?.is_some() {
             self.read_row()?;
         }
         self.unread.read(buffer)
