@@ -158,9 +158,12 @@ enum Progress {
     LeftToPeer,
 }
 
-/// Whether a new owner must stop pulling a partition, because its disk is low or the change is halted.
+/// Whether a new owner must stop pulling a partition, because its disk is low or the change is cancelled.
 fn is_pull_paused(partition: Partition, cx: &StepContext<'_>) -> bool {
     cx.view.transition.as_ref().is_some_and(|change| {
+        if change.to().cancellation.is_some() {
+            return change.is_leaving(cx.view.me, partition);
+        }
         (cx.disk >= DiskLevel::Low || change.halted_with().is_some())
             && change.level(partition) == Some(MoveLevel::Both)
             && !change.old_owners(partition).contains(&cx.view.me)
@@ -283,7 +286,9 @@ impl Exchange {
         self.completeness = completeness;
         match (body, response) {
             (ExchangeRequest::Root(_), ExchangeResponse::Same) => Progress::Done,
-            _ if is_pull_paused(self.partition, cx) => Progress::Aborted,
+            _ if self.mode == ExchangeMode::Sync && is_pull_paused(self.partition, cx) => {
+                Progress::Aborted
+            }
             // A handover waits even if this copy is partial: it sends no strong keys, so the peer must pull them.
             (ExchangeRequest::Root(_), ExchangeResponse::Branches(_))
                 if matches!(completeness, Completeness::Lost(_))

@@ -248,6 +248,10 @@ fn move_to_low_disk_pauses_until_it_is_freed_or_cancelled() {
             drill.set(new, &key("strict", "later"), "apple", Expiry::Never);
             if cancels {
                 drill.world.cancel_change(1);
+                for _ in 0..1_000 {
+                    drill.advance(Duration::from_millis(10));
+                    assert!(!keys.iter().any(|key| drill.stores(new, key)), "it pulls again");
+                }
             } else {
                 drill.world.broadcast_to_shards(new, &Input::Disk(DiskLevel::Enough));
             }
