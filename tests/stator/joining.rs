@@ -281,7 +281,7 @@ fn members_reconnect_after_all_addresses_change() {
 
 #[test]
 fn join_that_does_not_fit_needs_flag_and_can_be_cancelled() {
-    let (dir, first) = Node::standalone(&["--partitions", "4"]);
+    let (dir, first) = Node::standalone(&["--partitions", "1"]);
     assert_success(&first.cli(&["put", "carts", "mia", "apple"]));
     let mut full = Node::new(dir.path(), "n2");
     full.start(&["--join", &first.peer, "--disk-reserve", "1000000GiB"]);
@@ -295,5 +295,7 @@ fn join_that_does_not_fit_needs_flag_and_can_be_cancelled() {
     assert_success(&cluster(&["commit", "--version", "2", "--ignore-space"]));
     wait_for("status", "The move to n2 is paused");
     assert!(assert_success(&cluster(&["cancel", "--wait"])).contains("version 3 is settled"));
+    assert_success(&cluster(&["leave", "n2"]));
+    assert_success(&cluster(&["commit", "--version", "4", "--wait"]));
     assert_eq!(assert_success(&first.cli(&["get", "carts", "mia"])), "apple");
 }

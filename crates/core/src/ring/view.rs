@@ -38,7 +38,7 @@ pub struct View {
     pub lifecycles: Arc<Lifecycles>,
     pub access: Arc<Access>,
     /// The change that produced this ring, whether in progress or settled. `None` if it moves no partitions
-    /// (safety rule 17).
+    /// and has no leaver (safety rule 17).
     pub transition: Option<Arc<Transition>>,
     /// Nodes that an operator declared dead. Moves don't wait for them, and their messages are rejected.
     pub dead: Arc<BTreeSet<NodeId>>,

@@ -68,7 +68,7 @@ pub struct Transition {
 }
 
 impl Transition {
-    /// Creates the initial state of a change, or returns `None` if nothing moves. Reordering a partition's
+    /// Creates the initial state of a change, or returns `None` if nothing moves and nobody leaves. Reordering a partition's
     /// owners also counts as a move, because buckets with fewer replicas use a prefix of the list.
     pub fn new(from: Arc<Ring>, to: Arc<Ring>) -> Option<Self> {
         if from.table.len() != to.table.len() || from.version >= to.version {
@@ -78,7 +78,12 @@ impl Transition {
         let first = if to.cancellation.is_some() { MoveLevel::ReadNew } else { MoveLevel::Both };
         let level = |(old, new): (&Vec<NodeId>, &Vec<NodeId>)| (old != new).then_some(first);
         let levels: Vec<Option<MoveLevel>> = from.table.iter().zip(&to.table).map(level).collect();
-        levels.iter().any(Option::is_some).then_some(Self {
+        // A leaver without partitions must still hand over its hints.
+        let has_leaver = from
+            .members
+            .keys()
+            .any(|node| !to.members.contains_key(node) && !to.dead.contains(node));
+        (has_leaver || levels.iter().any(Option::is_some)).then_some(Self {
             from,
             to,
             levels,
