@@ -157,7 +157,7 @@ async fn cancel(wait: Option<Duration>, connection: Connection) -> CommandResult
         client,
         &endpoints,
         version + 1,
-        timeout.saturating_sub(started_at.elapsed()),
+        timeout.saturating_sub(Duration::from_secs(started_at.elapsed().as_secs())),
     )
     .await?;
     if !connection.json {

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to keep polling while no node is reachable.
 const MAX_OUTAGE: Duration = Duration::from_mins(1);
-const ADVICE: &str = "the commit stands; follow it with `stator cluster status --watch`";
+const ADVICE: &str = "the change continues; follow it with `stator cluster status --watch`";
 pub(super) const CANCELLED_ADVICE: &str = "once the ring is settled, run `stator cluster rebalance` and commit the plan: \
      partitions with too few owners get no further copies until then";
 

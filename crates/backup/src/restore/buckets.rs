@@ -160,6 +160,10 @@ impl BucketPlan<'_> {
             properties::scale_quorums(&mut wanted, replicas);
         }
         properties::drop_inapplicable(self.name, &mut wanted);
+        if self.name.starts_with(b"redis.") {
+            // The name decides the default.
+            wanted.remove("conflicts");
+        }
         wanted.extend(overrides);
         let mut changes = properties::overrides(&wanted, self.current);
         if let Some(Value::String(rule)) = changes.remove("conflicts") {
