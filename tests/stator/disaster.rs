@@ -157,7 +157,7 @@ fn restore_neither_revives_nor_resets_users() {
 }
 
 #[test]
-fn restore_names_what_it_cannot_bring_back() {
+fn restore_names_differences() {
     let (dir, source) = start(&["--replicas", "5"]);
     make_strong(&source);
     for line in [

@@ -326,7 +326,7 @@ fn prefix_delete_has_dry_run_and_audit_line() {
 }
 
 #[test]
-fn subscriber_is_told_when_its_database_becomes_strong() {
+fn subscriber_gets_error_when_its_database_becomes_strong() {
     let (_dir, node) = Node::standalone(&[]);
     let mut subscriber = Redis::connect(&node.resp);
     subscriber.command("SUBSCRIBE __keyevent@0__:set");
