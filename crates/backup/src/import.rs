@@ -119,7 +119,7 @@ fn read_text(mut text: Text, layout: Layout, intake: &BlockingIntake) -> Result<
             match syntax {
                 Syntax::Json => records.read_json(text)?,
                 Syntax::Csv { separator, has_quoting } => {
-                    records.read_csv(text, separator, has_quoting)?
+                    records.read_csv(text, separator, has_quoting)?;
                 }
             }
         }
