@@ -62,7 +62,7 @@ impl Users {
                     anstream::eprintln!(
                         "warning: no restored user has the cluster permission: start the nodes with a \
                      cluster secret, and run `stator user remove {TEMPORARY_USER}`"
-                    )
+                    );
                 }
                 result => result?,
             }
