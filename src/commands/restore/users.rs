@@ -14,7 +14,7 @@ use stator_wire::proto::decode_access;
 use crate::failure::Failure;
 
 /// Writes the objects into a cluster that had no users, since the command may have no other credentials.
-const TEMPORARY_USER: &str = "stator-restore";
+const TEMPORARY_USER: &str = "stator-restore.temporary";
 
 pub(super) struct Users {
     settings: BackupSettings,
