@@ -246,7 +246,7 @@ fn typed_objects_survive_backup_and_export() {
         set.insert(["deleted"]).await.expect("a set");
         set.0.delete().await.expect("a delete");
         // One insert of all members would have to finish 47 syncs within the client's timeout.
-        for batch in Vec::from_iter(members.clone()).chunks(64) {
+        for batch in Vec::from_iter(members.clone()).chunks(200) {
             set.insert(batch.to_vec()).await.expect("a set");
         }
         map.set("city", "Oslo").await.expect("a map");
