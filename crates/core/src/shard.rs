@@ -80,7 +80,7 @@ use crate::ring::view::View;
 use crate::step::{Env, Event, Phase};
 use crate::time::{BytesPerSecond, Now};
 use crate::token::Partition;
-use crate::types::{Change, Head};
+use crate::types::{Change, Head, deleted_runs};
 
 /// Repairs of strong keys are deferred while this many strong requests are in progress.
 const MAX_STRONG_REPAIRS: usize = 256;
@@ -413,7 +413,10 @@ impl Shard {
                 self.requests.insert(request, machine);
             }
             Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, read) => {
-                let (value, context) = if Head::from_state(&read.state).value.is_some() {
+                // A plain tombstone from a stale replica would erase the totals that earlier deletes recorded.
+                let is_typed = Head::from_state(&read.state).value.is_some()
+                    || deleted_runs(&read.state).next().is_some();
+                let (value, context) = if is_typed {
                     (NewValue::Typed(Box::new(Change::delete(read.seen()))), None)
                 } else {
                     (NewValue::Tombstone, read.context)

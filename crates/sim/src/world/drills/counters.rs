@@ -91,6 +91,25 @@ fn tally_does_not_resurrect_deleted_map_field() {
     });
 }
 
+/// The second delete finds no value, and is minted by a replica that has missed the first one.
+#[test]
+fn second_delete_at_stale_replica_remembers_tally() {
+    run_drill(3, 8, |drill| {
+        for bucket in ["strict", "redis.1"] {
+            let key = key(bucket, "quota");
+            drill.kill(&[2]);
+            drill.wait(1);
+            drill.update(0, &key, tally(drill, 1, 50), Expiry::Never);
+            drill.write(0, &key, Mutation::Delete).expect("deleted");
+            drill.start(&[2]);
+            drill.write(2, &key, Mutation::Delete).expect("deleted");
+            drill.wait(5);
+            drill.update(0, &key, tally(drill, 2, 51), Expiry::Never);
+            assert_eq!(drill.get(0, &key).as_deref(), Ok("1"));
+        }
+    });
+}
+
 #[test]
 fn concurrent_increments_over_emptied_set_all_apply() {
     run_drill(3, 8, |drill| {
