@@ -70,6 +70,11 @@ impl CommitQueue {
         self.waiters.insert(earlier.map_or(0, |index| index + 1), (ticket, waiter));
     }
 
+    /// Forgets the waiters of a batch.
+    pub(super) fn cancel_waiters(&mut self, ticket: Ticket) {
+        self.waiters.retain(|(other, _)| *other != ticket);
+    }
+
     /// Returns the waiters of all batches up to `ticket`, which are now on disk.
     pub fn on_synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
         assert!(ticket <= self.last, "only written batches are synced");

@@ -48,6 +48,16 @@ impl Replica {
             self.key_indexes.invalidate(bucket);
             self.member_indexes.retain(|head| head.bucket() != bucket);
         }
+        // The scrub may delete these states before their sync, so they must not be acknowledged.
+        for (ticket, store_key) in self.unsynced_strong.writes() {
+            if self
+                .buffer
+                .get(store_key.as_bytes())
+                .is_some_and(|(key, _)| lifecycles.is_dropped(key))
+            {
+                self.commits.cancel_waiters(*ticket);
+            }
+        }
     }
 
     /// The object's key in the bucket's current generation.

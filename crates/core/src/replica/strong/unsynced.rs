@@ -43,6 +43,11 @@ impl Unsynced {
         }
     }
 
+    /// The unsynced batches, each with the key that it writes.
+    pub(in crate::replica) fn writes(&self) -> impl Iterator<Item = &(Ticket, StoreKey)> {
+        self.writes.iter()
+    }
+
     pub(super) fn get(&self, store_key: &StoreKey) -> Option<LocalState> {
         let pending = self.keys.get(store_key)?;
         Some(LocalState { newest: pending.newest().1.clone(), durable: pending.durable.clone() })
