@@ -293,7 +293,7 @@ impl Get {
         let primaries = self.primaries();
         let can_replace = |slow_node| {
             !primaries.contains(&slow_node)
-                || cx.peers.may_use_fallback(cx.view, cx.now.instant, node, slow_node, primaries)
+                || cx.peers.may_use_fallback(cx.view, node, slow_node, primaries)
         };
         primaries.contains(&node) || self.tally.outstanding().any(can_replace)
     }

@@ -163,7 +163,7 @@ impl Put {
     fn send_hint_with(&mut self, node: NodeId, is_hedge: bool, cx: &mut StepContext<'_>) {
         let (peers, view, now) = (&*cx.peers, cx.view, cx.now.instant);
         let rate = |Fallback { node, owner }, primaries: &[NodeId]| {
-            if is_hedge && !peers.may_use_fallback(view, now, node, owner, primaries) {
+            if is_hedge && !peers.may_use_fallback(view, node, owner, primaries) {
                 Suitability::Unsuitable
             } else if peers.is_healthy(view, now, node) {
                 Suitability::Healthy

@@ -174,12 +174,12 @@ impl Peers {
     pub fn may_use_fallback(
         &self,
         view: &View,
-        now: Instant,
         fallback: NodeId,
         owner: NodeId,
         primaries: &[NodeId],
     ) -> bool {
-        let is_responsive = self.is_healthy(view, now, owner)
+        let is_responsive = self.is_reachable(view, owner)
+            && !self.probes.is_silent(owner)
             && self.probes.is_probed(owner)
             && !self.probes.is_slow(owner);
         let Some(ring) = view.ring.as_deref().filter(|_| is_responsive) else { return true };
@@ -512,14 +512,15 @@ mod tests {
         );
         let allowed = |peers: &Peers| {
             [4, 5, 6, 7].map(|fallback| {
-                peers.may_use_fallback(&view, now, NodeId::new(fallback), late_primary, &primaries)
+                peers.may_use_fallback(&view, NodeId::new(fallback), late_primary, &primaries)
             })
         };
         let mut peers = Peers::default();
         connect_at_distance(&mut peers, late_primary, 70);
         assert_eq!(allowed(&peers), [false, true, false, true]);
         peers.suspect(now, late_primary);
-        assert_eq!(allowed(&peers), [true; 4]);
+        assert_eq!(allowed(&peers), [false, true, false, true], "it still responds to probes");
+        assert_eq!(allowed(&Peers::default()), [true; 4]);
     }
 
     #[test]
