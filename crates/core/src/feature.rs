@@ -64,10 +64,22 @@ features! {
     Streaming = Level(5),
     /// An exchange can have several requests in flight.
     PipelinedExchanges = Level(5),
-/// A ring change can be halted and cancelled.
-Cancellation = Level(6),
-/// An old owner that has dropped a partition says so in exchanges.
-ReleasedReplicas = Level(6),
+    /// The node reads [`DataFormat::CURRENT`].
+    CurrentFormat = Level(6),
+    /// An old owner that has dropped a partition says so in exchanges.
+    ReleasedReplicas = Level(6),
+}
+
+/// The format number of a data directory. A release refuses directories with a higher number than it knows
+/// (rule 29).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DataFormat(pub u8);
+
+impl DataFormat {
+    /// Opens in all releases up to `07872f8f`.
+    pub const FIRST: Self = Self(1);
+    /// May contain cancelled ring changes, and conversions that a ring decides.
+    pub const CURRENT: Self = Self(2);
 }
 
 /// The newest peer protocol of this build.

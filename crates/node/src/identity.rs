@@ -284,6 +284,9 @@ impl Identity {
             Err(ReadError::Io(error)) => {
                 Err(StartError::unwritable(&directory.join(kind.name()), error))
             }
+            Err(error @ ReadError::NewerFormat(_)) => {
+                Err(StartError::Config(format!("{}: {error}", directory.display())))
+            }
             Err(ReadError::Damaged(reason)) => Err(damaged(kind, reason.to_owned())),
         };
         let node = read(FileKind::Node)?;
@@ -345,11 +348,11 @@ fn parse_cluster(payload: &[u8]) -> Result<(ClusterId, Facts), String> {
 /// Persists membership state, and returns once it is on disk.
 fn write_save(directory: &Path, save: &Save) -> io::Result<()> {
     match save {
-        Save::Cluster { cluster, facts } => {
+        Save::Cluster { cluster, format, facts } => {
             let mut payload = BytesMut::new();
             payload.put_u128(cluster.get());
             proto::encode_facts(facts, &mut payload);
-            file::write(directory, FileKind::Cluster, &payload)
+            file::write_with_format(directory, FileKind::Cluster, *format, &payload)
         }
         Save::Votes(votes) => {
             let mut payload = BytesMut::new();

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use stator_core::feature::DataFormat;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::effect::{
     Introduction, MembershipEffect, MembershipInput, Save, SaveId,
@@ -133,6 +134,9 @@ impl Member {
                     self.view = Arc::clone(view);
                 }
                 MembershipEffect::Save { id, save } => {
+                    if let Save::Cluster { facts, .. } = save {
+                        self.release.strip_facts(facts);
+                    }
                     self.identity.unsynced.push((*id, save.clone()));
                 }
                 _ => {}
@@ -173,6 +177,11 @@ impl Member {
     pub fn rings(&self) -> (Option<&Arc<Ring>>, Option<&Arc<Ring>>) {
         let facts = &self.identity.facts;
         (facts.ring.as_ref(), facts.active_change().map(|(_, previous)| previous))
+    }
+
+    /// The format number on disk.
+    pub fn format(&self) -> DataFormat {
+        self.identity.facts.format_of(self.me)
     }
 
     /// The votes on disk.

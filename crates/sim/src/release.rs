@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use stator_core::access::Access;
-use stator_core::feature::{FEATURE_LEVEL, PROTOCOL};
+use stator_core::feature::{DataFormat, FEATURE_LEVEL, PROTOCOL};
 use stator_core::identity::{BootNumber, NodeId};
 use stator_core::lifecycle::ConversionFact;
 use stator_core::membership::MembershipMessage;
@@ -180,6 +180,16 @@ impl Release {
         })
     }
 
+    /// Clears the fields that the release neither sends nor saves.
+    pub fn strip_facts(self, facts: &mut Facts) {
+        for node in facts.nodes.values_mut().filter(|_| self < Self::Current) {
+            node.format = DataFormat::FIRST;
+            if self < Self::Third {
+                node.shards = 0;
+            }
+        }
+    }
+
     /// Like [`Self::strip`], but for membership messages. Also caps the peers' feature levels at the
     /// release's own, so that an old node refuses operator requests for newer features.
     pub fn strip_gossip(self, message: &mut MembershipMessage) {
@@ -188,10 +198,8 @@ impl Release {
                 *feature_level = self.feature_level().min(*feature_level);
                 *clock = clock.filter(|_| self.compares_clocks());
             }
-            MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. }
-                if self < Self::Third =>
-            {
-                facts.nodes.values_mut().for_each(|node| node.shards = 0);
+            MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. } => {
+                self.strip_facts(facts);
             }
             _ => {}
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use crate::membership::admin::{AdminId, AdminRequest, AdminResult};
 use crate::membership::facts::Facts;
@@ -83,6 +84,7 @@ pub enum Save {
     /// The node's cluster, the newest ring, and all other facts.
     Cluster {
         cluster: ClusterId,
+        format: DataFormat,
         /// The facts, including the ring if there is one.
         facts: Box<Facts>,
     },

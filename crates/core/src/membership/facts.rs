@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::access::Access;
 use crate::bucket::BucketFact;
+use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber, NodeId};
 use crate::lifecycle::{ConversionFact, Databases, Generations, Lifecycles};
 use crate::object::{BucketName, Generation};
@@ -51,6 +52,8 @@ pub struct NodeFact {
     pub progress: MoveReport,
     /// The node's progress in making Redis databases strong (rule 28).
     pub conversion: ConversionFact,
+    /// The format number on the node's disk. It never decreases (rule 29).
+    pub format: DataFormat,
 }
 
 /// The staged change for one node and slot. The latest stamp wins.
@@ -138,6 +141,11 @@ pub struct Facts {
 impl Facts {
     pub fn generation(&self, bucket: &BucketName) -> Generation {
         self.generations.get(bucket).copied().unwrap_or_default()
+    }
+
+    /// The format number that a node has reported.
+    pub fn format_of(&self, node: NodeId) -> DataFormat {
+        self.nodes.get(&node).map_or(DataFormat::FIRST, |fact| fact.format)
     }
 
     pub fn shard_counts(&self) -> ShardCounts {

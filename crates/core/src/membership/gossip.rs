@@ -134,11 +134,17 @@ impl FactBase {
 
     /// Merges the fact that a node has published about itself.
     pub fn merge_node(&mut self, node: NodeId, fact: &NodeFact) -> bool {
-        let current = self.facts.nodes.get(&node).map(|current| current.version);
-        if self.is_gone(node) || current >= Some(fact.version) {
+        if self.is_gone(node) {
             return false;
         }
-        self.facts.nodes.insert(node, fact.clone());
+        // Older releases omit the format when they relay a fact.
+        let format = self.facts.format_of(node).max(fact.format);
+        if let Some(current) =
+            self.facts.nodes.get_mut(&node).filter(|current| current.version >= fact.version)
+        {
+            return std::mem::replace(&mut current.format, format) != format;
+        }
+        self.facts.nodes.insert(node, NodeFact { format, ..fact.clone() });
         true
     }
 

@@ -16,6 +16,7 @@
 //! | `vote`, `commit` | choosing the next ring by majority (rule 15) |
 //! | `cancel` | ending a change whose new owners are dead (rule 17) |
 //! | `lifecycle` | dropping buckets, and making Redis databases strong (rules 27 and 28) |
+//! | `versions` | features and the format number during an upgrade (rule 29) |
 //! | `recover` | continuing without a majority that is lost for good |
 //! | `admin`, `access`, `status` | operators' requests |
 //!
@@ -166,6 +167,7 @@ impl Membership {
             cluster: restored.cluster,
             disk: disk::Disk::new(
                 knows_cluster,
+                facts.facts().format_of(config.me),
                 facts.facts(),
                 moves.transition.clone(),
                 &restored.votes,
@@ -302,6 +304,7 @@ impl Membership {
         self.continue_conversion();
         self.update_own_fact();
         self.watch_peers();
+        self.raise_format();
         self.save_facts();
         self.publish_view();
         self.set_timer();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::access::Access;
 use crate::bucket::{BucketFact, BucketProperties};
-use crate::feature::{Feature, PeerVersion, supports};
+use crate::feature::{DataFormat, Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::lifecycle::Lifecycles;
 use crate::object::BucketName;
@@ -49,6 +49,8 @@ pub struct View {
     pub uses_types: bool,
     /// The announced feature levels of peers that are at a lower level than this node.
     pub feature_levels: Arc<BTreeMap<NodeId, u32>>,
+    /// The format number of this node's data directory.
+    pub format: DataFormat,
     pub clock: ClusterClock,
     /// The latest measurement of each node's system clock. `None` if the view was not built by membership, in
     /// which case the local clock is trusted.
@@ -80,6 +82,7 @@ impl View {
             hints_in_place: true,
             uses_types: false,
             feature_levels: Arc::default(),
+            format: DataFormat::FIRST,
             clock: ClusterClock::SYSTEM,
             system_clocks: None,
             dissenting_clock: None,

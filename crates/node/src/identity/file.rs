@@ -1,8 +1,10 @@
 //! The small files in `identity/`, which are checksummed and replaced atomically.
 //!
 //! ```text
-//! file = format (1 byte, 1) kind (1 byte) payload checksum (4 bytes, big-endian CRC-32C of all before)
+//! file = format (1 byte) kind (1 byte) payload checksum (4 bytes, big-endian CRC-32C of all before)
 //! ```
+//!
+//! The format of `cluster` is that of the whole data directory (rule 29). The other files have format 1.
 //!
 //! A file is written under a temporary name, synced and renamed, and then the directory is synced, so a crash
 //! leaves either the old or the new version. On a full disk, the new version overwrites a preallocated spare
@@ -12,9 +14,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use stator_core::feature::DataFormat;
 use stator_store::file_system;
 
-const FORMAT_VERSION: u8 = 1;
 const HEADER_LEN: usize = 2;
 const CHECKSUM_LEN: usize = 4;
 const TEMP_EXTENSION: &str = "tmp";
@@ -70,6 +72,10 @@ pub(super) enum ReadError {
     /// The file's contents are corrupt.
     #[error("{0}")]
     Damaged(&'static str),
+    #[error(
+        "a later version of Stator has raised its format to {0}, so it can't be rolled back: start that version again"
+    )]
+    NewerFormat(u8),
 }
 
 /// Reads a file's payload, or returns `None` if the file doesn't exist.
@@ -79,7 +85,11 @@ pub(super) fn read(directory: &Path, kind: FileKind) -> Result<Option<Vec<u8>>, 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    verify(&bytes, kind).map(|payload| Some(payload.to_vec())).map_err(ReadError::Damaged)
+    let payload = verify(&bytes, kind).map_err(ReadError::Damaged)?;
+    if DataFormat(bytes[0]) > DataFormat::CURRENT {
+        return Err(ReadError::NewerFormat(bytes[0]));
+    }
+    Ok(Some(payload.to_vec()))
 }
 
 fn verify(bytes: &[u8], kind: FileKind) -> Result<&[u8], &'static str> {
@@ -90,9 +100,6 @@ fn verify(bytes: &[u8], kind: FileKind) -> Result<&[u8], &'static str> {
     if crc32c::crc32c(body).to_be_bytes() != *checksum {
         return Err("its checksum does not match");
     }
-    if body[0] != FORMAT_VERSION {
-        return Err("it was written in a format that this version of Stator does not know");
-    }
     if body[1] != kind.tag() {
         return Err("it is a copy of another file of identity/");
     }
@@ -101,8 +108,17 @@ fn verify(bytes: &[u8], kind: FileKind) -> Result<&[u8], &'static str> {
 
 /// Replaces a file durably.
 pub(super) fn write(directory: &Path, kind: FileKind, payload: &[u8]) -> io::Result<()> {
+    write_with_format(directory, kind, DataFormat::FIRST, payload)
+}
+
+pub(super) fn write_with_format(
+    directory: &Path,
+    kind: FileKind,
+    format: DataFormat,
+    payload: &[u8],
+) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(HEADER_LEN + payload.len() + CHECKSUM_LEN);
-    bytes.extend_from_slice(&[FORMAT_VERSION, kind.tag()]);
+    bytes.extend_from_slice(&[format.0, kind.tag()]);
     bytes.extend_from_slice(payload);
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_be_bytes());
 

@@ -1,6 +1,7 @@
 use std::fs;
 use std::sync::Arc;
 
+use stator_core::feature::DataFormat;
 use stator_core::membership::effect::SaveId;
 use stator_core::membership::register::Ballot;
 use stator_core::ring::RingVersion;
@@ -48,7 +49,10 @@ fn saves_survive_restart() {
         accepted: None,
     };
     let cluster = ClusterId::new(7);
-    saver.save(SaveId(1), Save::Cluster { cluster, facts: Box::default() });
+    saver.save(
+        SaveId(1),
+        Save::Cluster { cluster, format: DataFormat::CURRENT, facts: Box::default() },
+    );
     saver.save(SaveId(2), Save::Votes(votes.clone()));
     drop(saver);
     thread.join().expect("ended");

@@ -7,6 +7,7 @@ mod counters;
 mod expiry;
 mod large_store;
 mod last_copy;
+mod upgrade;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,6 +27,7 @@ use crate::clock::true_time;
 use crate::faults::Faults;
 use crate::inspect::durable_object;
 use crate::network::Direction;
+use crate::release::Release;
 use crate::tracer::TraceMode;
 use crate::tuning::Tuning;
 
@@ -52,6 +54,11 @@ fn in_field(update: Update) -> Update {
 
 /// Runs a script on the first `SEEDS` seeds whose rings have the given partition count.
 fn run_drill(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
+    run_drill_on(Release::Current, nodes, partitions, script);
+}
+
+/// Like [`run_drill`], with all nodes starting on `release`.
+fn run_drill_on(release: Release, nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
     let (life, nodes, tuning) = (Life::Elastic, Some(nodes), Some(Tuning::DEFAULT));
     let world = |seed| {
         World::new(RunConfig { seed, minutes: 0, nodes, tuning, life, trace_mode: TraceMode::Hash })
@@ -64,6 +71,7 @@ fn run_drill(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
         world.clients.clear();
         (world.limits.requests, world.limits.hints) = (1_000, HintLimits::default());
         world.network.zone_delay = Duration::ZERO;
+        world.nodes.iter_mut().for_each(|node| node.installed_release = release);
         world.start_run();
         let mut drill = Drill { world };
         drill.wait(5);

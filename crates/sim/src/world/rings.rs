@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use stator_core::identity::NodeId;
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::admin::{AdminRequest, AdminResponse};
-use stator_core::membership::effect::MembershipEffect;
+use stator_core::membership::effect::{MembershipEffect, Save};
 use stator_core::membership::register::{RegisterMessage, Votes};
 use stator_core::ring::view::View;
 use stator_core::ring::{Ring, RingVersion, StagedChange};
@@ -89,6 +89,9 @@ impl World {
                 if member.is_some_and(|member| is_unsaved(member.votes(), *base, message)) {
                     self.report_violation(node, "sent a vote that is not on its disk");
                 }
+            }
+            MembershipEffect::Save { save: Save::Cluster { facts, .. }, .. } => {
+                self.check_formats(node, facts)
             }
             MembershipEffect::Publish { view, .. } => {
                 self.check_view(node, view);

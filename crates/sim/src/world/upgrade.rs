@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use stator_core::feature::DataFormat;
 use stator_core::identity::NodeId;
+use stator_core::membership::facts::Facts;
 use stator_core::protocol::effect::Input;
 use stator_core::time::Instant;
 
@@ -78,6 +80,28 @@ impl World {
                 self.nodes[node].installed_release = release;
                 self.schedule(rng.duration(duration / 5, duration * 9 / 10), Event::Upgrade(node));
             }
+        }
+    }
+
+    /// Checks that facts which need the current format are saved only after all members have raised their format
+    /// numbers (rule 29).
+    pub(super) fn check_formats(&mut self, node: usize, facts: &Facts) {
+        let needs_format = facts.change.halted.0 != 0;
+        let Some(ring) = facts.ring.as_ref().filter(|_| needs_format) else { return };
+        let can_roll_back = |&id: &NodeId| {
+            let index = self.layout.index_of(id);
+            index != node
+                && !self.admin_log.is_given_up(id)
+                && self.nodes[index]
+                    .member
+                    .as_ref()
+                    .is_some_and(|member| member.format() < DataFormat::CURRENT)
+        };
+        if ring.members.keys().any(can_roll_back) {
+            self.report_violation(
+                node,
+                "saves new kinds of facts while a member can be rolled back",
+            );
         }
     }
 

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use stator_core::feature::DataFormat;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::effect::{MembershipEffect, MembershipInput, SaveId};
 use stator_core::membership::facts::{Addresses, FactVersion, Facts, NodeFact};
@@ -222,6 +223,7 @@ fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
     let ring = Arc::new(ring(ids, partitions));
     let node_fact = |(index, node): (usize, &NodeId)| {
         let fact = NodeFact {
+            format: DataFormat::CURRENT,
             shards: 0,
             version: FactVersion { boot: BOOT, sequence: 1 },
             nonce: nonce(index),

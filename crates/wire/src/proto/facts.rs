@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use stator_core::access::Access;
 use stator_core::bucket::BucketFact;
+use stator_core::feature::DataFormat;
 use stator_core::identity::{BootNonce, BootNumber, NodeId};
 use stator_core::lifecycle::{Conversion, ConversionFact, Databases};
 use stator_core::membership::facts::{
@@ -115,6 +116,7 @@ impl From<(&NodeId, &NodeFact)> for NodeEntry {
             http: fact.addresses.http.clone(),
             resp: fact.addresses.resp.clone(),
             shards: fact.shards.into(),
+            format: if fact.format == DataFormat::FIRST { 0 } else { fact.format.0.into() },
             ring: fact.ring.0,
             votes: fact.votes,
             conversion: (fact.conversion != ConversionFact::default())
@@ -137,6 +139,7 @@ impl TryFrom<NodeEntry> for (NodeId, NodeFact) {
             shards: u8::try_from(entry.shards).unwrap_or(0),
             ring: RingVersion(entry.ring),
             votes: entry.votes,
+            format: DataFormat(byte("node_fact.format", entry.format)?).max(DataFormat::FIRST),
             conversion: entry.conversion.map(TryInto::try_into).transpose()?.unwrap_or_default(),
             progress: entry.progress.map(TryInto::try_into).transpose()?.unwrap_or_default(),
         };

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::access::{Access, User, UserEntry, UserName};
 use crate::bucket::{FixedProperties, LastChanges, MutableProperties};
+use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber};
 use crate::lifecycle::Databases;
 use crate::membership::facts::{Addresses, ChangeFacts};
@@ -43,6 +44,7 @@ fn progress(boot: u64, sequence: u64) -> MoveReport {
 
 fn node_fact(boot: u64, sequence: u64) -> NodeFact {
     NodeFact {
+        format: DataFormat::FIRST,
         shards: 0,
         version: FactVersion { boot: BootNumber(boot), sequence },
         nonce: BootNonce(boot),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use super::Membership;
 use super::admin::AdminUpdate;
 use super::moving::reports;
-use crate::feature::Feature;
 use crate::identity::NodeId;
 use crate::membership::admin::{AdminError, AdminResponse, CancelStatus};
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
@@ -18,7 +17,7 @@ use crate::ring::{Ring, RingVersion};
 impl Membership {
     /// Takes the next step of a cancellation, if one is needed.
     pub(super) fn continue_cancellation(&mut self) {
-        // Each check takes a pass over all partitions. Heartbeats count because they carry feature levels.
+        // Each check takes a pass over all partitions. It is repeated in each heartbeat round.
         let inputs = (self.disk.revision, self.disk.ring_version(), self.peers.next_heartbeat);
         if self.stopped || self.moves.cancellation_inputs.replace(inputs) == Some(inputs) {
             return;
@@ -38,14 +37,8 @@ impl Membership {
     }
 
     fn nodes_without_halt(&self, change: &Transition) -> BTreeSet<NodeId> {
-        let dead = self.facts.facts().dead();
-        let nodes = change.from().members.keys().chain(change.to().members.keys()).copied();
-        nodes
-            .filter(|node| *node != self.config.me && !dead.contains(node))
-            .filter(|&node| {
-                self.peers.version(node).is_none() || !self.supports(node, Feature::Cancellation)
-            })
-            .collect()
+        let nodes = change.from().members.keys().chain(change.to().members.keys());
+        self.with_old_format(nodes.copied()).collect()
     }
 
     /// Returns the fact that halts the change to `version`, at an operator's request.

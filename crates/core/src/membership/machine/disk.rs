@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::Membership;
 use crate::access::Access;
 use crate::bucket::BucketFact;
+use crate::feature::DataFormat;
 use crate::identity::NodeId;
 use crate::lifecycle::Lifecycles;
 use crate::membership::MembershipMessage;
@@ -27,6 +28,7 @@ type DeferredMessage = (NodeId, MembershipMessage);
 pub(super) struct Snapshot {
     /// The revision of the facts that this snapshot was taken from.
     revision: u64,
+    pub(super) format: DataFormat,
     pub(super) ring: Option<Arc<Ring>>,
     pub(super) buckets: Arc<BTreeMap<BucketName, BucketFact>>,
     pub(super) lifecycles: Arc<Lifecycles>,
@@ -45,6 +47,8 @@ pub(super) struct Disk {
     pub(super) knows_cluster: bool,
     /// The number of changes to the facts so far.
     pub(super) revision: u64,
+    /// The format number for the next save.
+    pub(super) format: DataFormat,
     pub(super) facts: Snapshot,
     facts_in_flight: Option<(SaveId, Snapshot)>,
     awaiting_facts: Vec<(u64, DeferredMessage)>,
@@ -57,12 +61,14 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn new(
         knows_cluster: bool,
+        format: DataFormat,
         facts: &Facts,
         transition: Option<Arc<Transition>>,
         votes: &Votes,
     ) -> Self {
         let snapshot = Snapshot {
             revision: 0,
+            format,
             ring: facts.ring.clone(),
             buckets: Arc::new(facts.buckets.clone()),
             lifecycles: Arc::new(facts.lifecycles()),
@@ -74,6 +80,7 @@ impl Disk {
             last_save_id: SaveId::default(),
             knows_cluster,
             revision: 0,
+            format,
             facts: snapshot,
             facts_in_flight: None,
             awaiting_facts: Vec::new(),
@@ -137,9 +144,12 @@ impl Membership {
         }
         let mut facts = self.facts.facts().clone();
         self.raise_levels(&mut facts);
+        let format = self.disk.format;
+        facts.nodes.entry(self.config.me).and_modify(|own_fact| own_fact.format = format);
         let saved = &self.disk.facts;
         let snapshot = Snapshot {
             revision: self.disk.revision,
+            format,
             ring: facts.ring.clone(),
             buckets: reuse_if_equal(&saved.buckets, &facts.buckets),
             lifecycles: reuse_if_equal(&saved.lifecycles, &facts.lifecycles()),
@@ -147,7 +157,7 @@ impl Membership {
             transition: self.moves.transition.clone(),
             dead: reuse_if_equal(&saved.dead, &facts.dead()),
         };
-        let save = Save::Cluster { cluster, facts: Box::new(facts) };
+        let save = Save::Cluster { cluster, format, facts: Box::new(facts) };
         let id = self.disk.next_id();
         self.disk.facts_in_flight = Some((id, snapshot));
         self.out.push(MembershipEffect::Save { id, save });

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 
 use super::Membership;
+use crate::feature::DataFormat;
+use crate::lifecycle::ConversionFact;
 use crate::membership::effect::MembershipEffect;
 use crate::membership::facts::{FactVersion, Facts, FactsDigest, NodeFact};
 use crate::ring::transfer::Transition;
@@ -48,6 +50,7 @@ impl Membership {
             votes: self.disk.votes,
             progress: self.own_progress(),
             conversion: self.conversions.fact(self.config.shards),
+            format: self.disk.facts.format,
         };
         if self.own_fact.last_fact.as_ref() == Some(&fact) {
             return;
@@ -58,10 +61,15 @@ impl Membership {
         if self.facts.merge_node(self.config.me, &fact) {
             self.disk.mark_facts_changed();
         }
-        let previous =
-            self.own_fact.last_fact.replace(fact.clone()).map(|last_fact| last_fact.conversion);
-        if previous.unwrap_or_default() != fact.conversion {
-            // The database is closed during a conversion, so don't wait for gossip.
+        let previous = self
+            .own_fact
+            .last_fact
+            .replace(fact.clone())
+            .map(|last_fact| (last_fact.conversion, last_fact.format));
+        if previous.unwrap_or((ConversionFact::default(), DataFormat::FIRST))
+            != (fact.conversion, fact.format)
+        {
+            // Operators wait for both, so don't leave them to gossip.
             for peer in self.ring_peers() {
                 self.send_fact_about(self.config.me, peer);
             }
@@ -78,6 +86,7 @@ impl Membership {
         };
         let address = |transition: &Option<Arc<Transition>>| transition.as_ref().map(Arc::as_ptr);
         (last_fact.ring, last_fact.votes) == (self.disk.ring_version(), self.disk.votes)
+            && last_fact.format == self.disk.facts.format
             && address(transition) == address(&self.disk.facts.transition)
     }
 

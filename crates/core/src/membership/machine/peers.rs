@@ -46,6 +46,8 @@ pub(super) struct Peers {
     detectors: BTreeMap<NodeId, Detector>,
     /// The feature level of each peer that has sent a heartbeat since this node started.
     versions: BTreeMap<NodeId, u32>,
+    /// The peers that have connected again since their last heartbeat, perhaps with another release.
+    reconnected: BTreeSet<NodeId>,
     /// See [`View::feature_levels`](crate::ring::view::View).
     pub(super) older_versions: Arc<BTreeMap<NodeId, u32>>,
     /// Nodes of other clusters.
@@ -67,6 +69,7 @@ impl Peers {
             revision: None,
             detectors: BTreeMap::new(),
             versions: BTreeMap::new(),
+            reconnected: BTreeSet::new(),
             older_versions: Arc::default(),
             foreign: BTreeSet::new(),
             visitors: BTreeMap::new(),
@@ -91,6 +94,7 @@ impl Peers {
     }
 
     fn on_handshake(&mut self, now: Instant, peer: NodeId) {
+        self.reconnected.extend(self.versions.contains_key(&peer).then_some(peer));
         match self.detectors.get_mut(&peer) {
             Some(detector) => detector.on_handshake(now),
             None => self.record_visitor(now, peer),
@@ -105,6 +109,7 @@ impl Peers {
 
     /// Records a peer's feature level.
     pub(super) fn set_version(&mut self, peer: NodeId, version: u32) {
+        self.reconnected.remove(&peer);
         if self.versions.insert(peer, version) != Some(version) {
             self.update_older_versions();
         }
@@ -132,6 +137,13 @@ impl Peers {
     /// A peer's feature level, or `None` if it has sent no heartbeat since this node started.
     pub(super) fn version(&self, peer: NodeId) -> Option<u32> {
         self.versions.get(&peer).copied()
+    }
+
+    /// Whether a peer is up, and [`Self::version`] describes its current process.
+    pub(super) fn is_version_fresh(&self, peer: NodeId) -> bool {
+        self.versions.contains_key(&peer)
+            && !self.reconnected.contains(&peer)
+            && !self.suspected.contains_key(&peer)
     }
 
     fn record_visitor(&mut self, now: Instant, node: NodeId) {

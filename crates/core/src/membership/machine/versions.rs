@@ -1,13 +1,47 @@
 //! Disables a feature until all members support it, and keeps older nodes from joining once it is in use.
 
 use super::Membership;
-use crate::feature::{Feature, PeerVersion, supports};
+use crate::feature::{DataFormat, Feature, PeerVersion, supports};
 use crate::identity::NodeId;
 use crate::membership::admin::AdminError;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::ring::{Plan, StagedChange};
 
 impl Membership {
+    /// Raises this node's format number once all members run a release that reads it (rule 29). Until then, the
+    /// node can be rolled back.
+    pub(super) fn raise_format(&mut self) {
+        let facts = self.facts.facts();
+        let Some(ring) = facts.ring.as_ref().filter(|_| self.disk.format < DataFormat::CURRENT)
+        else {
+            return;
+        };
+        let leavers =
+            facts.active_change().into_iter().flat_map(|(_, previous)| previous.members.keys());
+        // A node that is down may be in the middle of a rollback.
+        let runs_current =
+            |node| self.peers.is_version_fresh(node) && self.supports(node, Feature::CurrentFormat);
+        if self
+            .with_old_format(ring.members.keys().chain(leavers).copied())
+            .all(|node| node == self.config.me || runs_current(node))
+        {
+            self.disk.format = DataFormat::CURRENT;
+            self.disk.mark_facts_changed();
+        }
+    }
+
+    /// Filters `nodes` for those that have not reported the current format, and were not declared dead. Data
+    /// that needs this format must wait for them.
+    pub(super) fn with_old_format(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> impl Iterator<Item = NodeId> {
+        let (facts, dead) = (self.facts.facts(), self.facts.facts().dead());
+        nodes.filter(move |node| {
+            facts.format_of(*node) < DataFormat::CURRENT && !dead.contains(node)
+        })
+    }
+
     /// Fails unless every member has reported support for `feature`. A leaving node counts as a member until
     /// its handover is complete, and afterwards for as long as it runs, because it still serves requests.
     pub(super) fn require_feature(
@@ -54,7 +88,7 @@ impl Membership {
         })?;
         check(Feature::Resizing, has_resized, |names| AdminError::ResizingUnsupported { names })?;
         check(Feature::Types, facts.uses_types, |names| AdminError::TypesUnsupported { names })?;
-        check(Feature::Cancellation, has_cancelled, |names| AdminError::CancellationUnsupported {
+        check(Feature::CurrentFormat, has_cancelled, |names| AdminError::CancellationUnsupported {
             names,
         })
     }

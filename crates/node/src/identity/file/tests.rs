@@ -88,3 +88,10 @@ fn full_disk_swaps_file_with_spare() {
     write(dir, FileKind::Votes, b"first").expect("written");
     assert_eq!(read(dir, FileKind::Votes).expect("readable").as_deref(), Some(&b"first"[..]));
 }
+
+#[test]
+fn newer_format_is_refused_but_not_called_damaged() {
+    let (dir, format) = (directory(), DataFormat(DataFormat::CURRENT.0 + 1));
+    write_with_format(dir.path(), FileKind::Cluster, format, b"facts").expect("written");
+    assert!(matches!(read(dir.path(), FileKind::Cluster), Err(ReadError::NewerFormat(_))));
+}

@@ -54,7 +54,10 @@ pub(crate) mod hello_message {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct ShardFrame {
-    #[prost(oneof = "shard_frame::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22")]
+    #[prost(
+        oneof = "shard_frame::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+    )]
     pub(crate) kind: ::core::option::Option<shard_frame::Kind>,
 }
 /// Nested message and enum types in `ShardFrame`.
@@ -1136,6 +1139,8 @@ pub(crate) struct NodeEntry {
     pub(crate) conversion: ::core::option::Option<ConversionMessage>,
     #[prost(uint32, tag = "13")]
     pub(crate) shards: u32,
+    #[prost(uint32, tag = "14")]
+    pub(crate) format: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct VersionMessage {

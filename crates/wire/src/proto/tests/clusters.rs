@@ -11,6 +11,7 @@ use stator_core::access::{
     Access, Grant, Limits, PasswordHash, Permission, Scope, Secret, SecretId, User, UserEntry,
 };
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, Moment, MutableProperties};
+use stator_core::feature::DataFormat;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::clocks::ClockSample;
@@ -95,6 +96,7 @@ pub(super) fn node_fact() -> impl Strategy<Value = NodeFact> {
     let numbers = (any::<u64>(), ring_version(), any::<u64>());
     (fact_version(), numbers, text(), text(), addresses, progress()).prop_map(
         |(version, (nonce, ring, votes), name, zone, addresses, progress)| NodeFact {
+            format: DataFormat::FIRST,
             shards: 0,
             version,
             nonce: BootNonce(nonce),

@@ -418,7 +418,7 @@ impl World {
 impl Node {
     fn write(&mut self, save: Save) {
         match save {
-            Save::Cluster { cluster, facts } => {
+            Save::Cluster { cluster, facts, .. } => {
                 self.directory.cluster = Some(cluster);
                 self.directory.facts = *facts;
             }

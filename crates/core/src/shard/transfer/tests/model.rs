@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
+use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber};
 use crate::membership::facts::{Addresses, FactVersion, Facts, NodeFact};
 use crate::membership::gossip::FactBase;
@@ -243,6 +244,7 @@ impl Model {
         host.sequence += 1;
         let version = FactVersion { boot: BootNumber(host.boot), sequence: host.sequence };
         let fact = NodeFact {
+            format: DataFormat::FIRST,
             shards: 0,
             version,
             nonce: BootNonce(host.boot),

@@ -1,0 +1,38 @@
+//! An upgrade can be rolled back until the last member runs the new release (rule 29).
+
+use stator_core::feature::DataFormat;
+use stator_core::membership::admin::{AdminRequest, AdminResponse};
+
+use super::{Drill, run_drill_on};
+use crate::release::Release;
+
+fn install(drill: &mut Drill, node: usize, release: Release) {
+    drill.kill(&[node]);
+    drill.world.nodes[node].installed_release = release;
+    drill.start(&[node]);
+    drill.wait(10);
+}
+
+fn formats(drill: &Drill) -> [DataFormat; 3] {
+    [0, 1, 2].map(|node| drill.world.nodes[node].member.as_ref().expect("a member").format())
+}
+
+#[test]
+fn format_rises_only_after_last_upgrade() {
+    run_drill_on(Release::Third, 3, 8, |drill| {
+        install(drill, 0, Release::Current);
+        install(drill, 1, Release::Current);
+        // The last node is upgraded while the first one is being rolled back.
+        drill.kill(&[0]);
+        drill.wait(10);
+        install(drill, 2, Release::Current);
+        install(drill, 0, Release::Third);
+        assert_eq!(formats(drill), [DataFormat::FIRST; 3]);
+
+        install(drill, 0, Release::Current);
+        assert_eq!(formats(drill), [DataFormat::CURRENT; 3]);
+        drill.world.send_admin_request(1, AdminRequest::MakeStrong(2));
+        drill.wait(10);
+        assert_eq!(drill.world.admin_log.last_response, Some(AdminResponse::MadeStrong));
+    });
+}
