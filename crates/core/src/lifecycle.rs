@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::object::{BucketName, Generation, ObjectKey};
+use crate::ring::RingVersion;
 
 /// The generation of each bucket that was ever dropped.
 pub type Generations = BTreeMap<BucketName, Generation>;
@@ -19,6 +20,17 @@ impl Databases {
         Self(if database < Self::COUNT { 1 << database } else { 0 })
     }
 
+    pub fn iter(self) -> impl Iterator<Item = u8> {
+        (0..Self::COUNT).filter(move |&database| self.contains(database))
+    }
+
+    /// Adds `other`. Returns whether anything changed.
+    pub const fn merge(&mut self, other: Self) -> bool {
+        let before = self.0;
+        self.0 |= other.0;
+        self.0 != before
+    }
+
     pub const fn contains(self, database: u8) -> bool {
         self.0 & Self::single(database).0 != 0
     }
@@ -28,14 +40,30 @@ impl Databases {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Conversion {
     pub database: u8,
-    /// A random id that ties each verdict to one attempt.
+    /// Ties each verdict to one attempt.
     pub id: u64,
+}
+
+/// The databases that are closed until the successor of `ring` decides whether they become strong.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Converting {
+    pub ring: RingVersion,
+    pub databases: Databases,
+}
+
+impl Converting {
+    pub fn conversions(self) -> impl Iterator<Item = Conversion> {
+        self.databases.iter().map(move |database| Conversion {
+            database,
+            id: self.ring.0 << 8 | u64::from(database),
+        })
+    }
 }
 
 /// A node's gossiped conversion state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConversionFact {
-    /// The conversion that the node is leading.
+    /// The conversion that a node of `07872f8f` is leading, and decides alone.
     pub leading: Option<Conversion>,
     /// Whether the node found the database empty, by conversion id. Absent until the node has checked.
     pub verdicts: BTreeMap<u64, bool>,

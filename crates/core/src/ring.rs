@@ -39,6 +39,7 @@ pub use tolerance::{Copies, Tolerance, tolerance};
 pub use walk::Walks;
 
 use crate::identity::{ClusterId, NodeId};
+use crate::lifecycle::Databases;
 use crate::token::{Partition, PartitionCount, Token};
 
 /// The version of a ring. In version 1 the founder is the only member.
@@ -117,6 +118,8 @@ pub struct Ring {
     pub reinstated: u64,
     /// Whether Redis databases 0 to 15 are strong. Set by the founder and never changed.
     pub strong_databases: bool,
+    /// The Redis databases that this ring makes strong (rule 28).
+    pub converted: Databases,
     /// For each partition, in token order, its owners in order of preference.
     pub table: Vec<Vec<NodeId>>,
     /// The fallbacks of each partition, computed when they are first needed.
@@ -145,9 +148,16 @@ impl Ring {
             cancellation: None,
             reinstated: 0,
             strong_databases: false,
+            converted: Databases::default(),
             table: vec![vec![founder]; partitions.get() as usize],
             walks: Walks::default(),
         }
+    }
+
+    /// The next ring, which moves nothing. It makes `converted` strong, and aborts all other conversions.
+    #[must_use]
+    pub fn deciding(&self, converted: Databases) -> Self {
+        Self { version: self.version.next(), converted, cancellation: None, ..self.clone() }
     }
 
     pub fn partition_of(&self, token: Token) -> Partition {

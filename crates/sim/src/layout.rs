@@ -8,6 +8,7 @@ use stator_core::bucket::{
     BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties,
 };
 use stator_core::identity::{ClusterId, NodeId};
+use stator_core::lifecycle::Databases;
 use stator_core::object::context::{ContextKey, Sealer};
 use stator_core::object::{BucketName, ConflictRule, Key, ObjectKey};
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
@@ -199,6 +200,7 @@ fn build_ring(
         forced: BTreeSet::new(),
         cancellation: None,
         reinstated: 0,
+        converted: Databases::default(),
         strong_databases: false,
     }
 }

@@ -42,6 +42,7 @@ pub struct Member {
     /// When the state machine wants to be woken.
     pub timer: Option<Instant>,
     is_copy: bool,
+    sync_count: u64,
     release: Release,
     /// The ids of all simulated nodes.
     nodes: Vec<NodeId>,
@@ -65,6 +66,7 @@ impl Member {
             view,
             timer: None,
             is_copy: false,
+            sync_count: 0,
             release: Release::Current,
             nodes: layout.nodes.clone(),
         }
@@ -147,6 +149,7 @@ impl Member {
     /// Records that all saves up to and including `id` are durable.
     pub fn on_synced(&mut self, id: SaveId) {
         for (_, save) in self.identity.unsynced.extract_if(.., |(save, _)| *save <= id) {
+            self.sync_count += 1;
             match save {
                 Save::Cluster { facts, .. } => self.identity.facts = *facts,
                 Save::Votes(votes) => self.identity.votes = votes,
@@ -182,6 +185,11 @@ impl Member {
     /// The format number on disk.
     pub fn format(&self) -> DataFormat {
         self.identity.facts.format_of(self.me)
+    }
+
+    /// The number of saves that have become durable.
+    pub const fn sync_count(&self) -> u64 {
+        self.sync_count
     }
 
     /// The votes on disk.

@@ -136,6 +136,7 @@ fn ring_changes(stats: &RunStats) -> BTreeMap<&'static str, u64> {
         ("listings", stats.listings),
         ("buckets_dropped", stats.buckets_dropped),
         ("databases_converted", stats.databases_converted),
+        ("leaders_killed", stats.leaders_killed),
         ("sessions_checked", stats.sessions_checked),
         ("upgraded", stats.nodes_upgraded),
         ("frames_to_old_nodes", stats.frames_to_old_nodes),

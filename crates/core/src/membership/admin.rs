@@ -281,6 +281,13 @@ pub enum AdminError {
     /// These members are down, or can't confirm yet that the database is empty.
     #[error("{} did not confirm that database {database} is empty, so nothing was changed: try again when all members are up, no hints are left and no data moves", names.join(", "))]
     Unconfirmed { database: u8, names: Vec<String> },
+    #[error(
+        "a majority has not decided yet whether database {database} becomes strong, and it stays closed until then: start the members that are down, and repeat the command"
+    )]
+    Undecided { database: u8 },
+    /// These members can still be rolled back to a release that would misread the change.
+    #[error("the upgrade is not finished on {}, so nothing was changed: upgrade and start all nodes first", names.join(", "))]
+    OldFormat { names: Vec<String> },
     /// Another commit is in progress on this node.
     #[error("another commit or conversion is in progress on this node: wait for it to finish")]
     Busy,

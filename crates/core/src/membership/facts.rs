@@ -7,7 +7,7 @@ use crate::access::Access;
 use crate::bucket::BucketFact;
 use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber, NodeId};
-use crate::lifecycle::{ConversionFact, Databases, Generations, Lifecycles};
+use crate::lifecycle::{ConversionFact, Converting, Databases, Generations, Lifecycles};
 use crate::object::{BucketName, Generation};
 use crate::ring::transfer::{MoveReport, hash_nodes};
 use crate::ring::{Ring, RingVersion, ShardCounts};
@@ -133,6 +133,8 @@ pub struct Facts {
     pub generations: Generations,
     /// Redis databases that were made strong after the cluster was founded (safety rule 28).
     pub strong_databases: Databases,
+    /// Empty, unless it belongs to the newest ring.
+    pub converting: Converting,
     pub access: Access,
     /// Whether typed objects may exist, in which case every member must support them (rule 24).
     pub uses_types: bool,
@@ -153,7 +155,12 @@ impl Facts {
     }
 
     pub fn lifecycles(&self) -> Lifecycles {
-        let conversions = self.nodes.values().filter_map(|fact| fact.conversion.leading).collect();
+        let conversions = self
+            .nodes
+            .values()
+            .filter_map(|fact| fact.conversion.leading)
+            .chain(self.converting.conversions())
+            .collect();
         Lifecycles {
             generations: self.generations.clone(),
             strong_databases: self.strong_databases,

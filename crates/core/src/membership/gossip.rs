@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use crate::bucket::{BucketFact, Moment};
 use crate::identity::{ClusterId, NodeId};
+use crate::lifecycle::Converting;
 use crate::membership::facts::{
     FactVersion, Facts, FactsDigest, NodeFact, StagedFact, finalize_u64,
 };
@@ -160,8 +161,16 @@ impl FactBase {
 
     /// Merges bucket drops and strong databases. A drop also removes the bucket's properties.
     fn merge_lifecycles(&mut self, other: &Facts) -> bool {
-        let mut changed = other.strong_databases.0 & !self.facts.strong_databases.0 != 0;
-        self.facts.strong_databases.0 |= other.strong_databases.0;
+        let mut changed = self.facts.strong_databases.merge(other.strong_databases);
+        let (ring, converting) = (self.ring().map(|ring| ring.version), &mut self.facts.converting);
+        if Some(converting.ring) != ring {
+            changed |= std::mem::take(converting) != Converting::default();
+        }
+        if Some(other.converting.ring) == ring
+            && converting.databases.merge(other.converting.databases)
+        {
+            (converting.ring, changed) = (other.converting.ring, true);
+        }
         for (bucket, &generation) in &other.generations {
             if generation > self.facts.generation(bucket) {
                 self.facts.generations.insert(bucket.detached(), generation);
@@ -279,6 +288,7 @@ impl FactBase {
             delta.buckets = self.facts.buckets.clone();
             delta.generations = self.facts.generations.clone();
             delta.strong_databases = self.facts.strong_databases;
+            delta.converting = self.facts.converting;
         }
         if digest.access != self.facts.access.digest() {
             delta.access = self.facts.access.clone();
@@ -350,6 +360,9 @@ impl FactBase {
         // Omitted when empty, to match older releases.
         if self.facts.strong_databases.0 != 0 {
             hasher.update(&self.facts.strong_databases.0.to_be_bytes());
+        }
+        for conversion in self.facts.converting.conversions() {
+            hasher.update(&conversion.id.to_be_bytes());
         }
         finalize_u64(&hasher)
     }

@@ -15,7 +15,8 @@
 //! | `moving` | the change in progress: levels of partitions that move (rule 17) |
 //! | `vote`, `commit` | choosing the next ring by majority (rule 15) |
 //! | `cancel` | ending a change whose new owners are dead (rule 17) |
-//! | `lifecycle` | dropping buckets, and making Redis databases strong (rules 27 and 28) |
+//! | `lifecycle` | dropping buckets (rule 27) |
+//! | `conversion` | making Redis databases strong (rule 28) |
 //! | `versions` | features and the format number during an upgrade (rule 29) |
 //! | `recover` | continuing without a majority that is lost for good |
 //! | `admin`, `access`, `status` | operators' requests |
@@ -27,6 +28,7 @@ mod access;
 mod admin;
 mod cancel;
 mod commit;
+mod conversion;
 mod disk;
 mod identity;
 mod join;
@@ -130,7 +132,7 @@ pub struct Membership {
     pushes: spread::Pushes,
     moves: moving::MoveState,
     attempt: Option<commit::CommitAttempt>,
-    conversions: lifecycle::Conversions,
+    conversions: conversion::Conversions,
     /// The last reported join state.
     join_state: Option<join::JoinState>,
     /// Whether a member has refused this node as removed.
@@ -180,7 +182,7 @@ impl Membership {
             discovery: None,
             pushes: spread::Pushes::default(),
             attempt: None,
-            conversions: lifecycle::Conversions::default(),
+            conversions: conversion::Conversions::default(),
             join_state: None,
             is_expelled: false,
             namesake_down_since: None,
@@ -292,6 +294,7 @@ impl Membership {
         self.run_timers();
         self.end_decided_attempt();
         self.continue_cancellation();
+        self.continue_conversions();
         while let Some(message) = self.loopback.pop_front() {
             self.deliver(self.config.me, message);
             self.end_decided_attempt();
@@ -301,7 +304,6 @@ impl Membership {
         }
         self.finish_pushes();
         self.settle_change();
-        self.continue_conversion();
         self.update_own_fact();
         self.watch_peers();
         self.raise_format();
@@ -322,8 +324,12 @@ impl Membership {
     fn set_timer(&mut self) {
         let discovery = self.discovery.as_ref().map(join::Discovery::next_deadline);
         let attempt = self.attempt.as_ref().map(commit::CommitAttempt::next_deadline);
-        let deadlines =
-            [discovery, attempt, self.pushes.next_deadline(), self.conversions.next_deadline()];
+        let deadlines = [
+            discovery,
+            attempt,
+            self.pushes.next_deadline(),
+            self.conversions.next_deadline(self.now.instant),
+        ];
         let deadline =
             deadlines.into_iter().flatten().fold(self.peers.next_heartbeat, Instant::min);
         if self.timer == Some(deadline) {
@@ -341,9 +347,8 @@ impl Membership {
         if let MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. } =
             &mut message
         {
-            // Always attach the durable set of strong databases. A peer must not see a conversion end without
-            // its result, nor see a result that a crash could undo.
-            facts.strong_databases = self.disk.facts.lifecycles.strong_databases;
+            // A peer must not see a conversion end without its result.
+            facts.strong_databases = self.facts.facts().strong_databases;
         }
         if to == self.config.me {
             self.loopback.push_back(message);

@@ -14,6 +14,7 @@ use super::order::{OwnerChange, OwnerDraft, draft_owners, zones_of};
 use super::positions;
 use super::warnings::{fewer_replicas_warning, shard_warnings, warnings};
 use crate::identity::NodeId;
+use crate::lifecycle::Databases;
 use crate::ring::{Ring, RingVersion, ShardCounts, StagedChange, Walks};
 use crate::token::Partition;
 
@@ -139,6 +140,7 @@ pub fn plan_with_shards(
         forced: ring.forced.clone(),
         cancellation: None,
         reinstated: ring.reinstated,
+        converted: Databases::default(),
         strong_databases: ring.strong_databases,
         table,
         walks: Walks::default(),

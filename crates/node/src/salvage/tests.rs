@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use stator_core::identity::{BootNonce, ClusterId, NodeId};
+use stator_core::lifecycle::Databases;
 use stator_core::membership::facts::Facts;
 use stator_core::protocol::store::{ReadStore, ScanItem};
 use stator_core::ring::{Ring, RingVersion, Walks};
@@ -142,6 +143,7 @@ fn ring() -> Ring {
         forced: BTreeSet::new(),
         cancellation: None,
         reinstated: 0,
+        converted: Databases::default(),
         strong_databases: false,
         table,
     }

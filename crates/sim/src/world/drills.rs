@@ -3,6 +3,7 @@
 //! usual.
 
 mod cancel;
+mod conversion;
 mod counters;
 mod expiry;
 mod large_store;

@@ -22,6 +22,7 @@ use stator_db::Node;
 use self::clients::Clients;
 use super::World;
 use crate::event::{Event, OperatorAction};
+use crate::faults::FaultKind;
 use crate::rng::{Chance, Rng};
 
 /// The buckets that get dropped, in addition to the Redis databases.
@@ -149,10 +150,24 @@ impl World {
                 );
             }
             (Some(node), Some(bucket)) => self.request_drop(node, bucket),
-            (Some(node), None) => self.send_admin_request(node, AdminRequest::MakeStrong(database)),
+            (Some(node), None) => self.request_conversion(node, database),
             (None, _) => {}
         }
         self.schedule(delay, Event::Operate(OperatorAction::ChangeBuckets));
+    }
+
+    /// In runs with crashes, the leader often dies before the decision.
+    fn request_conversion(&mut self, node: usize, database: u8) {
+        self.send_admin_request(node, AdminRequest::MakeStrong(database));
+        if let Some(LifecycleWorkload { rng, .. }) = &mut self.lifecycle
+            && self.faults.is_enabled(FaultKind::Crash)
+            && rng.roll(Chance::percent(40))
+        {
+            let delay = rng.exponential(Duration::from_millis(15));
+            self.schedule_unless_healing(delay, move |world| {
+                world.stats.leaders_killed += u64::from(world.crash(node));
+            });
+        }
     }
 
     fn request_drop(&mut self, node: usize, bucket: BucketName) {

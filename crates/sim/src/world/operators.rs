@@ -74,6 +74,8 @@ pub struct RunStats {
     pub buckets_dropped: u64,
     /// Redis databases that were made strong.
     pub databases_converted: u64,
+    /// Nodes that crashed just after they were asked for a conversion.
+    pub leaders_killed: u64,
     pub sessions_checked: u64,
     pub nodes_upgraded: u64,
     /// Shard messages that were checked for compatibility with a receiver on an older release.

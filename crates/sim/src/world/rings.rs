@@ -28,6 +28,8 @@ pub(super) struct AdminLog {
     rebalanced: BTreeSet<RingVersion>,
     /// The ring versions whose change an operator has cancelled.
     halted: BTreeSet<RingVersion>,
+    /// The ring versions in which a database was closed for conversion.
+    converting: BTreeSet<RingVersion>,
     /// For the drills to inspect.
     pub(super) last_response: Option<AdminResponse>,
     /// Whether a forced ring was requested after a majority was permanently lost. Forcing a ring gives up on
@@ -91,7 +93,8 @@ impl World {
                 }
             }
             MembershipEffect::Save { save: Save::Cluster { facts, .. }, .. } => {
-                self.check_formats(node, facts)
+                self.admin_log.converting.insert(facts.converting.ring);
+                self.check_formats(node, facts);
             }
             MembershipEffect::Publish { view, .. } => {
                 self.check_view(node, view);
@@ -112,6 +115,11 @@ impl World {
         }
         let mut violations = if ring.cancellation.is_some() {
             self.check_cancellation(ring)
+        } else if self.admin_log.converting.contains(&self.layout.ring.version)
+            && **ring == self.layout.ring.deciding(ring.converted)
+        {
+            // The placement is unchanged, and `check_lifecycle` checks the decision.
+            Vec::new()
         } else {
             self.check_plan(ring)
         };

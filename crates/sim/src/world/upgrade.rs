@@ -86,7 +86,7 @@ impl World {
     /// Checks that facts which need the current format are saved only after all members have raised their format
     /// numbers (rule 29).
     pub(super) fn check_formats(&mut self, node: usize, facts: &Facts) {
-        let needs_format = facts.change.halted.0 != 0;
+        let needs_format = facts.change.halted.0 != 0 || facts.converting.ring.0 != 0;
         let Some(ring) = facts.ring.as_ref().filter(|_| needs_format) else { return };
         let can_roll_back = |&id: &NodeId| {
             let index = self.layout.index_of(id);

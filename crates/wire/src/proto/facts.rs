@@ -7,7 +7,7 @@ use stator_core::access::Access;
 use stator_core::bucket::BucketFact;
 use stator_core::feature::DataFormat;
 use stator_core::identity::{BootNonce, BootNumber, NodeId};
-use stator_core::lifecycle::{Conversion, ConversionFact, Databases};
+use stator_core::lifecycle::{Conversion, ConversionFact, Converting, Databases};
 use stator_core::membership::facts::{
     Addresses, ChangeDigest, ChangeFacts, FactVersion, Facts, FactsDigest, NodeFact,
 };
@@ -43,6 +43,8 @@ impl From<&Facts> for FactsMessage {
                 })
                 .collect(),
             strong_databases: facts.strong_databases.0.into(),
+            converting: facts.converting.databases.0.into(),
+            converting_ring: facts.converting.ring.0,
             previous_ring: facts.change.previous.as_deref().map(RingMessage::from),
             settled: facts.change.settled.0,
             halted: facts.change.halted.0,
@@ -83,6 +85,10 @@ impl TryFrom<FactsMessage> for Facts {
                 facts.generations.into_iter().map(decode_generation),
             )?,
             strong_databases: Databases(facts.strong_databases as u16),
+            converting: Converting {
+                ring: RingVersion(facts.converting_ring),
+                databases: Databases(facts.converting as u16),
+            },
             access: facts.access.map(Access::try_from).transpose()?.unwrap_or_default(),
             uses_types: facts.uses_types,
         })

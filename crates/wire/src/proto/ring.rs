@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stator_core::identity::NodeId;
+use stator_core::lifecycle::Databases;
 use stator_core::ring::{Cancellation, Member, ReplicaHistory, Ring, RingVersion, Walks, Weight};
 use stator_core::token::PartitionCount;
 
@@ -39,6 +40,7 @@ impl From<&Ring> for RingMessage {
                 .as_ref()
                 .map(|cancellation| encode_bitmap(&cancellation.lost)),
             reinstated: ring.reinstated,
+            converted: ring.converted.0.into(),
             strong_databases: ring.strong_databases,
             founding_replicas: ring.replica_history.map_or(0, |history| history.initial.into()),
             lowest_replicas: ring.replica_history.map_or(0, |history| history.lowest.into()),
@@ -110,6 +112,7 @@ impl TryFrom<RingMessage> for Ring {
             forced: message.forced.into_iter().map(RingVersion).collect(),
             cancellation,
             reinstated: message.reinstated,
+            converted: Databases(message.converted as u16),
             strong_databases: message.strong_databases,
             table,
             walks: Walks::default(),

@@ -8,7 +8,7 @@ use crate::access::{Access, User, UserEntry, UserName};
 use crate::bucket::{FixedProperties, LastChanges, MutableProperties};
 use crate::feature::DataFormat;
 use crate::identity::{BootNonce, BootNumber};
-use crate::lifecycle::Databases;
+use crate::lifecycle::{Converting, Databases};
 use crate::membership::facts::{Addresses, ChangeFacts};
 use crate::object::ConflictRule;
 use crate::object::Generation;
@@ -118,7 +118,7 @@ prop_compose! {
         let dropped = (drops > 0).then(|| (bucket(0), Generation(drops)));
         Facts {
             generations: dropped.into_iter().collect(),
-            strong_databases: Databases(strong_databases),
+            strong_databases: Databases(strong_databases),converting: Converting::default(),
             ring: version.map(ring),
             change: ChangeFacts {
                 previous: version.filter(|version| *version > 1).map(|version| ring(version - 1)),

@@ -182,7 +182,7 @@ impl Membership {
         }
     }
 
-    fn start_attempt(&mut self, proposed: Arc<Ring>, requester: Option<Requester>) {
+    pub(super) fn start_attempt(&mut self, proposed: Arc<Ring>, requester: Option<Requester>) {
         let base = Arc::clone(self.facts.ring().expect("the plan was made from a ring"));
         assert_eq!(proposed.version, base.version.next());
         let highest_round = self.acceptor.votes().promised.round;

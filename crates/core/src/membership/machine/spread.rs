@@ -96,6 +96,7 @@ impl Membership {
         if let Some(version) = after.filter(|_| after > before) {
             let observation = MembershipObservation::RingAdopted(version);
             self.out.push(MembershipEffect::Observe(observation));
+            self.apply_decision();
         }
     }
 
@@ -189,7 +190,7 @@ impl Membership {
 
     pub(super) fn on_delta(&mut self, from: NodeId, facts: &Facts, wants: Option<FactsDigest>) {
         let mut facts = facts.clone();
-        if !self.screen_facts(&mut facts) {
+        if !self.screen_facts(&mut facts) || self.may_omit_decision(from) {
             return;
         }
         self.merge_facts(&facts);
@@ -205,7 +206,7 @@ impl Membership {
 
     pub(super) fn on_push(&mut self, from: NodeId, number: u64, facts: &Facts) {
         let mut facts = facts.clone();
-        if !self.screen_facts(&mut facts) {
+        if !self.screen_facts(&mut facts) || self.may_omit_decision(from) {
             return;
         }
         self.merge_facts(&facts);

@@ -108,6 +108,7 @@ impl Problem {
             AdminError::NoMajority { names } | AdminError::Unconfirmed { names, .. } => {
                 problem.with_outcome(Outcome::Refused).with_member("nodes", json!(names))
             }
+            AdminError::Undecided { .. } => problem.with_outcome(Outcome::Indeterminate),
             AdminError::Superseded { chosen } => problem.with_member("version", json!(chosen.0)),
             AdminError::ChangeInProgress { version, partitions_left, names } => problem
                 .with_member("version", json!(version.0))
@@ -166,6 +167,7 @@ fn admin_kind(error: &AdminError) -> Kind {
             kind::MAJORITY_REACHABLE
         }
         AdminError::Unreachable { .. }
+        | AdminError::Undecided { .. }
         | AdminError::NoMajority { .. }
         | AdminError::Unconfirmed { .. } => kind::UNREACHABLE,
         AdminError::UnknownBucket(_) => kind::BUCKET_UNKNOWN,
@@ -182,6 +184,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         | AdminError::LifecyclesUnsupported { .. }
         | AdminError::ResizingUnsupported { .. }
         | AdminError::CancellationUnsupported { .. }
+        | AdminError::OldFormat { .. }
         | AdminError::HaltUnsupported { .. }
         | AdminError::VersionUnknown { .. } => kind::OLD_NODES,
         AdminError::Busy => kind::COMMIT_IN_PROGRESS,

@@ -28,6 +28,9 @@ fn format_rises_only_after_last_upgrade() {
         install(drill, 2, Release::Current);
         install(drill, 0, Release::Third);
         assert_eq!(formats(drill), [DataFormat::FIRST; 3]);
+        drill.world.send_admin_request(1, AdminRequest::MakeStrong(2));
+        drill.wait(10);
+        assert_eq!(drill.world.admin_log.last_response, None);
 
         install(drill, 0, Release::Current);
         assert_eq!(formats(drill), [DataFormat::CURRENT; 3]);

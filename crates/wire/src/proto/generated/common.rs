@@ -252,6 +252,8 @@ pub(crate) struct RingMessage {
     pub(crate) cancellation: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint64, tag = "14")]
     pub(crate) reinstated: u64,
+    #[prost(uint32, tag = "15")]
+    pub(crate) converted: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct MemberMessage {

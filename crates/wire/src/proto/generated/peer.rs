@@ -54,10 +54,7 @@ pub(crate) mod hello_message {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct ShardFrame {
-    #[prost(
-        oneof = "shard_frame::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
-    )]
+    #[prost(oneof = "shard_frame::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22")]
     pub(crate) kind: ::core::option::Option<shard_frame::Kind>,
 }
 /// Nested message and enum types in `ShardFrame`.
@@ -1092,6 +1089,10 @@ pub(crate) struct FactsMessage {
     pub(crate) strong_databases: u32,
     #[prost(uint64, tag = "12")]
     pub(crate) halted: u64,
+    #[prost(uint32, tag = "13")]
+    pub(crate) converting: u32,
+    #[prost(uint64, tag = "14")]
+    pub(crate) converting_ring: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct GenerationEntry {

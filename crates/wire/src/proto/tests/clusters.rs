@@ -13,6 +13,7 @@ use stator_core::access::{
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, Moment, MutableProperties};
 use stator_core::feature::DataFormat;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
+use stator_core::lifecycle::Databases;
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::clocks::ClockSample;
 use stator_core::membership::facts::{
@@ -73,6 +74,7 @@ pub(super) fn ring() -> BoxedStrategy<Ring> {
                 forced: (version.0 % 2 == 0).then_some(version).into_iter().collect(),
                 cancellation: None,
                 reinstated: 0,
+                converted: Databases::default(),
                 strong_databases: version.0 % 3 == 0,
                 table: starts.into_iter().map(owners).collect(),
                 members,
